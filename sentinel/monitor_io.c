@@ -252,6 +252,7 @@ void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings
         monitor_init(&io->monitor, &io->settings, on_event, io, clock_now_ms());
     else if (!io->monitor.membership.config.version)
         monitor_list_nodes(&io->monitor);
+    io->monitor.sentinel = io->sentinel->id;
     io->is_retired = false;
     monitor_io_wake(io);
 }

@@ -2,6 +2,60 @@
 
 #include "kvcore/topology/peer_codec.h"
 
+enum { SAMPLE_PADDING_BYTES = 1500 }; /* fills an Ethernet frame */
+
+static int put_padding(struct buf *out, bool is_sample)
+{
+    static const char zeros[SAMPLE_PADDING_BYTES];
+    return peer_codec_put_bytes(out, bytes_make(zeros, is_sample ? sizeof zeros : 0));
+}
+
+/* The limit keeps sums of a few times from overflowing. */
+static int64_t decode_ms(struct decode *decode) { return (int64_t)decode_varint_to(decode, INT64_MAX / 16); }
+
+static int link_ratings_encode(struct buf *out, const struct link_ratings *report)
+{
+    int rc = PEER_CODEC_PUT(out, report->sentinel, (uint64_t)report->sample_ms, (uint64_t)report->reached_ms,
+                            report->down_after_ms, report->count);
+    for (uint32_t i = 0; rc == 0 && i < report->count; i++)
+        rc = PEER_CODEC_PUT(out, report->ratings[i].node, report->ratings[i].penalty, report->ratings[i].is_reached);
+    return rc < 0 ? rc : put_padding(out, report->sample_ms);
+}
+
+static void link_ratings_decode(struct decode *decode, struct link_ratings *ret_report)
+{
+    memset(ret_report, 0, sizeof *ret_report);
+    if (!peer_codec_has_more(decode))
+        return;
+    ret_report->sentinel = decode_varint(decode);
+    ret_report->sample_ms = decode_ms(decode);
+    ret_report->reached_ms = decode_ms(decode);
+    ret_report->down_after_ms = (uint32_t)decode_varint_to(decode, UINT32_MAX);
+    ret_report->count = (uint32_t)decode_varint_to(decode, SHARD_MEMBERS_MAX);
+    for (uint32_t i = 0; !decode->bad && i < ret_report->count; i++) {
+        ret_report->ratings[i].node = decode_varint(decode);
+        ret_report->ratings[i].penalty = (uint32_t)decode_varint_to(decode, UINT32_MAX);
+        ret_report->ratings[i].is_reached = decode_varint_to(decode, 1);
+    }
+    (void)decode_bytes(decode);
+}
+
+static int link_reply_encode(struct buf *out, const struct link_reply *reply)
+{
+    int rc = PEER_CODEC_PUT(out, (uint64_t)reply->clock_ms, (uint64_t)reply->stalled_ms, (uint64_t)reply->sample_ms,
+                            reply->wants_check);
+    return rc < 0 ? rc : put_padding(out, reply->sample_ms);
+}
+
+static void link_reply_decode(struct decode *decode, struct link_reply *ret_reply)
+{
+    ret_reply->clock_ms = decode_ms(decode);
+    ret_reply->stalled_ms = decode_ms(decode);
+    ret_reply->sample_ms = decode_ms(decode);
+    ret_reply->wants_check = decode_varint_to(decode, 1);
+    (void)decode_bytes(decode);
+}
+
 int status_request_encode(struct buf *out, const struct status_request *request)
 {
     int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, request->epoch, request->leaving_node);
@@ -13,7 +67,9 @@ int status_request_encode(struct buf *out, const struct status_request *request)
         rc = peer_codec_put_bytes(out, bytes_of(request->sender_address));
     if (rc == 0)
         rc = peer_codec_put_bytes(out, bytes_of(request->target_address));
-    return rc < 0 ? rc : PEER_CODEC_PUT(out, request->sender_is_serving, request->expects_slot_owner);
+    if (rc == 0)
+        rc = PEER_CODEC_PUT(out, request->sender_is_serving, request->expects_slot_owner);
+    return rc < 0 ? rc : link_ratings_encode(out, &request->links);
 }
 
 int status_request_decode(struct bytes bytes, struct status_request *ret_request)
@@ -32,6 +88,7 @@ int status_request_decode(struct bytes bytes, struct status_request *ret_request
     }
     ret_request->sender_is_serving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     ret_request->expects_slot_owner = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
+    link_ratings_decode(&decode, &ret_request->links);
     return peer_codec_end(&decode);
 }
 
@@ -53,9 +110,10 @@ int member_status_encode(struct buf *out, const struct member_status *status)
         rc = peer_codec_put_expiry(out, status->tls_expiry);
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, status->disk_health, status->is_busy, status->is_synced);
-    return rc < 0 ? rc
-                  : PEER_CODEC_PUT(out, status->cluster, status->shard_number, status->is_shard_member,
-                                   status->empty_state);
+    if (rc == 0)
+        rc = PEER_CODEC_PUT(out, status->cluster, status->shard_number, status->is_shard_member, status->empty_state,
+                            status->synced_version);
+    return rc < 0 ? rc : link_reply_encode(out, &status->link);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -98,5 +156,9 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
     ret_status->shard_number = (uint32_t)decode_varint_to(&decode, UINT32_MAX);
     ret_status->is_shard_member = decode_varint_to(&decode, 1);
     ret_status->empty_state = (enum empty_node_state)decode_varint_to(&decode, EMPTY_AWAITS_OPERATOR);
+    if (!peer_codec_has_more(&decode))
+        return peer_codec_end(&decode);
+    ret_status->synced_version = decode_varint(&decode);
+    link_reply_decode(&decode, &ret_status->link);
     return peer_codec_end(&decode);
 }

@@ -23,6 +23,30 @@ enum empty_node_state {
     EMPTY_AWAITS_OPERATOR, /* it may join a shard or cluster, but does not become a new store */
 };
 
+enum { LINK_PENALTY_LOSSY = 4 };
+
+/* A sentinel's rating of its link to one member (sentinel/core/monitor_links.c). */
+struct link_rating {
+    uint64_t node;
+    uint32_t penalty; /* grows with each late or lost sample */
+    bool is_reached;  /* a sample has just returned */
+};
+
+struct link_ratings {
+    uint64_t sentinel;  /* random id of the sender's process; 0 if the request has no report */
+    int64_t sample_ms;  /* if the request is a sample, and therefore padded: the sender's clock; otherwise 0 */
+    int64_t reached_ms; /* the receiver's clock in the last sample that has returned; 0 for none */
+    uint32_t down_after_ms, count;
+    struct link_rating ratings[SHARD_MEMBERS_MAX];
+};
+
+struct link_reply {
+    int64_t clock_ms;   /* the member's monotonic clock; 0 if the member does not take part */
+    int64_t stalled_ms; /* the total time for which its event loop has been blocked */
+    int64_t sample_ms;  /* from the request; unless it is 0, the reply is padded too */
+    bool wants_check;   /* replication has stalled, so all members should be sampled */
+};
+
 struct status_request {
     uint64_t epoch;               /* the epoch that the receiver should promise; 0 for none */
     uint64_t leaving_node;        /* id of a member that is leaving the shard; 0 for none */
@@ -35,6 +59,7 @@ struct status_request {
     char target_address[MEMBER_ADDRESS_BYTES]; /* if the sender is a sentinel: the address it sent this to */
     bool sender_is_serving;                    /* the sender is a serving primary */
     bool expects_slot_owner; /* the sender is a sentinel, whose slot map has a shard with data at this address */
+    struct link_ratings links;
 };
 
 /* A member's own view of its state. */
@@ -70,6 +95,8 @@ struct member_status {
     uint32_t shard_number; /* its shard's number in that cluster */
     bool is_shard_member;  /* its setting shard-member is yes */
     enum empty_node_state empty_state;
+    uint64_t synced_version; /* see struct shard_file */
+    struct link_reply link;
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

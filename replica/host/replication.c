@@ -392,6 +392,7 @@ static int start(struct replication *replication, struct errmsg *errmsg)
                           "this data directory is a copy from a node of a cluster, and may be outdated. If no other "
                           "node has the shard's data, and no slot has moved since, start once with --restored=yes");
     replication->member.options.port = replication->options.port;
+    replication->member.options.syncs_writes = replication->engine->store.options.durability == DURABILITY_SYNCED;
     replication->engine->store.node_id = replication_id(replication);
     replication_search_start(replication, rc == 0);
     engine_watch_log(replication->engine, on_log, replication);

@@ -99,6 +99,7 @@ void replication_push(struct replication *replication, bool with_heartbeat)
                           .time_ns = engine_time_ns(replication->engine),
                           .committed = shard->committed,
                           .end = shard->tail.index,
+                          .synced_version = member_synced_version(&replication->member),
                           .to_sync = aof_writer_sync_wanted(replication_aof_writer(replication))};
     if (!member_is_primary(&replication->member)) { /* sub-replicas receive only committed records */
         uint64_t committed = replication->primary.committed;

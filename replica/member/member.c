@@ -36,12 +36,15 @@ void member_reload_log(struct member *member, const struct member_log *log, int6
 void member_begin_full_sync(struct member *member, int64_t now_ms)
 {
     member->now_ms = now_ms;
+    member->file.synced_version = 0;
     identity_lose_log(member);
 }
 
 void member_start(struct member *member, const struct member_log *log, bool is_file_copy, int64_t now_ms)
 {
     member->now_ms = now_ms;
+    if (is_file_copy)
+        member->file.synced_version = 0;
     identity_start(member, is_file_copy);
     member_reload_log(member, log, now_ms);
     identity_tick(member);
@@ -94,6 +97,7 @@ void member_leave(struct member *member)
     member->save = (struct member_save){0};
     member->blocked_reason[0] = '\0';
     member->identity = (struct member_identity){0};
+    member->sync_goal = (struct sync_goal){0};
     register_client_reset(&member->register_client);
 }
 
@@ -194,6 +198,7 @@ bool member_accept_append(struct member *member, const struct append *append, in
     ret_ack->lease_ms = member->shard.times.lease_ms;
     if (!accepts)
         return false;
+    synced_set_goal(member, append->synced_version, append->end);
     member_run_actions(member, &actions);
     return true;
 }
@@ -256,6 +261,9 @@ void member_handle_status_request(struct member *member, const struct status_req
         granted = member_promise(member, request->epoch);
     *ret_status = member_get_status(member);
     ret_status->granted = granted;
+    if (is_ours && member_is_monitored(member) &&
+        request->invitation.registers_id == member->file.membership.group.registers_id)
+        ret_status->link = links_handle_report(member, &request->links);
 }
 
 void member_tick(struct member *member, bool log_fails, int64_t now_ms)
@@ -279,6 +287,8 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     }
     continue_after_save(member);
     member->shard.disk_health = member_disk_health(member);
+    links_tick(member);
+    synced_tick(member);
     shard_tick(&member->shard, now_ms, &actions);
     if ((member->file.next_incarnation && !member->unsaved) ||
         (member->ticks % TICKS_PER_SECOND == 0 && member_is_membership_stale(member)))

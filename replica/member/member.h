@@ -9,6 +9,8 @@
  *    member_addresses.c    corrects the addresses of members that have moved
  *    member_identity.c     clones, restored disks, and committed records that must not be discarded
  *    member_invariants.c   the assertions after each step
+ *    member_links.c        decides whether the primary's network or a replica's is at fault
+ *    member_synced.c       records that the log would survive a power failure
  *    member_progress.c     heartbeats during a long operation
  *    member_save.c         the saves of shard.conf, which run in the background
  *    member_status.c       queries
@@ -104,6 +106,7 @@ struct member_options {
     uint32_t min_in_sync;
     uint32_t priority; /* see struct member_status */
     struct shard_times times;
+    bool syncs_writes; /* the durability is `synced` */
 };
 
 /* The state of the log on disk. */
@@ -187,6 +190,27 @@ struct member_save {
     struct membership staged;
 };
 
+struct received_report {
+    struct link_ratings report;
+    int64_t recv_ms;
+};
+
+struct member_links {
+    struct received_report reports[SENTINELS_MAX];
+    uint32_t down_after_ms;         /* from the last report; 0 if there was none */
+    int64_t old_sentinel_until_ms;  /* until then, a sentinel that sends no reports is assumed to run */
+    int64_t check_until_ms;         /* until then, the sentinels are asked to sample all members */
+    int64_t tick_ms, stalled_ms;    /* see struct link_reply */
+    int64_t primary_ms;             /* the last tick as the primary */
+    int64_t switchover_ms, hold_ms; /* the start and the length of the hold time */
+    unsigned attempts_left;
+};
+
+/* file.synced_version becomes `version` once the log is synced up to `index`. */
+struct sync_goal {
+    uint64_t version, index;
+};
+
 /* The values of heartbeat_ms to send during a long operation. */
 struct member_heartbeats {
     int64_t to_replicas_ms; /* 0 if the heartbeat requests no lease */
@@ -209,6 +233,8 @@ struct member {
     struct member_poll poll;
     struct member_promotion promotion;
     struct member_switchover switchover;
+    struct member_links links;
+    struct sync_goal sync_goal;
     /* The fields below are private. */
     int64_t now_ms;         /* the time of the current step */
     int64_t wall_offset_ms; /* the wall clock minus now_ms, as of the start */
@@ -348,6 +374,9 @@ uint32_t member_count_in_sync(const struct member *member);
 uint64_t member_releasable_index(const struct member *member, uint64_t session_only_end);
 /* Returns the index up to which every in-sync member has synced its log. `synced` is this node's own value. */
 uint64_t member_synced_by_all(const struct member *member, uint64_t synced);
+/* On a primary that acknowledges only writes that all in-sync members have synced, returns the configuration's version.
+ * Otherwise returns 0. */
+uint64_t member_synced_version(const struct member *member);
 
 /* Changes options.min_in_sync. The next member_tick updates rejects_writes. */
 void member_set_min_in_sync(struct member *member, uint32_t count);

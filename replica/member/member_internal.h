@@ -24,6 +24,20 @@ bool member_awaits_register(const struct member *member, uint64_t version);
 /* Runs in member_begin_save, which the host calls after each step. */
 void member_check_invariants(const struct member *member);
 
+/* --- member_links.c --- */
+
+struct link_reply links_handle_report(struct member *member, const struct link_ratings *report);
+/* Returns whether the sentinels reach that member much better than this one. */
+bool links_is_better(const struct member *member, uint64_t node);
+/* Call this before shard_tick. */
+void links_tick(struct member *member);
+
+/* --- member_synced.c --- */
+
+/* Reports the primary's member_synced_version, and the end of its log at that time. */
+void synced_set_goal(struct member *member, uint64_t version, uint64_t end);
+void synced_tick(struct member *member);
+
 /* --- member_register.c --- */
 
 void member_read_register(struct member *member);
@@ -93,5 +107,7 @@ void promotion_advance(struct member *member);
 /* If a switchover is in progress, takes its next step. */
 void switchover_advance(struct member *member);
 void switchover_check_disk(struct member *member, bool log_fails);
+/* Starts a switchover to the best replica for which links_is_better holds. Returns false if it cannot. */
+bool switchover_to_better_link(struct member *member);
 
 #endif

@@ -132,5 +132,6 @@ struct member_status member_get_status(const struct member *member)
                                   .register_unreachable = member_is_register_unreachable(member),
                                   .disk_health = member_disk_health(member),
                                   .is_busy = is_busy(member),
+                                  .synced_version = member->file.synced_version,
                                   .is_synced = member->shard.synced >= member->shard.tail.index};
 }

@@ -22,7 +22,8 @@ static bool is_better(const struct member_replica *a, const struct member_replic
 
 /* Returns `node` if that replica can take over. If `node` is 0, returns the replica with the best disk, priority and
  * log. Returns 0 if no replica qualifies. `worst` is the worst acceptable disk. */
-static uint64_t choose_target(const struct member *member, uint64_t node, enum disk_health worst)
+static uint64_t choose_target(const struct member *member, uint64_t node, enum disk_health worst,
+                              bool needs_better_link)
 {
     const struct shard_config *config = &member->shard.config;
     struct member_replica replica, best = {0};
@@ -30,6 +31,7 @@ static uint64_t choose_target(const struct member *member, uint64_t node, enum d
     for (const struct shard_member *entry = config->members; entry < config->members + config->count; entry++) {
         if (!entry->in_sync || !member->host->find_replica(member->host, entry->node, &replica) ||
             replica.blocked_reason[0] || replica.ack.disk_health > worst ||
+            (needs_better_link && !links_is_better(member, entry->node)) ||
             (node ? entry->node != node : !replica.priority))
             continue;
         if (!target || is_better(&replica, &best)) {
@@ -45,7 +47,7 @@ bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms)
     struct member_switchover *switchover = &member->switchover;
     member->now_ms = now_ms;
     if (!member_is_primary(member) || switchover->target ||
-        !(switchover->target = choose_target(member, node, member_disk_health(member))))
+        !(switchover->target = choose_target(member, node, member_disk_health(member), false)))
         return false;
     switchover->start_ms = now_ms;
     switchover->deadline_ms = now_ms + shard_scale_ms(&member->options.times, SWITCHOVER_TIMEOUT_MS);
@@ -166,6 +168,13 @@ void switchover_advance(struct member *member)
         await_membership(member);
 }
 
+bool switchover_to_better_link(struct member *member)
+{
+    uint64_t target = choose_target(member, 0, member_disk_health(member), true);
+    return target && !member_is_register_unreachable(member) && !member_is_promoting(member) &&
+           member_switch_over(member, target, member->now_ms);
+}
+
 /* A primary whose disk is full, failing or hung still serves reads, so the sentinels would never replace it. */
 void switchover_check_disk(struct member *member, bool log_fails)
 {
@@ -183,7 +192,7 @@ void switchover_check_disk(struct member *member, bool log_fails)
         (switchover->log_switchover_ms && now_ms - switchover->log_switchover_ms < period_ms) ||
         member_is_register_unreachable(member) || member_is_promoting(member))
         return;
-    uint64_t target = choose_target(member, 0, is_healthy ? DISK_HEALTHY : health - 1);
+    uint64_t target = choose_target(member, 0, is_healthy ? DISK_HEALTHY : health - 1, false);
     if (!target || !member_switch_over(member, target, now_ms))
         return;
     switchover->log_switchover_ms = now_ms;

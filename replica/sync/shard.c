@@ -155,9 +155,9 @@ static bool is_in_record(const struct shard_peer *peer, int64_t duration_ms, int
     return peer->partial_bytes && now_ms - peer->record_ms >= duration_ms;
 }
 
-static bool has_worse_disk(const struct shard *shard, const struct shard_peer *peer)
+static bool is_unfit(const struct shard *shard, const struct shard_peer *peer)
 {
-    return peer->disk_health > shard->disk_health &&
+    return (peer->disk_health > shard->disk_health || peer->is_lossy) &&
            shard_config_count_in_sync(&shard->config) - (in_sync(&shard->config, peer->node) != NULL) >=
                shard->min_in_sync;
 }
@@ -165,7 +165,7 @@ static bool has_worse_disk(const struct shard *shard, const struct shard_peer *p
 static bool is_joining(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
     return shard->first_index && peer->incarnation && now_ms - peer->progress_ms < timeout_of(shard, peer) &&
-           !peer->is_saving && !has_worse_disk(shard, peer) && !peer->late_ms && !is_on_hold(peer, now_ms) &&
+           !peer->is_saving && !is_unfit(shard, peer) && !peer->late_ms && !is_on_hold(peer, now_ms) &&
            !is_in_record(peer, timeout_of(shard, peer), now_ms) && peer->matched >= shard->first_index &&
            peer->matched + close_records(peer, now_ms) >= shard->tail.index;
 }
@@ -249,7 +249,7 @@ static void begin_epoch(struct shard *shard, int64_t now_ms, struct shard_action
  * epoch invalidates them. */
 static void become_primary(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
-    if (shard->proposed.version)
+    if (shard->proposed.version || (shard->config.epoch < shard->promised && now_ms < shard->yields_until_ms))
         return;
     if (shard->config.epoch < shard->promised || shard->tail.epoch >= shard->config.epoch)
         propose_epoch(shard, 0, now_ms, actions);
@@ -337,6 +337,9 @@ void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_pe
         ack->matched > peer->matched || (ack->matched == peer->matched && ack->partial_bytes > peer->partial_bytes);
     peer->disk_health = ack->disk_health;
     peer->is_saving = ack->is_saving;
+    if (!ack->heartbeat_ms || ack->heartbeat_ms > peer->heartbeat_ms)
+        peer->ack_ms = now_ms;
+    peer->has_closed = false;
     bool is_stuck = ack->disk_health == DISK_HUNG && shard->disk_health != DISK_HUNG;
     if (ack->is_saving ? !is_stuck : has_more || ack->matched == shard->tail.index)
         record_progress(shard, peer, ack->matched, now_ms);
@@ -359,8 +362,10 @@ void shard_handle_disconnect(struct shard *shard, uint64_t node, int64_t now_ms)
 {
     struct shard_peer *peer = find_peer(shard, node);
     int64_t progress_ms = now_ms + SHARD_RECONNECT_MS - shard->times.timeout_ms;
-    if (peer && progress_ms < peer->progress_ms)
+    if (peer && progress_ms < peer->progress_ms) {
         peer->progress_ms = progress_ms;
+        peer->has_closed = true;
+    }
 }
 
 void shard_handle_rejection(struct shard *shard, uint64_t epoch, uint64_t promised, int64_t now_ms,
@@ -378,6 +383,11 @@ void shard_renew(struct shard *shard, int64_t now_ms, struct shard_actions *acti
         propose(shard, &shard->config, now_ms, actions);
 }
 
+int64_t shard_peer_failed_ms(const struct shard_peer *peer)
+{
+    return peer->is_slow && peer->late_ms ? shorter(peer->late_ms, peer->progress_ms) : peer->progress_ms;
+}
+
 int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms)
 {
     int64_t stuck_ms = shard_scale_ms(&shard->times, SHARD_STUCK_MS);
@@ -385,9 +395,7 @@ int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms)
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = required_incarnation(shard, peer);
-        int64_t failed_ms =
-            peer->is_slow && peer->late_ms ? shorter(peer->late_ms, peer->progress_ms) : peer->progress_ms;
-        if (incarnation && (peer->incarnation > incarnation || now_ms - failed_ms >= stuck_ms))
+        if (incarnation && (peer->incarnation > incarnation || now_ms - shard_peer_failed_ms(peer) >= stuck_ms))
             return 0;
         needs_any |= incarnation != 0;
         any_responds |= now_ms - peer->progress_ms < shard->times.timeout_ms;
@@ -594,8 +602,10 @@ static bool update_in_sync(struct shard *shard, struct shard_peer *peer, int64_t
     bool is_timed_out = now_ms - peer->progress_ms >= timeout_of(shard, peer);
     if (member && !peer->late_ms)
         peer->is_slow = false; /* the member recovered before it could be removed */
-    if (member && !is_timed_out && !peer->is_slow && !delays_writes(shard, peer, now_ms) &&
-        !has_worse_disk(shard, peer) && (!peer->incarnation || peer->incarnation == member->incarnation))
+    if (member && peer->must_stay)
+        return false;
+    if (member && !is_timed_out && !peer->is_slow && !delays_writes(shard, peer, now_ms) && !is_unfit(shard, peer) &&
+        (!peer->incarnation || peer->incarnation == member->incarnation))
         return false;
     if (member) {
         set_member(&config, peer->node, member->incarnation, false);

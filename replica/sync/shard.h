@@ -104,7 +104,15 @@ struct shard_peer {
     int64_t slow_ms;       /* when the peer was last found too slow; 0 if never */
     int64_t hold_ms;       /* the peer is admitted no sooner than this long after slow_ms */
     bool is_slow;          /* the peer was found too slow, and has not been admitted since */
+    int64_t ack_ms;        /* when the last acknowledgement arrived; 0 if none has */
+    bool has_closed;       /* its connection has closed since then, before the peer had timed out */
+    /* The caller sets these before each shard_tick (replica/member/member_links.c): */
+    bool is_lossy;  /* keep the peer out of the set, unless min_in_sync requires it */
+    bool must_stay; /* keep the peer in the set, because the fault may be the primary's */
 };
+
+/* Returns since when the peer has made no progress, or has been too slow. */
+int64_t shard_peer_failed_ms(const struct shard_peer *peer);
 
 struct shard {
     struct shard_times times;
@@ -132,6 +140,7 @@ struct shard {
     int64_t lease_request_ms;  /* when a heartbeat that requested a lease last arrived */
     int64_t tick_ms;           /* when shard_tick was last called; 0 if never */
     int64_t busy_until_ms;     /* on a primary: no other epoch is promised before this time (shard_mark_busy) */
+    int64_t yields_until_ms;   /* set by the caller: until then, a deposed primary does not compete with a failover */
     struct shard_peer peers[SHARD_MEMBERS_MAX];
     uint32_t peer_count;
 };

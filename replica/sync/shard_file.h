@@ -37,6 +37,7 @@ struct shard_file {
     struct log_position committed; /* the log is known to be committed up to this record */
     uint64_t forced_epoch; /* epoch of the last `kv promote --force`, which may discard records of earlier epochs */
     struct lineage lineage;
+    uint64_t synced_version; /* while this configuration lasts, every acknowledged write is synced here; 0 for none */
 };
 
 /* Returns -ENOENT if the node belongs to no shard, -EBADMSG if the file is corrupt, KV_VERSION if a newer kvfs wrote

@@ -4,7 +4,7 @@
 #include "kvcore/topology/peer_codec.h"
 #include "replica/sync/shard.h"
 
-enum { FIELDS_MAX = 13 };
+enum { FIELDS_MAX = 14 };
 
 int sync_request_encode(struct buf *out, const struct sync_request *sync_request)
 {
@@ -82,6 +82,8 @@ int append_encode(struct buf *out, const struct append *append)
         rc = peer_codec_put_bytes(out, append->snapshot);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, append->records);
+    if (rc == 0 && !append->part.len && append->synced_version)
+        return PEER_CODEC_PUT(out, 0, 0, append->synced_version); /* after an empty part */
     if (rc < 0 || !append->part.len)
         return rc;
     return PEER_CODEC_PUT(out, append->part_offset, append->part.len);
@@ -103,6 +105,7 @@ int append_decode(struct bytes bytes, struct append *ret_append)
     bool has_part = peer_codec_has_more(&decode);
     ret_append->part_offset = has_part ? decode_varint(&decode) : 0;
     ret_append->part = has_part ? decode_bytes(&decode) : (struct bytes){0};
+    ret_append->synced_version = !ret_append->part.len && peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
     decode.bad |= ret_append->part.len && ret_append->records.len;
     return peer_codec_end(&decode);
 }

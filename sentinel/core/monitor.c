@@ -15,6 +15,7 @@ enum {
     VOTE_MS = 500,              /* how long a vote counts, in addition to the poll interval */
     PROMISE_WAIT_MS = 100,      /* wait for better candidates after the first promise */
     LEASE_OVER_MS = 600,        /* the same if the candidate is the old primary, whose lease still binds the replicas */
+    MISSING_WAIT_MS = 2000,     /* the same after a power failure, since a missing member may allow a clean failover */
     ROUND_MS = 1500,            /* a failover attempt without a candidate restarts after this time */
     READ_MS = 5000,             /* interval of register reads, in addition to change hints */
     READ_RETRY_MS = 200,        /* delay after a failed read */
@@ -213,6 +214,7 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
         node->promise.is_given = false; /* the member has left this address, and `last` no longer describes it */
         return node;
     }
+    monitor_rate_link(monitor, node, status, now_ms);
     if (status->is_serving && status->node == config->primary && node->last.epoch == config->epoch)
         record_serving(monitor, now_ms);
     else if (status->node == config->primary && status->role != ROLE_NONE && is_making_progress(monitor, at, now_ms))
@@ -220,7 +222,8 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
     /* A reply from before the member's present incarnation would look as if the member had lost its log. */
     if (status->granted && monitor->phase == MONITOR_PREPARE && epoch == monitor->epoch &&
         status->incarnation >= config->members[at].incarnation)
-        node->promise = (struct epoch_promise){true, status->incarnation, status->tail, status->is_synced};
+        node->promise =
+            (struct epoch_promise){true, status->incarnation, status->tail, status->is_synced, status->synced_version};
     return node;
 }
 
@@ -349,6 +352,8 @@ static void step_prepare(struct monitor *monitor, int64_t now_ms, struct monitor
     }
     monitor->promised_ms = monitor->promised_ms ? monitor->promised_ms : now_ms;
     int64_t wait_ms = (uint32_t)candidate == monitor_primary_index(monitor) ? LEASE_OVER_MS : PROMISE_WAIT_MS;
+    if (monitor_skips_members(monitor, (uint32_t)candidate))
+        wait_ms = MISSING_WAIT_MS;
     if (!monitor_has_all_promises(monitor, (uint32_t)candidate) &&
         !is_due(actions, monitor->promised_ms + wait_ms, now_ms))
         return;
@@ -389,6 +394,8 @@ static void schedule_probes(struct monitor *monitor, int64_t now_ms, struct moni
         int64_t period_ms = period_of(monitor, i, now_ms);
         if (may_restart_empty(monitor, node))
             period_ms = earlier(period_ms, MISSING_MEMBER_PROBE_MS);
+        if (now_ms < monitor->link_check_until_ms)
+            period_ms = earlier(period_ms, MONITOR_SAMPLE_MS);
         if (!node->address[0])
             continue;
         if (!node->last_send_ms || now_ms - node->last_send_ms >= period_ms - period_ms / 10) {
@@ -396,6 +403,7 @@ static void schedule_probes(struct monitor *monitor, int64_t now_ms, struct moni
             actions->probes |= 1u << i;
         }
         actions->wake_ms = earlier(actions->wake_ms, node->last_send_ms + period_ms);
+        monitor_sample_link(monitor, i, now_ms, actions);
     }
 }
 
@@ -466,6 +474,7 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
     *ret_actions = (struct monitor_actions){.wake_ms = now_ms + SLOW_MS};
     monitor->group.registers_id = registers_id;
     monitor->group.sentinels = *sentinels;
+    monitor->stalled_ms = monitor_stalled_ms(monitor, now_ms);
     /* time during which this sentinel stalled does not count against the primary */
     if (now_ms - monitor->wake_ms > LATE_MS)
         monitor->served_ms = earlier(monitor->served_ms + now_ms - monitor->wake_ms, now_ms);
@@ -496,6 +505,7 @@ void monitor_build_request(const struct monitor *monitor, uint32_t node, struct 
     if (!monitor->nodes[node].reported_ms || monitor_is_ours(monitor, &monitor->nodes[node].last)) {
         ret_request->epoch = monitor->phase == MONITOR_PREPARE ? monitor->epoch : 0;
         ret_request->membership = monitor->membership;
+        monitor_report_links(monitor, node, &ret_request->links);
         ret_request->expects_slot_owner =
             monitor->map_entry.cluster && (monitor->map_entry.has_joined || monitor->was_in_cluster);
     }

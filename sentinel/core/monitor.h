@@ -23,7 +23,8 @@
  *
  * Unclean failover: if every in-sync member has replied and none has kept its incarnation, the member with the longest
  * log is promoted, and the membership records that writes may be lost. A member with an empty log is never promoted
- * this way. If some in-sync members do not reply, the shard waits for them or for the operator.
+ * this way. If some in-sync members do not reply, the shard waits for them or for the operator, unless one that
+ * has replied had synced every acknowledged write (replica/member/member_synced.c).
  *
  * Enrollment: while the register is empty, the monitor probes the configured nodes and invites their primary. The
  * primary creates a single membership that names this sentinel group, and the monitor stores it in the register
@@ -74,6 +75,19 @@ struct epoch_promise {
     uint64_t incarnation;
     struct log_position tail;
     bool is_synced;
+    uint64_t synced_version;
+};
+
+/* See monitor_links.c. */
+struct link_meter {
+    uint64_t process; /* the member's; 0 if it does not return samples */
+    uint32_t penalty, timely_samples;
+    bool is_in_flight, skips_probe;
+    int64_t sample_ms;                   /* when the last sample was sent */
+    int64_t stalled_before_ms;           /* the stalls of both processes until then */
+    int64_t member_stalled_ms;           /* from the last reply */
+    int64_t round_trip_ms;               /* falls at once, and rises slowly */
+    int64_t reached_ms, member_clock_ms; /* of the last sample that has returned */
 };
 
 struct monitor_node {
@@ -84,6 +98,7 @@ struct monitor_node {
     enum error_cause last_cause;
     int64_t clock_ahead_ms; /* offset of the node's wall clock from this sentinel's; set by the caller */
     struct epoch_promise promise;
+    struct link_meter link;
     int64_t same_since_ms; /* since when the node in `last` has been replying at this address */
     /* when this candidate address (monitor_locate.c) was last reported; 0 if it is not a candidate */
     int64_t reported_ms;
@@ -113,6 +128,7 @@ struct monitor {
     struct sentinel_group group;  /* this sentinel's group; `since` is unused */
     struct membership membership; /* the newest value that the register is known to have held; version 0 if none */
     struct monitor_map_entry map_entry; /* set by the caller */
+    uint64_t sentinel;                  /* random id of this process; set by the caller */
     enum monitor_phase phase;
     struct monitor_node nodes[MONITOR_NODES_MAX]; /* the members come first, in the order of the membership */
     uint32_t node_count;
@@ -121,10 +137,12 @@ struct monitor {
     uint64_t tombstone_version; /* version of the latest membership if it is a tombstone, else 0 */
     bool was_in_cluster;        /* a node has reported that it has joined as this shard */
     int64_t wake_ms;
-    int64_t phase_ms;     /* when the current phase started */
-    int64_t served_ms;    /* when the primary last reported that it serves, or when its epoch was first seen */
-    bool has_served;      /* the primary has served in this epoch */
-    int64_t suspected_ms; /* when the monitor left IDLE */
+    int64_t stalled_ms;          /* the total delay of all steps */
+    int64_t link_check_until_ms; /* all members are sampled until then */
+    int64_t phase_ms;            /* when the current phase started */
+    int64_t served_ms;           /* when the primary last reported that it serves, or when its epoch was first seen */
+    bool has_served;             /* the primary has served in this epoch */
+    int64_t suspected_ms;        /* when the monitor left IDLE */
     bool quorum_logged;
     struct monitor_vote votes[SENTINELS_MAX];
     int64_t polled_ms;

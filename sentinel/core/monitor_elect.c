@@ -18,7 +18,7 @@ static bool is_eligible(const struct monitor *monitor, uint32_t i)
 }
 
 /* Among equal disks, the old primary ranks last, because its failure may recur. A member that cannot reach the register
- * ranks next to last, for the same reason. */
+ * or has a lossy link ranks next to last, for the same reason. */
 static bool is_better(const struct monitor *monitor, uint32_t a, uint32_t b)
 {
     const struct monitor_node *first = &monitor->nodes[a], *second = &monitor->nodes[b];
@@ -29,18 +29,40 @@ static bool is_better(const struct monitor *monitor, uint32_t a, uint32_t b)
         return b == primary;
     if (first->last.register_unreachable != second->last.register_unreachable)
         return second->last.register_unreachable;
+    if ((first->link.penalty >= LINK_PENALTY_LOSSY) != (second->link.penalty >= LINK_PENALTY_LOSSY))
+        return first->link.penalty < second->link.penalty;
     if (first->last.priority != second->last.priority)
         return first->last.priority < second->last.priority;
     return log_position_is_after(first->promise.tail, second->promise.tail);
 }
 
-static bool has_lost_all(const struct monitor *monitor)
+static bool lacks_promise(const struct monitor *monitor)
 {
     const struct shard_config *config = &monitor->membership.config;
     for (uint32_t i = 0; i < config->count; i++)
-        if (config->members[i].in_sync && (!monitor->nodes[i].promise.is_given || monitor_has_all_writes(monitor, i)))
+        if (config->members[i].in_sync && !monitor->nodes[i].promise.is_given)
+            return true;
+    return false;
+}
+
+/* Returns whether no member that has promised has kept its incarnation, and no other member is needed. */
+static bool has_lost_all(const struct monitor *monitor)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    bool has_synced_log = false;
+    for (uint32_t i = 0; i < config->count; i++) {
+        const struct epoch_promise *promise = &monitor->nodes[i].promise;
+        if (monitor_has_all_writes(monitor, i))
             return false;
-    return true;
+        has_synced_log |= config->members[i].in_sync && promise->is_given && promise->tail.index &&
+                          promise->synced_version == config->version;
+    }
+    return has_synced_log || !lacks_promise(monitor);
+}
+
+bool monitor_skips_members(const struct monitor *monitor, uint32_t candidate)
+{
+    return !monitor_has_all_writes(monitor, candidate) && lacks_promise(monitor);
 }
 
 /* Picks the longest log, whether in sync or not. With a shorter log, the other members would have to discard their

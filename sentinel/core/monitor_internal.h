@@ -28,6 +28,19 @@ bool monitor_has_replied(const struct monitor_node *node, int64_t now_ms);
 /* Returns whether the status comes from a member of this shard that these sentinels monitor. */
 bool monitor_is_ours(const struct monitor *monitor, const struct node_status *status);
 
+/* --- monitor_links.c --- */
+
+enum { MONITOR_SAMPLE_MS = 100 }; /* the probe interval during a link check */
+
+/* Returns monitor->stalled_ms plus the delay of the next step. */
+int64_t monitor_stalled_ms(const struct monitor *monitor, int64_t now_ms);
+/* Call this for each status reply of a member. */
+void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const struct member_status *status,
+                       int64_t now_ms);
+/* Call this in each step. If a sample of nodes[i] is due, its probe in `actions` becomes one. */
+void monitor_sample_link(struct monitor *monitor, uint32_t i, int64_t now_ms, struct monitor_actions *actions);
+void monitor_report_links(const struct monitor *monitor, uint32_t receiver, struct link_ratings *ret_report);
+
 /* --- monitor_locate.c --- */
 
 /* Adds candidate addresses from a status reply: the member's own, and those in its copy of the membership, which it may
@@ -60,6 +73,8 @@ int monitor_candidate(const struct monitor *monitor);
 bool monitor_has_all_writes(const struct monitor *monitor, uint32_t i);
 /* Returns whether every member that could be a better choice than `candidate` has promised. */
 bool monitor_has_all_promises(const struct monitor *monitor, uint32_t candidate);
+/* Returns whether `candidate` has lost power, and an in-sync member that may not have has not promised. */
+bool monitor_skips_members(const struct monitor *monitor, uint32_t candidate);
 /* Builds the membership in which `candidate` is the primary. */
 void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct membership *ret_membership);
 

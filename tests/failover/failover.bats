@@ -37,3 +37,9 @@ run_rounds() {
     is_long
     KV_FAILOVER_FAULTS="hang slow" run_rounds 2
 }
+
+@test "a shard serves while one host's network fails in part" {
+    [ -z "${KV_FAILOVER_ROUNDS:-}" ] || skip "the other tests include these faults"
+    is_long
+    KV_FAILOVER_FAULTS="inbound large lossy" run_rounds 3
+}

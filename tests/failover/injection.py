@@ -11,6 +11,9 @@
   for hosts only:
     link      the host and one other host cannot reach each other, but all others reach both
     isolate   the host reaches only the clients, so a primary on it cannot learn that it has been replaced
+    inbound   the host's ports are closed, but its own connections work; outbound: the reverse
+    large     packets above 1,000 bytes are dropped
+    lossy     a fifth of the packets is dropped, in each direction
     power     the host disappears without closing its connections
     move      like power, but the host returns with a new IP address under the same name
 
@@ -23,9 +26,10 @@ import signal
 import socket
 import subprocess
 
-from cluster import DISK
+from cluster import DISK, NODE_PORT, SENTINEL_PORT
 
 TABLES = itertools.count()
+TO_SERVERS = f"tcp dport {{ {NODE_PORT}, {SENTINEL_PORT} }}"
 
 
 def kill(fault):
@@ -91,6 +95,31 @@ def link(fault):
 def isolate(fault):
     clients = socket.gethostbyname("clients")
     return dropping(fault.host, [f"ip saddr != {clients}"], [f"ip daddr != {clients}"])
+
+
+def inbound(fault):
+    return dropping(fault.host, [TO_SERVERS], [])
+
+
+def outbound(fault):
+    return dropping(fault.host, [], [TO_SERVERS])
+
+
+def losing(host, match):
+    """Drops packets in both directions. Outgoing ones vanish at the bridge, because TCP notices a local drop."""
+    table = f"netdev fault{next(TABLES)}"
+    chain = f'chain ingress {{ type filter hook ingress device "{host.name}" priority 0; ip protocol tcp {match} drop; }}'
+    subprocess.run(["nft", f"table {table} {{ {chain}; }}"], check=True)
+    yield from dropping(host, [match], [])
+    subprocess.run(["nft", f"delete table {table}"], check=True)
+
+
+def large(fault):
+    return losing(fault.host, "meta length > 1000")
+
+
+def lossy(fault):
+    return losing(fault.host, "numgen random mod 5 == 0")
 
 
 def resize(disk, size):
@@ -164,8 +193,9 @@ def renumber(host):
 
 OF_DAEMONS = ("kill", "pause", "restart", "cut", "deaf", "mute", "full")
 OF_HOSTS = ("link", "isolate", "power", "move")
+OF_NETWORKS = ("inbound", "outbound", "large", "lossy")
 QUICK_KINDS = OF_DAEMONS + OF_HOSTS
-KINDS = QUICK_KINDS + ("hang", "slow")
+KINDS = QUICK_KINDS + ("hang", "slow") + OF_NETWORKS
 
 
 class Fault:
@@ -176,7 +206,7 @@ class Fault:
         others = [host for host in cluster.hosts if host is not primary]
         self.kind, self.host = kind, primary if at_primary else rng.choice(others)
         self.target = target or rng.choice(("node", "node", "sentinel", "host", "host"))
-        if cluster.inside or kind in OF_HOSTS:
+        if cluster.inside or kind in OF_HOSTS + OF_NETWORKS:
             self.target = "host"
         self.daemons = self.host.daemons if self.target == "host" else [getattr(self.host, self.target)]
         self.other = rng.choice([host for host in cluster.hosts if host is not self.host])

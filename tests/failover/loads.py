@@ -153,6 +153,18 @@ class Ballast(SessionLines):
             self.change("set", f"{self.name}/{self.remaining.value}", bytes(256 << 10))
 
 
+class PageWriter(Load):
+    """Overwrites a file through a mount, with more data than fits into one packet."""
+
+    def __init__(self, name, mount):
+        super().__init__(name)
+        self.path = f"{mount.path}/{name}"
+
+    def step(self):
+        with open(os.open(self.path, os.O_WRONLY | os.O_CREAT), "wb", buffering=0) as file:
+            expect("the length", file.write(bytes(4096)), 4096)
+
+
 class MountLines(Lines):
     def __init__(self, name, mount):
         super().__init__(name)

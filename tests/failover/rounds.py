@@ -7,6 +7,9 @@ round injects one or two faults (injection.py). If the shard should tolerate the
 every client has made progress. The other rounds remove them at a random moment, possibly during a failover. The shard
 must then become healthy, and each node must have every acknowledged write. A seed reproduces the faults but not their
 timing.
+
+A single fault of a host's network lasts 10 s, and its round reports two targets: no pause of a writer exceeds 3 s, and
+at the end writes run at half their earlier rate or better. A miss is no error, because load can cause it.
 """
 import argparse
 import os
@@ -22,6 +25,8 @@ import loads
 import injection
 from cluster import BIN, TIMEOUT_S, Cluster, call, connect
 from harness import wait_until
+
+RESUME_S, RECOVER_S, RATE_S = 3, 10, 2
 
 
 class Clients(loads.ClientGroup):
@@ -43,7 +48,10 @@ class Clients(loads.ClientGroup):
             loads.Watcher("kv watch by the proxy", self.counters[2], [f"{BIN}/kv", "-s", proxy, "watch", "by-proxy"]),
             loads.Watcher("the mount's watcher", self.counters[1],
                           ["tail", "-n", "+1", "-s", "0.05", "-f", f"{first.path}/.kvfs/watch/by-nodes"])]
+        self.pages = loads.PageWriter("pages", first)
+        self.recoveries = {}  # for each category of rounds, the results of measure_recovery
         served = self.counters + self.lines + [
+            self.pages,
             holder, loads.Rival("the rival", second, holder), loads.MountReader("the mount's reader", self.lines[1], second),
             loads.MountReader("the reader behind the proxy", self.lines[1], proxied)]
         self.others = [loads.NodeReader(host, self.lines[0]) for host in cluster.hosts]
@@ -60,6 +68,32 @@ class Clients(loads.ClientGroup):
         wait_until(lambda: "waiting:3" in self.kv("info", "watch").split(), "the watchers have not started", TIMEOUT_S)
         for load in self.served + self.others:
             load.process.start()
+
+    def count_writes(self, seconds):
+        """Returns the number of large writes in this time, and the longest pause between them."""
+        first = last = self.pages.done.value
+        start = last_time = time.monotonic()
+        pause_s = 0
+        while (now := time.monotonic()) < start + seconds:
+            pause_s = max(pause_s, now - last_time)
+            if self.pages.done.value > last:
+                last, last_time = self.pages.done.value, now
+            time.sleep(0.02)
+        return last - first, pause_s
+
+    def measure_recovery(self, fault, writes_before):
+        pause_s = self.count_writes(RECOVER_S - RATE_S)[1]
+        writes, last_pause_s = self.count_writes(RATE_S)
+        results = self.recoveries.setdefault(f"{fault.kind}, {fault.role}", [])
+        results.append((max(pause_s, last_pause_s), writes / max(writes_before, 1)))
+
+    def report_recoveries(self):
+        if self.recoveries:
+            print(f"{'network fault':28} rounds  resumed in {RESUME_S} s (worst)  half the rate in {RECOVER_S} s (worst)")
+        for name, results in sorted(self.recoveries.items()):
+            pauses, rates = zip(*results)
+            print(f"{name:28} {len(results):6} {sum(pause <= RESUME_S for pause in pauses):14} ({max(pauses):.2f} s)"
+                  f" {sum(rate >= 0.5 for rate in rates):23} ({min(rates):4.0%})")
 
     def check_nodes(self, everything=False):
         """Checks that each node has every write acknowledged so far. A replica may need a moment."""
@@ -88,7 +122,7 @@ def is_tolerable(faults):
     """
     if any(fault.kind == "full" and fault.target != "sentinel" and (fault.role == "primary" or faults[1:]) for fault in faults):
         return False
-    if len(faults) > 1 and any(fault.kind == "link" for fault in faults):
+    if len(faults) > 1 and any(fault.kind in ("link", *injection.OF_NETWORKS) for fault in faults):
         return False
     return len({fault.host for fault in faults if fault.target != "node"}) <= 1
 
@@ -126,7 +160,9 @@ def run_round(cluster, clients, rng, kind, options, report):
     faults = [injection.Fault(rng, each, cluster, primary, rng.random() < odds) for each, odds in zip(kinds, (0.75, 0.3))]
     if kinds == ["hang"] and faults[0].target == "sentinel":  # a sentinel syncs only when it votes
         faults.append(injection.Fault(rng, "kill", cluster, primary, True, "node"))
-    awaited = rng.random() < 0.75 and is_tolerable(faults)
+    is_measured = len(faults) == 1 and kind in injection.OF_NETWORKS
+    writes_before = clients.count_writes(RATE_S)[0] if is_measured else 0
+    awaited = (rng.random() < 0.75 or is_measured) and is_tolerable(faults)
     between_s, duration_s = rng.choice((0, rng.random())), rng.uniform(0, 0.5 if awaited else 2)
     report(" and ".join(map(str, faults)) + (", until all are served" if awaited else f", for {duration_s:.1f} s"))
     loads.Load.disk_full.value = "full" in kinds
@@ -137,8 +173,10 @@ def run_round(cluster, clients, rng, kind, options, report):
     since = time.monotonic()
     if "full" in kinds:
         exhaust_log_space()
+    if is_measured:
+        clients.measure_recovery(faults[0], writes_before)
     if awaited:
-        clients.await_progress(lambda: no_in_sync_member_left(cluster, faults, since))
+        clients.await_progress(lambda: not is_measured and no_in_sync_member_left(cluster, faults, since))
     time.sleep(duration_s)
     for fault in rng.sample(faults, len(faults)):
         fault.remove()
@@ -176,6 +214,7 @@ def run_rounds(cluster, clients, options):
     print(f"{'longest pause of a client':28} rounds  median     most")
     for name, each in sorted(pauses.items()):
         print(f"{name:28} {len(each):6} {sorted(each)[len(each) // 2]:5.2f} s {max(each):6.2f} s")
+    clients.report_recoveries()
 
 
 def main():
@@ -190,7 +229,7 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--faults", nargs="+", choices=injection.KINDS, default=injection.KINDS)
     parser.add_argument("--quick", dest="faults", action="store_const", const=injection.QUICK_KINDS,
-                        help="without slow and hung disks, whose rounds take longest")
+                        help="without bad disks and partial network faults, whose rounds take longest")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}, sentinels {'in' if options.inside else 'beside'} the nodes", flush=True)

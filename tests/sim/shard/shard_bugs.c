@@ -1,6 +1,7 @@
 /* Injects bugs into replica/sync/shard.c and register_client.c. The linker redirects the member's calls to these
  * wrappers (--wrap in the Makefile).
  */
+#include "replica/member/member_internal.h"
 #include "tests/sim/shard/shard_internal.h"
 
 #define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
@@ -11,6 +12,7 @@ WRAPPED(shard_switch_over);
 WRAPPED(shard_tick);
 WRAPPED(shard_set_config);
 WRAPPED(register_client_swap);
+WRAPPED(switchover_to_better_link);
 
 void sim_bugs_on_start(struct member *member)
 {
@@ -22,6 +24,19 @@ void sim_bugs_on_start(struct member *member)
         member->shard.lease_until_ms = 0;
     if (sim_has_bug(SHARD_TRUSTS_FILE_COPY))
         member->identity.is_file_copy = false;
+}
+
+void sim_bugs_on_status(struct member_status *status)
+{
+    if (sim_has_bug(SHARD_LOAD_COUNTS_AS_LOSS))
+        status->link.stalled_ms = 0;
+    if (sim_has_bug(SHARD_AWAITS_EVERY_MEMBER))
+        status->synced_version = 0;
+}
+
+bool __wrap_switchover_to_better_link(struct member *member)
+{
+    return !sim_has_bug(SHARD_KEEPS_LOSSY_PRIMARY) && __real_switchover_to_better_link(member);
 }
 
 bool __wrap_shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_actions *actions)
@@ -62,6 +77,10 @@ void __wrap_shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions
 {
     if (sim_has_bug(SHARD_FORGETS_SWAP) && shard->first_index && now_ms - shard->proposed_ms >= SHARD_RETRY_MS)
         shard->proposed.version = 0;
+    for (uint32_t i = 0; i < shard->peer_count; i++) {
+        shard->peers[i].must_stay &= !sim_has_bug(SHARD_EXPELS_CANDIDATES);
+        shard->peers[i].is_lossy &= !sim_has_bug(SHARD_KEEPS_LOSSY_REPLICA);
+    }
     __real_shard_tick(shard, now_ms, actions);
 }
 

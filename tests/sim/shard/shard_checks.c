@@ -155,11 +155,14 @@ static void forget_beyond(uint32_t tail)
 static void check_unclean_failover(const struct shard_config *before, const struct shard_config *config)
 {
     for (const struct shard_member *member = before->members; member < before->members + before->count; member++) {
-        if (has_all_records(member) && before->cause != CAUSE_UNCLEAN_FAILOVER)
+        if (has_all_records(member) && before->cause != CAUSE_UNCLEAN_FAILOVER && !sim.is_durability_synced)
             sim_fail("epoch %" PRIu64 " starts with an unclean failover, although n%d has all records", config->epoch,
                      sim_node_of(member->node));
     }
     int primary = sim_holder_of(shard_config_find(config, config->primary));
+    if (sim.nodes[primary].member.options.syncs_writes && !sim.is_forced && !sim.result->counts.images &&
+        !sim_holds(sim.nodes[primary].disk.tail, sim.written))
+        sim_fail("n%d is elected without an acknowledged write, although its log counts as synced", primary);
     if (sim.nodes[primary].disk.is_old && !sim.is_forced &&
         has_incarnation(primary, shard_config_find(config, config->primary)))
         sim_fail("n%d is elected with an old image of its disk", primary);

@@ -126,12 +126,13 @@ void sim_send(struct message message)
         reply_as_another_store(&message);
     if (message.to < 0)
         return;
-    if (sim.cut_until_ms[message.from][message.to] > sim.now_ms)
+    int64_t fault_ms = sim_network_delay_ms(&message);
+    if (fault_ms < 0 || sim.cut_until_ms[message.from][message.to] > sim.now_ms)
         return;
     if (!message.run && message.to < FIRST_CLIENT)
         message.run = sim.processes[message.to].run;
     for (int copies = 1 + sim_maybe(sim.repeats); copies; copies--) {
-        int64_t delay_ms = 1 + sim_below(4) + sim.latency_ms[message.from] + sim.latency_ms[message.to];
+        int64_t delay_ms = fault_ms + 1 + sim_below(4) + sim.latency_ms[message.from] + sim.latency_ms[message.to];
         if (sim_maybe(message.kind == SWAP ? 3 * sim.slow : sim.slow))
             delay_ms += sim_below(sim.slowest_ms);
         if (message.kind == SWAP && sim.swaps_held_until_ms > sim.now_ms)

@@ -50,6 +50,8 @@ static void primary_reached_only_by_clients(void)
  * replace it. */
 static void primary_reaches_one_sentinel(void)
 {
+    if (sim_maybe(500)) /* as with sentinels that send no link ratings */
+        sim.nodes[sim_primary()].member.links.old_sentinel_until_ms = INT64_MAX;
     sim_cut_off(sim_primary(), 0, FIRST_SENTINEL, HORIZON_MS);
     sim_cut_off(sim_primary(), FIRST_SENTINEL + 1, ENDPOINTS, HORIZON_MS);
     expect_write(2 * FAILOVER_MS, "the primary was left with one sentinel");
@@ -245,10 +247,14 @@ void sim_run_failover_check(unsigned profile)
     static void (*const of_links[])(void) = {far_replica, large_record_on_a_slow_link, all_nodes_move};
     static void (*const of_partitions[])(void) = {primary_reached_only_by_clients, primary_reaches_one_sentinel};
     bool is_either = profile == SHARD_PROFILE_NO_SENTINELS;
+    sim_await_clean_links();
     pass(sim_below(100));
     sim.result->counts.faults++;
     if (profile == SHARD_PROFILE_SLOW_DISKS)
         check_bad_disks();
+    else if (sim.sentinel_count && (uint32_t)sim.node_count > sim.min_in_sync &&
+             (profile == SHARD_PROFILE_NETWORK || sim.nodes[0].member.options.syncs_writes))
+        sim_run_progress_check();
     else if (profile == SHARD_PROFILE_DISKS || (is_either && sim_maybe(500)))
         of_disks[sim_below(sizeof of_disks / sizeof *of_disks)]();
     else if (profile == SHARD_PROFILE_LINKS || is_either)

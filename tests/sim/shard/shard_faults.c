@@ -243,6 +243,13 @@ static void add_latency(void)
     sim_trace("* n%d has a round-trip time of %u ms", at, 2 * sim.latency_ms[at]);
 }
 
+static void fail_network(void)
+{
+    int at = pick_node();
+    enum network_fault_kind kind = sim_below(NETWORK_FAULT_KINDS);
+    sim_network_fail(at, kind, sim_after(sim_below(8000)));
+}
+
 static void slow_down_link(void)
 {
     int at = any_node();
@@ -368,6 +375,7 @@ static const struct {
     {swap_addresses, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2, 1}},
     {move_node, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2, 1}},
     {add_latency, {1, 0, 0, 0, 0, 0, 2, 0, 0, 6, 2, 1}},
+    {fail_network, {2, 0, 1, 1, 0, 1, 10, 1, 0, 4, 2, 1}},
     {slow_down_link, {1, 0, 0, 0, 0, 0, 2, 0, 0, 6, 2, 1}},
     {slow_down_disks, {1, 1, 1, 1, 1, 1, 0, 1, 1, 0, 3, 10}},
     {slow_down_disk, {1, 1, 1, 1, 1, 1, 0, 1, 1, 0, 3, 6}},

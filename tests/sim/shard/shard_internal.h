@@ -110,7 +110,9 @@ struct message {
     bool flag;
     bool serves, register_unreachable, is_busy, is_synced;
     enum disk_health disk_health;
-    struct ack ack; /* ACKNOWLEDGE */
+    struct ack ack;          /* ACKNOWLEDGE */
+    struct link_reply link;  /* STATUS_REPLY. A STATUS_REQUEST sets only sample_ms, and has its report in `bytes` */
+    uint64_t synced_version; /* STATUS_REPLY, APPEND */
     enum shard_role role;
     const struct membership *membership; /* from sim_intern; NULL in VALUE or STATUS_REPLY means failure */
     const struct membership *invitation; /* STATUS_REQUEST: `group` is the sender's sentinel group */
@@ -130,6 +132,16 @@ struct disk_faults {
     unsigned sync_ms;
     bool is_erratic;   /* sync_ms is only the maximum */
     uint64_t capacity; /* of the log, in records */
+};
+
+enum network_fault_kind { NETWORK_ACCEPTED, NETWORK_DIALED, NETWORK_SIZE_LIMIT, NETWORK_LOSS, NETWORK_FAULT_KINDS };
+
+struct network_fault {
+    enum network_fault_kind kind;
+    int node, sentinel; /* the host's endpoints; `sentinel` may be NOWHERE */
+    bool is_inbound, is_outbound;
+    int64_t until_ms;
+    int64_t stalled_until_ms[ENDPOINTS][ENDPOINTS][2]; /* by sender, receiver, and which of them has dialed */
 };
 
 struct waiter {
@@ -246,6 +258,7 @@ extern struct sim {
     struct monitor_settings settings;
     int64_t mount_lease_ms; /* the duration of a mount's lease */
     int64_t cut_until_ms[ENDPOINTS][ENDPOINTS];
+    struct network_fault network_fault;
     int64_t swaps_held_until_ms;      /* swaps from nodes are delayed until then */
     unsigned latency_ms[ENDPOINTS];   /* added to each message from or to the endpoint */
     int64_t transfer_until_ms[NODES]; /* the replica is receiving one large record */
@@ -369,6 +382,19 @@ void sim_disk_end_job(int at, uint32_t job);
 void sim_disk_interrupt(int at);
 void sim_disk_tick(int at);
 
+/* --- shard_network.c --- */
+
+/* Replaces the previous network fault. Chooses the directions and the host's sentinel at random. */
+void sim_network_fail(int node, enum network_fault_kind kind, int64_t end_ms);
+/* Returns the delay that the network fault adds to this message, or -1 if the message is dropped. */
+int64_t sim_network_delay_ms(const struct message *message);
+
+/* --- shard_progress_checks.c --- */
+
+/* Runs until the sentinels have cleared the penalties from the fault phase. */
+void sim_await_clean_links(void);
+void sim_run_progress_check(void);
+
 /* --- shard_requests.c --- */
 
 void sim_on_request(int at, const struct message *message);
@@ -395,6 +421,7 @@ void sim_links_close(int at);
 /* --- shard_bugs.c --- */
 
 void sim_bugs_on_start(struct member *member);
+void sim_bugs_on_status(struct member_status *status);
 
 /* --- shard_operator.c --- */
 

@@ -45,6 +45,7 @@ void sim_links_send(int at)
             continue;
         struct message message = message_on(at, to, APPEND);
         message.number = member->shard.committed;
+        message.synced_version = member_synced_version(member);
         message.sent_ms =
             member_is_primary(member) ? shard_heartbeat_ms(&member->shard, sim_clock_ms(at)) : sim_clock_ms(at);
         sim_send(message);
@@ -224,8 +225,11 @@ static void on_append(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
     struct member *member = &node->member;
-    const struct append append = {
-        .epoch = message->epoch, .heartbeat_ms = message->sent_ms, .committed = message->number};
+    const struct append append = {.epoch = message->epoch,
+                                  .heartbeat_ms = message->sent_ms,
+                                  .committed = message->number,
+                                  .end = sim_record_at(message->record)->index,
+                                  .synced_version = message->synced_version};
     struct ack ack = {0};
     if (!node->primary_link.is_accepted || node->primary_link.id != message->op ||
         node->primary_link.endpoint != message->from)

@@ -220,7 +220,10 @@ static void on_status_request(int at, const struct message *message)
     uint64_t promised = node->member.shard.promised;
     if (message->invitation)
         request.invitation = message->invitation->group;
+    if (message->bytes.len)
+        memcpy(&request.links, message->bytes.data, sizeof request.links);
     member_handle_status_request(&node->member, &request, sim_clock_ms(at), &status);
+    sim_bugs_on_status(&status);
     if (message->address)
         peer_search_hint(&node->search, message->address, sim_clock_ms(at));
     status.granted |= sim_has_bug(SHARD_GRANTS_UNSAVED) && status.promised > promised;
@@ -250,6 +253,8 @@ static void on_status_request(int at, const struct message *message)
                                            shard_config_count_in_sync(&status.membership.config) == 2),
                               .is_synced = status.is_synced || sim_has_bug(SHARD_ELECTS_UNSYNCED),
                               .role = status.role,
+                              .link = status.link,
+                              .synced_version = status.synced_version,
                               .promised = status.promised,
                               .incarnation = status.incarnation,
                               .position = sim_has_bug(SHARD_OUTDATED_SHOWS_LOG) ? node->member.shard.tail : status.tail,
@@ -269,6 +274,8 @@ const struct member_status *sim_status_in(const struct message *message)
     status->disk_health = message->disk_health;
     status->is_busy = message->is_busy;
     status->is_synced = message->is_synced;
+    status->link = message->link;
+    status->synced_version = message->synced_version;
     status->granted = message->flag;
     status->promised = message->promised;
     status->tail = message->position;
@@ -366,6 +373,7 @@ void sim_node_start(int at)
     node->knows_committed = sim_common(disk->knows_committed, disk->tail);
     member_init(&node->member, &node->host, &options, rng_next(&sim.rng), WALL_START_MS + sim.now_ms, sim_clock_ms(at));
     node->member.file = disk->file;
+    node->member.options.syncs_writes = sim.is_durability_synced || sim_has_bug(SHARD_TRUSTS_UNSYNCED_LOG);
     peer_search_init(&node->search, disk->file.node, node->member.process, sim_name_of(0), sim_clock_ms(at));
     sim_trace("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
     const struct member_log log = {sim_position_of(disk->tail), sim_synced_index(at),

@@ -229,14 +229,17 @@ static void probe_node(struct sentinel *sentinel, uint32_t i)
     int64_t now_ms = sim_clock_ms(sentinel->endpoint);
     int slot = -1;
     monitor_build_request(&sentinel->monitor, i, &request);
-    send_from(sentinel, (struct message){.kind = STATUS_REQUEST,
-                                         .to = sim_endpoint_at(address),
-                                         .target = address,
-                                         .reply_run = sim.processes[sentinel->endpoint].run,
-                                         .sent_ms = now_ms,
-                                         .epoch = request.epoch,
-                                         .membership = sim_intern(&request.membership),
-                                         .invitation = sim_intern(&(struct membership){.group = request.invitation})});
+    send_from(sentinel,
+              (struct message){.kind = STATUS_REQUEST,
+                               .to = sim_endpoint_at(address),
+                               .target = address,
+                               .reply_run = sim.processes[sentinel->endpoint].run,
+                               .sent_ms = now_ms,
+                               .epoch = request.epoch,
+                               .link.sample_ms = request.links.sample_ms,
+                               .bytes = sim_copy_bytes(bytes_make((const char *)&request.links, sizeof request.links)),
+                               .membership = sim_intern(&request.membership),
+                               .invitation = sim_intern(&(struct membership){.group = request.invitation})});
     for (int at = 0; at < MONITOR_NODES_MAX; at++) {
         if (sentinel->pending_probes[at].address == address)
             return;
@@ -403,6 +406,7 @@ void sim_sentinel_start(int endpoint)
         return;
     }
     monitor_init(&sentinel->monitor, &sim.settings, sim.traces ? on_event : NULL, sentinel, sim_clock_ms(endpoint));
+    sentinel->monitor.sentinel = (uint64_t)sim.processes[endpoint].run * ENDPOINTS + (uint64_t)endpoint;
     CHECK(registers_of(sentinel)->ops->watch(registers_of(sentinel), SIM_NAME, on_change, sentinel) == 0);
     set_timer(sentinel, TICK, 0);
     set_timer(sentinel, STEP, 0);

@@ -9,7 +9,8 @@
  * 1. Fault phase: the faults of shard_faults.c, on a network that delays, loses and duplicates messages. Clocks drift.
  * 2. Recovery phase: no faults. Within RECOVERY_MS, all nodes must be in sync and all clients must get replies. The
  *    operator acts only where the design requires manual action (shard_operator.c).
- * 3. Failover check: with default settings, one more fault and a time limit (shard_failover_checks.c).
+ * 3. Failover check: with default settings, one more fault and a time limit (shard_failover_checks.c,
+ *    shard_progress_checks.c).
  *
  * Invariants, checked after each step (shard_checks.c):
  *
@@ -18,7 +19,7 @@
  * - No reply and no mount's cache is older than an earlier reply.
  * - The register is linearizable.
  * - Committed writes may be lost only under a membership with CAUSE_UNCLEAN_FAILOVER. That cause is allowed only if
- *   every machine of the in-sync set has rebooted or been restored.
+ *   every machine of the in-sync set has rebooted or been restored, or if no acknowledged write is lost.
  * - No node truncates a record that it has seen committed, and no old disk image is elected.
  */
 #ifndef KV_TESTS_SIM_SHARD_SHARD_SIM_H
@@ -59,7 +60,7 @@
     X(SERVES_IN_SWITCHOVER, "switchover", 17, "a primary serves until its switchover is confirmed")                    \
     X(UNCLEAN_TOO_EARLY, "unclean failover", 3, "a truncated log is elected before all in-sync members are back")      \
     X(UNCLEAN_UNMARKED, "unclean failover", 20, "a truncated log is elected, and the failover is marked clean")        \
-    X(ALONE_TOO_EARLY, "in-sync set", 486,                                                                             \
+    X(ALONE_TOO_EARLY, "in-sync set", 619,                                                                             \
       "a primary drops its last replica without reaching a majority of sentinels")                                     \
     X(SKIPS_ADDRESS_CHECK, "copies", 20, "a clone does not check for its original")                                    \
     X(TRUSTS_FILE_COPY, "copies", 44, "a file copy replaces the member at any address")                                \
@@ -70,6 +71,12 @@
     X(DISCARDS_COMMITTED, "copies", 32, "a replica truncates committed records")                                       \
     X(ADMITS_FAR_MEMBER, "links", 2494, "a replica too slow for the lease stays in the in-sync set")                   \
     X(COUNTS_ONLY_RECORDS, "links", 33, "only a whole record counts as progress")                                      \
+    X(EXPELS_CANDIDATES, "links", 66, "a primary removes its last replicas although its own network has failed")       \
+    X(KEEPS_LOSSY_PRIMARY, "links", 270, "a primary with a lossy link does not switch over")                           \
+    X(KEEPS_LOSSY_REPLICA, "links", 198, "a replica with a lossy link stays in the in-sync set")                       \
+    X(LOAD_COUNTS_AS_LOSS, "links", 162, "the late replies of a busy primary count as packet loss")                    \
+    X(AWAITS_EVERY_MEMBER, "power failure", 74, "members with synced logs wait for a machine that stays off")          \
+    X(TRUSTS_UNSYNCED_LOG, "power failure", 38, "a failover skips a member although writes are not synced")            \
     X(NO_SEARCH, "addresses", 22, "members search for each other only at the membership's addresses")                  \
     X(GRANTS_UNSAVED, "disks", 11, "a member grants an epoch before its promise is on disk")                           \
     X(ACKS_UNSAVED, "disks", 11, "a replica acknowledges an epoch before its promise is on disk")                      \
@@ -100,6 +107,8 @@ struct shard_bug_info {
 
 /* The seed modulo SHARD_PROFILES selects a fault profile, which favours certain kinds of faults. */
 enum {
+    SHARD_PROFILE_MACHINES = 2,
+    SHARD_PROFILE_NETWORK = 6,
     SHARD_PROFILE_DISKS = 8,
     SHARD_PROFILE_LINKS,
     SHARD_PROFILE_NO_SENTINELS,

@@ -359,6 +359,71 @@ static void a_hung_primary_stays_if_min_in_sync_needs_it(void **state)
     assert_result(0, "b:1");
 }
 
+/* Advances while the sentinel reaches all members, and reports these penalties. */
+static void report_links(int64_t ms, uint32_t own, uint32_t others)
+{
+    struct member_status status;
+    for (int64_t end_ms = f.now_ms + ms; f.now_ms < end_ms; tick()) {
+        const struct status_request request = {
+            .membership = f.stored,
+            .invitation = f.stored.group,
+            .links = {.sentinel = 1,
+                      .reached_ms = f.now_ms,
+                      .down_after_ms = 500,
+                      .count = 3,
+                      .ratings = {{A, own, true}, {B, others, true}, {C, others, true}}}};
+        member_handle_status_request(&f.member, &request, f.now_ms, &status);
+    }
+}
+
+static void switch_back(void)
+{
+    assert_int_not_equal(f.stored.config.primary, A);
+    f.stored.config.version++;
+    f.stored.config.epoch++;
+    f.stored.config.primary = A;
+}
+
+static void loss_on_all_links_changes_nothing(void **state)
+{
+    (void)state;
+    start(A, true);
+    uint64_t version = f.stored.config.version;
+    report_links(5000, 2 * LINK_PENALTY_LOSSY, LINK_PENALTY_LOSSY);
+    assert_int_equal(f.stored.config.version, version);
+}
+
+static void loss_that_ends_with_each_switchover_doubles_the_hold_time(void **state)
+{
+    (void)state;
+    start(A, true);
+    report_links(1000, LINK_PENALTY_LOSSY, 0);
+    for (int64_t hold_ms = 60000; hold_ms <= 120000; hold_ms *= 2) {
+        report_links(10000, 0, 0);
+        switch_back();
+        report_links(hold_ms - 12000, LINK_PENALTY_LOSSY, 0);
+        assert_int_equal(f.stored.config.primary, A);
+        report_links(2000, LINK_PENALTY_LOSSY, 0);
+    }
+    report_links(10000, LINK_PENALTY_LOSSY, 0); /* this time the loss continues */
+    switch_back();
+    report_links(1000, LINK_PENALTY_LOSSY, 0);
+    assert_int_not_equal(f.stored.config.primary, A);
+}
+
+static void an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue(void **state)
+{
+    (void)state;
+    start(A, true);
+    report_links(100, 0, 0);
+    f.replicas[B].address = f.replicas[C].address = NULL;
+    member_advance_log(&f.member, f.member.shard.tail.index, f.member.shard.tail.index, f.now_ms);
+    advance(3400);
+    assert_int_equal(shard_config_count_in_sync(&f.stored.config), 2);
+    advance(600);
+    assert_int_equal(shard_config_count_in_sync(&f.stored.config), 1);
+}
+
 static void rejected_writes_cause_a_switchover_after_a_second_and_once_a_minute(void **state)
 {
     (void)state;
@@ -662,6 +727,9 @@ int main(void)
         cmocka_unit_test(a_primary_serves_again_if_its_switchover_loses_the_swap),
         cmocka_unit_test(a_monitored_primary_leaves_a_bad_disk_only_for_a_better_one),
         cmocka_unit_test(a_hung_primary_stays_if_min_in_sync_needs_it),
+        cmocka_unit_test(loss_on_all_links_changes_nothing),
+        cmocka_unit_test(loss_that_ends_with_each_switchover_doubles_the_hold_time),
+        cmocka_unit_test(an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue),
         cmocka_unit_test(rejected_writes_cause_a_switchover_after_a_second_and_once_a_minute),
         cmocka_unit_test(a_promotion_needs_the_promise_of_every_member_that_replies),
         cmocka_unit_test(a_promotion_fails_if_a_member_gets_writes_before_it_promises),

@@ -66,7 +66,7 @@ static void sync_reply_round_trips_with_its_membership(void **state)
 static void append_and_ack_round_trip(void **state)
 {
     (void)state;
-    struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0},
+    struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0},
                   append_to;
     struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true}, ack_to;
     struct buf buf = {0};
@@ -107,7 +107,8 @@ static void ack_of_an_older_replica_implies_the_default_lease(void **state)
 static void status_request_and_member_status_round_trip(void **state)
 {
     (void)state;
-    struct status_request request = {9, 8, sample_membership(), sample_membership().group, ":1", "t:2", true, true},
+    struct status_request request = {9,    8,  sample_membership(), sample_membership().group, ":1", "t:2", true,
+                                     true, {0}},
                           request_to;
     struct member_status status = {1,
                                    10,
@@ -143,7 +144,7 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_string_equal(request_to.sender_address, ":1");
     assert_string_equal(request_to.target_address, "t:2");
     assert_true(request_to.sender_is_serving && request_to.expects_slot_owner);
-    ASSERT_REJECTS_TRUNCATION(status_request_decode, buf, request_to, 5);
+    ASSERT_REJECTS_TRUNCATION(status_request_decode, buf, request_to, 6);
     assert_int_equal(member_status_encode(&buf, &status), 0);
     assert_int_equal(member_status_decode(buf_bytes(&buf), &status_to), 0);
     assert_true(status_to.is_serving && !status_to.granted && status_to.role == ROLE_PRIMARY);
@@ -156,7 +157,7 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_true(status_to.tls_expiry.at_s == 16 && status_to.tls_expiry.part == TLS_PART_AUTHORITY);
     assert_true(status_to.disk_health == DISK_FULL && status_to.is_busy && !status_to.is_synced);
     assert_true(status_to.reports_store && status_to.cluster == 17 && status_to.shard_number == 18);
-    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 5);
+    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 6);
 }
 
 static void invalid_membership_is_rejected(void **state)
@@ -200,6 +201,39 @@ static void addresses_follow_their_members(void **state)
     assert_string_equal(membership_address(&membership, 2), "y:1");
 }
 
+static void a_link_sample_fills_a_packet_in_both_directions(void **state)
+{
+    struct status_request request = {.links = {1, 2, 3, 4, 2, {{5, 6, false}, {7, 8, true}}}}, request_to;
+    struct member_status status = {.synced_version = 9, .link = {1, 2, 3, true}}, status_to;
+    struct buf buf = {0};
+    (void)state;
+    assert_int_equal(status_request_encode(&buf, &request), 0);
+    assert_true(buf.len > 1500);
+    assert_int_equal(status_request_decode(buf_bytes(&buf), &request_to), 0);
+    const struct link_ratings *links = &request_to.links;
+    assert_true(links->sentinel == 1 && links->sample_ms == 2 && links->reached_ms == 3 && links->down_after_ms == 4);
+    assert_true(links->count == 2 && links->ratings[1].node == 7 && links->ratings[1].penalty == 8 &&
+                links->ratings[1].is_reached);
+    buf.len = 0;
+    assert_int_equal(member_status_encode(&buf, &status), 0);
+    assert_true(buf.len > 1500);
+    assert_int_equal(member_status_decode(buf_bytes(&buf), &status_to), 0);
+    assert_true(status_to.synced_version == 9 && status_to.link.clock_ms == 1 && status_to.link.stalled_ms == 2 &&
+                status_to.link.sample_ms == 3 && status_to.link.wants_check);
+    buf_close(&buf);
+}
+
+static void an_append_carries_the_synced_version(void **state)
+{
+    struct append from = {.records = bytes_of("records"), .synced_version = 9}, to;
+    struct buf buf = {0};
+    (void)state;
+    assert_int_equal(append_encode(&buf, &from), 0);
+    assert_int_equal(append_decode(buf_bytes(&buf), &to), 0);
+    assert_true(to.synced_version == 9 && bytes_equal(to.records, from.records) && !to.part.len);
+    buf_close(&buf);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -211,6 +245,8 @@ int main(void)
         cmocka_unit_test(status_request_and_member_status_round_trip),
         cmocka_unit_test(invalid_membership_is_rejected),
         cmocka_unit_test(addresses_follow_their_members),
+        cmocka_unit_test(a_link_sample_fills_a_packet_in_both_directions),
+        cmocka_unit_test(an_append_carries_the_synced_version),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

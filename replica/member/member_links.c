@@ -1,0 +1,184 @@
+/* Decides whose network is at fault when replication stalls. A primary cannot tell that by itself, so it follows the
+ * majority of the sentinels' link reports (sentinel/core/monitor_links.c). No safety guarantee depends on them.
+ *
+ * - An unresponsive replica that a failover or min_in_sync needs stays in the set until the sentinels have confirmed
+ *   the primary. Otherwise the primary's lease expires, and the sentinels promote that replica.
+ * - A replica with a lossy link is kept out of the set.
+ * - A primary with a lossy link switches over.
+ */
+#include "replica/member/member_internal.h"
+
+enum {
+    SUSPECT_MS = 2 * SHARD_HEARTBEAT_MS, /* a replica without progress for this long starts a link check */
+    CHECK_MS = 1200,                     /* longer than the interval of any sentinel's probes */
+    REPORT_MS = 2000,                    /* how long a report counts */
+    FAILOVER_MS = 3000,                  /* the time that a failover gets in addition to down-after */
+    SWITCHOVER_ATTEMPTS = 5,             /* within one hold time */
+    CONFIRM_MS = 5000,                   /* loss that the primary's traffic has caused is no longer reported by then */
+    HOLD_MS = 60000,
+    HOLD_MS_MAX = 64 * HOLD_MS,
+};
+
+static int64_t stalled_ms(const struct member *member)
+{
+    int64_t gap_ms = member->links.tick_ms ? member->now_ms - member->links.tick_ms : 0;
+    return member->links.stalled_ms + (gap_ms > 2 * SHARD_TICK_MS ? gap_ms : 0);
+}
+
+struct link_reply links_handle_report(struct member *member, const struct link_ratings *report)
+{
+    struct member_links *links = &member->links;
+    struct received_report *entry = links->reports; /* this sentinel's previous report, or else the oldest */
+    for (int i = 1; i < SENTINELS_MAX && entry->report.sentinel != report->sentinel; i++)
+        if (links->reports[i].report.sentinel == report->sentinel || links->reports[i].recv_ms < entry->recv_ms)
+            entry = &links->reports[i];
+    if (report->sentinel) {
+        *entry = (struct received_report){*report, member->now_ms};
+        links->down_after_ms = report->down_after_ms;
+    } else {
+        links->old_sentinel_until_ms = member->now_ms + REPORT_MS;
+    }
+    return (struct link_reply){.clock_ms = member->now_ms,
+                               .stalled_ms = stalled_ms(member),
+                               .sample_ms = report->sample_ms,
+                               .wants_check = member->now_ms < links->check_until_ms};
+}
+
+/* --- the sentinels' votes --- */
+
+/* One sentinel's ratings of this member and of another. */
+struct comparison {
+    struct link_rating own, other;
+    bool has_reached_self; /* since the time in question */
+};
+
+static bool reaches_other(struct comparison c) { return c.other.is_reached; }
+static bool finds_self_lossy(struct comparison c) { return c.own.penalty >= LINK_PENALTY_LOSSY; }
+static bool doubts_self(struct comparison c) { return c.own.penalty > c.other.penalty; }
+static bool is_much_worse(struct link_rating a, struct link_rating b)
+{
+    return a.penalty >= LINK_PENALTY_LOSSY && b.is_reached && b.penalty <= 1;
+}
+static bool blames_self(struct comparison c) { return is_much_worse(c.own, c.other); }
+static bool blames_other(struct comparison c) { return is_much_worse(c.other, c.own); }
+/* A link that is recovering has a penalty just below the limit. */
+static bool still_blames_other(struct comparison c)
+{
+    return c.other.penalty >= LINK_PENALTY_LOSSY - 1 && !finds_self_lossy(c);
+}
+static bool confirms_self(struct comparison c)
+{
+    return c.has_reached_self && !(c.other.is_reached && c.other.penalty < c.own.penalty);
+}
+
+static struct link_rating rating_of(const struct link_ratings *report, uint64_t node)
+{
+    for (uint32_t i = 0; i < report->count; i++)
+        if (report->ratings[i].node == node)
+            return report->ratings[i];
+    return (struct link_rating){0};
+}
+
+static bool has_majority(const struct member *member, bool (*votes_yes)(struct comparison), uint64_t other,
+                         int64_t since_ms)
+{
+    uint32_t votes = 0;
+    for (int i = 0; i < SENTINELS_MAX; i++) {
+        const struct link_ratings *report = &member->links.reports[i].report;
+        if (report->sentinel && member->now_ms - member->links.reports[i].recv_ms < REPORT_MS)
+            votes += votes_yes((struct comparison){rating_of(report, member->file.node), rating_of(report, other),
+                                                   report->reached_ms >= since_ms});
+    }
+    return member_is_monitored(member) && votes > member->file.membership.group.sentinels.count / 2;
+}
+
+bool links_is_better(const struct member *member, uint64_t node) { return has_majority(member, blames_self, node, 0); }
+
+/* --- the in-sync set --- */
+
+static bool is_unreachable(const struct member *member, const struct shard_peer *peer)
+{
+    return peer->is_slow || member->now_ms - peer->ack_ms >= SUSPECT_MS;
+}
+
+/* Counts only members that have replied in this epoch. If no two members reach each other, failovers must end. */
+static uint32_t count_reached_only_by_sentinels(const struct member *member)
+{
+    const struct shard *shard = &member->shard;
+    uint32_t count = 0;
+    for (const struct shard_peer *peer = shard->peers; peer < shard->peers + shard->peer_count; peer++)
+        count +=
+            peer->incarnation && is_unreachable(member, peer) && has_majority(member, reaches_other, peer->node, 0);
+    return count;
+}
+
+static bool must_stay_in_sync(const struct member *member, const struct shard_peer *peer)
+{
+    const struct member_links *links = &member->links;
+    uint32_t needed = member->options.min_in_sync > 2 ? member->options.min_in_sync : 2;
+    int64_t failed_ms = shard_peer_failed_ms(peer);
+    if (!member_is_monitored(member) || !links->down_after_ms || member->now_ms < links->old_sentinel_until_ms ||
+        shard_config_count_in_sync(&member->shard.config) > needed || peer->has_closed ||
+        member->now_ms - failed_ms < SUSPECT_MS ||
+        member->now_ms - failed_ms >= links->down_after_ms + shard_scale_ms(&member->options.times, FAILOVER_MS))
+        return false;
+    return !has_majority(member, confirms_self, peer->node, failed_ms + SUSPECT_MS) ||
+           (has_majority(member, reaches_other, peer->node, 0) && count_reached_only_by_sentinels(member) >= needed);
+}
+
+static void check_replica(struct member *member, struct shard_peer *peer)
+{
+    const struct shard_member *entry = shard_config_find(&member->shard.config, peer->node);
+    bool is_in_sync = entry && entry->in_sync;
+    bool is_lossy = has_majority(member, peer->is_lossy ? still_blames_other : blames_other, peer->node, 0);
+    if (is_in_sync && member->now_ms - shard_peer_failed_ms(peer) >= SUSPECT_MS)
+        member->links.check_until_ms = member->now_ms + CHECK_MS;
+    if (is_lossy && !peer->is_lossy)
+        member_log(member, LOG_LEVEL_WARNING, "the sentinels report packet loss at %s",
+                   membership_address(&member->file.membership, peer->node));
+    peer->is_lossy = is_lossy;
+    bool is_target = member->switchover.target == peer->node && links_is_better(member, peer->node);
+    peer->must_stay = is_in_sync && (is_target || must_stay_in_sync(member, peer));
+    if (peer->must_stay || has_majority(member, doubts_self, peer->node, 0))
+        member->shard.yields_until_ms = member->now_ms + shard_scale_ms(&member->options.times, SHARD_STUCK_MS);
+}
+
+/* --- switchover --- */
+
+/* If the primary's own traffic causes the loss, every new primary suffers it too. A member therefore switches over once
+ * per hold time, which doubles, unless the loss has continued while it was a replica. */
+static void check_own_link(struct member *member)
+{
+    struct member_links *links = &member->links;
+    int64_t elapsed_ms = member->now_ms - links->switchover_ms;
+    if (!member_is_primary(member)) {
+        if (member->shard.config.primary != member->file.node)
+            links->attempts_left = 0;
+        if (links->hold_ms && member->now_ms - links->primary_ms >= CONFIRM_MS &&
+            has_majority(member, finds_self_lossy, 0, 0))
+            links->hold_ms = 0;
+        return;
+    }
+    links->primary_ms = member->now_ms;
+    if ((elapsed_ms < links->hold_ms && !links->attempts_left) || !has_majority(member, finds_self_lossy, 0, 0) ||
+        !switchover_to_better_link(member))
+        return;
+    member_log(member, LOG_LEVEL_WARNING,
+               "the sentinels report packet loss at this primary: switching over to a replica");
+    if (elapsed_ms >= links->hold_ms) {
+        bool is_relapse = links->hold_ms && elapsed_ms < 2 * HOLD_MS_MAX;
+        links->hold_ms = !is_relapse ? HOLD_MS : links->hold_ms < HOLD_MS_MAX ? 2 * links->hold_ms : HOLD_MS_MAX;
+        links->switchover_ms = member->now_ms;
+        links->attempts_left = SWITCHOVER_ATTEMPTS;
+    }
+    links->attempts_left--;
+}
+
+void links_tick(struct member *member)
+{
+    member->links.stalled_ms = stalled_ms(member);
+    member->links.tick_ms = member->now_ms;
+    for (uint32_t i = 0; member_is_primary(member) && i < member->shard.peer_count; i++)
+        check_replica(member, &member->shard.peers[i]);
+    check_own_link(member);
+}
