@@ -8,7 +8,7 @@ every client has made progress. The other rounds remove them at a random moment,
 must then become healthy, and each node must have every acknowledged write. A seed reproduces the faults but not their
 timing.
 
-A single fault of a host's network lasts 10 s, and its round reports two targets: no pause of a writer exceeds 3 s, and
+A single fault of a host's network lasts 10 s, and its round reports two targets: a mount writes again within 3 s, and
 at the end writes run at half their earlier rate or better. A miss is no error, because load can cause it.
 """
 import argparse
