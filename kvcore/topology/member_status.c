@@ -69,7 +69,11 @@ int status_request_encode(struct buf *out, const struct status_request *request)
         rc = peer_codec_put_bytes(out, bytes_of(request->target_address));
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, request->sender_is_serving, request->expects_slot_owner);
-    return rc < 0 ? rc : link_ratings_encode(out, &request->links);
+    if (rc == 0)
+        rc = link_ratings_encode(out, &request->links);
+    if (rc == 0)
+        rc = PEER_CODEC_PUT(out, request->candidate);
+    return rc < 0 ? rc : membership_encode_quorums(out, &request->membership);
 }
 
 int status_request_decode(struct bytes bytes, struct status_request *ret_request)
@@ -89,6 +93,8 @@ int status_request_decode(struct bytes bytes, struct status_request *ret_request
     ret_request->sender_is_serving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     ret_request->expects_slot_owner = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     link_ratings_decode(&decode, &ret_request->links);
+    ret_request->candidate = peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
+    membership_decode_quorums(&decode, &ret_request->membership);
     return peer_codec_end(&decode);
 }
 
@@ -113,7 +119,9 @@ int member_status_encode(struct buf *out, const struct member_status *status)
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, status->cluster, status->shard_number, status->is_shard_member, status->empty_state,
                             status->synced_version);
-    return rc < 0 ? rc : link_reply_encode(out, &status->link);
+    if (rc == 0)
+        rc = link_reply_encode(out, &status->link);
+    return rc < 0 ? rc : membership_encode_quorums(out, &status->membership);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -160,5 +168,6 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
         return peer_codec_end(&decode);
     ret_status->synced_version = decode_varint(&decode);
     link_reply_decode(&decode, &ret_status->link);
+    membership_decode_quorums(&decode, &ret_status->membership);
     return peer_codec_end(&decode);
 }

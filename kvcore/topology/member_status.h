@@ -60,6 +60,7 @@ struct status_request {
     bool sender_is_serving;                    /* the sender is a serving primary */
     bool expects_slot_owner; /* the sender is a sentinel, whose slot map has a shard with data at this address */
     struct link_ratings links;
+    uint64_t candidate; /* without sentinels: the member that requests `epoch`; 0 from an earlier release */
 };
 
 /* A member's own view of its state. */

@@ -78,11 +78,19 @@ void membership_clear_address(struct membership *membership, uint64_t node)
         memset(membership->addresses[i], 0, MEMBER_ADDRESS_BYTES);
 }
 
+static void remove_voter(struct quorum *quorum, uint32_t at)
+{
+    uint32_t below = (1u << at) - 1;
+    quorum->voters = (quorum->voters & below) | (quorum->voters >> 1 & ~below);
+}
+
 void membership_remove(struct membership *membership, uint64_t node)
 {
     uint32_t i = index_of(&membership->config, node);
     if (i == membership->config.count)
         return;
+    remove_voter(&membership->quorum, i);
+    remove_voter(&membership->next_quorum, i);
     size_t following = --membership->config.count - i;
     memmove(&membership->config.members[i], &membership->config.members[i + 1],
             following * sizeof membership->config.members[0]);
@@ -161,6 +169,26 @@ void membership_decode(struct decode *decode, struct membership *ret_membership)
     config->cause = (enum epoch_cause)decode_varint_to(decode, CAUSE_UNCLEAN_FAILOVER);
     config->old_primary = decode_varint(decode);
     sentinel_group_decode(decode, &ret_membership->group);
+}
+
+int membership_encode_quorums(struct buf *out, const struct membership *membership)
+{
+    return PEER_CODEC_PUT(out, membership->quorum.voters, membership->quorum.size, membership->next_quorum.voters,
+                          membership->next_quorum.size);
+}
+
+static struct quorum decode_quorum(struct decode *decode, uint32_t count)
+{
+    uint32_t voters = (uint32_t)decode_varint_to(decode, (1u << count) - 1);
+    return (struct quorum){voters, (uint32_t)decode_varint_to(decode, (uint64_t)__builtin_popcount(voters))};
+}
+
+void membership_decode_quorums(struct decode *decode, struct membership *membership)
+{
+    if (!peer_codec_has_more(decode))
+        return;
+    membership->quorum = decode_quorum(decode, membership->config.count);
+    membership->next_quorum = decode_quorum(decode, membership->config.count);
 }
 
 int membership_to_value(const struct membership *membership, uint64_t request, struct buf *bytes,

@@ -67,11 +67,18 @@ struct sentinel_group {
     struct sentinel_list sentinels;
 };
 
+/* Any `size` of the voters form a quorum (replica/sync/quorum.h). Zeroed means none. */
+struct quorum {
+    uint32_t voters; /* bit i stands for config.members[i] */
+    uint32_t size;
+};
+
 struct membership {
     uint64_t shard; /* the shard's random id; 0 for no shard */
     struct shard_config config;
     char addresses[SHARD_MEMBERS_MAX][MEMBER_ADDRESS_BYTES]; /* HOST:PORT of config.members[i] */
     struct sentinel_group group;
+    struct quorum quorum, next_quorum; /* only without sentinels; next_quorum only during a change */
 };
 
 /* Returns the address of a member (borrowed), or "" if there is no such member. */
@@ -114,6 +121,9 @@ uint64_t shard_config_next_version(const struct shard_config *before, uint64_t e
 int membership_encode(struct buf *out, const struct membership *membership);
 /* Sets decode->bad if the bytes are not a valid membership. */
 void membership_decode(struct decode *decode, struct membership *ret_membership);
+/* The same two functions for the quorums. Earlier releases lack them, so they follow the older fields of a message. */
+int membership_encode_quorums(struct buf *out, const struct membership *membership);
+void membership_decode_quorums(struct decode *decode, struct membership *membership);
 /* The same two functions for a sentinel group alone. */
 int sentinel_group_encode(struct buf *out, const struct sentinel_group *group);
 void sentinel_group_decode(struct decode *decode, struct sentinel_group *ret_group);

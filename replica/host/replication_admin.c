@@ -420,8 +420,10 @@ static void forget(struct replication *replication, struct conn *conn, const str
         replication_reject(
             conn, message->id, -EBUSY,
             "forget: that member is still connected or in sync; run `kv replicaof none` there to make it leave");
+    else if (!member_has_quorum(&replication->member))
+        replication_reject(conn, message->id, -EBUSY, "forget: %s", MEMBER_NO_QUORUM_TEXT);
     else {
-        membership_clear_address(membership, membership->config.members[i].node);
+        member_forget(&replication->member, membership->config.members[i].node);
         reply_text(conn, message->id, "forgotten");
     }
 }

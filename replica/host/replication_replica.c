@@ -113,8 +113,10 @@ static void on_append(struct primary_link *link, const struct append *append, st
     ret_ack->matched = link->state == PRIMARY_LINK_STREAMING ? replication->member.shard.tail.index : 0;
     ret_ack->synced = replication->member.shard.synced;
     ret_ack->heartbeat_ms = append->heartbeat_ms;
-    if (append->membership.len)
+    if (append->membership.len) {
         membership_decode(&decode, &membership);
+        membership_decode_quorums(&decode, &membership);
+    }
     if (append->membership.len && !decode.bad)
         member_adopt(&replication->member, &membership, clock_now_ms());
     if (link->state == PRIMARY_LINK_STREAMING)

@@ -34,7 +34,12 @@ static void release_replies(struct replication *replication)
 {
     const struct member *member = &replication->member;
     struct store *store = &replication->engine->store;
-    role_set_readonly(&store->role, member->rejects_writes ? replication->min_in_sync_error : NULL);
+    const char *readonly_reason = NULL;
+    if (member->rejects_writes)
+        readonly_reason = !member_has_quorum(member) && member_count_in_sync(member) >= member->options.min_in_sync
+                              ? MEMBER_NO_QUORUM_TEXT
+                              : replication->min_in_sync_error;
+    role_set_readonly(&store->role, readonly_reason);
     uint64_t committed = member_releasable_index(member, store_session_only_end(store));
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;

@@ -8,6 +8,7 @@ enum {
     TICKS_PER_HEARTBEAT = SHARD_HEARTBEAT_MS / SHARD_TICK_MS,
     TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
     TICKS_PER_COMMIT_SAVE = 5,
+    INVITATION_MS = 3000,
 };
 
 void member_init(struct member *member, struct member_host *host, const struct member_options *options, uint64_t seed,
@@ -64,6 +65,7 @@ void member_bootstrap(struct member *member, uint64_t node, const char *address,
     CHECK(membership_set_address(&file->membership, node, file->incarnation, address));
     config->members[0].in_sync = true;
     config->primary = node;
+    quorum_set_default(&file->membership, 1);
     config->epoch = log->tail.epoch + 1;
     config->version = shard_config_next_version(config, config->epoch);
     member_save(member);
@@ -95,6 +97,7 @@ void member_leave(struct member *member)
     member->file = (struct shard_file){.incarnation = member->file.incarnation};
     member->shard = (struct shard){0};
     member->save = (struct member_save){0};
+    member->vote = (struct member_vote){0};
     member->blocked_reason[0] = '\0';
     member->identity = (struct member_identity){0};
     member->sync_goal = (struct sync_goal){0};
@@ -238,9 +241,14 @@ static void handle_invitation(struct member *member, const struct sentinel_group
         member->unsaved)
         return;
     struct membership membership = member->file.membership;
+    /* The register replaces the quorum, so every promotion must first come to need this node's vote. */
+    member->invited_until_ms = member->now_ms + INVITATION_MS;
+    if (!quorum_is_met(&membership, quorum_bit(&membership, member->file.node)))
+        return;
     membership.config.version =
         invitation->since > membership.config.version ? invitation->since : membership.config.version + 1;
     membership.group = *invitation;
+    membership.quorum = membership.next_quorum = (struct quorum){0};
     membership.group.since = membership.config.version;
     member_stage(member, &membership);
 }
@@ -253,12 +261,13 @@ void member_handle_status_request(struct member *member, const struct status_req
     if (is_ours)
         member_install_membership(member, &request->membership, false);
     if (is_ours && request->leaving_node && request->leaving_node != member->file.node && member_is_primary(member))
-        membership_clear_address(&member->file.membership, request->leaving_node);
+        member_forget(member, request->leaving_node);
     if (member->in_shard)
         handle_invitation(member, &request->invitation);
     if (is_ours && request->epoch &&
         request->membership.group.registers_id == member->file.membership.group.registers_id)
-        granted = member_promise(member, request->epoch);
+        granted = request->candidate ? vote_grant(member, request->epoch, request->candidate)
+                                     : member_promise(member, request->epoch);
     *ret_status = member_get_status(member);
     ret_status->granted = granted;
     if (is_ours && member_is_monitored(member) &&
@@ -290,7 +299,7 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     links_tick(member);
     synced_tick(member);
     shard_tick(&member->shard, now_ms, &actions);
-    if ((member->file.next_incarnation && !member->unsaved) ||
+    if ((member->file.next_incarnation && !member->unsaved) || member_is_quorum_stale(member) ||
         (member->ticks % TICKS_PER_SECOND == 0 && member_is_membership_stale(member)))
         shard_renew(&member->shard, now_ms, &actions);
     member_run_actions(member, &actions);

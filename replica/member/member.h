@@ -5,6 +5,7 @@
  *    member.c              the events
  *    member_config.c       the membership, and the actions of shard.h
  *    member_poll.c         polls of the other members: at a start, before a removal, for a promotion
+ *    member_vote.c         without sentinels: votes, and the epochs that a primary may begin
  *    member_switchover.c   a planned change of primary
  *    member_addresses.c    corrects the addresses of members that have moved
  *    member_identity.c     clones, restored disks, and committed records that must not be discarded
@@ -37,6 +38,7 @@
 #include "replica/member/peer_search.h"
 #include "replica/member/register_client.h"
 #include "replica/sync/election.h"
+#include "replica/sync/quorum.h"
 #include "replica/sync/shard.h"
 #include "replica/sync/shard_file.h"
 #include "replica/sync/sync_codec.h"
@@ -45,6 +47,10 @@
     "the replica has committed records that the primary lacks; an old disk may have been restored. To keep them, "     \
     "stop the "                                                                                                        \
     "primary and run `kv promote --force` at the replica. To discard them, run `kv replicaof --force PRIMARY` there"
+
+#define MEMBER_NO_QUORUM_TEXT                                                                                          \
+    "too few of the members that min-in-sync has counted so far are in sync, and the others may have another "         \
+    "primary. Start them, or run `kv promote --force` at this node"
 
 struct member;
 
@@ -125,9 +131,15 @@ struct member_poll {
     int64_t due_ms;                 /* when the next periodic poll is due */
     uint64_t cleared;               /* this version may be written: a poll found nothing newer than its predecessor */
     uint64_t rejected_for;          /* the epoch that a replica has promised to another node */
-    uint64_t promise_seen;          /* the highest promotion epoch that a poll has seen promised */
-    int64_t promise_seen_ms;        /* when promise_seen was first seen */
+    uint64_t epoch;                 /* the epoch that this poll asks the members to promise, or 0 */
     char awaited[ERROR_TEXT_BYTES]; /* the members that the start is waiting for, as last logged */
+};
+
+struct member_vote {
+    uint64_t epoch, candidate; /* this process's last vote */
+    uint64_t won;              /* this node may continue from this epoch; 0 for none */
+    uint64_t seen;             /* the highest epoch of a candidate that a poll has seen promised */
+    int64_t seen_ms;           /* when it was first seen */
 };
 
 enum promotion_phase {
@@ -231,6 +243,7 @@ struct member {
     struct member_save save;
     struct member_identity identity;
     struct member_poll poll;
+    struct member_vote vote;
     struct member_promotion promotion;
     struct member_switchover switchover;
     struct member_links links;
@@ -239,8 +252,10 @@ struct member {
     int64_t now_ms;         /* the time of the current step */
     int64_t wall_offset_ms; /* the wall clock minus now_ms, as of the start */
     uint64_t random;
+    uint64_t forgotten[SHARD_MEMBERS_MAX]; /* members that this primary will remove */
     unsigned ticks;
     int64_t progress_ms;      /* when heartbeats were last sent from within a long operation */
+    int64_t invited_until_ms; /* until then, the primary prepares to enroll with sentinels */
     uint64_t corrected_in;    /* the version of the membership in which this node last corrected an address */
     bool may_lose_writes;     /* acknowledged writes may be missing in the next epoch */
     bool first_record_failed; /* the epoch's first record could not be written yet */
@@ -329,6 +344,8 @@ void member_promote(struct member *member, bool forced, bool unmonitors, int64_t
 /* Starts a switchover to `node`, or to the best replica if `node` is 0. Returns false if no such replica can take
  * over. */
 bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms);
+/* Makes the primary remove this member once it is disconnected and out of sync. */
+void member_forget(struct member *member, uint64_t node);
 /* Allows this replica to discard committed records that its primary lacks. */
 void member_allow_truncation(struct member *member);
 /* Sends the request to all members in request->membership except `self`, and ignores the replies. */
@@ -369,6 +386,10 @@ bool member_has_primary(const struct member *member, int64_t now_ms);
 enum disk_health member_disk_health(const struct member *member);
 /* Returns the number of members that are in sync in both the current and the proposed configuration. */
 uint32_t member_count_in_sync(const struct member *member);
+/* Returns whether those members contain a quorum. Always true with sentinels. */
+bool member_has_quorum(const struct member *member);
+/* Returns whether they contain a quorum, and also satisfy min_in_sync. */
+bool member_has_enough_in_sync(const struct member *member);
 /* Returns the index up to which a primary may release replies, or 0. `session_only_end` comes from
  * store_session_only_end. */
 uint64_t member_releasable_index(const struct member *member, uint64_t session_only_end);

@@ -27,6 +27,27 @@ static void set_own_address(const struct member *member, struct membership *memb
         (void)membership_set_address(membership, file->node, file->incarnation, address);
 }
 
+void member_cancel_forget(struct member *member, uint64_t node)
+{
+    for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++)
+        if (member->forgotten[i] == node)
+            member->forgotten[i] = 0;
+}
+
+void member_forget(struct member *member, uint64_t node)
+{
+    struct membership *membership = &member->file.membership;
+    if (quorum_is_met(membership, quorum_bit(membership, member->file.node)))
+        membership_clear_address(membership, node); /* otherwise polls need the address while the member votes */
+    member_cancel_forget(member, node);
+    for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++) {
+        if (!shard_config_find(&membership->config, member->forgotten[i])) {
+            member->forgotten[i] = node;
+            return;
+        }
+    }
+}
+
 /* Returns whether this disconnected member has left the shard, or another member is connected from its address. In the
  * second case the member has lost its disk, and its id will not return. A node that disconnects just before its first
  * admission is gone too: its address is unknown, so a restarted primary would wait for it and could never poll it. */
@@ -37,6 +58,9 @@ static bool is_gone(const struct member *member, const struct membership *member
     struct member_replica replica;
     if (config->members[at].in_sync)
         return !membership->addresses[at][0] && !(before && before->in_sync);
+    for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++)
+        if (member->forgotten[i] == config->members[at].node)
+            return true;
     for (uint32_t i = 0; i < config->count; i++)
         if (member->host->find_replica(member->host, config->members[i].node, &replica) &&
             strcmp(replica.address, membership->addresses[at]) == 0)
@@ -44,12 +68,44 @@ static bool is_gone(const struct member *member, const struct membership *member
     return !membership->addresses[at][0];
 }
 
+static bool is_voter(const struct membership *membership, uint32_t at)
+{
+    return (membership->quorum.voters | membership->next_quorum.voters) >> at & 1;
+}
+
+/* Moves the quorum towards the present members and min_in_sync. Returns whether it has changed. */
+static bool update_quorum(const struct member *member, struct membership *membership)
+{
+    uint32_t self = quorum_bit(membership, member->file.node), voters = self, saved = self;
+    struct member_replica replica;
+    for (uint32_t i = 0; i < membership->config.count; i++) {
+        bool is_connected = member->host->find_replica(member->host, membership->config.members[i].node, &replica);
+        if (is_connected || !is_gone(member, membership, i))
+            voters |= 1u << i;
+        if (is_connected && replica.ack.epoch == member->shard.epoch &&
+            replica.ack.saved_version >= member->shard.config.version)
+            saved |= 1u << i;
+    }
+    uint32_t size = member->now_ms < member->invited_until_ms ? 1 : member->options.min_in_sync;
+    return quorum_advance(membership, quorum_make(voters, size), saved);
+}
+
+bool member_is_quorum_stale(const struct member *member)
+{
+    if (!member_is_primary(member) || member_is_monitored(member))
+        return false;
+    struct membership membership = member->file.membership;
+    return !membership.quorum.size || update_quorum(member, &membership);
+}
+
 /* Builds the membership for the proposed configuration, with the members' current addresses and without members that
- * are gone. */
+ * are gone and no longer vote. */
 static void build_membership(const struct member *member, struct membership *ret_membership)
 {
     struct member_replica replica;
     *ret_membership = member->file.membership;
+    if (!member_is_monitored(member))
+        quorum_set_default(ret_membership, member->options.min_in_sync);
     membership_set_config(ret_membership, &member->shard.proposed);
     set_own_address(member, ret_membership);
     identity_propose(member, &ret_membership->config);
@@ -58,7 +114,16 @@ static void build_membership(const struct member *member, struct membership *ret
         if (member->host->find_replica(member->host, entry.node, &replica))
             (void)membership_set_address(ret_membership, entry.node, entry.incarnation, replica.address);
         else if (is_gone(member, ret_membership, i))
-            membership_remove(ret_membership, entry.node);
+            ret_membership->config.members[i].in_sync = false;
+    }
+    if (member_is_primary(member) && !member_is_monitored(member) &&
+        ret_membership->config.epoch == member->shard.epoch)
+        (void)update_quorum(member, ret_membership);
+    for (uint32_t i = ret_membership->config.count; i-- > 0;) {
+        uint64_t node = ret_membership->config.members[i].node;
+        if (!is_voter(ret_membership, i) && !member->host->find_replica(member->host, node, &replica) &&
+            is_gone(member, ret_membership, i))
+            membership_remove(ret_membership, node);
     }
 }
 
@@ -69,7 +134,7 @@ bool member_is_membership_stale(const struct member *member)
     for (uint32_t i = 0; i < membership->config.count; i++)
         if (member->host->find_replica(member->host, membership->config.members[i].node, &replica)
                 ? strcmp(replica.address, membership->addresses[i]) != 0
-                : is_gone(member, membership, i))
+                : is_gone(member, membership, i) && !is_voter(membership, i))
             return true;
     return member->corrected_in == membership->config.version;
 }
@@ -113,9 +178,23 @@ void member_publish(struct member *member, const struct membership *before, stru
         shard_set_config(&member->shard, &membership->config, member->now_ms, next);
 }
 
+/* An earlier release saves and forwards a membership without its quorums. */
+static void restore_quorums(struct member *member, const struct membership *other)
+{
+    struct membership *own = &member->file.membership;
+    if (own->quorum.size || !other->quorum.size || other->shard != own->shard ||
+        other->config.epoch != own->config.epoch || other->config.version != own->config.version ||
+        other->config.count != own->config.count)
+        return;
+    own->quorum = other->quorum;
+    own->next_quorum = other->next_quorum;
+    member_save(member);
+}
+
 void member_install_membership(struct member *member, const struct membership *membership, bool may_lose_writes)
 {
     struct shard_actions actions = {0};
+    restore_quorums(member, membership);
     if (membership->shard != member->file.membership.shard ||
         !shard_config_is_newer(&membership->config, &member->file.membership.config))
         return;
@@ -129,6 +208,7 @@ void member_install_membership(struct member *member, const struct membership *m
     if (membership->config.version <= member->shard.config.version)
         member_reset_shard(member); /* an old disk has forked the configuration, and its versions do not compare */
     member_unstage(member);
+    member->vote.won = 0;
     identity_check_membership(member, membership);
     member->file.membership = *membership;
     if (member_is_monitored(member) && membership->group.registers_id == before.group.registers_id &&
@@ -163,6 +243,7 @@ static const char *cause_of(const struct shard_config *config)
 static void step_down(struct member *member)
 {
     member->identity.has_taken_over = false;
+    memset(member->forgotten, 0, sizeof member->forgotten);
     member->host->step_down(member->host);
 }
 
@@ -222,6 +303,8 @@ static void propose(struct member *member)
         return; /* this node could not begin that epoch, and would obstruct the sentinels */
     if (member_is_monitored(member))
         member_swap_register(member, member->shard.config.version, &membership);
+    else if (!vote_allows_epoch(member, membership.config.epoch))
+        member->shard.proposed.version = 0; /* a poll must collect votes first */
     else if (!needs_poll(&member->shard) || member->poll.cleared == membership.config.version)
         member_stage(member, &membership);
     else if (member_is_primary(member)) /* otherwise POLL_START is due */
@@ -232,12 +315,15 @@ static void propose(struct member *member)
  * so that clients do not notice a switchover. */
 static void check_min_in_sync(struct member *member)
 {
-    if (!member_is_primary(member) || member_count_in_sync(member) >= member->options.min_in_sync)
+    if (!member_is_primary(member) || member_has_enough_in_sync(member))
         member->below_min_ms = 0;
     else if (!member->below_min_ms)
         member->below_min_ms = member->now_ms;
+    bool was_rejecting = member->rejects_writes;
     member->rejects_writes = member->below_min_ms && member->now_ms - member->below_min_ms >=
                                                          shard_scale_ms(&member->options.times, BELOW_MIN_GRACE_MS);
+    if (member->rejects_writes && !was_rejecting && !member_has_quorum(member))
+        member_log(member, LOG_LEVEL_WARNING, "%s", MEMBER_NO_QUORUM_TEXT);
 }
 
 void member_run_actions(struct member *member, const struct shard_actions *first)
@@ -266,6 +352,8 @@ bool member_promise(struct member *member, uint64_t epoch)
     struct shard_actions actions = {0};
     bool granted =
         !member->host->is_loading(member->host) && shard_promise(&member->shard, epoch, member->now_ms, &actions);
+    if (granted)
+        member->vote.won = 0;
     member_run_actions(member, &actions);
     return granted && !member->unsaved;
 }

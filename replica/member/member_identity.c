@@ -256,7 +256,7 @@ static void record_committed(struct member *member, struct log_position committe
 void member_finish_append(struct member *member, const struct append *append)
 {
     struct log_position tail = member->shard.tail;
-    if (append->committed && !member->file.is_sub && member_count_in_sync(member) >= member->options.min_in_sync)
+    if (append->committed && !member->file.is_sub && member_has_enough_in_sync(member))
         record_committed(
             member, tail.index < append->committed ? tail : (struct log_position){append->epoch, append->committed});
 }
@@ -264,8 +264,7 @@ void member_finish_append(struct member *member, const struct append *append)
 /* A primary's own epoch counts only once it has a write, so that an outdated primary can still step down and follow. */
 void identity_record_commit(struct member *member)
 {
-    if (member_is_primary(member) && member->shard.committed &&
-        member_count_in_sync(member) >= member->options.min_in_sync &&
+    if (member_is_primary(member) && member->shard.committed && member_has_enough_in_sync(member) &&
         member->host->last_write(member->host) > member->identity.inherited.index)
         record_committed(member, (struct log_position){member->shard.epoch, member->shard.committed});
 }
@@ -306,6 +305,7 @@ const char *member_check_replica(struct member *member, const struct sync_reques
     if (member->host->find_replica(member->host, replica->node, &present) &&
         strcmp(present.address, replica->address) != 0 && now_ms - present.ack_ms < member->options.times.timeout_ms)
         return "a node with the same id is connected already; one of the two runs on a copy of the other's disk";
+    member_cancel_forget(member, replica->node);
     uint64_t fork_epoch = find_fork(member, replica->committed);
     if (!fork_epoch)
         return NULL;

@@ -63,6 +63,10 @@ bool member_promise(struct member *member, uint64_t epoch);
 void member_publish(struct member *member, const struct membership *before, struct shard_actions *next);
 /* Returns whether a replica's address has changed or a member is gone. */
 bool member_is_membership_stale(const struct member *member);
+/* Returns whether this primary's next membership would have other quorums. */
+bool member_is_quorum_stale(const struct member *member);
+/* Undoes member_forget, because the node has connected again. */
+void member_cancel_forget(struct member *member, uint64_t node);
 void member_log_sentinel_group(struct member *member);
 /* Reinitializes the shard state, at a start and after the log was truncated or replaced. */
 void member_restart_shard(struct member *member, const struct member_log *log);
@@ -101,6 +105,21 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch);
 void poll_start_if_due(struct member *member);
 /* If a promotion is waiting for the register or for a save, checks its progress. */
 void promotion_advance(struct member *member);
+
+/* --- member_vote.c --- */
+
+/* Votes for the candidate if that is allowed. Returns true once the vote is saved. */
+bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate);
+/* Returns the epoch for which this node is a candidate, or 0. */
+uint64_t vote_own_epoch(const struct member *member);
+/* Returns whether the primary can reach this epoch without further votes. */
+bool vote_allows_epoch(const struct member *member, uint64_t epoch);
+/* The remaining functions use the replies of the poll that has just ended. */
+uint64_t vote_highest_promise(const struct member *member);
+/* Returns whether a recent candidate should get more time to finish. */
+bool vote_awaits_promotion(struct member *member);
+/* Returns whether the primary may begin an epoch above all promises. If that needs votes, becomes a candidate. */
+bool vote_claim_epoch(struct member *member, const struct membership *latest);
 
 /* --- member_switchover.c --- */
 

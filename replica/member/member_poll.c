@@ -51,6 +51,7 @@ void member_promote(struct member *member, bool forced, bool unmonitors, int64_t
 {
     struct member_promotion *promotion = &member->promotion;
     member->now_ms = now_ms;
+    member->vote.candidate = 0; /* a voter that has restarted does not repeat its vote */
     promotion->forced = forced;
     promotion->unmonitors = unmonitors;
     promotion->phase = PROMOTION_DUE;
@@ -183,6 +184,33 @@ static void decide_promotion(struct member *member, struct election_result *ret_
                          member_random(member), ret_result);
 }
 
+static bool needs_votes(const struct member *member)
+{
+    return !member_is_monitored(member) && !member->promotion.result.may_lose_writes;
+}
+
+static void request_promises(struct member *member)
+{
+    uint64_t *epoch = &member->promotion.result.membership.config.epoch;
+    if (needs_votes(member)) {
+        if (vote_own_epoch(member) && vote_own_epoch(member) == vote_highest_promise(member))
+            *epoch = vote_own_epoch(member); /* retries must not use up the epochs */
+        (void)vote_grant(member, *epoch, member->file.node);
+    }
+    poll_start(member, POLL_PROMISES, *epoch);
+}
+
+static void promote_with_votes(struct member *member)
+{
+    if (vote_grant(member, member->promotion.result.membership.config.epoch, member->file.node))
+        promote_without_register(member);
+    else if (member->unsaved && is_saving_promise(member, &member->poll.replies[0]))
+        member->promotion.phase = PROMOTION_PROMISING;
+    else
+        retry_promotion(member, member->unsaved ? "this node cannot write to its disk"
+                                                : "another member is being promoted; `kv replicas` shows the result");
+}
+
 static void on_promotion(struct member *member)
 {
     struct election_result *result = &member->promotion.result;
@@ -197,7 +225,7 @@ static void on_promotion(struct member *member)
     else if (is_bound_by_lease(member))
         retry_promotion(member, "this node still receives heartbeats from the primary");
     else
-        poll_start(member, POLL_PROMISES, result->membership.config.epoch);
+        request_promises(member);
 }
 
 static void on_promises(struct member *member)
@@ -214,7 +242,8 @@ static void on_promises(struct member *member)
         snprintf(text, sizeof text,
                  poll->replies[i].disk_health >= DISK_FAILING
                      ? "%s cannot write to its disk; stop that node, and try again"
-                     : "%s still receives heartbeats from the primary",
+                 : poll->replies[i].promised >= poll->epoch ? "%s has voted in another election; try again"
+                                                            : "%s still receives heartbeats from the primary",
                  membership_address(&member->file.membership, poll->replies[i].node));
         retry_promotion(member, text);
         return;
@@ -233,45 +262,47 @@ static void on_promises(struct member *member)
         retry_promotion(member, "this node receives heartbeats from the primary again");
     else if (member->promotion.result.membership.group.registers_id)
         promote_with_register(member);
+    else if (needs_votes(member))
+        promote_with_votes(member);
     else
         promote_without_register(member);
 }
 
 /* --- the other polls --- */
 
-/* A promise of a much higher epoch belongs to an operator's promotion, which gets time to finish first. */
-static bool awaits_promotion(struct member *member)
+static const struct membership *newest_membership(const struct member_poll *poll)
 {
-    struct member_poll *poll = &member->poll;
-    for (size_t i = 0; i < poll->reply_count; i++) {
-        uint64_t promised = poll->replies[i].promised;
-        if (promised >= member->file.membership.config.epoch + ELECTION_PROMOTION_EPOCHS &&
-            promised > poll->promise_seen) {
-            poll->promise_seen = promised;
-            poll->promise_seen_ms = member->now_ms;
-        }
-    }
-    return poll->promise_seen && member->now_ms - poll->promise_seen_ms < SWAP_TIMEOUT_MS;
+    const struct membership *latest = &poll->replies[0].membership;
+    for (size_t i = 1; i < poll->reply_count; i++)
+        if (shard_config_is_newer(&poll->replies[i].membership.config, &latest->config))
+            latest = &poll->replies[i].membership;
+    return latest;
 }
 
 static void on_start(struct member *member)
 {
     struct member_poll *poll = &member->poll;
     struct election_result result;
-    bool must_wait = awaits_promotion(member); /* that wait also elapses while the election is blocked */
+    (void)vote_awaits_promotion(member); /* that wait also elapses while the election is blocked */
     if (awaits_incarnation(poll)) {
         poll->due_ms = member->now_ms + FAST_TIMEOUT_MS;
         return;
     }
     election_after_restart(poll->replies, poll->reply_count, member_random(member), &result);
+    const struct membership *latest = newest_membership(poll);
+    if (result.outcome != ELECTION_BLOCKED && latest->config.primary == member->file.node &&
+        !vote_claim_epoch(member, latest)) {
+        result.outcome = ELECTION_BLOCKED;
+        errmsg_set(&result.errmsg, 0,
+                   "a promotion has begun, and may have succeeded; start all members, or run `kv promote --force`");
+        poll->due_ms = member->now_ms + FAST_TIMEOUT_MS;
+    }
     if (result.outcome == ELECTION_BLOCKED) {
         if (strncmp(poll->awaited, result.errmsg.text, sizeof poll->awaited - 1) != 0)
             member_log(member, LOG_LEVEL_WARNING, "waiting for members: %s", result.errmsg.text);
         errmsg_copy(&result.errmsg, poll->awaited, sizeof poll->awaited);
         return;
     }
-    if (result.outcome == ELECTION_ELECTED && must_wait)
-        return;
     poll->awaited[0] = '\0';
     member_install_membership(member, &result.membership, result.may_lose_writes);
     /* If this disk is an old image, a member that did not reply may have records of the next epoch. */
@@ -282,39 +313,22 @@ static void on_start(struct member *member)
     poll->due_ms = 0; /* if another member was elected, notify it immediately */
 }
 
-/* Returns the epoch that the primary must exceed after a rejection. An unreachable node may have been promoted, and
- * below min-in-sync has committed nothing. Its restarts must not overtake this primary, but a new promotion must. */
-static uint64_t epoch_to_exceed(const struct member *member)
-{
-    uint64_t promised = member->poll.rejected_for;
-    bool is_promotion = promised > member->shard.epoch + ELECTION_RESTART_EPOCHS;
-    return promised + (is_promotion && member->options.min_in_sync > 1 ? ELECTION_PROMOTION_EPOCHS / 2 : 0);
-}
-
-/* No member has a newer configuration. So if a replica rejects this epoch, its promise did not lead to an election. */
+/* No member that has replied has a newer configuration. */
 static void on_removal(struct member *member)
 {
     struct shard_actions actions = {0};
     if (!member_is_primary(member))
         return;
     member->poll.cleared = member->shard.config.version + 1;
-    if (member->poll.rejected_for && !awaits_promotion(member))
-        shard_handle_rejection(&member->shard, member->shard.epoch, epoch_to_exceed(member), member->now_ms, &actions);
+    if (member->poll.rejected_for && vote_claim_epoch(member, &member->file.membership))
+        shard_handle_rejection(&member->shard, member->shard.epoch, vote_highest_promise(member), member->now_ms,
+                               &actions);
     member->poll.rejected_for = 0;
     actions.propose |= member->shard.proposed.version != 0;
     member_run_actions(member, &actions);
 }
 
 /* --- requests and replies --- */
-
-static const struct membership *newest_membership(const struct member_poll *poll)
-{
-    const struct membership *latest = &poll->replies[0].membership;
-    for (size_t i = 1; i < poll->reply_count; i++)
-        if (shard_config_is_newer(&poll->replies[i].membership.config, &latest->config))
-            latest = &poll->replies[i].membership;
-    return latest;
-}
 
 static void finish_poll(struct member *member)
 {
@@ -365,12 +379,14 @@ static void on_poll_reply(struct member *member, const struct member_status *sta
         finish_poll(member);
 }
 
-/* A connected replica has the membership already, but its acknowledgements carry no status. */
+/* A connected replica has the membership already, but its acknowledgements carry no status. A replica that has
+ * stopped acknowledging may follow another primary. */
 static bool needs_request(const struct member *member, uint64_t node)
 {
     struct member_replica replica;
     return node != member->file.node &&
-           (member->poll.kind != POLL_MEMBERSHIP || !member->host->find_replica(member->host, node, &replica));
+           (member->poll.kind != POLL_MEMBERSHIP || !member->host->find_replica(member->host, node, &replica) ||
+            member->now_ms - replica.ack_ms >= POLL_PERIOD_MS);
 }
 
 void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
@@ -379,9 +395,14 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
     if (poll->kind != POLL_NONE)
         return;
     const struct membership *membership = &member->file.membership;
-    const struct status_request request = {
-        .epoch = epoch, .membership = *membership, .sender_is_serving = member_is_serving(member, member->now_ms)};
+    poll->epoch = kind == POLL_START || kind == POLL_REMOVAL ? vote_own_epoch(member) : epoch;
+    const struct status_request request = {.epoch = poll->epoch,
+                                           .candidate = member_is_monitored(member) ? 0 : member->file.node,
+                                           .membership = *membership,
+                                           .sender_is_serving = member_is_serving(member, member->now_ms)};
     int64_t timeout_ms = kind == POLL_MEMBERSHIP || kind == POLL_REMOVAL ? FAST_TIMEOUT_MS : POLL_TIMEOUT_MS;
+    if (kind == POLL_REMOVAL && poll->rejected_for)
+        timeout_ms = SHARD_TIMEOUT_MS; /* a new epoch needs the replies of distant members too */
     poll->kind = kind;
     poll->due_ms = member->now_ms + POLL_PERIOD_MS;
     poll->reply_count = 1;
@@ -413,6 +434,10 @@ void poll_start_if_due(struct member *member)
         /* an incarnation that is not on disk must not enter the membership */
         if (!member->unsaved && member->save.stage == STAGED_NONE)
             poll_start(member, POLL_START, 0);
+    } else if (member_is_primary(member) && !member_is_monitored(member) &&
+               member->shard.promised > member->shard.epoch) {
+        member->poll.rejected_for = member->shard.promised; /* its own election is unfinished */
+        poll_start(member, POLL_REMOVAL, 0);
     } else if (is_listed_primary || !member->host->has_primary(member->host)) {
         poll_start(member, POLL_MEMBERSHIP, 0);
     }

@@ -69,6 +69,9 @@ enum disk_health member_disk_health(const struct member *member)
 
 void member_limit_ack(const struct member *member, const struct ack *previous, struct ack *ack)
 {
+    const struct shard_config *config = &member->file.membership.config;
+    bool is_current = !member->unsaved && config->epoch == ack->epoch && member->shard.promised == ack->epoch;
+    ack->saved_version = is_current ? config->version : 0;
     ack->disk_health = member_disk_health(member);
     ack->is_saving = member->unsaved && !member->save.error;
     if (!member->unsaved)

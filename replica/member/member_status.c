@@ -44,12 +44,28 @@ uint32_t member_count_in_sync(const struct member *member)
     return count;
 }
 
+bool member_has_quorum(const struct member *member)
+{
+    const struct membership *membership = &member->file.membership;
+    if (!membership->quorum.size)
+        return true;
+    uint32_t in_sync = quorum_in_sync(membership, &member->shard.config);
+    if (member->shard.proposed.version)
+        in_sync &= quorum_in_sync(membership, &member->shard.proposed);
+    return quorum_is_met(membership, in_sync);
+}
+
+bool member_has_enough_in_sync(const struct member *member)
+{
+    return member_count_in_sync(member) >= member->options.min_in_sync && member_has_quorum(member);
+}
+
 /* Without sentinels, a primary that reaches fewer than min_in_sync members may have been replaced (election.h). */
 bool member_can_read(const struct member *member, int64_t now_ms)
 {
     uint32_t least = member_is_monitored(member) ? 0 : member->options.min_in_sync;
     uint32_t members = member->file.membership.config.count;
-    return shard_can_read(&member->shard, now_ms) &&
+    return shard_can_read(&member->shard, now_ms) && member_has_quorum(member) &&
            member_count_in_sync(member) >= (least < members ? least : members);
 }
 
@@ -64,7 +80,7 @@ bool member_is_serving(const struct member *member, int64_t now_ms)
  * member may not know that it has been removed (election.h). */
 uint64_t member_releasable_index(const struct member *member, uint64_t session_only_end)
 {
-    uint64_t committed = member_is_primary(member) ? member->shard.committed : 0;
+    uint64_t committed = member_is_primary(member) && member_has_quorum(member) ? member->shard.committed : 0;
     uint32_t in_sync = member_count_in_sync(member);
     if (in_sync >= member->options.min_in_sync)
         return committed;

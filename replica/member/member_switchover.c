@@ -46,7 +46,7 @@ bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms)
 {
     struct member_switchover *switchover = &member->switchover;
     member->now_ms = now_ms;
-    if (!member_is_primary(member) || switchover->target ||
+    if (!member_is_primary(member) || switchover->target || !member_has_quorum(member) ||
         !(switchover->target = choose_target(member, node, member_disk_health(member), false)))
         return false;
     switchover->start_ms = now_ms;

@@ -2,10 +2,11 @@
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/check.h"
+#include "replica/sync/quorum.h"
 
 #include <string.h>
 
-/* The range of epochs that an operator's promotion skips. */
+/* The range of epochs that a promotion without enough votes skips. */
 enum { EPOCHS_SKIPPED_MIN = ELECTION_PROMOTION_EPOCHS, EPOCHS_SKIPPED_MAX = 1 << 20 };
 
 static const struct membership *newest_membership(const struct member_status *members, size_t count)
@@ -110,14 +111,15 @@ static uint32_t list_unresponsive(struct election_result *result, const struct m
     return missing;
 }
 
-/* Returns whether the members that did not reply could have completed a promotion, which needs the promises of all but
- * min_in_sync - 1 members. */
-static bool may_have_been_replaced(const struct membership *latest, const struct member_status *members, size_t count)
+/* Returns the members that have replied, optionally only those with an intact log. */
+static uint32_t replied_set(const struct membership *latest, const struct member_status *members, size_t count,
+                            bool intact)
 {
-    bool has_promise = false;
+    uint32_t set = 0;
     for (size_t i = 0; i < count; i++)
-        has_promise |= members[i].promised >= latest->config.epoch + EPOCHS_SKIPPED_MIN;
-    return count < latest->config.count && (has_promise || count < members[0].min_in_sync);
+        if (!intact || has_intact_log(&latest->config, &members[i]))
+            set |= quorum_bit(latest, members[i].node);
+    return set;
 }
 
 void election_after_restart(const struct member_status *members, size_t count, uint64_t random,
@@ -135,14 +137,16 @@ void election_after_restart(const struct member_status *members, size_t count, u
         return;
     }
     const struct member_status *best = most_up_to_date(&latest->config, members, count, true, true);
-    if (best == self)
-        return;
-    if (may_have_been_replaced(latest, members, count)) {
+    struct membership voters = *latest;
+    quorum_set_default(&voters, self->min_in_sync);
+    if (!quorum_is_met(&voters, replied_set(latest, members, count, false))) {
         errmsg_append(&ret_result->errmsg,
                       "a member that does not reply may have been promoted; start it, or run `kv promote --force`");
         ret_result->outcome = ELECTION_BLOCKED;
         return;
     }
+    if (best == self)
+        return;
     ret_result->may_lose_writes = !best;
     best = best ? best : most_up_to_date(&latest->config, members, count, false, false);
     if (!best->tail.index && latest->config.count > 1) {
@@ -220,11 +224,17 @@ static void elect_self(struct election_result *result, const struct membership *
     elect(result, latest, members, count, &members[0], shrinks_set, skipped_by_operator(random));
 }
 
+/* Makes the primary the only voter. It adds the others once enough of them are in sync. */
+static void reset_quorum(struct membership *membership)
+{
+    membership->quorum = quorum_make(quorum_bit(membership, membership->config.primary), 1);
+    membership->next_quorum = (struct quorum){0};
+}
+
 void election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
                       uint64_t random, struct election_result *ret_result)
 {
     const struct membership *latest = newest_membership(members, count);
-    uint32_t missing = latest->config.count;
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
     if (!can_promote(latest, members, count, ret_result) || !check_disk(latest, members, count, ret_result))
         return;
@@ -233,17 +243,23 @@ void election_promote(const struct member_status *members, size_t count, uint32_
             elect_self(ret_result, latest, members, count, forced, ret_result->may_lose_writes, random);
         return;
     }
-    for (size_t i = 0; i < count; i++)
-        missing -= has_intact_log(&latest->config, &members[i]);
-    ret_result->may_lose_writes = missing >= (min_in_sync ? min_in_sync : 1);
-    if (ret_result->may_lose_writes && !forced) {
+    struct membership voters = *latest;
+    quorum_set_default(&voters, min_in_sync);
+    uint32_t intact = replied_set(latest, members, count, true);
+    ret_result->may_lose_writes = !quorum_can_elect(&voters, intact);
+    if (!ret_result->may_lose_writes) {
+        /* Of two simultaneous candidates, the later one in the list can still get the other's vote. */
+        uint64_t rank = (uint64_t)(shard_config_find(&latest->config, members[0].node) - latest->config.members);
+        elect(ret_result, &voters, members, count, &members[0], true, (1 + rank) * ELECTION_PROMOTION_EPOCHS);
+    } else if (forced) {
+        elect_self(ret_result, latest, members, count, forced, true, random);
+        reset_quorum(&ret_result->membership);
+    } else {
         errmsg_append(&ret_result->errmsg,
-                      "%u of %u members are missing and may have acknowledged writes that this node lacks "
-                      "(min-in-sync = %u). `kv promote --force` accepts losing them",
-                      missing, latest->config.count, min_in_sync ? min_in_sync : 1);
-        return;
+                      "%u of %u members are missing or have rebooted. They are enough to have a primary, and may have "
+                      "acknowledged writes that this node lacks. `kv promote --force` accepts losing those writes",
+                      latest->config.count - (uint32_t)__builtin_popcount(intact), latest->config.count);
     }
-    elect_self(ret_result, latest, members, count, forced, true, random);
 }
 
 void election_unmonitor(const struct member_status *members, size_t count, bool forced, uint64_t random,
@@ -277,4 +293,5 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
     }
     elect_self(ret_result, latest, members, count, forced, true, random);
     ret_result->membership.group = (struct sentinel_group){0};
+    reset_quorum(&ret_result->membership);
 }

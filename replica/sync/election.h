@@ -3,9 +3,9 @@
  * version that it received.
  *
  * A member's log is intact if the member still has the incarnation that the configuration lists. An in-sync member with
- * an intact log has every acknowledged write. Each such write is on at least `min_in_sync` members. So if fewer than
- * that many members are missing, one of the rest has the write, and the most up-to-date of them has everything that the
- * others have.
+ * an intact log has every acknowledged write. Each such write is on a quorum (quorum.h). So if the missing members
+ * contain no quorum, one of the rest has the write, and the most up-to-date of them has everything that the others
+ * have.
  *
  * With sentinels, a promotion takes effect through a compare-and-swap on the newest membership, so the in-sync set of
  * that membership can be trusted.
@@ -17,9 +17,12 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/topology/member_status.h"
 
-/* A restart skips up to ELECTION_RESTART_EPOCHS epochs. A promotion skips at least ELECTION_PROMOTION_EPOCHS, and so
- * wins against a concurrent restart. */
-enum { ELECTION_RESTART_EPOCHS = 1 << 12, ELECTION_PROMOTION_EPOCHS = 1 << 16 };
+enum {
+    ELECTION_RESTART_EPOCHS = 1 << 12,              /* a restart skips fewer epochs than this */
+    ELECTION_STEP_EPOCHS = 1 << 13,                 /* a primary needs votes to advance this far at once */
+    ELECTION_GAP_EPOCHS = 6 * ELECTION_STEP_EPOCHS, /* a vote is at least this far above the voter's epoch */
+    ELECTION_PROMOTION_EPOCHS = 1 << 16,            /* a candidate skips at least this many */
+};
 
 enum election_outcome {
     ELECTION_BLOCKED,   /* `errmsg` explains what the election waits for, or why the promotion is rejected */
@@ -35,11 +38,12 @@ struct election_result {
 };
 
 /* Decides what to do after `members[0]` has restarted. `members` are all members that replied. `random` varies the new
- * epoch, so that concurrent elections are unlikely to choose the same one. */
+ * epoch, because a restored disk does not record which epochs the member has used since. */
 void election_after_restart(const struct member_status *members, size_t count, uint64_t random,
                             struct election_result *ret_result);
 
-/* Decides an operator's request to promote `members[0]`. With `forced`, the loss of acknowledged writes is accepted. */
+/* Decides an operator's request to promote `members[0]`. With `forced`, the loss of acknowledged writes is accepted.
+ * `min_in_sync` applies only to a membership without a quorum, and `random` only to a promotion without votes. */
 void election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
                       uint64_t random, struct election_result *ret_result);
 

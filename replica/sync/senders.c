@@ -19,7 +19,8 @@ static void send_append(struct replica_link *link, struct append append)
 {
     struct senders *senders = link->senders;
     struct buf membership = {0};
-    if (!link->has_membership && membership_encode(&membership, senders->membership) == 0) {
+    if (!link->has_membership && membership_encode(&membership, senders->membership) == 0 &&
+        membership_encode_quorums(&membership, senders->membership) == 0) {
         append.membership = buf_bytes(&membership);
         link->has_membership = true;
     }

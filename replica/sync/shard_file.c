@@ -22,7 +22,7 @@ enum {
 
 enum {
     TEXTS_BYTES_MAX = (SHARD_MEMBERS_MAX + SENTINELS_MAX + 1) * (2 + MEMBER_ADDRESS_BYTES) + 2 + REGISTER_NAME_BYTES,
-    NUMBERS_MAX = 25 + 2 * SHARD_MEMBERS_MAX + UNLISTED_MAX + 3 * LINEAGE_MAX, /* and one flag for each member */
+    NUMBERS_MAX = 29 + 2 * SHARD_MEMBERS_MAX + UNLISTED_MAX + 3 * LINEAGE_MAX, /* and one flag for each member */
 };
 
 static_assert(HEADER_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + SHARD_MEMBERS_MAX + CRC_BYTES <=
@@ -58,6 +58,8 @@ static int encode(const struct shard_file *file, struct buf *out)
         rc = lineage_encode(out, &file->lineage);
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, file->synced_version);
+    if (rc == 0)
+        rc = membership_encode_quorums(out, &file->membership);
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
@@ -102,6 +104,7 @@ static int decode(const char *half, struct shard_file *ret_file)
         lineage_decode(&in, &ret_file->lineage);
     }
     ret_file->synced_version = peer_codec_has_more(&in) ? decode_varint(&in) : 0;
+    membership_decode_quorums(&in, &ret_file->membership);
     return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
 }
 

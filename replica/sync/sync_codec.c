@@ -49,7 +49,9 @@ int sync_reply_encode(struct buf *out, const struct sync_reply *sync_reply)
         rc = membership_encode(out, &sync_reply->membership);
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, sync_reply->forced_epoch);
-    return rc < 0 ? rc : lineage_encode(out, &sync_reply->lineage);
+    if (rc == 0)
+        rc = lineage_encode(out, &sync_reply->lineage);
+    return rc < 0 ? rc : membership_encode_quorums(out, &sync_reply->membership);
 }
 
 int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
@@ -65,6 +67,7 @@ int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
     ret_reply->lineage.count = 0;
     if (ret_reply->has_forced_epoch)
         lineage_decode(&decode, &ret_reply->lineage);
+    membership_decode_quorums(&decode, &ret_reply->membership);
     return peer_codec_end(&decode);
 }
 
@@ -114,7 +117,7 @@ int ack_encode(struct buf *out, const struct ack *ack)
 {
     return PEER_CODEC_PUT(out, PEER_CODEC_VERSION, ack->epoch, ack->promised, ack->matched, ack->synced, ack->received,
                           (uint64_t)ack->heartbeat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes, ack->disk_health,
-                          ack->is_saving);
+                          ack->is_saving, ack->saved_version);
 }
 
 int ack_decode(struct bytes bytes, struct ack *ret_ack)
@@ -131,5 +134,6 @@ int ack_decode(struct bytes bytes, struct ack *ret_ack)
     ret_ack->disk_health =
         peer_codec_has_more(&decode) ? (enum disk_health)decode_varint_to(&decode, DISK_HUNG) : DISK_HEALTHY;
     ret_ack->is_saving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
+    ret_ack->saved_version = peer_codec_has_more(&decode) ? decode_varint(&decode) : UINT64_MAX;
     return peer_codec_end(&decode);
 }

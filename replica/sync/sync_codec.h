@@ -69,6 +69,8 @@ struct ack {
     uint64_t partial_bytes; /* see struct shard_peer */
     enum disk_health disk_health;
     bool is_saving; /* the replica acknowledges more once it has saved shard.conf */
+    /* the version of this epoch's membership that it has saved, or 0; UINT64_MAX from an earlier release */
+    uint64_t saved_version;
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

@@ -167,6 +167,38 @@ upgrade_monitored_shard() {
     upgrade_monitored_shard
 }
 
+promotes_one() { on "$1" promote || on "$2" promote; }
+
+@test "a shard of b4058765 without sentinels is upgraded member by member under load" {
+    use_release b4058765 --mount
+    NODE_ARGUMENTS+=(--min-in-sync 2)
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    start_node c --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+    start_load "kv://$(address_of a),$(address_of b),$(address_of c)" data
+
+    upgrade_node b a c
+    switch_over a b c
+    switch_over b a c
+    # An old and a new member together replace an old primary.
+    kill_node a
+    wait_until promotes_one b c
+    load_continues
+    KV_BIN=$NEW_BIN start_node a
+    wait_until all_in_sync a b c
+    upgrade_node c a b
+
+    is_primary a || on b failover "$(address_of a)"
+    wait_until is_primary a
+    wait_until all_in_sync a b c
+    load_continues
+    kill_node a
+    wait_until promotes_one b c
+    load_continues
+    stop_load
+}
+
 @test "a cluster of 5609303 with a spread directory is upgraded node by node under load" {
     use_release 5609303 --mount
     upgrade_cluster cache

@@ -12,6 +12,27 @@ setup() {
 
 teardown() { teardown_nodes; }
 
+@test "a primary that has lost its quorum accepts other members and settings only after promote --force" {
+    is_long
+    NODE_ARGUMENTS=()
+    start_node a --min-in-sync 2
+    start_node b --min-in-sync 2 --replica-of "$(address_of a)"
+    start_node c --min-in-sync 2 --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+    kill_node b
+    kill_node c
+    start_node d --replica-of "$(address_of a)"
+    asks_for_force() { on a --timeout 1s "$@" 2>&1 | grep -q 'another primary.*promote --force'; }
+    wait_until asks_for_force forget "$(address_of b)"
+    wait_until asks_for_force mkdir directory
+    exits 3 'Set on 2 of 4 members' on a config set min-in-sync 1
+    fails on a --timeout 1s set key value
+    exits 4 'enough to have a primary' on a promote
+    on a promote --force
+    on a forget "$(address_of b)"
+    on a set key value
+}
+
 @test "forget removes a dead replica from all members, and rejects a connected one" {
     start_node a
     start_node b --replica-of "$(address_of a)"

@@ -22,9 +22,12 @@ static void the_promised_lease_is_saved(void **state)
     struct disk *disk = disk_sim_new(1);
     struct shard_file file = some_file(0), found;
     file.promised_lease_ms = 2000;
+    file.membership.quorum = file.membership.next_quorum = (struct quorum){1, 1};
     assert_int_equal(shard_file_save(disk, &file), 0);
     assert_int_equal(shard_file_load(disk, &found), 0);
     assert_int_equal(found.promised_lease_ms, 2000);
+    assert_int_equal(found.membership.quorum.voters, 1);
+    assert_int_equal(found.membership.next_quorum.size, 1);
     disk_free(disk);
 }
 

@@ -1,4 +1,4 @@
-/* Injects bugs into replica/sync/shard.c and register_client.c. The linker redirects the member's calls to these
+/* Injects bugs into replica/sync and replica/member. The linker redirects the member's calls to these
  * wrappers (--wrap in the Makefile).
  */
 #include "replica/member/member_internal.h"
@@ -13,6 +13,8 @@ WRAPPED(shard_tick);
 WRAPPED(shard_set_config);
 WRAPPED(register_client_swap);
 WRAPPED(switchover_to_better_link);
+WRAPPED(quorum_advance);
+WRAPPED(election_promote);
 
 void sim_bugs_on_start(struct member *member)
 {
@@ -91,6 +93,25 @@ void __wrap_shard_set_config(struct shard *shard, const struct shard_config *con
         config->primary == shard->node)
         shard->tail.epoch--;
     __real_shard_set_config(shard, config, now_ms, actions);
+}
+
+bool __wrap_quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved)
+{
+    if (sim_has_bug(SHARD_CHANGES_QUORUM_AT_ONCE) && memcmp(&membership->quorum, &wanted, sizeof wanted) != 0) {
+        membership->quorum = wanted;
+        return true;
+    }
+    return __real_quorum_advance(membership, wanted, sim_has_bug(SHARD_CHANGES_QUORUM_UNSAVED) ? UINT32_MAX : saved);
+}
+
+void __wrap_election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
+                             uint64_t random, struct election_result *ret_result)
+{
+    static struct member_status altered[SHARD_MEMBERS_MAX];
+    memcpy(altered, members, count * sizeof *members);
+    for (size_t i = 0; sim_has_bug(SHARD_PROMOTES_BY_SETTING) && i < count; i++)
+        altered[i].membership.quorum = altered[i].membership.next_quorum = (struct quorum){0};
+    __real_election_promote(altered, count, min_in_sync, forced, random, ret_result);
 }
 
 void __wrap_register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,

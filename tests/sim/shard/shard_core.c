@@ -150,7 +150,9 @@ static bool are_equal(const struct membership *a, const struct membership *b)
     bool equal = x->version == y->version && x->epoch == y->epoch && x->primary == y->primary && x->count == y->count &&
                  x->cause == y->cause && x->old_primary == y->old_primary && a->shard == b->shard &&
                  a->group.registers_id == b->group.registers_id && a->group.since == b->group.since &&
-                 a->group.sentinels.count == b->group.sentinels.count;
+                 a->group.sentinels.count == b->group.sentinels.count &&
+                 !memcmp(&a->quorum, &b->quorum, sizeof a->quorum) &&
+                 !memcmp(&a->next_quorum, &b->next_quorum, sizeof a->quorum);
     for (uint32_t i = 0; equal && i < x->count; i++)
         equal = x->members[i].node == y->members[i].node && x->members[i].in_sync == y->members[i].in_sync &&
                 x->members[i].incarnation == y->members[i].incarnation && strcmp(a->addresses[i], b->addresses[i]) == 0;

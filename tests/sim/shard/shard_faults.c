@@ -204,6 +204,46 @@ static void replace_primary_manually(void)
     sim_schedule(sim_after(sim_below(1000)), &(struct message){.kind = PROMOTE});
 }
 
+/* A new member is on the same side of any partition as its primary. */
+static void add_member(int at)
+{
+    int added = sim_add_member(at);
+    for (int i = 0; added != NOWHERE && i < NODES; i++)
+        sim.cut_until_ms[added][i] = sim.cut_until_ms[i][added] = i == at || i == added ? 0 : sim.cut_until_ms[at][i];
+}
+
+static void reconfigure(int at)
+{
+    unsigned kind = sim_below(3);
+    if (kind == 0)
+        add_member(at);
+    else if (kind == 1)
+        sim_forget_members(at);
+    else
+        sim_set_min_in_sync(at, 1 + sim_below(3));
+}
+
+static void reconfigure_any(void) { reconfigure(pick_node()); }
+
+/* Splits the nodes into two sides, on both of which the operator tries to restore service. */
+static void split_shard(void)
+{
+    unsigned side = 1u << sim_primary(), duration_ms = 2000 + sim_below(5000);
+    while (sim_maybe(300))
+        side |= 1u << any_node();
+    for (int a = 0; a < sim.node_count; a++)
+        for (int b = 0; b < sim.node_count; b++)
+            if ((side >> a & 1) && !(side >> b & 1))
+                sim_cut_off(a, b, b + 1, sim_after(duration_ms));
+    if (sim_maybe(500))
+        reconfigure(sim_primary());
+    for (int i = 0; i < 3; i++) {
+        int at = pick_node();
+        sim_schedule(sim_after(sim_below(duration_ms)), &(struct message){.kind = RECONFIGURE, .to = at});
+        sim_schedule(sim_after(sim_below(duration_ms / 2)), &(struct message){.kind = PROMOTE});
+    }
+}
+
 /* Stops a node to take a disk image, which is later restored or started as a clone. */
 static void take_image(void)
 {
@@ -371,6 +411,8 @@ static const struct {
     {lose_deciding_disk, {1, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 1}},
     {promote, {1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 4, 1}},
     {replace_primary_manually, {1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 10, 1}},
+    {reconfigure_any, {[SHARD_PROFILE_NO_SENTINELS] = 8}},
+    {split_shard, {[SHARD_PROFILE_NO_SENTINELS] = 12}},
     {take_image, {1, 0, 1, 0, 0, 0, 0, 0, 16, 0, 0, 1}},
     {swap_addresses, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2, 1}},
     {move_node, {1, 0, 0, 0, 0, 0, 0, 0, 0, 8, 2, 1}},
@@ -419,6 +461,8 @@ void sim_on_planned_fault(const struct message *message)
         sim_use_image(message->flag);
     } else if (message->kind == PROMOTE) {
         promote();
+    } else if (message->kind == RECONFIGURE) {
+        reconfigure(message->to);
     } else if (message->kind == ISOLATE) {
         sim_cut_off(sim_primary(), 0, pick_partition_end(), sim_after(400 + sim_below(1600)));
     } else {

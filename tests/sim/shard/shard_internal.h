@@ -63,6 +63,7 @@ enum kind {
     ISOLATE,
     USE_IMAGE,
     PROMOTE,
+    RECONFIGURE,
     WIPE,
     /* Between nodes: */
     SYNC_REQUEST,
@@ -204,6 +205,7 @@ struct node {
     struct member member;
     struct disk_image disk;
     uint32_t priority;
+    uint32_t min_in_sync; /* 0 for sim.min_in_sync */
     /* A start resets the fields below. */
     const struct membership *membership; /* member.file.membership, from sim_intern */
     bool is_paused, wants_sync, must_stop;
@@ -437,6 +439,11 @@ void sim_use_image(bool clones);
 bool sim_has_copies(void);
 void sim_switch_over(int at, int to);
 void sim_promote(int at, bool forced);
+/* Starts a new node as a replica of `at`. Returns its endpoint, or NOWHERE. */
+int sim_add_member(int at);
+/* Runs `kv forget` at this node for each member that it allows. */
+void sim_forget_members(int at);
+void sim_set_min_in_sync(int at, uint32_t count);
 void sim_operator_on_primary(int at);
 void sim_operator_on_clone_exit(int at);
 /* Called when the node and its primary have failed to connect for `reason`. */

@@ -142,6 +142,7 @@ static bool send_status_request(int at, const char *address, const struct status
                                   .op = id,
                                   .reply_run = sim.processes[at].run,
                                   .epoch = request->epoch,
+                                  .node = request->candidate,
                                   .address = call.probed ? sim_address_of(at) : NULL,
                                   .membership = sim_intern(&request->membership)});
     return id;
@@ -218,6 +219,8 @@ static void on_status_request(int at, const struct message *message)
     struct status_request request = {.epoch = message->epoch, .membership = *message->membership};
     struct member_status status;
     uint64_t promised = node->member.shard.promised;
+    if (message->from < NODES)
+        request.candidate = message->node;
     if (message->invitation)
         request.invitation = message->invitation->group;
     if (message->bytes.len)
@@ -366,8 +369,10 @@ void sim_node_start(int at)
                                             .find_replica = find_replica};
     struct node *node = &sim.nodes[at];
     const struct disk_image *disk = &node->disk;
-    const struct member_options options = {
-        .announce = sim_address_of(at), .min_in_sync = sim.min_in_sync, .priority = node->priority, .times = sim.times};
+    const struct member_options options = {.announce = sim_address_of(at),
+                                           .min_in_sync = node->min_in_sync ? node->min_in_sync : sim.min_in_sync,
+                                           .priority = node->priority,
+                                           .times = sim.times};
     node->host = host;
     memset(&node->membership, 0, sizeof *node - offsetof(struct node, membership));
     node->knows_committed = sim_common(disk->knows_committed, disk->tail);

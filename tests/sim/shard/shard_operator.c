@@ -149,6 +149,45 @@ void sim_promote(int at, bool forced)
     sim_node_flush(at);
 }
 
+int sim_add_member(int at)
+{
+    if (sim.node_count == CLONE || !is_running(at) || !sim_node_has_started_epoch(at))
+        return NOWHERE;
+    int added = sim.node_count++;
+    uint32_t first = sim_up_to(sim.nodes[at].disk.tail, 1);
+    sim_trace("* kv replicaof n%d at the new node n%d", at, added);
+    sim.nodes[added].priority = SHARD_PRIORITY_DEFAULT;
+    sim.nodes[added].disk = (struct disk_image){
+        .tail = first,
+        .synced = first,
+        .file = {.node = sim_id_of(added), .incarnation = 1, .membership = *sim.nodes[at].membership}};
+    sim_schedule(sim.now_ms, &(struct message){.kind = START, .to = added});
+    return added;
+}
+
+void sim_forget_members(int at)
+{
+    struct member *member = &sim.nodes[at].member;
+    struct membership *membership = &member->file.membership;
+    struct member_replica replica;
+    if (!is_running(at) || !member_is_primary(member) || !member_has_quorum(member))
+        return;
+    for (uint32_t i = 0; i < membership->config.count; i++) {
+        const struct shard_member *entry = &membership->config.members[i];
+        if (entry->in_sync || sim_links_find(at, entry->node, &replica))
+            continue;
+        sim_trace("* kv forget n%d at n%d", sim_node_of(entry->node), at);
+        member_forget(member, entry->node);
+    }
+}
+
+void sim_set_min_in_sync(int at, uint32_t count)
+{
+    sim_trace("* kv config set min-in-sync %u at n%d", count, at);
+    sim.nodes[at].min_in_sync = count;
+    member_set_min_in_sync(&sim.nodes[at].member, count);
+}
+
 void sim_operator_on_rejection(int at, const char *reason)
 {
     if (strcmp(reason, MEMBER_DIVERGED_TEXT) != 0 || is_diverged[at])

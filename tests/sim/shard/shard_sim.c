@@ -131,6 +131,10 @@ static void choose_settings(unsigned profile, bool are_default)
     sim.times = (struct shard_times){.lease_ms = 150 + sim_below(900), .timeout_ms = 150 + sim_below(300)};
     sim.settings.down_after_ms = DOWN_AFTER_MS_MIN + sim_below(sim_maybe(700) ? 200 : 800);
     sim.settings.quorum = sim_below((unsigned)sim.sentinel_count + 1);
+    if (sim_maybe(sim.sentinel_count ? 150 : 400)) { /* the failover checks need a third member */
+        sim.node_count = 2;
+        snprintf(sim.settings.nodes[0], MEMBER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(2)));
+    }
 }
 
 static void choose_network(void)
@@ -153,6 +157,7 @@ static void bootstrap_shard(void)
         CHECK(membership_set_address(&membership, sim_id_of(i), 1, sim_address_of(i)));
         membership.config.members[i].in_sync = true;
     }
+    quorum_set_default(&membership, sim.min_in_sync);
     sim.membership = sim_intern(&membership);
     sim.top = sim_add_record((struct record){.epoch = 1});
     for (int i = 0; i < sim.node_count; i++) {
@@ -210,7 +215,7 @@ static const char *find_problem(void)
         if (sim.clients[i].completed_ms < sim.now_ms - 500)
             return "a client gets no replies";
     if (!sim.sentinel_count)
-        return NULL;
+        return sim.membership->next_quorum.size ? "the quorum is still changing" : NULL;
     if (!sim_sentinels_are_complete())
         return "a sentinel is not a member";
     return sim_sentinels_agree() ? NULL : "a sentinel does not report the primary";
@@ -224,6 +229,9 @@ static void run_recovery_phase(void)
     sim.faults_ended = true;
     sim.loss = sim.repeats = sim.slow = 0;
     sim_sentinels_end_faults();
+    for (int i = 0; i < sim.node_count; i++)
+        if (sim.nodes[i].min_in_sync)
+            sim_set_min_in_sync(i, sim.min_in_sync);
     memset(sim.latency_ms, 0, sizeof sim.latency_ms);
     for (struct node *node = sim.nodes; node < sim.nodes + NODES; node++)
         node->member.options.priority = node->priority = node->priority ? node->priority : 200;
@@ -252,6 +260,8 @@ void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_
               sim.node_count, sim.sentinel_count, sim.settings.quorum, sim.settings.down_after_ms, sim.times.lease_ms,
               sim.times.timeout_ms, sim.loss, sim.slow, sim.slowest_ms);
     bootstrap_shard();
+    if (!sim.sentinel_count && sim_maybe(300))
+        sim.nodes[0].min_in_sync = 1 + sim_below(3);
     start_all();
     run_fault_phase(profile);
     if (!has_failed())

@@ -1,7 +1,7 @@
 /* A deterministic simulator of one shard and its sentinels, in one process and under virtual time. A seed determines
  * the whole run.
  *
- *    clients and mounts ──> 3 to 5 nodes (replica/member/member.h) <──> 0 or 3 to 5 sentinels (monitor*.c, paxos*.c)
+ *    clients and mounts ──> 2 to 5 nodes (replica/member/member.h) <──> 0 or 3 to 5 sentinels (monitor*.c, paxos*.c)
  *
  * The code named above is the real code, and makes every decision. Logs, disks, connections, clients and mounts are
  * models. A run has three phases:
@@ -87,9 +87,12 @@
     X(ELECTS_FULL_DISK, "disks", 47, "an election ignores the health of the disks")                                    \
     X(ELECTS_UNSYNCED, "disks", 83, "an election leaves a replica with an unsynced log alone in the set")              \
     X(PREEMPTS_SLOW_ROUND, "disks", 11, "a proposer does not wait for votes that are being saved")                     \
+    X(CHANGES_QUORUM_AT_ONCE, "quorums", 1546, "a primary changes the voters or min-in-sync by itself")                \
+    X(CHANGES_QUORUM_UNSAVED, "quorums", 3046, "the old quorum is dropped before it has saved the change")             \
+    X(PROMOTES_BY_SETTING, "quorums", 7702, "a candidate relies on its own min-in-sync")                               \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
-    X(VOTES_UNSYNCED, "register", 100, "an acceptor replies before its vote is on disk")                               \
+    X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \
     X(KEEPS_ACCEPTOR_ID, "register", 100, "a sentinel that has lost its votes keeps its acceptor id")
 
 enum shard_bug {

@@ -2,6 +2,7 @@
  *
  *      simulate [SEEDS [FIRST_SEED]]    prints each violation with its seed; exits with 1 if there was any
  *      simulate --seconds N FIRST_SEED  the same, until the time is over
+ *      simulate --profile SEEDS FIRST   the same, with only the fault profile of the first seed
  *      simulate --seed SEED [BUG]       prints the history of one run, optionally with an injected bug
  *      simulate --bugs [SEEDS [BUG]]    prints how often each bug is detected, and a seed for SHARD_BUG_LIST
  */
@@ -87,7 +88,7 @@ static void report(const struct sums *sums)
     printf("%" PRIu64 " violations\n", sums->violations);
 }
 
-static int run_all(uint64_t seeds, uint64_t first)
+static int run_all(uint64_t seeds, uint64_t first, uint64_t step)
 {
     long cores = sysconf(_SC_NPROCESSORS_ONLN), ended = 0;
     struct sums all = {0}, sums;
@@ -96,7 +97,7 @@ static int run_all(uint64_t seeds, uint64_t first)
         return 2;
     for (long i = 0; i < cores; i++)
         if (fork() == 0)
-            work(first + (uint64_t)i, first + seeds, (uint64_t)cores, ends[1]);
+            work(first + (uint64_t)i * step, first + seeds * step, (uint64_t)cores * step, ends[1]);
     close(ends[1]);
     for (; read(ends[0], &sums, sizeof sums) == sizeof sums; ended++) {
         add(&all.counts, &sums.counts);
@@ -143,8 +144,10 @@ int main(int argc, char **argv)
     struct shard_result result;
     if (argc > 3 && strcmp(argv[1], "--seconds") == 0) {
         deadline = time(NULL) + atol(argv[2]);
-        return run_all(UINT32_MAX, strtoull(argv[3], NULL, 0));
+        return run_all(UINT32_MAX, strtoull(argv[3], NULL, 0), 1);
     }
+    if (argc > 3 && strcmp(argv[1], "--profile") == 0)
+        return run_all(strtoull(argv[2], NULL, 0), strtoull(argv[3], NULL, 0), SHARD_PROFILES);
     enum shard_bug named = argc > 3 ? bug_named(argv[3]) : SHARD_NO_BUG;
     if (argc > 2 && strcmp(argv[1], "--seed") == 0) {
         setvbuf(stdout, NULL, _IOLBF, 0);
@@ -158,5 +161,5 @@ int main(int argc, char **argv)
                 finds_all &= find_seed(bug, argc > 2 ? strtoull(argv[2], NULL, 0) : 1000);
         return !finds_all;
     }
-    return run_all(argc > 1 ? strtoull(argv[1], NULL, 0) : 1000, argc > 2 ? strtoull(argv[2], NULL, 0) : 1);
+    return run_all(argc > 1 ? strtoull(argv[1], NULL, 0) : 1000, argc > 2 ? strtoull(argv[2], NULL, 0) : 1, 1);
 }

@@ -106,8 +106,8 @@ static void no_election_while_an_unreachable_member_may_have_been_promoted(void 
     assert_int_equal(result.outcome, ELECTION_BLOCKED);
     election_after_restart(members, 2, 0, &result);
     assert_int_equal(result.outcome, ELECTION_ELECTED);
-    members[1].promised += 1 << 20;
-    election_after_restart(members, 2, 0, &result);
+    members[0].incarnation = FIRST;
+    election_after_restart(members, 1, 0, &result);
     assert_int_equal(result.outcome, ELECTION_BLOCKED);
 }
 
@@ -221,8 +221,9 @@ static void a_bad_disk_is_promoted_if_no_healthy_member_has_its_writes(void **st
         members[1].tail.index -= defect == IS_BEHIND;
         members[1].incarnation += defect == HAS_REBOOTED;
         members[0].membership.config.members[C - 1].in_sync = defect != IS_OUT_OF_SYNC;
-        election_promote(members, 2, 3, false, 0, &result);
-        assert_elected(&result, B, CAUSE_FAILOVER, defect == IS_FULL ? 2 : 1);
+        election_promote(members, 2, 3, defect == HAS_REBOOTED, 0, &result);
+        assert_elected(&result, B, defect == HAS_REBOOTED ? CAUSE_UNCLEAN_FAILOVER : CAUSE_FAILOVER,
+                       defect == IS_FULL ? 2 : 1);
     }
 }
 
@@ -271,7 +272,40 @@ static void a_promotion_exceeds_every_promise_and_any_concurrent_restart(void **
     poll_from_b(false, members);
     members[2].promised = 1000;
     election_promote(members, 3, 0, false, 0, &result);
-    assert_int_equal(result.membership.config.epoch, 1001 + ELECTION_PROMOTION_EPOCHS);
+    assert_int_equal(result.membership.config.epoch, 1001 + 2 * ELECTION_PROMOTION_EPOCHS);
+}
+
+static void a_promotion_must_intersect_the_old_and_the_new_quorum(void **state)
+{
+    (void)state;
+    static const struct {
+        struct quorum quorum, next;
+        enum election_outcome outcome;
+    } cases[] = {{{7, 2}, {0}, ELECTION_ELECTED},
+                 {{7, 1}, {0}, ELECTION_BLOCKED},
+                 {{7, 2}, {3, 1}, ELECTION_BLOCKED},
+                 {{3, 1}, {7, 2}, ELECTION_BLOCKED}};
+    struct election_result result;
+    struct member_status members[3];
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        poll_from_b(false, members);
+        members[1].membership.config.version++;
+        members[1].membership.quorum = cases[i].quorum;
+        members[1].membership.next_quorum = cases[i].next;
+        election_promote(members, 2, 2, false, 0, &result);
+        assert_int_equal(result.outcome, cases[i].outcome);
+    }
+}
+
+static void a_promotion_needs_a_majority(void **state)
+{
+    (void)state;
+    struct election_result result;
+    for (uint32_t count = 2; count <= 3; count++) {
+        const struct member_status self = status_of(B, FIRST, 9, shard_of(count, count));
+        election_promote(&self, 1, count, false, 0, &result);
+        assert_blocked(&result, "enough to have a primary");
+    }
 }
 
 static void a_removed_node_is_not_promoted(void **state)
@@ -359,6 +393,8 @@ int main(void)
         cmocka_unit_test(disk_and_priority_only_break_ties_between_replicas),
         cmocka_unit_test(an_empty_log_is_not_elected_while_another_member_may_have_data),
         cmocka_unit_test(a_promotion_exceeds_every_promise_and_any_concurrent_restart),
+        cmocka_unit_test(a_promotion_must_intersect_the_old_and_the_new_quorum),
+        cmocka_unit_test(a_promotion_needs_a_majority),
         cmocka_unit_test(a_removed_node_is_not_promoted),
         cmocka_unit_test(with_sentinels_only_an_in_sync_member_is_promoted_without_loss),
         cmocka_unit_test(leaving_the_sentinels_needs_every_in_sync_member_or_force),

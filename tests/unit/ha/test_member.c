@@ -485,6 +485,8 @@ static void a_promotion_fails_if_the_primary_renews_its_lease(void **state)
     const struct append heartbeat = {.epoch = EPOCH, .heartbeat_ms = 1};
     struct ack ack;
     request_promises(false);
+    assert_false(member_accept_append(&f.member, &heartbeat, f.now_ms, &ack)); /* it has voted for itself */
+    request_promises(true);
     for (int i = 0; i < 100; i++, tick())
         assert_true(member_accept_append(&f.member, &heartbeat, f.now_ms, &ack));
     assert_not_promoted("receives heartbeats from the primary");
@@ -523,6 +525,7 @@ static void a_promotion_that_is_not_on_disk_is_uncertain(void **state)
     (void)state;
     for (int is_log = 0; is_log <= 1; is_log++) {
         request_promises(false);
+        ADVANCE_UNTIL(member_is_primary(&f.member));
         *(is_log ? &f.log_error : &f.save_error) = -EIO;
         assert_result(KV_UNCERTAIN, "cannot write to its disk");
         assert_int_equal(f.member.shard.first_index, 0);
@@ -714,6 +717,45 @@ static void a_record_is_synced_only_once_every_in_sync_member_has_synced_it(void
     assert_int_equal(member_synced_by_all(&f.member, INDEX), 90);
 }
 
+/* --- quorums --- */
+
+static bool requests_vote(uint64_t epoch, uint64_t candidate)
+{
+    const struct status_request request = {.epoch = epoch, .candidate = candidate, .membership = f.stored};
+    struct member_status status;
+    member_handle_status_request(&f.member, &request, f.now_ms, &status);
+    advance(100);
+    member_handle_status_request(&f.member, &request, f.now_ms, &status);
+    return status.granted;
+}
+
+static void a_member_votes_for_one_candidate_in_a_range_of_epochs(void **state)
+{
+    (void)state;
+    uint64_t epoch = EPOCH + ELECTION_PROMOTION_EPOCHS;
+    start(B, false);
+    assert_true(requests_vote(epoch, C));
+    assert_false(requests_vote(epoch, B));
+    assert_false(requests_vote(epoch + ELECTION_STEP_EPOCHS, B));
+    assert_true(requests_vote(epoch + ELECTION_PROMOTION_EPOCHS, B));
+}
+
+static void a_shard_enrolls_only_after_its_quorum_has_saved_the_change(void **state)
+{
+    (void)state;
+    const struct status_request request = {.invitation = {31, 1, "cache", {1, {"s:1"}}}};
+    struct member_status status;
+    start(A, false);
+    for (int has_saved = 0; has_saved <= 1; has_saved++) {
+        f.replicas[B].ack.saved_version = has_saved ? f.member.shard.config.version : 0;
+        for (int i = 0; i < 3; i++) {
+            member_handle_status_request(&f.member, &request, f.now_ms, &status);
+            advance(100);
+        }
+        assert_int_equal(member_is_monitored(&f.member), has_saved);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -726,6 +768,8 @@ int main(void)
         cmocka_unit_test(a_switchover_is_uncertain_until_another_process_has_the_membership),
         cmocka_unit_test(a_primary_serves_again_if_its_switchover_loses_the_swap),
         cmocka_unit_test(a_monitored_primary_leaves_a_bad_disk_only_for_a_better_one),
+        cmocka_unit_test(a_member_votes_for_one_candidate_in_a_range_of_epochs),
+        cmocka_unit_test(a_shard_enrolls_only_after_its_quorum_has_saved_the_change),
         cmocka_unit_test(a_hung_primary_stays_if_min_in_sync_needs_it),
         cmocka_unit_test(loss_on_all_links_changes_nothing),
         cmocka_unit_test(loss_that_ends_with_each_switchover_doubles_the_hold_time),

@@ -19,6 +19,8 @@ static struct membership sample_membership(void)
     membership.config.cause = CAUSE_FAILOVER;
     membership.config.old_primary = UINT64_MAX;
     membership.group = (struct sentinel_group){31, 4, "cache", {2, {"s:27400", "t:27400"}}};
+    membership.quorum = (struct quorum){3, 1};
+    membership.next_quorum = (struct quorum){1, 1};
     return membership;
 }
 
@@ -60,7 +62,8 @@ static void sync_reply_round_trips_with_its_membership(void **state)
     assert_memory_equal(&to.membership.config, &from.membership.config, sizeof to.membership.config);
     assert_true(to.has_forced_epoch && to.forced_epoch == 3);
     assert_true(to.lineage.count == 1 && to.lineage.takeovers[0].last.index == 2);
-    ASSERT_REJECTS_TRUNCATION(sync_reply_decode, buf, to, 2);
+    assert_true(to.membership.quorum.voters == 3 && to.membership.next_quorum.voters == 1);
+    ASSERT_REJECTS_TRUNCATION(sync_reply_decode, buf, to, 3);
 }
 
 static void append_and_ack_round_trip(void **state)
@@ -68,7 +71,7 @@ static void append_and_ack_round_trip(void **state)
     (void)state;
     struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0},
                   append_to;
-    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true}, ack_to;
+    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true, 9}, ack_to;
     struct buf buf = {0};
     assert_int_equal(append_encode(&buf, &append), 0);
     assert_int_equal(append_decode(buf_bytes(&buf), &append_to), 0);
@@ -80,7 +83,8 @@ static void append_and_ack_round_trip(void **state)
     assert_int_equal(ack_encode(&buf, &ack), 0);
     assert_int_equal(ack_decode(buf_bytes(&buf), &ack_to), 0);
     assert_memory_equal(&ack_to, &ack, offsetof(struct ack, is_saving) + sizeof ack.is_saving);
-    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 4);
+    assert_int_equal(ack_to.saved_version, 9);
+    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 5);
 }
 
 static void partial_record_round_trips(void **state)
@@ -107,8 +111,8 @@ static void ack_of_an_older_replica_implies_the_default_lease(void **state)
 static void status_request_and_member_status_round_trip(void **state)
 {
     (void)state;
-    struct status_request request = {9,    8,  sample_membership(), sample_membership().group, ":1", "t:2", true,
-                                     true, {0}},
+    struct status_request request = {9,    8,    sample_membership(), sample_membership().group, ":1", "t:2",
+                                     true, true, .candidate = 6},
                           request_to;
     struct member_status status = {1,
                                    10,
@@ -144,7 +148,8 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_string_equal(request_to.sender_address, ":1");
     assert_string_equal(request_to.target_address, "t:2");
     assert_true(request_to.sender_is_serving && request_to.expects_slot_owner);
-    ASSERT_REJECTS_TRUNCATION(status_request_decode, buf, request_to, 6);
+    assert_true(request_to.candidate == 6 && request_to.membership.quorum.voters == 3);
+    ASSERT_REJECTS_TRUNCATION(status_request_decode, buf, request_to, 8);
     assert_int_equal(member_status_encode(&buf, &status), 0);
     assert_int_equal(member_status_decode(buf_bytes(&buf), &status_to), 0);
     assert_true(status_to.is_serving && !status_to.granted && status_to.role == ROLE_PRIMARY);
@@ -157,7 +162,8 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_true(status_to.tls_expiry.at_s == 16 && status_to.tls_expiry.part == TLS_PART_AUTHORITY);
     assert_true(status_to.disk_health == DISK_FULL && status_to.is_busy && !status_to.is_synced);
     assert_true(status_to.reports_store && status_to.cluster == 17 && status_to.shard_number == 18);
-    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 6);
+    assert_int_equal(status_to.membership.quorum.voters, 3);
+    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 7);
 }
 
 static void invalid_membership_is_rejected(void **state)

@@ -1,0 +1,98 @@
+/* Votes, and the epochs that a primary may begin, in a shard without sentinels (docs/internals/replication.md).
+ *
+ * A vote is a promise to one candidate. The winner of an election, and the primaries to which it hands over, continue
+ * in steps that are much smaller than the gap below the next vote. To pass the epoch of another candidate, the primary
+ * must win an election itself. Its START and REMOVAL polls request the votes.
+ */
+#include "replica/member/member_internal.h"
+
+enum { PROMOTION_WAIT_MS = 3000 };
+
+bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
+{
+    struct member_vote *vote = &member->vote;
+    struct shard *shard = &member->shard;
+    const struct shard_config *config = &member->file.membership.config;
+    if (epoch < config->epoch + ELECTION_GAP_EPOCHS || member->identity.is_unverified)
+        return false;
+    if (epoch == shard->promised)
+        return epoch == vote->epoch && candidate == vote->candidate && !member->unsaved;
+    if (epoch < shard->promised + ELECTION_GAP_EPOCHS || epoch - shard->promised > UINT32_MAX)
+        return false;
+    /* A lease does not protect the primary from itself, and a candidate has waited for the lease that it granted. */
+    if (candidate == config->primary || candidate == member->file.node) {
+        shard->promised = epoch;
+        member_save(member);
+    } else {
+        (void)member_promise(member, epoch);
+    }
+    if (shard->promised == epoch) {
+        vote->epoch = epoch;
+        vote->candidate = candidate;
+    }
+    return false; /* until the promise is saved */
+}
+
+uint64_t vote_own_epoch(const struct member *member)
+{
+    const struct member_vote *vote = &member->vote;
+    bool is_open = vote->epoch == member->shard.promised && vote->epoch > member->file.membership.config.epoch;
+    return is_open && vote->candidate == member->file.node ? vote->epoch : 0;
+}
+
+bool vote_allows_epoch(const struct member *member, uint64_t epoch)
+{
+    return epoch < member->file.membership.config.epoch + ELECTION_STEP_EPOCHS ||
+           epoch < member->vote.won + ELECTION_STEP_EPOCHS;
+}
+
+uint64_t vote_highest_promise(const struct member *member)
+{
+    const struct member_poll *poll = &member->poll;
+    uint64_t highest = member_is_primary(member) ? poll->rejected_for : 0; /* that replica may not be a member */
+    for (size_t i = 0; i < poll->reply_count; i++)
+        if (poll->replies[i].promised > highest)
+            highest = poll->replies[i].promised;
+    return highest;
+}
+
+bool vote_awaits_promotion(struct member *member)
+{
+    struct member_vote *vote = &member->vote;
+    uint64_t highest = vote_highest_promise(member);
+    if (!vote_allows_epoch(member, highest) && highest > vote->seen) {
+        vote->seen = highest;
+        vote->seen_ms = member->now_ms;
+    }
+    return vote->seen && member->now_ms - vote->seen_ms < PROMOTION_WAIT_MS;
+}
+
+bool vote_claim_epoch(struct member *member, const struct membership *latest)
+{
+    const struct member_poll *poll = &member->poll;
+    struct membership membership = *latest;
+    uint64_t highest = vote_highest_promise(member);
+    uint32_t self = quorum_bit(latest, member->file.node), replied = self, granted = self;
+    bool is_saving = member->unsaved;
+    quorum_set_default(&membership, member->options.min_in_sync);
+    for (size_t i = 1; i < poll->reply_count; i++) {
+        uint32_t bit = quorum_bit(latest, poll->replies[i].node);
+        replied |= bit;
+        granted |= poll->replies[i].granted ? bit : 0;
+        is_saving |= poll->replies[i].is_busy && poll->replies[i].disk_health != DISK_HUNG;
+    }
+    if (poll->epoch && poll->epoch == vote_own_epoch(member) && !member->unsaved &&
+        quorum_can_elect(&membership, granted))
+        member->vote.won = poll->epoch;
+    if (vote_allows_epoch(member, highest + 1))
+        return quorum_is_met(&membership, replied);
+    if (vote_awaits_promotion(member))
+        return false;
+    if (quorum_is_met(&membership, self) && vote_allows_epoch(member, member->shard.promised)) {
+        member->vote.won = highest; /* that candidate cannot have won without this node */
+        return true;
+    }
+    if (quorum_can_elect(&membership, replied) && !(is_saving && highest == vote_own_epoch(member)))
+        (void)vote_grant(member, highest + ELECTION_PROMOTION_EPOCHS, member->file.node);
+    return false;
+}
