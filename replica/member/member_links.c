@@ -96,9 +96,11 @@ bool links_is_better(const struct member *member, uint64_t node) { return has_ma
 
 /* --- the in-sync set --- */
 
+/* If the replicas are slow again after a failover, distance or load is the cause, and another one would not help. */
 static bool is_unreachable(const struct member *member, const struct shard_peer *peer)
 {
-    return peer->is_slow || member->now_ms - peer->ack_ms >= SUSPECT_MS;
+    bool is_new = member->shard.config.cause == CAUSE_FAILOVER && member->now_ms - member->links.replica_ms < HOLD_MS;
+    return (peer->is_slow && !is_new) || member->now_ms - peer->ack_ms >= SUSPECT_MS;
 }
 
 /* Counts only members that have replied in this epoch. If no two members reach each other, failovers must end. */
@@ -146,16 +148,18 @@ static void check_replica(struct member *member, struct shard_peer *peer)
 /* --- switchover --- */
 
 /* If the primary's own traffic causes the loss, every new primary suffers it too. A member therefore switches over once
- * per hold time, which doubles, unless the loss has continued while it was a replica. */
+ * per hold time, which doubles, unless the loss has continued after the switchover, and not at the new primary. */
 static void check_own_link(struct member *member)
 {
     struct member_links *links = &member->links;
     int64_t elapsed_ms = member->now_ms - links->switchover_ms;
     if (!member_is_primary(member)) {
+        int64_t as_replica_ms = member->now_ms - links->primary_ms;
+        links->replica_ms = member->now_ms;
         if (member->shard.config.primary != member->file.node)
             links->attempts_left = 0;
-        if (links->hold_ms && member->now_ms - links->primary_ms >= CONFIRM_MS &&
-            has_majority(member, finds_self_lossy, 0, 0))
+        if (as_replica_ms >= CONFIRM_MS && as_replica_ms < 2 * CONFIRM_MS &&
+            links_is_better(member, member->shard.config.primary))
             links->hold_ms = 0;
         return;
     }

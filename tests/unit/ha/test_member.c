@@ -22,6 +22,7 @@ static struct {
     struct member_replica replicas[C + 1]; /* connected if the address is set */
     struct member_status statuses[C + 1];  /* the node replies to status requests if the id is set */
     uint64_t lag;                          /* of C, in records */
+    int64_t round_trip_ms;
     uint64_t last_write;
     enum disk_health disk;
     int save_error, log_error;
@@ -117,7 +118,8 @@ static void acknowledge(uint64_t node)
     struct member_replica *replica = &f.replicas[node];
     replica->ack.epoch = f.member.shard.epoch;
     replica->ack.matched = f.member.shard.tail.index - (node == C ? f.lag : 0);
-    replica->ack_ms = replica->ack.heartbeat_ms = f.now_ms;
+    replica->ack_ms = f.now_ms;
+    replica->ack.heartbeat_ms = f.now_ms - f.round_trip_ms;
     member_handle_ack(&f.member, &(struct sync_request){.node = node, .incarnation = 1}, &replica->ack, f.now_ms);
 }
 
@@ -409,6 +411,31 @@ static void loss_that_ends_with_each_switchover_doubles_the_hold_time(void **sta
     switch_back();
     report_links(1000, LINK_PENALTY_LOSSY, 0);
     assert_int_not_equal(f.stored.config.primary, A);
+}
+
+static void shared_or_later_loss_does_not_end_the_hold_time(void **state)
+{
+    (void)state;
+    start(A, true);
+    report_links(1000, LINK_PENALTY_LOSSY, 0);
+    report_links(12000, LINK_PENALTY_LOSSY, LINK_PENALTY_LOSSY);
+    report_links(1000, LINK_PENALTY_LOSSY, 0);
+    switch_back();
+    report_links(10000, LINK_PENALTY_LOSSY, 0);
+    assert_int_equal(f.stored.config.primary, A);
+}
+
+static void slow_replicas_cause_no_second_failover(void **state)
+{
+    (void)state;
+    for (int is_second = 0; is_second <= 1; is_second++) {
+        start(A, true);
+        f.member.shard.config.cause = is_second ? CAUSE_FAILOVER : CAUSE_RESTART;
+        write_record();
+        f.round_trip_ms = SHARD_TIMEOUT_MS;
+        report_links(1500, 0, 0);
+        assert_int_equal(shard_config_count_in_sync(&f.stored.config), is_second ? 1 : 2);
+    }
 }
 
 static void an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue(void **state)
@@ -773,6 +800,8 @@ int main(void)
         cmocka_unit_test(a_hung_primary_stays_if_min_in_sync_needs_it),
         cmocka_unit_test(loss_on_all_links_changes_nothing),
         cmocka_unit_test(loss_that_ends_with_each_switchover_doubles_the_hold_time),
+        cmocka_unit_test(shared_or_later_loss_does_not_end_the_hold_time),
+        cmocka_unit_test(slow_replicas_cause_no_second_failover),
         cmocka_unit_test(an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue),
         cmocka_unit_test(rejected_writes_cause_a_switchover_after_a_second_and_once_a_minute),
         cmocka_unit_test(a_promotion_needs_the_promise_of_every_member_that_replies),
