@@ -36,55 +36,55 @@
  * target has all records" (switchover): every in-sync member has all committed records, so nothing is lost.
  */
 #define SHARD_BUG_LIST(X)                                                                                              \
-    X(ANY_VERSION, "config changes", 2371, "a failover overwrites a configuration that it has not seen")               \
-    X(FORGETS_SWAP, "config changes", 210, "a swap without a reply counts as failed")                                  \
+    X(ANY_VERSION, "config changes", 3223, "a failover overwrites a configuration that it has not seen")               \
+    X(FORGETS_SWAP, "config changes", 246, "a swap without a reply counts as failed")                                  \
     X(REPLIES_EARLY, "committed", 1, "a write is acknowledged before the last replica has it")                         \
     X(READS_EARLY, "committed", 1, "a read returns an uncommitted write")                                              \
-    X(REPEATS_EARLY, "committed", 33, "a retried write is acknowledged immediately")                                   \
+    X(REPEATS_EARLY, "committed", 45, "a retried write is acknowledged immediately")                                   \
     X(COMMITS_BACKWARDS, "committed", 33, "the commit index falls back to one replica's position")                     \
-    X(ALONE_UNSYNCED, "in-sync set", 74, "a primary without replicas acknowledges unsynced writes")                    \
-    X(READMITS_EARLY, "in-sync set", 45, "a replica is readmitted before it has all committed records")                \
-    X(READS_UNLEASED, "leases", 43, "a primary serves reads without a lease")                                          \
-    X(OLD_CLOCK, "leases", 67, "a lease is checked against the time before a SIGSTOP")                                 \
+    X(ALONE_UNSYNCED, "in-sync set", 290, "a primary without replicas acknowledges unsynced writes")                   \
+    X(READMITS_EARLY, "in-sync set", 249, "a replica is readmitted before it has all committed records")               \
+    X(READS_UNLEASED, "leases", 55, "a primary serves reads without a lease")                                          \
+    X(OLD_CLOCK, "leases", 535, "a lease is checked against the time before a SIGSTOP")                                \
     X(PROMISES_EARLY, "leases", 6, "a replica promises another epoch while the primary has a lease")                   \
-    X(PROMISES_AFTER_START, "leases", 63, "a replica promises another epoch right after its start")                    \
+    X(PROMISES_AFTER_START, "leases", 183, "a replica promises another epoch right after its start")                   \
     X(FORGETS_PROMISE, "failover", 10, "a killed replica forgets its promise")                                         \
-    X(ANY_MEMBER, "failover", 19, "a replica outside the in-sync set becomes primary")                                 \
-    X(NO_PROMISE, "failover", 3, "a primary is elected without a promise")                                             \
-    X(IGNORES_REJECTION, "failover", 42, "a primary keeps its epoch after a replica rejects it")                       \
+    X(ANY_MEMBER, "failover", 43, "a replica outside the in-sync set becomes primary")                                 \
+    X(NO_PROMISE, "failover", 39, "a primary is elected without a promise")                                            \
+    X(IGNORES_REJECTION, "failover", 78, "a primary keeps its epoch after a replica rejects it")                       \
     X(NO_LEASE_WAIT, "mounts", 5, "a new primary does not wait for the mounts")                                        \
     X(LEASE_BEFORE_SESSION, "mounts", 870, "a mount gets a lease before its session is committed")                     \
     X(TRUNCATES_ON_APPEND, "rejoining", 2, "a replica drops records because a message ends earlier")                   \
     X(KEEPS_INCARNATION, "incarnation", 20, "a machine that has lost the end of its log keeps its incarnation")        \
     X(RESUMES_EPOCH, "start", 25, "a restarted primary continues its epoch")                                           \
-    X(SERVES_IN_SWITCHOVER, "switchover", 17, "a primary serves until its switchover is confirmed")                    \
+    X(SERVES_IN_SWITCHOVER, "switchover", 53, "a primary serves until its switchover is confirmed")                    \
     X(UNCLEAN_TOO_EARLY, "unclean failover", 3, "a truncated log is elected before all in-sync members are back")      \
     X(UNCLEAN_UNMARKED, "unclean failover", 20, "a truncated log is elected, and the failover is marked clean")        \
-    X(ALONE_TOO_EARLY, "in-sync set", 619,                                                                             \
+    X(ALONE_TOO_EARLY, "in-sync set", 1699,                                                                            \
       "a primary drops its last replica without reaching a majority of sentinels")                                     \
     X(SKIPS_ADDRESS_CHECK, "copies", 20, "a clone does not check for its original")                                    \
-    X(TRUSTS_FILE_COPY, "copies", 44, "a file copy replaces the member at any address")                                \
-    X(ACCEPTS_DUPLICATE, "copies", 500, "a primary accepts a second replica with the same id")                         \
+    X(TRUSTS_FILE_COPY, "copies", 56, "a file copy replaces the member at any address")                                \
+    X(ACCEPTS_DUPLICATE, "copies", 1088, "a primary accepts a second replica with the same id")                        \
     X(KEEPS_INCARNATION_AT_START, "copies", 20, "a restart keeps the incarnation")                                     \
-    X(OUTDATED_SHOWS_LOG, "copies", 152, "an outdated node offers its log in an election")                             \
-    X(OUTDATED_PRIMARY_STAYS, "copies", 32, "a primary that lacks committed records stays primary")                    \
-    X(DISCARDS_COMMITTED, "copies", 32, "a replica truncates committed records")                                       \
-    X(ADMITS_FAR_MEMBER, "links", 2494, "a replica too slow for the lease stays in the in-sync set")                   \
-    X(COUNTS_ONLY_RECORDS, "links", 33, "only a whole record counts as progress")                                      \
+    X(OUTDATED_SHOWS_LOG, "copies", 404, "an outdated node offers its log in an election")                             \
+    X(OUTDATED_PRIMARY_STAYS, "copies", 44, "a primary that lacks committed records stays primary")                    \
+    X(DISCARDS_COMMITTED, "copies", 44, "a replica truncates committed records")                                       \
+    X(ADMITS_FAR_MEMBER, "links", 5842, "a replica too slow for the lease stays in the in-sync set")                   \
+    X(COUNTS_ONLY_RECORDS, "links", 45, "only a whole record counts as progress")                                      \
     X(EXPELS_CANDIDATES, "links", 66, "a primary removes its last replicas although its own network has failed")       \
     X(KEEPS_LOSSY_PRIMARY, "links", 270, "a primary with a lossy link does not switch over")                           \
-    X(KEEPS_LOSSY_REPLICA, "links", 198, "a replica with a lossy link stays in the in-sync set")                       \
+    X(KEEPS_LOSSY_REPLICA, "links", 438, "a replica with a lossy link stays in the in-sync set")                       \
     X(LOAD_COUNTS_AS_LOSS, "links", 162, "the late replies of a busy primary count as packet loss")                    \
     X(AWAITS_EVERY_MEMBER, "power failure", 74, "members with synced logs wait for a machine that stays off")          \
     X(TRUSTS_UNSYNCED_LOG, "power failure", 38, "a failover skips a member although writes are not synced")            \
-    X(NO_SEARCH, "addresses", 22, "members search for each other only at the membership's addresses")                  \
+    X(NO_SEARCH, "addresses", 34, "members search for each other only at the membership's addresses")                  \
     X(GRANTS_UNSAVED, "disks", 11, "a member grants an epoch before its promise is on disk")                           \
     X(ACKS_UNSAVED, "disks", 11, "a replica acknowledges an epoch before its promise is on disk")                      \
-    X(IGNORES_PROGRESS, "disks", 83, "a primary that waits for a slow disk is considered down")                        \
-    X(DROPS_SAVING_REPLICA, "disks", 11, "a replica times out while it saves its promise")                             \
+    X(IGNORES_PROGRESS, "disks", 119, "a primary that waits for a slow disk is considered down")                       \
+    X(DROPS_SAVING_REPLICA, "disks", 35, "a replica times out while it saves its promise")                             \
     X(KEEPS_HUNG_REPLICA, "disks", 23, "a replica with a hung disk stays in the in-sync set")                          \
-    X(KEEPS_HUNG_PRIMARY, "disks", 203, "a primary with a hung disk does not switch over")                             \
-    X(ELECTS_FULL_DISK, "disks", 47, "an election ignores the health of the disks")                                    \
+    X(KEEPS_HUNG_PRIMARY, "disks", 491, "a primary with a hung disk does not switch over")                             \
+    X(ELECTS_FULL_DISK, "disks", 107, "an election ignores the health of the disks")                                   \
     X(ELECTS_UNSYNCED, "disks", 83, "an election leaves a replica with an unsynced log alone in the set")              \
     X(PREEMPTS_SLOW_ROUND, "disks", 11, "a proposer does not wait for votes that are being saved")                     \
     X(CHANGES_QUORUM_AT_ONCE, "quorums", 1546, "a primary changes the voters or min-in-sync by itself")                \
