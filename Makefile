@@ -153,6 +153,7 @@ help:
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
 	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
 	@echo '                     TLS=yes: either of the two with TLS, a user, a proxy and a traffic capture'
+	@echo '                     ETCD=yes: failover with the register in etcd'
 	@echo 'make simulate        simulate shards under virtual time (SEEDS=; SEED= is the first)'
 	@echo '                     KIND=cluster: clusters, half of them with spread directories (SEEDS= or SECONDS=)'
 	@echo '                     KIND=mount: mounts, with a model of the caches of the kernel (SEEDS= or SECONDS=)'
@@ -262,7 +263,7 @@ failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(RUN_SEED)' \
 		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
-		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats \
+		KV_FAILOVER_ETCD='$(filter-out no,$(ETCD))' KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats \
 		$(if $(filter-out no,$(TLS)),tests/failover/tls_rollout.bats) && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/output
 

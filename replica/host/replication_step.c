@@ -105,6 +105,7 @@ void replication_push(struct replication *replication, bool with_heartbeat)
                           .committed = shard->committed,
                           .end = shard->tail.index,
                           .synced_version = member_synced_version(&replication->member),
+                          .acknowledged = member_acknowledged_index(&replication->member),
                           .to_sync = aof_writer_sync_wanted(replication_aof_writer(replication))};
     if (!member_is_primary(&replication->member)) { /* sub-replicas receive only committed records */
         uint64_t committed = replication->primary.committed;

@@ -26,8 +26,10 @@ void member_reload_log(struct member *member, const struct member_log *log, int6
     member->now_ms = now_ms;
     if (!log->is_complete)
         identity_lose_log(member);
-    if (log_position_is_after(member->file.committed, log->tail))
+    if (log_position_is_after(member->file.committed, log->tail)) {
         member->file.committed = log->tail;
+        member->file.synced_version = 0; /* the disk has lost acknowledged writes */
+    }
     if (log->tail.epoch > member->file.promised) /* a replica logs records while it saves the promise of their epoch */
         member->file.promised = log->tail.epoch;
     member_save(member);

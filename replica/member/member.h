@@ -398,6 +398,8 @@ uint64_t member_synced_by_all(const struct member *member, uint64_t synced);
 /* On a primary that acknowledges only writes that all in-sync members have synced, returns the configuration's version.
  * Otherwise returns 0. */
 uint64_t member_synced_version(const struct member *member);
+/* On a primary, returns the index up to which writes may have been acknowledged, or 0 if that is before its epoch. */
+uint64_t member_acknowledged_index(const struct member *member);
 
 /* Changes options.min_in_sync. The next member_tick updates rejects_writes. */
 void member_set_min_in_sync(struct member *member, uint32_t count);

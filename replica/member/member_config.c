@@ -266,8 +266,11 @@ static void become_primary(struct member *member, struct shard_actions *next)
     if (rc < 0)
         return;
     if (member->may_lose_writes)
-        member_log(member, LOG_LEVEL_WARNING, "acknowledged writes may be missing after index %llu",
-                   (unsigned long long)shard->tail.index);
+        member_log(member, LOG_LEVEL_WARNING, "acknowledged writes may be missing after index %llu%s",
+                   (unsigned long long)shard->tail.index,
+                   member->file.synced_version + 1 == shard->config.version
+                       ? ", but only if this disk has lost synced data"
+                       : "");
     member->promotions[member->may_lose_writes ? CAUSE_UNCLEAN_FAILOVER : shard->config.cause]++;
     member->may_lose_writes = false;
     member_log(member, LOG_LEVEL_INFO, "this node is the primary of epoch %llu, from index %llu on%s",

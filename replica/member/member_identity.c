@@ -252,21 +252,24 @@ static void record_committed(struct member *member, struct log_position committe
     }
 }
 
-/* A record counts only once min_in_sync members have it: before that, `kv promote` may drop it without --force. */
+/* A record counts only once min_in_sync members have it: before that, `kv promote` may drop it without --force. With
+ * the durability `synced` they must also have synced it, because a failover after a power failure may drop it until
+ * then. An append with a part of a record does not report the durability. */
 void member_finish_append(struct member *member, const struct append *append)
 {
     struct log_position tail = member->shard.tail;
-    if (append->committed && !member->file.is_sub && member_has_enough_in_sync(member))
-        record_committed(
-            member, tail.index < append->committed ? tail : (struct log_position){append->epoch, append->committed});
+    uint64_t index = append->synced_version ? append->acknowledged : append->committed;
+    if (index && !append->part.len && !member->file.is_sub && member_has_enough_in_sync(member))
+        record_committed(member, tail.index < index ? tail : (struct log_position){append->epoch, index});
 }
 
 /* A primary's own epoch counts only once it has a write, so that an outdated primary can still step down and follow. */
 void identity_record_commit(struct member *member)
 {
-    if (member_is_primary(member) && member->shard.committed && member_has_enough_in_sync(member) &&
+    uint64_t index = member_is_primary(member) ? member_acknowledged_index(member) : 0;
+    if (index && member_has_enough_in_sync(member) &&
         member->host->last_write(member->host) > member->identity.inherited.index)
-        record_committed(member, (struct log_position){member->shard.epoch, member->shard.committed});
+        record_committed(member, (struct log_position){member->shard.epoch, index});
 }
 
 /* A failover that loses no writes does not wait for this save: the records that its takeover excludes were never

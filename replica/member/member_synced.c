@@ -2,14 +2,23 @@
  *
  * A primary with the durability `synced` acknowledges a write only once every in-sync member has synced it. A member
  * that has also synced all records from before the current configuration therefore has every acknowledged write on
- * disk while that configuration lasts. The member saves that version, and the sentinels compare it with theirs.
+ * disk while that configuration lasts. The member saves that version, and an election compares it with the newest.
  */
 #include "replica/member/member_internal.h"
 
 uint64_t member_synced_version(const struct member *member)
 {
-    bool applies = member->options.syncs_writes && member_is_monitored(member) && member->shard.committed;
+    bool applies = member->options.syncs_writes && member->shard.committed;
     return applies ? member->shard.config.version : 0;
+}
+
+uint64_t member_acknowledged_index(const struct member *member)
+{
+    const struct shard *shard = &member->shard;
+    if (!member_synced_version(member))
+        return shard->committed;
+    uint64_t synced = member_synced_by_all(member, shard->synced);
+    return synced < shard->first_index ? 0 : synced < shard->committed ? synced : shard->committed;
 }
 
 void synced_set_goal(struct member *member, uint64_t version, uint64_t end)

@@ -122,6 +122,17 @@ static uint32_t replied_set(const struct membership *latest, const struct member
     return set;
 }
 
+/* Returns the members that have synced every acknowledged write that they ever had (replica/member/member_synced.c).
+ * The durability changes only with the epoch, so that also holds for later versions which no replier has seen. */
+static uint32_t synced_set(const struct membership *latest, const struct member_status *members, size_t count)
+{
+    uint32_t set = 0;
+    for (size_t i = 0; i < count; i++)
+        if (members[i].tail.index && members[i].synced_version == latest->config.version)
+            set |= quorum_bit(latest, members[i].node);
+    return set;
+}
+
 void election_after_restart(const struct member_status *members, size_t count, uint64_t random,
                             struct election_result *ret_result)
 {
@@ -246,11 +257,13 @@ void election_promote(const struct member_status *members, size_t count, uint32_
     struct membership voters = *latest;
     quorum_set_default(&voters, min_in_sync);
     uint32_t intact = replied_set(latest, members, count, true);
-    ret_result->may_lose_writes = !quorum_can_elect(&voters, intact);
+    ret_result->may_lose_writes = !quorum_can_elect(&voters, intact | synced_set(latest, members, count));
     if (!ret_result->may_lose_writes) {
         /* Of two simultaneous candidates, the later one in the list can still get the other's vote. */
         uint64_t rank = (uint64_t)(shard_config_find(&latest->config, members[0].node) - latest->config.members);
         elect(ret_result, &voters, members, count, &members[0], true, (1 + rank) * ELECTION_PROMOTION_EPOCHS);
+        if (!quorum_can_elect(&voters, intact)) /* readers of a replica may have seen records that were not synced */
+            ret_result->membership.config.cause = CAUSE_UNCLEAN_FAILOVER;
     } else if (forced) {
         elect_self(ret_result, latest, members, count, forced, true, random);
         reset_quorum(&ret_result->membership);

@@ -86,7 +86,7 @@ int append_encode(struct buf *out, const struct append *append)
     if (rc == 0)
         rc = peer_codec_put_bytes(out, append->records);
     if (rc == 0 && !append->part.len && append->synced_version)
-        return PEER_CODEC_PUT(out, 0, 0, append->synced_version); /* after an empty part */
+        return PEER_CODEC_PUT(out, 0, 0, append->synced_version, append->acknowledged); /* after an empty part */
     if (rc < 0 || !append->part.len)
         return rc;
     return PEER_CODEC_PUT(out, append->part_offset, append->part.len);
@@ -109,6 +109,7 @@ int append_decode(struct bytes bytes, struct append *ret_append)
     ret_append->part_offset = has_part ? decode_varint(&decode) : 0;
     ret_append->part = has_part ? decode_bytes(&decode) : (struct bytes){0};
     ret_append->synced_version = !ret_append->part.len && peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
+    ret_append->acknowledged = ret_append->synced_version ? decode_varint(&decode) : 0;
     decode.bad |= ret_append->part.len && ret_append->records.len;
     return peer_codec_end(&decode);
 }

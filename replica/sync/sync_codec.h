@@ -56,6 +56,7 @@ struct append {
     struct bytes part; /* instead of `records`: the bytes of one large record from part_offset on */
     uint64_t part_offset;
     uint64_t synced_version; /* see member_synced_version; not sent with a `part` */
+    uint64_t acknowledged;   /* see member_acknowledged_index; sent only with synced_version */
 };
 
 struct ack {

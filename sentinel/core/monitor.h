@@ -23,8 +23,8 @@
  *
  * Unclean failover: if every in-sync member has replied and none has kept its incarnation, the member with the longest
  * log is promoted, and the membership records that writes may be lost. A member with an empty log is never promoted
- * this way. If some in-sync members do not reply, the shard waits for them or for the operator, unless one that
- * has replied had synced every acknowledged write (replica/member/member_synced.c).
+ * this way. If some in-sync members do not reply, the shard waits for them or for the operator, unless enough
+ * of the others had synced every acknowledged write (replica/member/member_synced.c).
  *
  * Enrollment: while the register is empty, the monitor probes the configured nodes and invites their primary. The
  * primary creates a single membership that names this sentinel group, and the monitor stores it in the register
@@ -67,6 +67,7 @@ struct node_status {
     bool max_is_derived;
     int64_t time_ms; /* its wall clock */
     struct tls_expiry tls_expiry;
+    uint64_t synced_version;
 };
 
 /* A member's state when it promised the epoch that is being prepared. */
@@ -81,7 +82,7 @@ struct epoch_promise {
 /* See monitor_links.c. */
 struct link_meter {
     uint64_t process; /* the member's; 0 if it does not return samples */
-    uint32_t penalty, timely_samples;
+    uint32_t penalty, loss_score, timely_samples;
     bool is_in_flight, skips_probe;
     int64_t sample_ms;                   /* when the last sample was sent */
     int64_t stalled_before_ms;           /* the stalls of both processes until then */

@@ -45,19 +45,21 @@ static bool lacks_promise(const struct monitor *monitor)
     return false;
 }
 
-/* Returns whether no member that has promised has kept its incarnation, and no other member is needed. */
+/* Returns whether no member that has promised has kept its incarnation, and no other member is needed. A disk
+ * that was restored from a recent snapshot also claims to be synced, so a second synced log is required, unless that
+ * would mean waiting for every in-sync member. */
 static bool has_lost_all(const struct monitor *monitor)
 {
     const struct shard_config *config = &monitor->membership.config;
-    bool has_synced_log = false;
+    uint32_t synced_logs = 0, needed = shard_config_count_in_sync(config) > 2 ? 2 : 1;
     for (uint32_t i = 0; i < config->count; i++) {
         const struct epoch_promise *promise = &monitor->nodes[i].promise;
         if (monitor_has_all_writes(monitor, i))
             return false;
-        has_synced_log |= config->members[i].in_sync && promise->is_given && promise->tail.index &&
-                          promise->synced_version == config->version;
+        synced_logs += config->members[i].in_sync && promise->is_given && promise->tail.index &&
+                       promise->synced_version == config->version;
     }
-    return has_synced_log || !lacks_promise(monitor);
+    return synced_logs >= needed || !lacks_promise(monitor);
 }
 
 bool monitor_skips_members(const struct monitor *monitor, uint32_t candidate)

@@ -14,7 +14,9 @@ enum {
     LATE_MS = 70, /* the next probe triggers a retransmission after MONITOR_SAMPLE_MS */
     TIMEOUT_PENALTY = LINK_PENALTY_LOSSY / 2,
     CLEAN_SAMPLES = 25, /* this many timely samples in a row clear the penalty; twice as many for a lossy link */
-    RECENT_SAMPLES = 15,
+    LATE_SCORE = 10, /* a timely sample subtracts 1, so the score grows only if about a tenth of the samples is late */
+    LOSSY_SCORE = 32,
+    SCORE_MAX = 46,
     STALL_CHECK_MS = 20,
 };
 
@@ -30,10 +32,14 @@ static void rate_sample(struct link_meter *link, int64_t elapsed_ms, int64_t sta
     int64_t limit_ms = is_lost ? MONITOR_TIMEOUT_MS / 2 : 2 * link->round_trip_ms + LATE_MS;
     uint32_t clean_samples = link->penalty >= LINK_PENALTY_LOSSY ? 2 * CLEAN_SAMPLES : CLEAN_SAMPLES;
     if (round_trip_ms >= limit_ms) {
-        link->penalty += is_lost ? TIMEOUT_PENALTY : 1;
+        uint32_t penalty = is_lost ? TIMEOUT_PENALTY : 1, score = link->loss_score + penalty * LATE_SCORE;
+        link->penalty += penalty;
+        link->loss_score = score < SCORE_MAX ? score : SCORE_MAX;
         link->timely_samples = 0;
-    } else if (elapsed_ms < limit_ms && ++link->timely_samples >= clean_samples) {
-        link->penalty = 0;
+    } else if (elapsed_ms < limit_ms) {
+        link->loss_score -= link->loss_score > 0;
+        if (++link->timely_samples >= clean_samples)
+            link->penalty = link->loss_score = 0;
     }
     if (is_lost)
         return;
@@ -101,11 +107,12 @@ void monitor_sample_link(struct monitor *monitor, uint32_t i, int64_t now_ms, st
         actions->wake_ms = now_ms + STALL_CHECK_MS;
 }
 
-/* After loss on all links, the penalties are cleared one by one. The last link must not appear lossy meanwhile. */
+/* A high penalty alone does not make a link lossy. Mild loss accumulates one too, and after loss on all links, the
+ * penalties are cleared one by one. */
 static uint32_t reported_penalty(const struct link_meter *link)
 {
-    bool is_recovering = link->penalty >= LINK_PENALTY_LOSSY && link->timely_samples >= RECENT_SAMPLES;
-    return is_recovering ? LINK_PENALTY_LOSSY - 1 : link->penalty;
+    bool is_mild = link->penalty >= LINK_PENALTY_LOSSY && link->loss_score < LOSSY_SCORE;
+    return is_mild ? LINK_PENALTY_LOSSY - 1 : link->penalty;
 }
 
 void monitor_report_links(const struct monitor *monitor, uint32_t receiver, struct link_ratings *ret_report)

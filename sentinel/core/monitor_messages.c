@@ -27,13 +27,25 @@ void monitor_emit(const struct monitor *monitor, const char *event, const char *
 
 /* --- events ------------------------------------------------------------------------------------------------------- */
 
+/* Returns whether two members had synced every write that was acknowledged before this failover. One is no proof,
+ * because its disk may have been restored from a snapshot. */
+static bool has_two_synced_logs(const struct monitor *monitor)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    uint32_t count = 0;
+    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + config->count; node++)
+        count += !node->last_error[0] && node->last.tail.index && node->last.synced_version + 1 == config->version;
+    return count >= 2;
+}
+
 static void emit_epoch(const struct monitor *monitor)
 {
     const struct membership *membership = &monitor->membership;
     const char *primary = membership_address(membership, membership->config.primary);
     const char *former = membership_address(membership, membership->config.old_primary);
     unsigned long long epoch = membership->config.epoch;
-    switch (membership->config.cause) {
+    enum epoch_cause cause = membership->config.cause;
+    switch (cause == CAUSE_UNCLEAN_FAILOVER && has_two_synced_logs(monitor) ? CAUSE_FAILOVER : cause) {
     case CAUSE_RESTART:
         monitor_emit(monitor, "epoch",
                      "%s stays the primary, in epoch %llu: it was restarted, or a failover was started and not needed",

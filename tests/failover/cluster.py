@@ -12,9 +12,10 @@ from harness import BIN, wait_until
 from raw_client import RawClient
 
 PASSWORD = "sesame"
-NODE_PORT, SENTINEL_PORT = 7400, 27400
+NODE_PORT, SENTINEL_PORT, ETCD_PORT = 7400, 27400, 2379
 TIMEOUT_S = 60
 DISK = "1g"
+ETCD = f"http://10.77.0.100:{ETCD_PORT}"  # on `clients`
 CLONE_NEWNET = 0x40000000
 
 
@@ -123,6 +124,8 @@ class Host:
         with open(settings, "w", encoding="ascii") as file:
             file.write(f'listen = {{"0.0.0.0:{SENTINEL_PORT}"}}\ndir = "{self.sentinel.disk}/sentinel"\npassword = {PASSWORD}\n'
                        f"sentinels = {{{names}}}\nmonitor cache {{\nnodes = {{{names}}}\n}}\n")
+            if cluster.uses_etcd:
+                file.write(f'etcd = {{"{ETCD}"}}\n')
             if not cluster.inside:  # a hosted sentinel uses the node's TLS settings
                 file.writelines(f'{word} = "{value}"\n' for word, value in cluster.links.settings(name).items())
 
@@ -144,10 +147,11 @@ class Host:
 
 
 class Cluster:
-    def __init__(self, workdir, logs, netns_pids, inside, tls):
+    def __init__(self, workdir, logs, netns_pids, inside, tls, uses_etcd=False):
         """`netns_pids` maps each host name to a process in its network namespace. `inside`: the nodes host the
         sentinels."""
         self.workdir, self.logs, self.inside, self.names = workdir, logs, inside, sorted(netns_pids)
+        self.uses_etcd, self.etcd = uses_etcd, None
         self.links = choose_links(tls, workdir, logs, self.names)
         self.watched = f"{self.links.scheme}+sentinel://{','.join(self.names)}/cache"
         self.listed = f"{self.links.scheme}://{','.join(self.names)}"
@@ -161,6 +165,11 @@ class Cluster:
 
     def start(self):
         self.links.start_capture(self.hosts)
+        if self.uses_etcd:
+            with open(f"{self.logs}/etcd.log", "a", encoding="utf-8") as log:
+                self.etcd = subprocess.Popen(["etcd", "--data-dir", f"{self.workdir}/etcd", "--listen-client-urls", ETCD,
+                                              "--advertise-client-urls", ETCD], stdout=log, stderr=log,
+                                             env={"PATH": os.environ["PATH"]})
         for daemon in self.daemons:
             daemon.start()
         wait_until(self.primary_if_healthy, self.state, TIMEOUT_S)
@@ -191,7 +200,7 @@ class Cluster:
 
     def close(self):
         self.links.close()
-        for process in [each.process for each in self.mounts + self.daemons if each.process]:
+        for process in filter(None, [each.process for each in self.mounts + self.daemons] + [self.etcd]):
             process.kill()
             process.wait()
         for path in [mount.path for mount in self.mounts] + [daemon.disk for daemon in self.daemons]:

@@ -17,7 +17,8 @@ run_rounds() {
     [ -n "${KV_FAILOVER_ROUNDS:-}${KV_FAILOVER_FAULTS:-}" ] || faults=(--quick)
     PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/rounds.py" --workdir "$T" --logs "$LOGS" \
         --hosts "a=${HOSTS[a]}" "b=${HOSTS[b]}" "c=${HOSTS[c]}" --seed "$KV_TEST_SEED" "${faults[@]}" \
-        ${KV_FAILOVER_TLS:+--tls} --rounds "$@" >"$LOGS/output" 2>&1 3>&- || { cat "$LOGS/output" && return 1; }
+        ${KV_FAILOVER_TLS:+--tls} ${KV_FAILOVER_ETCD:+--etcd} --rounds "$@" >"$LOGS/output" 2>&1 3>&- ||
+        { cat "$LOGS/output" && return 1; }
     sed 's/^/# /' "$LOGS/output" >&3
     no_loop_has_synced
 }

@@ -13,7 +13,7 @@
     isolate   the host reaches only the clients, so a primary on it cannot learn that it has been replaced
     inbound   the host's ports are closed, but its own connections work; outbound: the reverse
     large     packets above 1,000 bytes are dropped
-    lossy     a fifth of the packets is dropped, in each direction
+    lossy     a fifth of the packets is dropped, in each direction; mild: a hundredth
     power     the host disappears without closing its connections
     move      like power, but the host returns with a new IP address under the same name
 
@@ -26,10 +26,10 @@ import signal
 import socket
 import subprocess
 
-from cluster import DISK, NODE_PORT, SENTINEL_PORT
+from cluster import DISK, ETCD_PORT, NODE_PORT, SENTINEL_PORT
 
 TABLES = itertools.count()
-TO_SERVERS = f"tcp dport {{ {NODE_PORT}, {SENTINEL_PORT} }}"
+TO_SERVERS = f"tcp dport {{ {NODE_PORT}, {SENTINEL_PORT}, {ETCD_PORT} }}"
 
 
 def kill(fault):
@@ -122,6 +122,10 @@ def lossy(fault):
     return losing(fault.host, "numgen random mod 5 == 0")
 
 
+def mild(fault):
+    return losing(fault.host, "numgen random mod 100 == 0")
+
+
 def resize(disk, size):
     subprocess.run(["mount", "-o", f"remount,size={size}", disk], check=True)
 
@@ -193,7 +197,7 @@ def renumber(host):
 
 OF_DAEMONS = ("kill", "pause", "restart", "cut", "deaf", "mute", "full")
 OF_HOSTS = ("link", "isolate", "power", "move")
-OF_NETWORKS = ("inbound", "outbound", "large", "lossy")
+OF_NETWORKS = ("inbound", "outbound", "large", "lossy", "mild")
 QUICK_KINDS = OF_DAEMONS + OF_HOSTS
 KINDS = QUICK_KINDS + ("hang", "slow") + OF_NETWORKS
 

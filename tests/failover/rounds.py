@@ -25,8 +25,7 @@ import loads
 import injection
 from cluster import BIN, TIMEOUT_S, Cluster, call, connect
 from harness import wait_until
-
-RESUME_S, RECOVER_S, RATE_S = 3, 10, 2
+from recovery import RecoveryMeter
 
 
 class Clients(loads.ClientGroup):
@@ -49,7 +48,7 @@ class Clients(loads.ClientGroup):
             loads.Watcher("the mount's watcher", self.counters[1],
                           ["tail", "-n", "+1", "-s", "0.05", "-f", f"{first.path}/.kvfs/watch/by-nodes"])]
         self.pages = loads.PageWriter("pages", first)
-        self.recoveries = {}  # for each category of rounds, the results of measure_recovery
+        self.meter = RecoveryMeter(self.pages)
         served = self.counters + self.lines + [
             self.pages,
             holder, loads.Rival("the rival", second, holder), loads.MountReader("the mount's reader", self.lines[1], second),
@@ -68,32 +67,6 @@ class Clients(loads.ClientGroup):
         wait_until(lambda: "waiting:3" in self.kv("info", "watch").split(), "the watchers have not started", TIMEOUT_S)
         for load in self.served + self.others:
             load.process.start()
-
-    def count_writes(self, seconds):
-        """Returns the number of large writes in this time, and the longest pause between them."""
-        first = last = self.pages.done.value
-        start = last_time = time.monotonic()
-        pause_s = 0
-        while (now := time.monotonic()) < start + seconds:
-            pause_s = max(pause_s, now - last_time)
-            if self.pages.done.value > last:
-                last, last_time = self.pages.done.value, now
-            time.sleep(0.02)
-        return last - first, pause_s
-
-    def measure_recovery(self, fault, writes_before):
-        pause_s = self.count_writes(RECOVER_S - RATE_S)[1]
-        writes, last_pause_s = self.count_writes(RATE_S)
-        results = self.recoveries.setdefault(f"{fault.kind}, {fault.role}", [])
-        results.append((max(pause_s, last_pause_s), writes / max(writes_before, 1)))
-
-    def report_recoveries(self):
-        if self.recoveries:
-            print(f"{'network fault':28} rounds  resumed in {RESUME_S} s (worst)  half the rate in {RECOVER_S} s (worst)")
-        for name, results in sorted(self.recoveries.items()):
-            pauses, rates = zip(*results)
-            print(f"{name:28} {len(results):6} {sum(pause <= RESUME_S for pause in pauses):14} ({max(pauses):.2f} s)"
-                  f" {sum(rate >= 0.5 for rate in rates):23} ({min(rates):4.0%})")
 
     def check_nodes(self, everything=False):
         """Checks that each node has every write acknowledged so far. A replica may need a moment."""
@@ -161,7 +134,7 @@ def run_round(cluster, clients, rng, kind, options, report):
     if kinds == ["hang"] and faults[0].target == "sentinel":  # a sentinel syncs only when it votes
         faults.append(injection.Fault(rng, "kill", cluster, primary, True, "node"))
     is_measured = len(faults) == 1 and kind in injection.OF_NETWORKS
-    writes_before = clients.count_writes(RATE_S)[0] if is_measured else 0
+    writes_before = clients.meter.count_writes()[0] if is_measured else 0
     awaited = (rng.random() < 0.75 or is_measured) and is_tolerable(faults)
     between_s, duration_s = rng.choice((0, rng.random())), rng.uniform(0, 0.5 if awaited else 2)
     report(" and ".join(map(str, faults)) + (", until all are served" if awaited else f", for {duration_s:.1f} s"))
@@ -174,7 +147,7 @@ def run_round(cluster, clients, rng, kind, options, report):
     if "full" in kinds:
         exhaust_log_space()
     if is_measured:
-        clients.measure_recovery(faults[0], writes_before)
+        clients.meter.measure(faults[0], writes_before)
     if awaited:
         clients.await_progress(lambda: not is_measured and no_in_sync_member_left(cluster, faults, since))
     time.sleep(duration_s)
@@ -214,7 +187,7 @@ def run_rounds(cluster, clients, options):
     print(f"{'longest pause of a client':28} rounds  median     most")
     for name, each in sorted(pauses.items()):
         print(f"{name:28} {len(each):6} {sorted(each)[len(each) // 2]:5.2f} s {max(each):6.2f} s")
-    clients.report_recoveries()
+    clients.meter.report()
 
 
 def main():
@@ -224,6 +197,7 @@ def main():
     parser.add_argument("--hosts", nargs=3, required=True, metavar="NAME=PROCESS",
                         help="each with a pid in its network namespace")
     parser.add_argument("--inside", action="store_true", help="the sentinels run in the nodes")
+    parser.add_argument("--etcd", action="store_true", help="the register is in etcd, on the host of the clients")
     parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seed", type=int, default=1)
@@ -234,7 +208,7 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}, sentinels {'in' if options.inside else 'beside'} the nodes", flush=True)
     cluster = Cluster(options.workdir, options.logs, dict(host.split("=") for host in options.hosts), options.inside,
-                      options.tls)
+                      options.tls, options.etcd)
     clients = None
     try:
         cluster.start()

@@ -9,6 +9,8 @@ them rename files across shards. Each round is one of these:
     move      the slots that the clients use migrate to another shard
     source, target, sentinel
               a migration during which the source's or target's primary, or a node that hosts a sentinel, is killed
+    inbound, outbound, large, lossy, mild
+              the network of a primary's or a replica's host fails in part (injection.py)
     calm      no fault, which measures the pauses caused by the machine itself
 
 After each round, the cluster must become healthy, `kv cluster check` must pass, and every acknowledged write must
@@ -23,14 +25,17 @@ import signal
 import subprocess
 import sys
 import time
+import types
 
 sys.path += [os.path.join(os.path.dirname(__file__), "..", name) for name in ("coherence", "lib")]
 
+import injection
 import loads
 from cluster import BIN, NODE_PORT, PASSWORD, TIMEOUT_S, Daemon, call, choose_links, connect
 from harness import wait_until
+from recovery import RecoveryMeter
 
-KINDS = ("host", "move", "source", "target", "sentinel", "calm")
+KINDS = ("host", "move", "source", "target", "sentinel", "calm") + injection.OF_NETWORKS
 BALLAST_KEYS = 5000  # in a migrating slot, so that a kill can hit the copy phase
 
 
@@ -42,6 +47,9 @@ class Host:
             f"{BIN}/kvcored", "--listen", f"0.0.0.0:{NODE_PORT}", "--announce", f"{name}:{NODE_PORT}",
             "--dir", f"{self.workdir}/{name}.node/data", "--password-file", f"{self.workdir}/password",
             *cluster.links.options(name)])
+
+    def run(self, command, given=None):
+        subprocess.run(self.there + command.split(), input=given, text=True, check=True)
 
     def cable(self, state):
         subprocess.run(["ip", "link", "set", "dev", self.name, state], check=True)
@@ -143,8 +151,9 @@ class Clients(loads.ClientGroup):
         watchers = [loads.Watcher("the mount's watcher", self.counters[0], ["tail", "-n", "+1", "-s", "0.05", "-f", followed]),
                     loads.WideWatcher("kv watch of everything", self.counters[0], watch),
                     loads.Watcher("kv watch", self.counters[1], watch + [self.counters[1].name])]
+        self.meter = RecoveryMeter(loads.PageWriter("pages", first))
         super().__init__(cluster, watchers, self.counters + [
-            self.lines, loads.MountReader("the mount's reader", self.lines, second), holder,
+            self.meter.writer, self.lines, loads.MountReader("the mount's reader", self.lines, second), holder,
             loads.Rival("the rival", second, holder), saver, loads.SavedReader("the reader of config", saver, second),
             loads.Renamer("rename on a mount", tokens[0], second,
                           lambda old, new: os.rename(f"{first.path}/{old}", f"{first.path}/{new}")),
@@ -162,6 +171,7 @@ class Clients(loads.ClientGroup):
 class Rounds:
     def __init__(self, cluster, clients):
         self.cluster, self.clients, self.lost, self.cancelled = cluster, clients, 0, 0
+        self.last_roles = {}
 
     def lose_host(self, report):
         host = list(self.cluster.hosts.values())[self.lost % len(self.cluster.hosts)]
@@ -172,6 +182,21 @@ class Rounds:
         self.clients.await_progress()
         host.cable("up")
         host.node.start()
+
+    def fail_network(self, kind, status, report):
+        """The rounds of each kind alternate between the primary and the replica of the measured writer's shard."""
+        meter = self.clients.meter
+        number = self.cluster.locate([meter.writer.name])[0][1]
+        shard = next(shard for shard in status["shards"] if shard["shard"] == number)
+        role = self.last_roles[kind] = "replica" if self.last_roles.get(kind) == "primary" else "primary"
+        replica = next(member["address"] for member in shard["members"] if member["address"] != shard["primary"])
+        host = self.cluster.host_at(shard["primary"] if role == "primary" else replica)
+        fault = types.SimpleNamespace(kind=kind, role=role, host=host)
+        writes_before = meter.count_writes()[0]
+        report(f"{kind} host {host.name} ({role})")
+        with contextlib.contextmanager(getattr(injection, kind))(fault):
+            meter.measure(fault, writes_before)
+            self.clients.await_progress()
 
     def move(self, kind, status, rng, report):
         locations = self.cluster.locate(self.clients.moving)
@@ -220,6 +245,8 @@ class Rounds:
         self.clients.lines.longest_s.value = 0
         if kind == "host":
             self.lose_host(report)
+        elif kind in injection.OF_NETWORKS:
+            self.fail_network(kind, status, report)
         elif kind == "calm":
             time.sleep(0.5)
         else:
@@ -253,6 +280,7 @@ def run_rounds(cluster, clients, options):
     for kind, each in pauses.items():
         writer, anybody = ([round(1000 * pause) for pause in sorted(column)] for column in zip(*each))
         print(f"{kind:10} {len(each):6} {writer[len(each) // 2]:22} {writer[-1]:9} {anybody[len(each) // 2]:8} {anybody[-1]:9}")
+    clients.meter.report()
 
 
 def main():

@@ -114,6 +114,7 @@ struct message {
     struct ack ack;          /* ACKNOWLEDGE */
     struct link_reply link;  /* STATUS_REPLY. A STATUS_REQUEST sets only sample_ms, and has its report in `bytes` */
     uint64_t synced_version; /* STATUS_REPLY, APPEND */
+    uint64_t acknowledged;   /* APPEND */
     enum shard_role role;
     const struct membership *membership; /* from sim_intern; NULL in VALUE or STATUS_REPLY means failure */
     const struct membership *invitation; /* STATUS_REQUEST: `group` is the sender's sentinel group */

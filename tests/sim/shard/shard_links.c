@@ -46,6 +46,7 @@ void sim_links_send(int at)
         struct message message = message_on(at, to, APPEND);
         message.number = member->shard.committed;
         message.synced_version = member_synced_version(member);
+        message.acknowledged = member_acknowledged_index(member);
         message.sent_ms =
             member_is_primary(member) ? shard_heartbeat_ms(&member->shard, sim_clock_ms(at)) : sim_clock_ms(at);
         sim_send(message);
@@ -229,7 +230,8 @@ static void on_append(int at, const struct message *message)
                                   .heartbeat_ms = message->sent_ms,
                                   .committed = message->number,
                                   .end = sim_record_at(message->record)->index,
-                                  .synced_version = message->synced_version};
+                                  .synced_version = message->synced_version,
+                                  .acknowledged = message->acknowledged};
     struct ack ack = {0};
     if (!node->primary_link.is_accepted || node->primary_link.id != message->op ||
         node->primary_link.endpoint != message->from)
@@ -245,7 +247,7 @@ static void on_append(int at, const struct message *message)
         member_adopt(member, message->membership, sim_clock_ms(at));
         if (node->primary_link.is_accepted)
             member_finish_append(member, &append);
-        uint32_t committed = sim_up_to(matched, append.committed);
+        uint32_t committed = sim_up_to(matched, append.synced_version ? append.acknowledged : append.committed);
         if (node->primary_link.is_accepted && sim.min_in_sync == 1 && committed > node->knows_committed)
             node->knows_committed = committed;
     }

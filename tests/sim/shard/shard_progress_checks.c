@@ -55,13 +55,17 @@ static void primary_is_loaded(void)
         sim_fail("a loaded primary was replaced");
 }
 
-static void one_machine_stays_off(void)
+static void one_machine_returns_late(void)
 {
+    uint64_t divergences = sim.result->counts.divergences;
     int missing = (int)sim_below((unsigned)sim.node_count);
     count_writes(RATE_MS, RESUME_MS); /* the members record that their logs are synced */
     for (int i = 0; i < sim.node_count; i++)
-        sim_end_process(i, false, i == missing ? HORIZON_MS : sim.now_ms + 1 + sim_below(300));
-    count_writes(RECOVER_MS, RECOVER_MS - RATE_MS);
+        sim_end_process(i, false, sim.now_ms + (i == missing ? RECOVER_MS : 1 + sim_below(300)));
+    count_writes(RECOVER_MS + OBSERVE_MS, RECOVER_MS - RATE_MS);
+    if (sim.result->counts.divergences != divergences ||
+        shard_config_count_in_sync(&sim.membership->config) < (uint32_t)sim.node_count)
+        sim_fail("n%d does not rejoin by itself after a power failure", missing);
 }
 
 static bool has_penalty(int at)
@@ -89,7 +93,7 @@ void sim_run_progress_check(void)
     for (int i = 0; i < NODES; i++)
         sim.nodes[i].member.links.hold_ms = 0; /* a hold time from the fault phase would outlast the run */
     if (sim.nodes[sim_primary()].member.options.syncs_writes)
-        one_machine_stays_off();
+        one_machine_returns_late();
     else if (sim_maybe(800))
         one_hosts_network_fails();
     else if (sim_maybe(500))

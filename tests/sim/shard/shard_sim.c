@@ -122,9 +122,9 @@ static void choose_settings(unsigned profile, bool are_default)
     sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     sim.settings = (struct monitor_settings){.name = SIM_NAME, .down_after_ms = DOWN_AFTER_MS_DEFAULT, .node_count = 1};
     snprintf(sim.settings.nodes[0], MEMBER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(3)));
-    sim.is_durability_synced = sim_maybe(profile == SHARD_PROFILE_SLOW_DISKS ? 500
-                                         : profile == SHARD_PROFILE_MACHINES ? 300
-                                                                             : 0);
+    sim.is_durability_synced = sim_maybe(profile == SHARD_PROFILE_SLOW_DISKS                        ? 500
+                                         : profile == SHARD_PROFILE_MACHINES || !sim.sentinel_count ? 300
+                                                                                                    : 0);
     sim.mount_lease_ms = 300 + sim_below(2000);
     if (are_default)
         return;

@@ -705,6 +705,18 @@ static void a_replica_discards_committed_records_only_by_force(void **state)
     }
 }
 
+static void a_replica_discards_unacknowledged_records_if_writes_are_synced(void **state)
+{
+    struct sync_reply reply = {.mode = SYNC_TRUNCATE, .common = {EPOCH, 80}, .has_forced_epoch = true};
+    (void)state;
+    start(B, false);
+    member_finish_append(&f.member,
+                         &(struct append){.epoch = EPOCH, .committed = 90, .synced_version = 1, .acknowledged = 80});
+    assert_null(member_accept_primary(&f.member, &reply, f.now_ms));
+    reply.common.index--;
+    assert_non_null(member_accept_primary(&f.member, &reply, f.now_ms));
+}
+
 static void a_primary_that_lacks_committed_records_steps_down_unless_it_has_writes(void **state)
 {
     (void)state;
@@ -814,6 +826,7 @@ int main(void)
         cmocka_unit_test(a_node_without_the_shards_data_is_not_promoted),
         cmocka_unit_test(a_member_that_replies_at_two_addresses_counts_once),
         cmocka_unit_test(a_replica_discards_committed_records_only_by_force),
+        cmocka_unit_test(a_replica_discards_unacknowledged_records_if_writes_are_synced),
         cmocka_unit_test(a_primary_that_lacks_committed_records_steps_down_unless_it_has_writes),
         cmocka_unit_test(a_replica_gets_another_address_only_after_it_has_timed_out),
         cmocka_unit_test(a_record_is_synced_only_once_every_in_sync_member_has_synced_it),

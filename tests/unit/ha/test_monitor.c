@@ -359,6 +359,49 @@ static void restarted_member_is_promoted_only_when_all_in_sync_members_are_back(
     assert_int_equal(f.actions.swap->config.members[B].incarnation, 2);
 }
 
+static void one_restored_disk_does_not_decide_a_failover_after_a_power_failure(void **state)
+{
+    (void)state;
+    fail_primary();
+    for (int i = 0; i < NODES; i++) {
+        f.nodes[i].incarnation++;
+        f.nodes[i].synced_version = VERSION;
+    }
+    f.nodes[B].tail.index--;
+    receive_status(B, EPOCH + 1);
+    advance(1000);
+    assert_int_equal(f.monitor.promised_ms, 0);
+    receive_status(C, EPOCH + 1);
+    advance(3000);
+    assert_promotes(C, CAUSE_UNCLEAN_FAILOVER);
+}
+
+/* Delays one in `period` of the primary's samples. Returns whether the monitor ever reports the link as lossy. */
+static bool reports_loss(int period)
+{
+    const struct link_meter *link = &f.monitor.nodes[A].link;
+    struct status_request request;
+    bool is_lossy = false;
+    f.nodes[A].process = 1;
+    for (int samples = 0; samples < 200;) {
+        advance(10);
+        if (link->is_in_flight && ++samples % period == 0)
+            advance(200);
+        f.nodes[A].link = (struct link_reply){.clock_ms = f.now_ms, .sample_ms = link->sample_ms};
+        receive_status(A, 0);
+        monitor_build_request(&f.monitor, A, &request);
+        is_lossy |= request.links.ratings[A].penalty >= LINK_PENALTY_LOSSY;
+    }
+    return is_lossy;
+}
+
+static void mild_loss_does_not_make_a_link_lossy(void **state)
+{
+    (void)state;
+    assert_false(reports_loss(15));
+    assert_true(reports_loss(5));
+}
+
 static void empty_log_is_never_promoted(void **state)
 {
     (void)state;
@@ -678,6 +721,8 @@ int main(void)
         TEST(candidates_rank_by_disk_then_register_then_priority_then_log),
         TEST(a_new_primary_is_alone_in_sync_only_if_it_is_synced_and_can_serve),
         TEST(an_unclean_failover_waits_if_the_longest_log_has_priority_0),
+        TEST(one_restored_disk_does_not_decide_a_failover_after_a_power_failure),
+        TEST(mild_loss_does_not_make_a_link_lossy),
         TEST(a_failover_inherits_a_loss_that_no_log_records_yet),
         TEST(a_failover_waits_for_a_slow_disk_but_not_for_a_hung_one),
         TEST(an_election_is_discarded_if_the_membership_changes_before_its_swap),

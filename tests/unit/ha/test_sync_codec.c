@@ -69,7 +69,7 @@ static void sync_reply_round_trips_with_its_membership(void **state)
 static void append_and_ack_round_trip(void **state)
 {
     (void)state;
-    struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0},
+    struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0, 0},
                   append_to;
     struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true, 9}, ack_to;
     struct buf buf = {0};
@@ -231,12 +231,13 @@ static void a_link_sample_fills_a_packet_in_both_directions(void **state)
 
 static void an_append_carries_the_synced_version(void **state)
 {
-    struct append from = {.records = bytes_of("records"), .synced_version = 9}, to;
+    struct append from = {.records = bytes_of("records"), .synced_version = 9, .acknowledged = 7}, to;
     struct buf buf = {0};
     (void)state;
     assert_int_equal(append_encode(&buf, &from), 0);
     assert_int_equal(append_decode(buf_bytes(&buf), &to), 0);
-    assert_true(to.synced_version == 9 && bytes_equal(to.records, from.records) && !to.part.len);
+    assert_true(to.synced_version == 9 && to.acknowledged == 7 && bytes_equal(to.records, from.records) &&
+                !to.part.len);
     buf_close(&buf);
 }
 
