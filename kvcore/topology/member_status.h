@@ -23,7 +23,7 @@ enum empty_node_state {
     EMPTY_AWAITS_OPERATOR, /* it may join a shard or cluster, but does not become a new store */
 };
 
-enum { LINK_PENALTY_LOSSY = 4 };
+enum { LINK_PENALTY_LOSSY = 4, LINK_PENALTY_CUT_OFF = INT32_MAX /* the primary cannot open connections */ };
 
 /* A sentinel's rating of its link to one member (sentinel/core/monitor_links.c). */
 struct link_rating {

@@ -5,6 +5,7 @@
  *   the primary. Otherwise the primary's lease expires, and the sentinels promote that replica.
  * - A replica with a lossy link is kept out of the set.
  * - A primary with a lossy link switches over.
+ * - A primary that cannot open connections lets its lease expire, because a switchover needs the register.
  */
 #include "replica/member/member_internal.h"
 
@@ -54,6 +55,7 @@ struct comparison {
 
 static bool reaches_other(struct comparison c) { return c.other.is_reached; }
 static bool finds_self_lossy(struct comparison c) { return c.own.penalty >= LINK_PENALTY_LOSSY; }
+static bool finds_self_cut_off(struct comparison c) { return c.own.penalty == LINK_PENALTY_CUT_OFF; }
 static bool doubts_self(struct comparison c) { return c.own.penalty > c.other.penalty; }
 static bool is_much_worse(struct link_rating a, struct link_rating b)
 {
@@ -178,6 +180,16 @@ static void check_own_link(struct member *member)
     links->attempts_left--;
 }
 
+static void check_outbound(struct member *member)
+{
+    bool resigns = member_is_primary(member) && member_is_register_unreachable(member) &&
+                   has_majority(member, finds_self_cut_off, 0, 0);
+    if (resigns && !member->shard.resigns)
+        member_log(member, LOG_LEVEL_WARNING,
+                   "this primary cannot connect to the sentinels, although they reach it: waiting for a failover");
+    member->shard.resigns = resigns;
+}
+
 void links_tick(struct member *member)
 {
     member->links.stalled_ms = stalled_ms(member);
@@ -185,4 +197,5 @@ void links_tick(struct member *member)
     for (uint32_t i = 0; member_is_primary(member) && i < member->shard.peer_count; i++)
         check_replica(member, &member->shard.peers[i]);
     check_own_link(member);
+    check_outbound(member);
 }

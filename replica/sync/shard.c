@@ -400,7 +400,7 @@ int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms)
         needs_any |= incarnation != 0;
         any_responds |= now_ms - peer->progress_ms < shard->times.timeout_ms;
     }
-    return needs_any && !any_responds ? 0 : now_ms;
+    return needs_any && (!any_responds || shard->resigns) ? 0 : now_ms;
 }
 
 /* Whether to request a lease is decided as of the last tick, since no acknowledgement could be read after it. */

@@ -129,6 +129,7 @@ struct shard {
     uint64_t committed;      /* the commit index; never decreases within an epoch */
     bool drops_last_replica; /* as of the last tick, the primary is about to be alone in the in-sync set */
     bool proposes_first;     /* set by the caller: write a new configuration before beginning any epoch */
+    bool resigns;            /* set by the caller: request no leases, so that the sentinels can fail over */
     struct shard_config config;
     struct shard_config proposed; /* the change that awaits the register's reply; version 0 for none */
     int64_t proposed_ms;          /* when `proposed` was last sent */

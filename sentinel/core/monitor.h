@@ -83,6 +83,7 @@ struct epoch_promise {
 struct link_meter {
     uint64_t process; /* the member's; 0 if it does not return samples */
     uint32_t penalty, loss_score, timely_samples;
+    uint32_t cut_off_reads; /* successful register reads in a row while this primary could not read it */
     bool is_in_flight, skips_probe;
     int64_t sample_ms;                   /* when the last sample was sent */
     int64_t stalled_before_ms;           /* the stalls of both processes until then */

@@ -15,8 +15,10 @@ enum {
     TIMEOUT_PENALTY = LINK_PENALTY_LOSSY / 2,
     CLEAN_SAMPLES = 25, /* this many timely samples in a row clear the penalty; twice as many for a lossy link */
     LATE_SCORE = 10, /* a timely sample subtracts 1, so the score grows only if about a tenth of the samples is late */
-    LOSSY_SCORE = 32,
-    SCORE_MAX = 46,
+    LOSSY_SCORE = 28,
+    SCORE_MAX = 42,
+    CUT_OFF_READS = 24, /* these take longer than a member needs to notice that the register is back */
+    CUT_OFF_READ_MS = 90,
     STALL_CHECK_MS = 20,
 };
 
@@ -68,6 +70,33 @@ static void end_sample(const struct monitor *monitor, struct monitor_node *node,
     link->member_clock_ms = reply->clock_ms;
 }
 
+static bool has_successor(const struct monitor *monitor, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    for (uint32_t i = 0; i < config->count; i++) {
+        const struct node_status *last = &monitor->nodes[i].last;
+        if (config->members[i].in_sync && monitor_is_responsive(monitor, i, now_ms) && last->priority &&
+            !last->register_unreachable && last->disk_health == DISK_HEALTHY &&
+            shard_config_count_in_sync(config) > last->min_in_sync)
+            return true;
+    }
+    return false;
+}
+
+/* A cluster's primary that cannot open connections still serves, but blocks cross-shard renames and migrations. The
+ * symptom is that it does not reach the register, although this sentinel does. */
+static void check_outbound(struct monitor *monitor, struct monitor_node *node, int64_t now_ms)
+{
+    if (!monitor->map_entry.cluster || node->last.node != monitor->membership.config.primary ||
+        !node->last.register_unreachable || monitor->register_error[0] || monitor->is_behind ||
+        !has_successor(monitor, now_ms)) {
+        node->link.cut_off_reads = 0;
+    } else if (!monitor->call_pending && now_ms - monitor->called_ms >= CUT_OFF_READ_MS) {
+        node->link.cut_off_reads++;
+        monitor_on_register_hint(monitor);
+    }
+}
+
 void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const struct member_status *status,
                        int64_t now_ms)
 {
@@ -79,6 +108,7 @@ void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const
         };
     if (link->is_in_flight)
         end_sample(monitor, node, &status->link, now_ms);
+    check_outbound(monitor, node, now_ms);
     link->member_stalled_ms = status->link.stalled_ms;
     if (status->link.wants_check && now_ms >= monitor->link_check_until_ms)
         node->last_send_ms = 0; /* writes may be waiting for the result */
@@ -111,6 +141,8 @@ void monitor_sample_link(struct monitor *monitor, uint32_t i, int64_t now_ms, st
  * penalties are cleared one by one. */
 static uint32_t reported_penalty(const struct link_meter *link)
 {
+    if (link->cut_off_reads >= CUT_OFF_READS)
+        return LINK_PENALTY_CUT_OFF;
     bool is_mild = link->penalty >= LINK_PENALTY_LOSSY && link->loss_score < LOSSY_SCORE;
     return is_mild ? LINK_PENALTY_LOSSY - 1 : link->penalty;
 }

@@ -10,7 +10,7 @@ setup() { setup_rounds a b c d e f; }
 
 teardown() { teardown_rounds; }
 
-@test "a cluster survives a host failure and kills during migrations without losing writes, locks or open files" {
+run_rounds() {
     local faults name hosts=() tls=${KV_FAILOVER_TLS-yes}
     read -ra faults <<<"${KV_FAILOVER_FAULTS:-source host move target sentinel}"
     for name in a b c d e f; do hosts+=("$name=${HOSTS[$name]}"); done
@@ -18,4 +18,14 @@ teardown() { teardown_rounds; }
         --hosts "${hosts[@]}" --seed "$KV_TEST_SEED" --faults "${faults[@]}" \
         ${tls:+--tls} --rounds "${KV_FAILOVER_ROUNDS:-2}" >"$LOGS/output" 2>&1 3>&- || { cat "$LOGS/output" && return 1; }
     sed 's/^/# /' "$LOGS/output" >&3
+}
+
+@test "a cluster survives a host failure and kills during migrations without losing writes, locks or open files" {
+    run_rounds
+}
+
+@test "a cluster replaces a primary that cannot open connections" {
+    [ -z "${KV_FAILOVER_ROUNDS:-}" ] || skip "FAULTS selects the faults of this run"
+    is_long
+    KV_FAILOVER_FAULTS=outbound KV_FAILOVER_ROUNDS=1 KV_FAILOVER_TLS='' run_rounds
 }
