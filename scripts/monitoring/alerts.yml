@@ -164,6 +164,14 @@ groups:
           summary: 'A snapshot at {{ $labels.instance }} has failed'
           description: The log grows until a snapshot succeeds. kv info persistence has the error.
 
+      - alert: KvfsHistoryShort
+        expr: kvfs_persistence_history_missing_seconds > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The history of {{ $labels.instance }} covers less than half of keep-history'
+          description: If keep-history is auto, set it to a duration. Otherwise free disk space, or lower it.
+
       - alert: KvfsDiskNearlyFull
         expr: kvfs_persistence_disk_free_bytes < 1.5 * kvfs_persistence_disk_reserved_bytes + 100e6
         for: 5m

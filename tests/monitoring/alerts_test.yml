@@ -189,6 +189,14 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'kvfs_persistence_history_missing_seconds{instance="bad"}', values: 3594x60}
+      - {series: 'kvfs_persistence_history_missing_seconds{instance="good"}', values: 0x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsHistoryShort",instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'kvfs_persistence_disk_free_bytes{instance="bad"}', values: 1200000000x60}
       - {series: 'kvfs_persistence_disk_free_bytes{instance="good"}', values: 9000000000x60}
       - {series: 'kvfs_persistence_disk_reserved_bytes{instance="bad"}', values: 1000000000x60}
