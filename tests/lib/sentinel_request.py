@@ -22,7 +22,7 @@ def main():
     if len(sys.argv) > 4:
         print("\n".join(str(row.get(sys.argv[4], "")) for row in result))
     else:
-        print(json.dumps(result))
+        print(json.dumps(result, default=bytes.hex))
 
 
 main()

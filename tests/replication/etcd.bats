@@ -177,7 +177,7 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     wait_until check_reports 'enable-grpc-gateway: true'
 }
 
-@test "a sentinel that finds another running group in etcd sends no client to that group's shard" {
+@test "a sentinel that finds another running group in etcd neither votes nor sends clients to that group's shard" {
     start_etcd
     start_node a
     start_node b --replica-of "$(address_of a)"
@@ -189,6 +189,10 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     clone=kv+sentinel://$(address_of s2)/cache
     wait_until exits 3 'is a clone' kv -s "$clone" --timeout 1 set key clone
     is original kv get key
+    vote_request=$'\x01\x01\x05cache' # the codec version, the epoch, and the shard's name with its length
+    rejects_vote() { [[ $(sentinel_request s2 opinion "$vote_request" 2>&1) == EBUSY*'is a clone'* ]]; }
+    wait_until rejects_vote
     kv sentinel add "$(address_of s2)"
     wait_until is original kv -s "$clone" --timeout 1 get key
+    sentinel_request s2 opinion "$vote_request"
 }
