@@ -149,6 +149,19 @@ int embedded_sentinel_check(const char *path, const char *dir, const struct auth
     return rc;
 }
 
+int embedded_sentinel_find_dir(const char *path, const char *dir, const struct auth_config *auth, char *ret_dir,
+                               size_t size, struct errmsg *errmsg)
+{
+    struct settings *settings = malloc(sizeof *settings);
+    if (!settings)
+        return errmsg_set(errmsg, -ENOMEM, "out of memory");
+    int rc = read_settings(settings, path, dir, auth, errmsg);
+    if (rc == 0)
+        snprintf(ret_dir, size, "%s", settings->dir);
+    free(settings);
+    return rc;
+}
+
 void embedded_sentinel_free(struct embedded_sentinel *embedded)
 {
     if (!embedded)

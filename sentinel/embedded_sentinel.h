@@ -19,6 +19,10 @@ int embedded_sentinel_new(const char *path, const char *dir, const struct auth_c
 /* Checks what embedded_sentinel_new would read, without starting the sentinel. */
 int embedded_sentinel_check(const char *path, const char *dir, const struct auth_config *auth, struct errmsg *errmsg);
 
+/* Finds the directory that embedded_sentinel_new would use. `ret_dir` has room for `size` bytes. */
+int embedded_sentinel_find_dir(const char *path, const char *dir, const struct auth_config *auth, char *ret_dir,
+                               size_t size, struct errmsg *errmsg);
+
 /* Like embedded_sentinel_new, but with settings built by the caller, which are copied. */
 int embedded_sentinel_start(const struct settings *settings, struct embedded_sentinel **ret_embedded,
                             struct errmsg *errmsg);

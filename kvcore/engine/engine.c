@@ -243,7 +243,8 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_text(fields, "persistence.mode", "%s", persistence_name(engine->config.persistence));
     fields_text(fields, "persistence.durability", "%s", durability_names[engine->store.options.durability]);
     fields_text(fields, "persistence.node", "%016llx", loading ? 0 : (unsigned long long)engine->loading.conf.node_id);
-    fields_gauge(fields, "persistence.loading", loading, "1 while the node loads its data.");
+    fields_gauge(fields, "persistence.loading", role_reports_loading(&engine->store.role),
+                 "1 while the node loads its data.");
     fields_gauge(fields, "persistence.loaded_percent", loading ? engine->store.role.loaded_percent : 100,
                  "The progress of loading.");
     fields_gauge(fields, "persistence.loaded_records", loading ? 0 : recovery->records,

@@ -108,7 +108,7 @@ void redis_write_redirect(struct resp_writer *writer, const struct redis_topolog
 {
     const struct slot_map *map = topology->map;
     uint32_t owner = map->owners[spread_value_slot(&map->spreads, path)];
-    if (owner == topology->shard && !topology->primary[0]) {
+    if (topology->hides_map || (owner == topology->shard && !topology->primary[0])) {
         resp_write_error(writer, "CLUSTERDOWN The cluster is down");
         return;
     }
@@ -308,7 +308,9 @@ void admin_cluster(const struct admin_call *call)
         call->id == RESP_CMD_CLUSTER_SLOTS || call->id == RESP_CMD_CLUSTER_SHARDS || call->id == RESP_CMD_CLUSTER_NODES;
     if (topology.map && lists_nodes)
         call->redis->host->refresh_map(call->redis);
-    if (topology.map)
+    if (topology.hides_map && lists_nodes)
+        resp_write_error(call->writer, "LOADING this node is still verifying its identity");
+    else if (topology.map)
         execute(call, &topology);
     else if (call->redis->host->kind == REDIS_HOST_PROXY)
         execute_on_proxy(call, &topology);

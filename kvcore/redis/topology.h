@@ -16,6 +16,7 @@
 /* A node's place in its shard and cluster. All pointers are borrowed until the node next handles an event. */
 struct redis_topology {
     bool is_replica;
+    bool hides_map; /* clients must not get the addresses in `map` */
     /* HOST:PORT of this node and of its primary, and the space-separated addresses of all members of its shard. Each is
      * "" if it is unknown, or if the node has no replication. */
     const char *address, *primary, *members;

@@ -10,6 +10,7 @@ void redis_routing_get_topology(struct redis_conn *redis, struct redis_topology 
 {
     const struct store *store = ((struct client_conn *)redis->conn->owner)->server->store;
     topology->is_replica = store->role.is_replica;
+    topology->hides_map = store->role.hides_map;
     topology->primary = store->role.primary;
     topology->map = store->state.ownership.map;
     topology->shard = store->state.ownership.number;

@@ -11,10 +11,23 @@
 
 enum {
     TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
+    START_TICKS_MAX = TICKS_PER_SECOND / 2,
     SENTINEL_STALE_MS = 2000, /* a sentinel probes the primary at least once a second, with a timeout of one second */
 };
 
 /* --- the member's effects --- */
+
+static bool may_be_clone(const struct replication *replication)
+{
+    return replication->member.in_shard ? replication->member.identity.is_unverified
+                                        : replication->map_check.is_initial;
+}
+
+static void update_map_visibility(struct replication *replication)
+{
+    struct store *store = &replication->engine->store;
+    role_hide_map(&store->role, may_be_clone(replication) && store->state.ownership.map);
+}
 
 /* Copies the addresses of the members and the primary to the store, for replies to clients. */
 static void publish_addresses(struct replication *replication)
@@ -23,7 +36,8 @@ static void publish_addresses(struct replication *replication)
     size_t len = 0;
     replication->members[0] = '\0';
     replication->hides_primary = replication->member.identity.is_unverified;
-    for (uint32_t i = 0; i < membership->config.count; i++)
+    update_map_visibility(replication);
+    for (uint32_t i = 0; !replication->hides_primary && i < membership->config.count; i++)
         len += membership->addresses[i][0] == '\0'
                    ? 0
                    : (size_t)snprintf(replication->members + len, sizeof replication->members - len, "%s%s",
@@ -241,9 +255,20 @@ static void stop_cluster_copy(struct replication *replication)
     stop(&replication->host, errmsg.text);
 }
 
+/* The identity check normally takes one round trip. Waiting for it spares the first clients an error. */
+static void report_start_if_due(struct replication *replication)
+{
+    if (!replication->start_ticks || (may_be_clone(replication) && --replication->start_ticks))
+        return;
+    replication->start_ticks = 0;
+    replication->server.on_started(replication->server.user);
+}
+
 static void on_tick(uv_timer_t *timer)
 {
     struct replication *replication = timer->data;
+    update_map_visibility(replication);
+    report_start_if_due(replication);
     if (suspension_tick(&replication->suspension)) /* only a primary keeps the check that has held the requests */
         replication->server.set_lease_check(replication->server.user,
                                             member_is_primary(&replication->member) ? has_lease : NULL, replication);
@@ -427,9 +452,12 @@ static int start(struct replication *replication, struct errmsg *errmsg)
 int replication_start(struct replication *replication, struct errmsg *errmsg)
 {
     int rc = start(replication, errmsg);
-    if (rc == 0 && !replication->leave)
-        replication->server.on_started(replication->server.user);
-    return rc;
+    if (rc < 0 || replication->leave)
+        return rc;
+    replication->start_ticks = START_TICKS_MAX;
+    update_map_visibility(replication);
+    report_start_if_due(replication);
+    return 0;
 }
 
 static void on_timer_closed(uv_handle_t *handle) { replication_on_part_closed(handle->data); }

@@ -89,6 +89,7 @@ struct map_address_check {
     bool in_flight;
     bool has_passed; /* no other node of this shard replies there */
     bool is_reused;  /* a node of another shard of the cluster replies there */
+    bool is_initial; /* the check began when the node started, and clients wait for it */
     bool has_reported, has_warned;
     int64_t due_ms;
 };
@@ -118,7 +119,8 @@ struct replication {
     uv_timer_t commit_timer;   /* sends the commit index to the replicas when writes pause */
     uint64_t scheduled_commit; /* the commit index for which `commit_timer` was last started */
     bool lease_expired;
-    bool hides_primary; /* clients are not redirected, because this node may be a clone */
+    unsigned start_ticks; /* on_started waits for the identity check for at most this many more ticks */
+    bool hides_primary;   /* clients are not redirected, because this node may be a clone */
     /* the error for writes while fewer than min_in_sync members are in sync */
     char min_in_sync_error[ERROR_TEXT_BYTES];
     /* the members' addresses, for the reply to `hello` */

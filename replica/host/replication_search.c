@@ -188,6 +188,7 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
     bool is_original =
         is_other && status.cluster == ownership->map->cluster && status.shard_number == ownership->number;
     check->has_passed = !is_original && !(is_other && status.is_loading);
+    check->is_initial &= !check->has_passed;
     check->is_reused = is_other && !is_original && status.cluster == ownership->map->cluster;
     if (is_original && !replication->options.is_restored) {
         errmsg_set(&errmsg, -EEXIST,
@@ -207,6 +208,7 @@ static void check_map_address(struct replication *replication, int64_t now_ms)
 {
     struct map_address_check *check = &replication->map_check;
     const char *recorded = single_node_address(replication);
+    check->is_initial &= recorded != NULL;
     if (!recorded || check->in_flight)
         return;
     if (strcmp(recorded, check->address) != 0) {
@@ -311,6 +313,7 @@ void replication_search_start(struct replication *replication, bool is_member)
         return;
     replication->start_map = slot_map_next(replication->engine->store.state.ownership.map);
     check_map_address(replication, clock_now_ms());
+    replication->map_check.is_initial = replication->map_check.in_flight && !replication->options.is_restored;
 }
 
 void replication_search_tick(struct replication *replication)

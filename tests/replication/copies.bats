@@ -342,6 +342,47 @@ replace_log_by_snapshots() {
     start_node clone
     fails on clone --timeout 2 set key clone
     is original on a get key
+    addresses=$(addresses_from clone key)
+    [ -z "$addresses" ]
+}
+
+# addresses_from NODE KEY: prints the node's replies that would lead a client to another node.
+addresses_from() {
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B - "$(address_of "$1")" "$2" <<'PYTHON'
+import socket, sys
+from raw_client import RawClient
+address, key = sys.argv[1:]
+client = RawClient(f"kv://{address}")
+replies = [client.try_call(*call) for call in (["map"], ["slots"], ["get", key])]
+replies.append(client.call("hello", {"replica": True}).get("members"))
+with socket.create_connection(tuple(address.split(":")), 20) as redis:
+    redis.sendall(f"CLUSTER SLOTS\r\nCLUSTER SHARDS\r\nCLUSTER NODES\r\nGET {key}\r\nQUIT\r\n".encode())
+    replies += redis.makefile("rb")
+for reply in replies:
+    if "127." in str(reply) and "is a copy" not in str(reply):
+        print(reply)
+PYTHON
+}
+
+@test "a clone of a cluster's node gives out no address while it waits for the original" {
+    is_long
+    start_cluster 3
+    start_node b --replica-of "$(address_of n3a)"
+    wait_until in_sync n3a b
+    key=$(key_of 1)
+    for original in n2a n3a; do
+        [ -n "$(addresses_from $original "$key")" ]
+        kill -STOP "${NODE_PID[$original]}"
+        image $original clone
+        started=$SECONDS
+        start_node clone
+        addresses=$(addresses_from clone "$key")
+        kill_node clone
+        kill -CONT "${NODE_PID[$original]}"
+        ((SECONDS - started < 4)) || skip "the machine is too slow: the clone waits for only 4 s"
+        [ -z "$addresses" ]
+        rm -r "$T/clone"
+    done
 }
 
 @test "a clone of a cluster's node without replicas exits, and does not announce itself" {
@@ -425,6 +466,30 @@ has_three_sentinels() { [ "$(kv sentinel status --json | jq -c '[.sentinels[].st
     wait_until in_sync n1a n1b
     kv cluster rebalance
     wait_until has_three_sentinels
+}
+
+@test "a configured sentinel waits for the operator only if its votes were copied with the data directory" {
+    is_long
+    start_node a
+    for dir in '' "$T/b/votes" "$T/b-votes"; do
+        printf '%s\n' "listen = {$(address_of s1)}" "sentinels = {$(address_of s1)}" "${dir:+dir = \"$dir\"}" >"$T/s1.conf"
+        start_node b --replica-of "$(address_of a)" --sentinel "$T/s1.conf"
+        wait_until in_sync a b
+        wait_until sentinels_are_healthy s1
+        stop_node b
+        move_to_new_disk b
+        start_node b --sentinel "$T/s1.conf"
+        wait_until on b ready
+        if [ "$dir" != "$T/b-votes" ]; then
+            fails sentinel_request s1 sentinels
+            stop_node b
+            start_node b --sentinel "$T/s1.conf"
+            sentinel_request b duty | grep 'may lack votes'
+            rm "${dir:-$T/b/sentinel}/copied"
+        fi
+        wait_until sentinels_are_healthy s1
+        stop_node b
+    done
 }
 
 @test "all nodes of a cluster move to new disks together" {

@@ -432,7 +432,7 @@ int exec_HELLO(struct exec *exec)
     if (rc == KV_MOVED && request->options & KV_OPT_CLIENT && !exec->session->resumable)
         set_client(exec->session, request->name);
     /* While the store is loading, the sessions of the previous run are not known yet. */
-    if (rc == 0 && is_resumable && !store->role.is_loading)
+    if (rc == 0 && is_resumable && !role_reports_loading(&store->role))
         rc = attach_resumable(exec, &resumed, &expired);
     if (rc < 0)
         return rc;
@@ -477,7 +477,7 @@ int exec_HELLO(struct exec *exec)
     }
     if (expired || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
         fields_number(&fields, "restarted", 1);
-    if (store->role.is_loading)
+    if (role_reports_loading(&store->role))
         fields_number(&fields, "loading", store->role.loaded_percent);
     else if (!store->role.is_replica)
         add_verifier_fields(&fields, store, resumable);

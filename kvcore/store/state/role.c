@@ -94,6 +94,11 @@ enum role_action role_decide(const struct role *role, const struct role_request 
                       role->loaded_percent);
         return ROLE_ACTION_WAIT;
     }
+    if (role->hides_map && request->is_authenticated &&
+        (needs_data || request->op == KV_OP_SLOT_MAP || request->op == KV_OP_SLOT_LIST)) {
+        kv_reply_fail(reply, KV_LOADING, "%s: this node is still verifying its identity; try again soon", info->name);
+        return ROLE_ACTION_WAIT;
+    }
     if (needs_data && role->has_uncommitted) {
         kv_reply_fail(reply, KV_LOADING,
                       "%s: this replica does not know yet which of its writes are committed; try again soon",
@@ -110,7 +115,7 @@ enum role_action role_decide(const struct role *role, const struct role_request 
 struct node_condition role_condition(const struct role *role, bool in_cluster)
 {
     return (struct node_condition){.is_stopping = role->is_stopping,
-                                   .is_loading = role->is_loading,
+                                   .is_loading = role_reports_loading(role),
                                    .loaded_percent = role->loaded_percent,
                                    .suspended_reason = suspension_of(role, in_cluster)};
 }

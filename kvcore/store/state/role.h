@@ -29,6 +29,7 @@ struct role {
     bool is_stopping;     /* the process is shutting down, so the node reports that it is not ready */
     bool is_replica;      /* only the primary's records change the data (kvcore/engine/engine_role.h) */
     bool has_uncommitted; /* the replica has writes that may never be committed, so clients may not read yet */
+    bool hides_map;       /* this cluster node may be a clone, whose slot map would lead clients to the original */
     unsigned loaded_percent;
     const char *suspended_reason; /* why reads and writes fail: a shard regards this node as a member without a disk */
     const char *readonly_reason;  /* why clients' writes fail */
@@ -46,6 +47,7 @@ static inline void role_set_progress(struct role *role, unsigned percent) { role
 static inline void role_end_loading(struct role *role) { role->is_loading = false; }
 static inline void role_stop(struct role *role) { role->is_stopping = true; }
 static inline void role_set_uncommitted(struct role *role, bool has_any) { role->has_uncommitted = has_any; }
+static inline void role_hide_map(struct role *role, bool hides) { role->hides_map = hides; }
 static inline void role_set_suspended(struct role *role, const char *reason) { role->suspended_reason = reason; }
 static inline void role_set_readonly(struct role *role, const char *reason) { role->readonly_reason = reason; }
 static inline void role_set_shard(struct role *role, struct role_shard shard) { role->shard = shard; }
@@ -81,7 +83,15 @@ enum role_action role_decide(const struct role *role, const struct role_request 
 /* Returns true only if role_decide would serve every request. This saves the call on a primary. */
 static inline bool role_serves_all(const struct role *role)
 {
-    return !role->is_replica && !role->is_loading && !role->has_uncommitted && !role->suspended_reason;
+    return !role->is_replica && !role->is_loading && !role->has_uncommitted && !role->suspended_reason &&
+           !role->hides_map;
+}
+
+/* Returns whether `hello` and the readiness check report loading. A possible clone without replicas does so to make
+ * clients wait; a member reports that it has no primary instead. */
+static inline bool role_reports_loading(const struct role *role)
+{
+    return role->is_loading || (role->hides_map && !role->is_replica);
 }
 
 /* Returns whether a write that role_decide serves fails with readonly_reason. This is a later check, because a resent
