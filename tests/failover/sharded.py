@@ -130,7 +130,7 @@ class Cluster:
 
 
 class Clients(loads.ClientGroup):
-    def __init__(self, cluster):
+    def __init__(self, cluster, measures_recovery):
         first, second = cluster.mounts
         candidates = [f"place{number}" for number in range(40)]
         spread = list({shard: name for name, (_, shard) in zip(candidates, cluster.locate(candidates))}.values())
@@ -152,8 +152,8 @@ class Clients(loads.ClientGroup):
                     loads.WideWatcher("kv watch of everything", self.counters[0], watch),
                     loads.Watcher("kv watch", self.counters[1], watch + [self.counters[1].name])]
         self.meter = RecoveryMeter(loads.PageWriter("pages", first))
-        super().__init__(cluster, watchers, self.counters + [
-            self.meter.writer, self.lines, loads.MountReader("the mount's reader", self.lines, second), holder,
+        super().__init__(cluster, watchers, self.counters + [self.meter.writer] * measures_recovery + [
+            self.lines, loads.MountReader("the mount's reader", self.lines, second), holder,
             loads.Rival("the rival", second, holder), saver, loads.SavedReader("the reader of config", saver, second),
             loads.Renamer("rename on a mount", tokens[0], second,
                           lambda old, new: os.rename(f"{first.path}/{old}", f"{first.path}/{new}")),
@@ -300,7 +300,7 @@ def main():
     clients = None
     try:
         cluster.start()
-        clients = Clients(cluster)
+        clients = Clients(cluster, any(kind in injection.OF_NETWORKS for kind in options.faults))
         for load in clients.all:
             load.process.start()
         clients.await_progress()
