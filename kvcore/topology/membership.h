@@ -67,7 +67,7 @@ struct sentinel_group {
     struct sentinel_list sentinels;
 };
 
-/* Any `size` of the voters form a quorum (replica/sync/quorum.h). Zeroed means none. */
+/* Each write needs `size` of the voters (replica/sync/quorum.h). Zeroed means none. */
 struct quorum {
     uint32_t voters; /* bit i stands for config.members[i] */
     uint32_t size;

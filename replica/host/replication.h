@@ -121,6 +121,8 @@ struct replication {
     bool lease_expired;
     unsigned start_ticks; /* on_started waits for the identity check for at most this many more ticks */
     bool hides_primary;   /* clients are not redirected, because this node may be a clone */
+    uint64_t forget_node; /* the member whose removal a pending `forget` waits for */
+    int64_t forget_deadline_ms;
     /* the error for writes while fewer than min_in_sync members are in sync */
     char min_in_sync_error[ERROR_TEXT_BYTES];
     /* the members' addresses, for the reply to `hello` */

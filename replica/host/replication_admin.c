@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <time.h>
 
-enum { RECONNECT_MS = 300 };
+enum { RECONNECT_MS = 300, FORGET_TIMEOUT_MS = 3000 };
 
 /* --- replies --- */
 
@@ -400,6 +400,24 @@ static void failover(struct replication *replication, struct conn *conn, const s
         await_switchover(replication, conn, message->id);
 }
 
+/* If other voters must save the removal, the reply waits for them, because a restart until then would undo it. */
+static void start_forget(struct replication *replication, struct conn *conn, uint32_t id, uint64_t node)
+{
+    struct member *member = &replication->member;
+    const struct membership *membership = &member->file.membership;
+    if (quorum_is_met(membership, quorum_bit(membership, member->file.node))) {
+        reply_text(conn, id, "forgotten");
+    } else if (replication->pending.conn || member->switchover.target || member_is_promoting(member)) {
+        replication_reject(conn, id, KV_BUSY, "forget: another admin command is in progress; try again");
+        return;
+    } else {
+        replication->pending = (struct pending_command){conn, id, KV_OP_FORGET};
+        replication->forget_node = node;
+        replication->forget_deadline_ms = clock_now_ms() + shard_scale_ms(&member->options.times, FORGET_TIMEOUT_MS);
+    }
+    member_forget(member, node, false);
+}
+
 /* Removes a member that is permanently gone. If the node does return, it joins as a new member. */
 static void forget(struct replication *replication, struct conn *conn, const struct message *message)
 {
@@ -422,10 +440,8 @@ static void forget(struct replication *replication, struct conn *conn, const str
             "forget: that member is still connected or in sync; run `kv replicaof none` there to make it leave");
     else if (!member_has_quorum(&replication->member))
         replication_reject(conn, message->id, -EBUSY, "forget: %s", MEMBER_NO_QUORUM_TEXT);
-    else {
-        member_forget(&replication->member, membership->config.members[i].node);
-        reply_text(conn, message->id, "forgotten");
-    }
+    else
+        start_forget(replication, conn, message->id, membership->config.members[i].node);
 }
 
 /* Runs `promote` or `unmonitor`. The latter is a promotion that also detaches the shard from its sentinels. */

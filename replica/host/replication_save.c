@@ -70,8 +70,7 @@ static void become_standalone(struct replication *replication)
 
 static void finish_leave(struct replication *replication, int rc)
 {
-    const struct status_request notice = {.leaving_node = replication->member.file.node,
-                                          .membership = replication->member.file.membership};
+    const struct status_request notice = member_leave_notice(&replication->member);
     replication->leave = LEAVE_NONE;
     if (rc == 0)
         become_standalone(replication);

@@ -2,6 +2,7 @@
  * the save or the link to the primary that is due. Their results are events too, so replication_save.c and
  * replication_replica.c call back into this file.
  */
+#include "kvcore/base/error.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "replica/host/replication_internal.h"
 
@@ -66,6 +67,19 @@ static void schedule_commit_push(struct replication *replication)
     uv_timer_start(&replication->commit_timer, on_commit_timer, COMMIT_PUSH_MS, 0);
 }
 
+static void poll_forget(struct replication *replication)
+{
+    const struct member *member = &replication->member;
+    if (!replication->pending.conn || replication->pending.op != KV_OP_FORGET)
+        return;
+    if (!shard_config_find(&member->file.membership.config, replication->forget_node))
+        replication->host.admin_done(&replication->host, 0, "forgotten");
+    else if (!member_is_primary(member) || clock_now_ms() > replication->forget_deadline_ms)
+        replication->host.admin_done(
+            &replication->host, KV_UNCERTAIN,
+            "no quorum has saved the removal yet; try again if `kv replicas` still lists the member");
+}
+
 void replication_finish_step(struct replication *replication)
 {
     replication_start_save(replication);
@@ -74,6 +88,7 @@ void replication_finish_step(struct replication *replication)
     if (replication->hides_primary != replication->member.identity.is_unverified)
         replication->host.membership_changed(&replication->host);
     release_replies(replication);
+    poll_forget(replication);
     if (replication->lease_expired && member_is_serving(&replication->member, clock_now_ms())) {
         replication->lease_expired = false;
         replication->server.on_lease_renewed(replication->server.user);

@@ -93,6 +93,16 @@ void member_join(struct member *member, const struct membership *membership, con
         member_log_sentinel_group(member);
 }
 
+/* The epoch certifies that this node has voted in no later election. */
+struct status_request member_leave_notice(const struct member *member)
+{
+    const struct membership *membership = &member->file.membership;
+    bool is_current = !member_is_monitored(member) && member->shard.promised == membership->config.epoch;
+    return (struct status_request){.epoch = is_current ? membership->config.epoch : 0,
+                                   .leaving_node = member->file.node,
+                                   .membership = *membership};
+}
+
 void member_leave(struct member *member)
 {
     member->in_shard = member->unsaved = member->first_record_failed = member->rejects_writes = false;
@@ -263,10 +273,10 @@ void member_handle_status_request(struct member *member, const struct status_req
     if (is_ours)
         member_install_membership(member, &request->membership, false);
     if (is_ours && request->leaving_node && request->leaving_node != member->file.node && member_is_primary(member))
-        member_forget(member, request->leaving_node);
+        member_forget(member, request->leaving_node, request->epoch == member->shard.epoch);
     if (member->in_shard)
         handle_invitation(member, &request->invitation);
-    if (is_ours && request->epoch &&
+    if (is_ours && request->epoch && !request->leaving_node &&
         request->membership.group.registers_id == member->file.membership.group.registers_id)
         granted = request->candidate ? vote_grant(member, request->epoch, request->candidate)
                                      : member_promise(member, request->epoch);

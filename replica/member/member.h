@@ -49,8 +49,8 @@
     "primary and run `kv promote --force` at the replica. To discard them, run `kv replicaof --force PRIMARY` there"
 
 #define MEMBER_NO_QUORUM_TEXT                                                                                          \
-    "too few of the members that min-in-sync has counted so far are in sync, and the others may have another "         \
-    "primary. Start them, or run `kv promote --force` at this node"
+    "no quorum is in sync, and the missing members may have another primary. Start them, or run "                      \
+    "`kv promote --force` at this node"
 
 struct member;
 
@@ -137,6 +137,7 @@ struct member_poll {
 
 struct member_vote {
     uint64_t epoch, candidate; /* this process's last vote */
+    uint64_t requested;        /* the epoch that a retry of the promotion should request again, or 0 */
     uint64_t won;              /* this node may continue from this epoch; 0 for none */
     uint64_t seen;             /* the highest epoch of a candidate that a poll has seen promised */
     int64_t seen_ms;           /* when it was first seen */
@@ -146,6 +147,7 @@ enum promotion_phase {
     PROMOTION_NONE,      /* also while one of its polls is running */
     PROMOTION_DUE,       /* an operator has requested it, and the next poll decides */
     PROMOTION_PROMISING, /* members are saving their promises, and must be polled again */
+    PROMOTION_VOTING,    /* the others have voted, and this node is saving its own vote */
     PROMOTION_SWAPPING,  /* `result` is being proposed to the register */
     PROMOTION_SAVING,    /* this node is the primary, and is saving that */
 };
@@ -229,6 +231,12 @@ struct member_heartbeats {
     int64_t to_primary_ms;  /* 0 if no acknowledgement should be sent */
 };
 
+/* A member that this primary will remove. */
+struct forgotten_member {
+    uint64_t node;
+    bool has_departed; /* it has left the shard, and had promised no epoch after this primary's */
+};
+
 struct member {
     struct member_host *host;
     struct member_options options;
@@ -252,7 +260,7 @@ struct member {
     int64_t now_ms;         /* the time of the current step */
     int64_t wall_offset_ms; /* the wall clock minus now_ms, as of the start */
     uint64_t random;
-    uint64_t forgotten[SHARD_MEMBERS_MAX]; /* members that this primary will remove */
+    struct forgotten_member forgotten[SHARD_MEMBERS_MAX];
     unsigned ticks;
     int64_t progress_ms;      /* when heartbeats were last sent from within a long operation */
     int64_t invited_until_ms; /* until then, the primary prepares to enroll with sentinels */
@@ -345,7 +353,9 @@ void member_promote(struct member *member, bool forced, bool unmonitors, int64_t
  * over. */
 bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms);
 /* Makes the primary remove this member once it is disconnected and out of sync. */
-void member_forget(struct member *member, uint64_t node);
+void member_forget(struct member *member, uint64_t node, bool has_departed);
+/* Returns the request that announces this node's departure. Send it only once shard.conf is removed. */
+struct status_request member_leave_notice(const struct member *member);
 /* Allows this replica to discard committed records that its primary lacks. */
 void member_allow_truncation(struct member *member);
 /* Sends the request to all members in request->membership except `self`, and ignores the replies. */
@@ -388,7 +398,7 @@ enum disk_health member_disk_health(const struct member *member);
 uint32_t member_count_in_sync(const struct member *member);
 /* Returns whether those members contain a quorum. Always true with sentinels. */
 bool member_has_quorum(const struct member *member);
-/* Returns whether they contain a quorum, and also satisfy min_in_sync. */
+/* Returns whether they satisfy both min_in_sync and the size that the membership has saved. */
 bool member_has_enough_in_sync(const struct member *member);
 /* Returns the index up to which a primary may release replies, or 0. `session_only_end` comes from
  * store_session_only_end. */

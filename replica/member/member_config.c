@@ -30,19 +30,19 @@ static void set_own_address(const struct member *member, struct membership *memb
 void member_cancel_forget(struct member *member, uint64_t node)
 {
     for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++)
-        if (member->forgotten[i] == node)
-            member->forgotten[i] = 0;
+        if (member->forgotten[i].node == node)
+            member->forgotten[i] = (struct forgotten_member){0};
 }
 
-void member_forget(struct member *member, uint64_t node)
+void member_forget(struct member *member, uint64_t node, bool has_departed)
 {
     struct membership *membership = &member->file.membership;
     if (quorum_is_met(membership, quorum_bit(membership, member->file.node)))
         membership_clear_address(membership, node); /* otherwise polls need the address while the member votes */
     member_cancel_forget(member, node);
     for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++) {
-        if (!shard_config_find(&membership->config, member->forgotten[i])) {
-            member->forgotten[i] = node;
+        if (!shard_config_find(&membership->config, member->forgotten[i].node)) {
+            member->forgotten[i] = (struct forgotten_member){node, has_departed};
             return;
         }
     }
@@ -59,7 +59,7 @@ static bool is_gone(const struct member *member, const struct membership *member
     if (config->members[at].in_sync)
         return !membership->addresses[at][0] && !(before && before->in_sync);
     for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++)
-        if (member->forgotten[i] == config->members[at].node)
+        if (member->forgotten[i].node == config->members[at].node)
             return true;
     for (uint32_t i = 0; i < config->count; i++)
         if (member->host->find_replica(member->host, config->members[i].node, &replica) &&
@@ -76,18 +76,21 @@ static bool is_voter(const struct membership *membership, uint32_t at)
 /* Moves the quorum towards the present members and min_in_sync. Returns whether it has changed. */
 static bool update_quorum(const struct member *member, struct membership *membership)
 {
-    uint32_t self = quorum_bit(membership, member->file.node), voters = self, saved = self;
+    uint32_t self = quorum_bit(membership, member->file.node), voters = self, saved = self, departed = 0;
     struct member_replica replica;
     for (uint32_t i = 0; i < membership->config.count; i++) {
         bool is_connected = member->host->find_replica(member->host, membership->config.members[i].node, &replica);
         if (is_connected || !is_gone(member, membership, i))
             voters |= 1u << i;
-        if (is_connected && replica.ack.epoch == member->shard.epoch &&
+        if (is_connected && replica.ack.epoch == member->shard.epoch && !replica.ack.is_saving &&
             replica.ack.saved_version >= member->shard.config.version)
             saved |= 1u << i;
     }
+    for (uint32_t i = 0; i < SHARD_MEMBERS_MAX; i++)
+        if (member->forgotten[i].has_departed)
+            departed |= quorum_bit(membership, member->forgotten[i].node);
     uint32_t size = member->now_ms < member->invited_until_ms ? 1 : member->options.min_in_sync;
-    return quorum_advance(membership, quorum_make(voters, size), saved);
+    return quorum_advance(membership, quorum_make(voters, size), saved, departed & ~voters);
 }
 
 bool member_is_quorum_stale(const struct member *member)

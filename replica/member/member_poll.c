@@ -51,7 +51,7 @@ void member_promote(struct member *member, bool forced, bool unmonitors, int64_t
 {
     struct member_promotion *promotion = &member->promotion;
     member->now_ms = now_ms;
-    member->vote.candidate = 0; /* a voter that has restarted does not repeat its vote */
+    member->vote.requested = 0; /* a voter that has restarted does not repeat its vote */
     promotion->forced = forced;
     promotion->unmonitors = unmonitors;
     promotion->phase = PROMOTION_DUE;
@@ -132,10 +132,29 @@ static void promote_without_register(struct member *member)
     finish_promotion(member);
 }
 
+/* The candidate votes last, so that it can still follow the primary if another member refuses. */
+static void promote_with_votes(struct member *member)
+{
+    uint64_t epoch = member->promotion.result.membership.config.epoch;
+    bool granted = vote_grant(member, epoch, member->file.node);
+    const struct member_status own = member_get_status(member);
+    member->promotion.phase = PROMOTION_NONE;
+    if (granted)
+        promote_without_register(member);
+    else if (vote_own_epoch(member) != epoch || !member->unsaved)
+        retry_promotion(member, "another member is being promoted; `kv replicas` shows the result");
+    else if (is_saving(&own))
+        member->promotion.phase = PROMOTION_VOTING;
+    else
+        retry_promotion(member, "this node cannot write to its disk");
+}
+
 void promotion_advance(struct member *member)
 {
     struct member_promotion *promotion = &member->promotion;
     char text[ERROR_TEXT_BYTES];
+    if (promotion->phase == PROMOTION_VOTING)
+        promote_with_votes(member);
     if (promotion->phase == PROMOTION_SAVING)
         await_first_record(member);
     if (promotion->phase != PROMOTION_SWAPPING)
@@ -177,11 +196,14 @@ static void decide_promotion(struct member *member, struct election_result *ret_
 {
     const struct member_promotion *promotion = &member->promotion;
     const struct member_poll *poll = &member->poll;
-    if (promotion->unmonitors)
-        election_unmonitor(poll->replies, poll->reply_count, promotion->forced, member_random(member), ret_result);
-    else
+    if (!promotion->unmonitors) {
         election_promote(poll->replies, poll->reply_count, member->options.min_in_sync, promotion->forced,
                          member_random(member), ret_result);
+        return;
+    }
+    election_unmonitor(poll->replies, poll->reply_count, promotion->forced, member_random(member), ret_result);
+    if (!promotion->forced && member->shard.proposed.version) /* the register may hold that in-sync set already */
+        ret_result->membership.next_quorum.voters |= quorum_in_sync(&ret_result->membership, &member->shard.proposed);
 }
 
 static bool needs_votes(const struct member *member)
@@ -193,22 +215,11 @@ static void request_promises(struct member *member)
 {
     uint64_t *epoch = &member->promotion.result.membership.config.epoch;
     if (needs_votes(member)) {
-        if (vote_own_epoch(member) && vote_own_epoch(member) == vote_highest_promise(member))
-            *epoch = vote_own_epoch(member); /* retries must not use up the epochs */
-        (void)vote_grant(member, *epoch, member->file.node);
+        if (member->vote.requested && member->vote.requested == vote_highest_promise(member))
+            *epoch = member->vote.requested; /* retries must not use up the epochs */
+        member->vote.requested = *epoch;
     }
     poll_start(member, POLL_PROMISES, *epoch);
-}
-
-static void promote_with_votes(struct member *member)
-{
-    if (vote_grant(member, member->promotion.result.membership.config.epoch, member->file.node))
-        promote_without_register(member);
-    else if (member->unsaved && is_saving_promise(member, &member->poll.replies[0]))
-        member->promotion.phase = PROMOTION_PROMISING;
-    else
-        retry_promotion(member, member->unsaved ? "this node cannot write to its disk"
-                                                : "another member is being promoted; `kv replicas` shows the result");
 }
 
 static void on_promotion(struct member *member)
@@ -239,11 +250,15 @@ static void on_promises(struct member *member)
             member->promotion.phase = PROMOTION_PROMISING;
             return;
         }
+        uint64_t promised = poll->replies[i].promised;
+        bool has_voted = promised + (needs_votes(member) ? ELECTION_GAP_EPOCHS - 1 : 0) >= poll->epoch;
+        if (has_voted && promised != poll->epoch)
+            member->vote.requested = 0;
         snprintf(text, sizeof text,
                  poll->replies[i].disk_health >= DISK_FAILING
                      ? "%s cannot write to its disk; stop that node, and try again"
-                 : poll->replies[i].promised >= poll->epoch ? "%s has voted in another election; try again"
-                                                            : "%s still receives heartbeats from the primary",
+                 : has_voted ? "%s has voted in another election; try again"
+                             : "%s still receives heartbeats from the primary",
                  membership_address(&member->file.membership, poll->replies[i].node));
         retry_promotion(member, text);
         return;
@@ -272,11 +287,7 @@ static void on_promises(struct member *member)
 
 static const struct membership *newest_membership(const struct member_poll *poll)
 {
-    const struct membership *latest = &poll->replies[0].membership;
-    for (size_t i = 1; i < poll->reply_count; i++)
-        if (shard_config_is_newer(&poll->replies[i].membership.config, &latest->config))
-            latest = &poll->replies[i].membership;
-    return latest;
+    return election_newest_membership(poll->replies, poll->reply_count);
 }
 
 static void on_start(struct member *member)
@@ -420,7 +431,7 @@ void poll_start_if_due(struct member *member)
 {
     bool is_listed_primary = member->file.membership.config.primary == member->file.node;
     enum promotion_phase phase = member->promotion.phase;
-    if (member->poll.kind != POLL_NONE || phase == PROMOTION_SWAPPING)
+    if (member->poll.kind != POLL_NONE || phase == PROMOTION_SWAPPING || phase == PROMOTION_VOTING)
         return;
     if (phase == PROMOTION_DUE) {
         member->promotion.phase = PROMOTION_NONE;

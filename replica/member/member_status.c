@@ -44,20 +44,26 @@ uint32_t member_count_in_sync(const struct member *member)
     return count;
 }
 
-bool member_has_quorum(const struct member *member)
+static uint32_t in_sync_set(const struct member *member)
 {
     const struct membership *membership = &member->file.membership;
-    if (!membership->quorum.size)
-        return true;
     uint32_t in_sync = quorum_in_sync(membership, &member->shard.config);
-    if (member->shard.proposed.version)
-        in_sync &= quorum_in_sync(membership, &member->shard.proposed);
-    return quorum_is_met(membership, in_sync);
+    return member->shard.proposed.version ? in_sync & quorum_in_sync(membership, &member->shard.proposed) : in_sync;
+}
+
+bool member_has_quorum(const struct member *member)
+{
+    return !member->file.membership.quorum.size || quorum_is_met(&member->file.membership, in_sync_set(member));
+}
+
+static bool can_commit(const struct member *member)
+{
+    return !member->file.membership.quorum.size || quorum_can_commit(&member->file.membership, in_sync_set(member));
 }
 
 bool member_has_enough_in_sync(const struct member *member)
 {
-    return member_count_in_sync(member) >= member->options.min_in_sync && member_has_quorum(member);
+    return member_count_in_sync(member) >= member->options.min_in_sync && can_commit(member);
 }
 
 /* Without sentinels, a primary that reaches fewer than min_in_sync members may have been replaced (election.h). */
@@ -65,7 +71,7 @@ bool member_can_read(const struct member *member, int64_t now_ms)
 {
     uint32_t least = member_is_monitored(member) ? 0 : member->options.min_in_sync;
     uint32_t members = member->file.membership.config.count;
-    return shard_can_read(&member->shard, now_ms) && member_has_quorum(member) &&
+    return shard_can_read(&member->shard, now_ms) && can_commit(member) &&
            member_count_in_sync(member) >= (least < members ? least : members);
 }
 
@@ -80,7 +86,7 @@ bool member_is_serving(const struct member *member, int64_t now_ms)
  * member may not know that it has been removed (election.h). */
 uint64_t member_releasable_index(const struct member *member, uint64_t session_only_end)
 {
-    uint64_t committed = member_is_primary(member) && member_has_quorum(member) ? member->shard.committed : 0;
+    uint64_t committed = member_is_primary(member) && can_commit(member) ? member->shard.committed : 0;
     uint32_t in_sync = member_count_in_sync(member);
     if (in_sync >= member->options.min_in_sync)
         return committed;

@@ -153,6 +153,9 @@ static void await_target(struct member *member)
     } else if (!member_is_monitored(member) && member_disk_health(member) == DISK_HUNG) {
         finish(member, -EBUSY,
                "this node's disk is hung, so it cannot save the change; stop it, and run `kv promote` at a replica");
+    } else if (!member_is_monitored(member) && !vote_allows_epoch(member, member->shard.promised + 1)) {
+        finish(member, -EBUSY,
+               "this node is collecting votes after a failed promotion; start all members, and try again");
     } else if (target.blocked_reason[0]) {
         finish(member, -EBUSY, target.blocked_reason);
     } else {

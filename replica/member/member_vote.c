@@ -6,7 +6,10 @@
  */
 #include "replica/member/member_internal.h"
 
-enum { PROMOTION_WAIT_MS = 3000 };
+enum {
+    PROMOTION_WAIT_MS = 3000,
+    NO_LEASE_MS = 2000, /* lasts until the next poll has ended */
+};
 
 bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
 {
@@ -70,18 +73,27 @@ bool vote_awaits_promotion(struct member *member)
     return vote->seen && member->now_ms - vote->seen_ms < PROMOTION_WAIT_MS;
 }
 
+/* A replica of an earlier release does not vote while it grants a lease, not even for the holder of that lease. */
+static bool refuses_for_lease(const struct member *member, const struct member_status *status)
+{
+    struct member_replica replica;
+    return status->promised == member->shard.epoch &&
+           member->host->find_replica(member->host, status->node, &replica) && replica.ack.saved_version == UINT64_MAX;
+}
+
 bool vote_claim_epoch(struct member *member, const struct membership *latest)
 {
     const struct member_poll *poll = &member->poll;
     struct membership membership = *latest;
     uint64_t highest = vote_highest_promise(member);
-    uint32_t self = quorum_bit(latest, member->file.node), replied = self, granted = self;
+    uint32_t self = quorum_bit(latest, member->file.node), replied = self, granted = self, leasing = 0;
     bool is_saving = member->unsaved;
     quorum_set_default(&membership, member->options.min_in_sync);
     for (size_t i = 1; i < poll->reply_count; i++) {
         uint32_t bit = quorum_bit(latest, poll->replies[i].node);
         replied |= bit;
         granted |= poll->replies[i].granted ? bit : 0;
+        leasing |= refuses_for_lease(member, &poll->replies[i]) ? bit : 0;
         is_saving |= poll->replies[i].is_busy && poll->replies[i].disk_health != DISK_HUNG;
     }
     if (poll->epoch && poll->epoch == vote_own_epoch(member) && !member->unsaved &&
@@ -89,6 +101,10 @@ bool vote_claim_epoch(struct member *member, const struct membership *latest)
         member->vote.won = poll->epoch;
     if (vote_allows_epoch(member, highest + 1))
         return quorum_is_met(&membership, replied);
+    if (leasing && highest == vote_own_epoch(member) && quorum_can_elect(&membership, granted | leasing)) {
+        member->shard.no_lease_until_ms = member->now_ms + shard_scale_ms(&member->options.times, NO_LEASE_MS);
+        return false;
+    }
     if (vote_awaits_promotion(member))
         return false;
     if (quorum_is_met(&membership, self) && vote_allows_epoch(member, member->shard.promised)) {
@@ -96,6 +112,7 @@ bool vote_claim_epoch(struct member *member, const struct membership *latest)
         return true;
     }
     if (quorum_can_elect(&membership, replied) && !(is_saving && highest == vote_own_epoch(member)))
-        (void)vote_grant(member, highest + ELECTION_PROMOTION_EPOCHS, member->file.node);
+        (void)vote_grant(member, election_candidate_epoch(&latest->config, member->file.node, highest),
+                         member->file.node);
     return false;
 }

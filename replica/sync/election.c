@@ -9,14 +9,36 @@
 /* The range of epochs that a promotion without enough votes skips. */
 enum { EPOCHS_SKIPPED_MIN = ELECTION_PROMOTION_EPOCHS, EPOCHS_SKIPPED_MAX = 1 << 20 };
 
-static const struct membership *newest_membership(const struct member_status *members, size_t count)
+const struct membership *election_newest_membership(const struct member_status *members, size_t count)
 {
     const struct membership *latest = &members[0].membership;
-    for (size_t i = 1; i < count; i++)
-        if (members[i].membership.shard == latest->shard &&
-            shard_config_is_newer(&members[i].membership.config, &latest->config))
-            latest = &members[i].membership;
+    for (size_t i = 1; i < count; i++) {
+        const struct membership *other = &members[i].membership;
+        if (other->shard != latest->shard || shard_config_is_newer(&latest->config, &other->config))
+            continue;
+        /* An earlier release saves a membership without its quorums. */
+        if (shard_config_is_newer(&other->config, &latest->config) || (other->quorum.size && !latest->quorum.size))
+            latest = other;
+    }
     return latest;
+}
+
+uint64_t election_candidate_epoch(const struct shard_config *config, uint64_t node, uint64_t highest)
+{
+    uint64_t range = (highest + 2 * ELECTION_PROMOTION_EPOCHS - 1) / ELECTION_PROMOTION_EPOCHS;
+    CHECK(shard_config_find(config, node));
+    while (config->members[range % config->count].node != node)
+        range++;
+    return range * ELECTION_PROMOTION_EPOCHS;
+}
+
+static uint64_t highest_epoch(const struct membership *latest, const struct member_status *members, size_t count)
+{
+    uint64_t highest = latest->config.epoch;
+    for (size_t i = 0; i < count; i++)
+        if (members[i].promised > highest)
+            highest = members[i].promised;
+    return highest;
 }
 
 static const struct member_status *find(const struct member_status *members, size_t count, uint64_t node)
@@ -77,10 +99,7 @@ static void elect(struct election_result *result, const struct membership *lates
     struct membership *membership = &result->membership;
     struct shard_config *config = &membership->config;
     *membership = *latest;
-    for (size_t i = 0; i < count; i++)
-        if (members[i].promised > config->epoch)
-            config->epoch = members[i].promised;
-    config->epoch += 1 + skipped;
+    config->epoch = highest_epoch(latest, members, count) + 1 + skipped;
     config->version = shard_config_next_version(&latest->config, config->epoch);
     config->cause = result->may_lose_writes            ? CAUSE_UNCLEAN_FAILOVER
                     : primary->node == config->primary ? CAUSE_RESTART
@@ -136,7 +155,7 @@ static uint32_t synced_set(const struct membership *latest, const struct member_
 void election_after_restart(const struct member_status *members, size_t count, uint64_t random,
                             struct election_result *ret_result)
 {
-    const struct membership *latest = newest_membership(members, count);
+    const struct membership *latest = election_newest_membership(members, count);
     const struct member_status *self = &members[0];
     *ret_result = (struct election_result){.outcome = ELECTION_UNCHANGED, .membership = *latest};
     if (latest->config.primary != self->node)
@@ -245,7 +264,7 @@ static void reset_quorum(struct membership *membership)
 void election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
                       uint64_t random, struct election_result *ret_result)
 {
-    const struct membership *latest = newest_membership(members, count);
+    const struct membership *latest = election_newest_membership(members, count);
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
     if (!can_promote(latest, members, count, ret_result) || !check_disk(latest, members, count, ret_result))
         return;
@@ -257,20 +276,30 @@ void election_promote(const struct member_status *members, size_t count, uint32_
     struct membership voters = *latest;
     quorum_set_default(&voters, min_in_sync);
     uint32_t intact = replied_set(latest, members, count, true);
-    ret_result->may_lose_writes = !quorum_can_elect(&voters, intact | synced_set(latest, members, count));
+    uint32_t replied = replied_set(latest, members, count, false);
+    bool has_votes = quorum_can_elect(&voters, replied);
+    ret_result->may_lose_writes =
+        !has_votes || !quorum_has_all_writes(&voters, intact | synced_set(latest, members, count));
     if (!ret_result->may_lose_writes) {
-        /* Of two simultaneous candidates, the later one in the list can still get the other's vote. */
-        uint64_t rank = (uint64_t)(shard_config_find(&latest->config, members[0].node) - latest->config.members);
-        elect(ret_result, &voters, members, count, &members[0], true, (1 + rank) * ELECTION_PROMOTION_EPOCHS);
-        if (!quorum_can_elect(&voters, intact)) /* readers of a replica may have seen records that were not synced */
+        uint64_t highest = highest_epoch(latest, members, count);
+        uint64_t epoch = election_candidate_epoch(&latest->config, members[0].node, highest);
+        elect(ret_result, &voters, members, count, &members[0], true, epoch - highest - 1);
+        if (!quorum_has_all_writes(&voters, intact)) /* readers of a replica may have seen unsynced records */
             ret_result->membership.config.cause = CAUSE_UNCLEAN_FAILOVER;
     } else if (forced) {
         elect_self(ret_result, latest, members, count, forced, true, random);
         reset_quorum(&ret_result->membership);
+    } else if (!has_votes) {
+        errmsg_append(&ret_result->errmsg,
+                      "%u of %u members are missing. They are enough to have a primary%s, and may have acknowledged "
+                      "writes that this node lacks. Make sure that they are stopped; `kv promote --force` accepts "
+                      "losing those writes",
+                      latest->config.count - (uint32_t)__builtin_popcount(replied), latest->config.count,
+                      quorum_has_all_writes(&voters, replied) ? " if it got a new replica or a lower min-in-sync" : "");
     } else {
         errmsg_append(&ret_result->errmsg,
-                      "%u of %u members are missing or have rebooted. They are enough to have a primary, and may have "
-                      "acknowledged writes that this node lacks. `kv promote --force` accepts losing those writes",
+                      "%u of %u members are missing or have rebooted, and may have acknowledged writes that this node "
+                      "lacks. `kv promote --force` accepts losing those writes",
                       latest->config.count - (uint32_t)__builtin_popcount(intact), latest->config.count);
     }
 }
@@ -278,7 +307,7 @@ void election_promote(const struct member_status *members, size_t count, uint32_
 void election_unmonitor(const struct member_status *members, size_t count, bool forced, uint64_t random,
                         struct election_result *ret_result)
 {
-    const struct membership *latest = newest_membership(members, count);
+    const struct membership *latest = election_newest_membership(members, count);
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
     /* A primary that is alone in sync keeps serving until it learns that an operator has replaced it. */
     if (members[0].is_serving && (latest != &members[0].membership || latest->config.primary != members[0].node)) {
@@ -307,4 +336,6 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
     elect_self(ret_result, latest, members, count, forced, true, random);
     ret_result->membership.group = (struct sentinel_group){0};
     reset_quorum(&ret_result->membership);
+    if (!forced) /* the sentinels can elect any of these members until it has saved the release */
+        ret_result->membership.next_quorum.voters = quorum_in_sync(latest, &latest->config);
 }

@@ -3,9 +3,8 @@
  * version that it received.
  *
  * A member's log is intact if the member still has the incarnation that the configuration lists. An in-sync member with
- * an intact log has every acknowledged write. Each such write is on a quorum (quorum.h). So if the missing members
- * contain no quorum, one of the rest has the write, and the most up-to-date of them has everything that the others
- * have.
+ * an intact log has every acknowledged write. Each such write is on a known number of voters (quorum.h). If fewer are
+ * missing, one of the rest has the write, and the most up-to-date of them has everything that the others have.
  *
  * With sentinels, a promotion takes effect through a compare-and-swap on the newest membership, so the in-sync set of
  * that membership can be trusted.
@@ -36,6 +35,13 @@ struct election_result {
     bool may_lose_writes; /* acknowledged writes may be missing in the new epoch */
     struct errmsg errmsg;
 };
+
+/* Returns the newest membership among these replies (borrowed). */
+const struct membership *election_newest_membership(const struct member_status *members, size_t count);
+
+/* Returns the epoch for which this member requests votes, if `highest` is the highest one promised. Each member has
+ * its own epochs, because a voter of an earlier release grants the same epoch to any number of candidates. */
+uint64_t election_candidate_epoch(const struct shard_config *config, uint64_t node, uint64_t highest);
 
 /* Decides what to do after `members[0]` has restarted. `members` are all members that replied. `random` varies the new
  * epoch, because a restored disk does not record which epochs the member has used since. */

@@ -1,7 +1,18 @@
 #include "replica/sync/quorum.h"
 
 static uint32_t size_of(uint32_t set) { return (uint32_t)__builtin_popcount(set); }
-static bool contains(uint32_t set, struct quorum quorum) { return size_of(set & quorum.voters) >= quorum.size; }
+static uint32_t lower(uint32_t a, uint32_t b) { return a < b ? a : b; }
+static uint32_t half_of(uint32_t set) { return (size_of(set) + 1) / 2; }
+
+static bool can_commit(uint32_t set, struct quorum quorum)
+{
+    return size_of(set & quorum.voters) >= (quorum.size ? quorum.size : size_of(quorum.voters));
+}
+
+static bool contains(uint32_t set, struct quorum quorum)
+{
+    return can_commit(set, (struct quorum){quorum.voters, lower(quorum.size, half_of(quorum.voters))});
+}
 
 uint32_t quorum_bit(const struct membership *membership, uint64_t node)
 {
@@ -20,8 +31,7 @@ uint32_t quorum_in_sync(const struct membership *membership, const struct shard_
 
 struct quorum quorum_make(uint32_t voters, uint32_t min_in_sync)
 {
-    uint32_t half = (size_of(voters) + 1) / 2, size = min_in_sync ? min_in_sync : 1;
-    return (struct quorum){voters, size < half ? size : half};
+    return (struct quorum){voters, lower(min_in_sync ? min_in_sync : 1, size_of(voters))};
 }
 
 void quorum_set_default(struct membership *membership, uint32_t min_in_sync)
@@ -41,21 +51,38 @@ bool quorum_can_elect(const struct membership *membership, uint32_t set)
            !(membership->next_quorum.size && contains(~set, membership->next_quorum));
 }
 
-bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved)
+bool quorum_can_commit(const struct membership *membership, uint32_t set)
 {
+    return can_commit(set, membership->quorum) && can_commit(set, membership->next_quorum);
+}
+
+bool quorum_has_all_writes(const struct membership *membership, uint32_t set)
+{
+    return !can_commit(~set, membership->quorum) &&
+           !(membership->next_quorum.size && can_commit(~set, membership->next_quorum));
+}
+
+/* A departed member never votes again, so it blocks an election just like one that has saved the change. */
+bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved, uint32_t departed)
+{
+    const struct quorum old = membership->quorum, next = membership->next_quorum;
     uint32_t in_sync = quorum_in_sync(membership, &membership->config);
-    if (membership->next_quorum.size) {
-        if (!quorum_is_met(membership, saved & in_sync))
+    if (next.voters) {
+        if (!quorum_is_met(membership, (next.size ? saved & in_sync : saved) | departed))
             return false;
-        membership->quorum = membership->next_quorum;
+        membership->quorum = next.size ? next : old;
         membership->next_quorum = (struct quorum){0};
         return true;
     }
     /* A change cannot be withdrawn, so it begins only if the in-sync members can complete it. */
-    if ((wanted.voters == membership->quorum.voters && wanted.size == membership->quorum.size) ||
-        !contains(in_sync, wanted) || !contains(in_sync, membership->quorum))
+    if (!contains(in_sync, wanted) || !contains(in_sync | departed, old))
         return false;
-    if (contains(quorum_bit(membership, membership->config.primary), membership->quorum))
+    /* The new size must also hold for earlier writes. */
+    uint32_t copies = size_of(in_sync & wanted.voters);
+    wanted.size = lower(wanted.size, wanted.voters == old.voters && old.size > copies ? old.size : copies);
+    if (wanted.voters == old.voters && wanted.size == old.size)
+        return false;
+    if (contains(quorum_bit(membership, membership->config.primary), old))
         membership->quorum = wanted; /* every election needs the primary, which saves this version first */
     else
         membership->next_quorum = wanted;

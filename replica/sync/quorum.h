@@ -2,6 +2,9 @@
  *
  * A set of members is a bit mask over membership->config.members. While the quorum is changing, each test applies to
  * both the old and the new one.
+ *
+ * `size` voters have every acknowledged write. As many, but at most half of the voters, rounded up, are a quorum.
+ * After `kv sentinel release`, next_quorum has size 0, and needs all its voters until they have saved the release.
  */
 #ifndef KV_REPLICA_SYNC_QUORUM_H
 #define KV_REPLICA_SYNC_QUORUM_H
@@ -21,9 +24,14 @@ void quorum_set_default(struct membership *membership, uint32_t min_in_sync);
 bool quorum_is_met(const struct membership *membership, uint32_t set);
 /* Returns whether the set intersects every quorum. Such a set is a majority of the voters. */
 bool quorum_can_elect(const struct membership *membership, uint32_t set);
+/* Returns whether the set is large enough to acknowledge a write. Such a set contains a quorum. */
+bool quorum_can_commit(const struct membership *membership, uint32_t set);
+/* Returns whether the set intersects every set that can acknowledge a write. */
+bool quorum_has_all_writes(const struct membership *membership, uint32_t set);
 
 /* Takes one step towards `wanted` in the primary's next membership. `saved` are the members that have saved the current
- * membership, and have promised no later epoch. Returns false if there is no step to take now. */
-bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved);
+ * membership, and have promised no later epoch. `departed` have left the shard without such a promise.
+ * Returns false if there is no step to take now. */
+bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved, uint32_t departed);
 
 #endif

@@ -235,7 +235,7 @@ static void begin_epoch(struct shard *shard, int64_t now_ms, struct shard_action
     shard->role = ROLE_PRIMARY;
     shard->epoch = shard->config.epoch;
     shard->first_index = shard->committed = 0;
-    shard->last_heartbeat_ms = 0;
+    shard->last_heartbeat_ms = shard->no_lease_until_ms = 0;
     shard->peer_count = 0;
     for (uint32_t i = 0; i < shard->config.count; i++)
         if (shard->config.members[i].node != shard->node)
@@ -400,7 +400,7 @@ int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms)
         needs_any |= incarnation != 0;
         any_responds |= now_ms - peer->progress_ms < shard->times.timeout_ms;
     }
-    return needs_any && (!any_responds || shard->resigns) ? 0 : now_ms;
+    return (needs_any && (!any_responds || shard->resigns)) || now_ms < shard->no_lease_until_ms ? 0 : now_ms;
 }
 
 /* Whether to request a lease is decided as of the last tick, since no acknowledgement could be read after it. */

@@ -116,6 +116,7 @@ int64_t shard_peer_failed_ms(const struct shard_peer *peer);
 
 struct shard {
     struct shard_times times;
+    int64_t no_lease_until_ms;    /* until then, or until its next epoch, the primary requests no lease */
     uint32_t min_in_sync;         /* the setting min-in-sync; the caller sets it after shard_init */
     enum disk_health disk_health; /* of this member; the caller sets it before each shard_tick */
     uint64_t awaited_sync;        /* the next step waits until the log is synced up to this index */

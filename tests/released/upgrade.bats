@@ -167,7 +167,29 @@ upgrade_monitored_shard() {
     upgrade_monitored_shard
 }
 
-promotes_one() { on "$1" promote || on "$2" promote; }
+# Under load, either replica may have the longer log.
+promote_most_recent() {
+    local reply
+    reply=$(on "$1" promote 2>&1) && return
+    echo "$reply"
+    [[ $reply == *'has more recent writes'* ]] && on "$2" promote
+}
+
+@test "members of b4058765 and of this release vote for each other" {
+    use_release b4058765
+    NODE_ARGUMENTS+=(--min-in-sync 2)
+    start_node a
+    KV_BIN=$NEW_BIN start_node b --replica-of "$(address_of a)"
+    start_node c --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+    kill_node a
+    exits 0 'has every acknowledged write' on b promote
+    KV_BIN=$NEW_BIN start_node a
+    wait_until in_sync b a c
+    kill_node b
+    exits 0 'has every acknowledged write' on c promote
+    wait_until in_sync c a
+}
 
 @test "a shard of b4058765 without sentinels is upgraded member by member under load" {
     use_release b4058765 --mount
@@ -183,7 +205,7 @@ promotes_one() { on "$1" promote || on "$2" promote; }
     switch_over b a c
     # An old and a new member together replace an old primary.
     kill_node a
-    wait_until promotes_one b c
+    promote_most_recent b c
     load_continues
     KV_BIN=$NEW_BIN start_node a
     wait_until all_in_sync a b c
@@ -194,7 +216,7 @@ promotes_one() { on "$1" promote || on "$2" promote; }
     wait_until all_in_sync a b c
     load_continues
     kill_node a
-    wait_until promotes_one b c
+    promote_most_recent b c
     load_continues
     stop_load
 }

@@ -12,13 +12,38 @@ setup() {
 
 teardown() { teardown_nodes; }
 
-@test "a primary that has lost its quorum accepts other members and settings only after promote --force" {
-    is_long
-    NODE_ARGUMENTS=()
+start_with_quorum_of_two() {
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     start_node c --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b c
+}
+
+@test "forget replies only once a quorum has saved the removal" {
+    is_long
+    start_with_quorum_of_two
+    kill_node c
+    wait_until on a forget "$(address_of c)"
+    kill_node a
+    start_node a --min-in-sync 2
+    wait_until in_sync a b
+    has_forgotten a c
+}
+
+@test "a replica that leaves while another is down does not cost the primary its quorum" {
+    is_long
+    start_with_quorum_of_two
+    kill_node c
+    on b replicaof none
+    wait_until has_forgotten a b
+    start_node d --replica-of "$(address_of a)"
+    wait_until on a set key value
+}
+
+@test "a primary that has lost its quorum accepts other members and settings only after promote --force" {
+    is_long
+    NODE_ARGUMENTS=()
+    start_with_quorum_of_two
     kill_node b
     kill_node c
     start_node d --replica-of "$(address_of a)"

@@ -15,6 +15,7 @@ WRAPPED(register_client_swap);
 WRAPPED(switchover_to_better_link);
 WRAPPED(quorum_advance);
 WRAPPED(election_promote);
+WRAPPED(vote_claim_epoch);
 
 void sim_bugs_on_start(struct member *member)
 {
@@ -95,13 +96,14 @@ void __wrap_shard_set_config(struct shard *shard, const struct shard_config *con
     __real_shard_set_config(shard, config, now_ms, actions);
 }
 
-bool __wrap_quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved)
+bool __wrap_quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved, uint32_t departed)
 {
     if (sim_has_bug(SHARD_CHANGES_QUORUM_AT_ONCE) && memcmp(&membership->quorum, &wanted, sizeof wanted) != 0) {
         membership->quorum = wanted;
         return true;
     }
-    return __real_quorum_advance(membership, wanted, sim_has_bug(SHARD_CHANGES_QUORUM_UNSAVED) ? UINT32_MAX : saved);
+    return __real_quorum_advance(membership, wanted, sim_has_bug(SHARD_CHANGES_QUORUM_UNSAVED) ? UINT32_MAX : saved,
+                                 departed);
 }
 
 void __wrap_election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
@@ -112,6 +114,13 @@ void __wrap_election_promote(const struct member_status *members, size_t count, 
     for (size_t i = 0; sim_has_bug(SHARD_PROMOTES_BY_SETTING) && i < count; i++)
         altered[i].membership.quorum = altered[i].membership.next_quorum = (struct quorum){0};
     __real_election_promote(altered, count, min_in_sync, forced, random, ret_result);
+}
+
+bool __wrap_vote_claim_epoch(struct member *member, const struct membership *latest)
+{
+    if (sim_has_bug(SHARD_OVERTAKES_CANDIDATE))
+        member->vote.won = vote_highest_promise(member);
+    return __real_vote_claim_epoch(member, latest);
 }
 
 void __wrap_register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,

@@ -177,7 +177,7 @@ void sim_forget_members(int at)
         if (entry->in_sync || sim_links_find(at, entry->node, &replica))
             continue;
         sim_trace("* kv forget n%d at n%d", sim_node_of(entry->node), at);
-        member_forget(member, entry->node);
+        member_forget(member, entry->node, false);
     }
 }
 

@@ -113,10 +113,27 @@ static void cut_power_in_turn(void)
     AWAIT(sim.membership->config.cause == CAUSE_UNCLEAN_FAILOVER);
 }
 
+/* The winner of an election is isolated before it can announce that. The old primary returns and commits writes, which
+ * the winner must not overtake by restarting. */
+static void restart_isolated_winner(void)
+{
+    await_writes();
+    sim_cut_off(0, 1, 3, sim.now_ms + 4000);
+    pass(2 * SHARD_LEASE_MS);
+    int winner = log_position_is_after(sim.nodes[2].member.shard.tail, sim.nodes[1].member.shard.tail) ? 2 : 1;
+    sim_promote(winner, false);
+    AWAIT(member_is_primary(&sim.nodes[winner].member));
+    sim_cut_off(winner, 0, ENDPOINTS, FAULT_PHASE_MS);
+    AWAIT(sim_node_serves(0));
+    await_writes();
+    sim_end_process(winner, false, sim.now_ms + 1);
+}
+
 const struct shard_script shard_scripts[] = {
     {"a new member disconnects before its admission", 0, disconnect_before_admission},
     {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion},
     {"all members are outdated, but a former member is not", 3, outdate_all_members},
     {"the in-sync members lose power in turn", 0, cut_power_in_turn},
+    {"a promoted member restarts in isolation", 0, restart_isolated_winner},
     {0},
 };

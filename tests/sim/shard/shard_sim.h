@@ -90,6 +90,7 @@
     X(CHANGES_QUORUM_AT_ONCE, "quorums", 1546, "a primary changes the voters or min-in-sync by itself")                \
     X(CHANGES_QUORUM_UNSAVED, "quorums", 3046, "the old quorum is dropped before it has saved the change")             \
     X(PROMOTES_BY_SETTING, "quorums", 7702, "a candidate relies on its own min-in-sync")                               \
+    X(OVERTAKES_CANDIDATE, "quorums", 10, "a primary passes a candidate's epoch without votes")                        \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \

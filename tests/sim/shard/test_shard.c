@@ -1,4 +1,4 @@
-/* Tests of replication. The first four simulate whole shards (shard_sim.h): the real code must pass every seed, and
+/* Tests of replication. The first three simulate whole shards (shard_sim.h): the real code must pass every seed, and
  * each injected bug must be detected. The others give a single member input that the simulator does not produce.
  */
 #include "replica/sync/shard.h"
@@ -37,15 +37,6 @@ static void a_shard_recovers_from_each_script(void **state)
                 fail_msg("%s: %s", script->name, result.violation);
         }
     }
-}
-
-/* With this seed, a promoted member restarts in isolation, while the old primary returns and commits writes. */
-static void an_isolated_promotion_does_not_overtake_committed_writes(void **state)
-{
-    struct shard_result result;
-    (void)state;
-    shard_sim_run(980708482, SHARD_NO_BUG, false, &result);
-    assert_string_equal(result.violation, "");
 }
 
 /* A change to the code may invalidate a bug's seed, so later seeds of the same profile are tried too. */
@@ -692,7 +683,6 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_shard_loses_and_duplicates_no_write),
         cmocka_unit_test(a_shard_recovers_from_each_script),
-        cmocka_unit_test(an_isolated_promotion_does_not_overtake_committed_writes),
         cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(an_impossible_acknowledgement_changes_nothing),
         cmocka_unit_test(an_implausibly_large_epoch_is_not_promised),

@@ -221,9 +221,8 @@ static void a_bad_disk_is_promoted_if_no_healthy_member_has_its_writes(void **st
         members[1].tail.index -= defect == IS_BEHIND;
         members[1].incarnation += defect == HAS_REBOOTED;
         members[0].membership.config.members[C - 1].in_sync = defect != IS_OUT_OF_SYNC;
-        election_promote(members, 2, 3, defect == HAS_REBOOTED, 0, &result);
-        assert_elected(&result, B, defect == HAS_REBOOTED ? CAUSE_UNCLEAN_FAILOVER : CAUSE_FAILOVER,
-                       defect == IS_FULL ? 2 : 1);
+        election_promote(members, 2, 3, false, 0, &result);
+        assert_elected(&result, B, CAUSE_FAILOVER, defect == IS_FULL ? 2 : 1);
     }
 }
 
@@ -272,7 +271,7 @@ static void a_promotion_exceeds_every_promise_and_any_concurrent_restart(void **
     poll_from_b(false, members);
     members[2].promised = 1000;
     election_promote(members, 3, 0, false, 0, &result);
-    assert_int_equal(result.membership.config.epoch, 1001 + 2 * ELECTION_PROMOTION_EPOCHS);
+    assert_int_equal(result.membership.config.epoch, 4 * ELECTION_PROMOTION_EPOCHS);
 }
 
 static void a_promotion_must_intersect_the_old_and_the_new_quorum(void **state)
@@ -297,6 +296,30 @@ static void a_promotion_must_intersect_the_old_and_the_new_quorum(void **state)
     }
 }
 
+static void the_saved_quorum_counts_even_if_the_candidates_copy_lacks_it(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[3];
+    poll_from_b(false, members);
+    members[1].membership.quorum = (struct quorum){7, 1};
+    election_promote(members, 2, 2, false, 0, &result);
+    assert_blocked(&result, "enough to have a primary");
+}
+
+static void two_members_never_request_the_same_epoch(void **state)
+{
+    (void)state;
+    const struct shard_config config = shard_of(3, 3).config;
+    for (uint64_t highest = 0; highest < 4 * ELECTION_PROMOTION_EPOCHS; highest += ELECTION_STEP_EPOCHS) {
+        for (uint64_t node = A; node <= C; node++) {
+            uint64_t epoch = election_candidate_epoch(&config, node, highest);
+            assert_true(epoch >= highest + ELECTION_PROMOTION_EPOCHS);
+            assert_int_equal(epoch % (3 * ELECTION_PROMOTION_EPOCHS), (node - A) * ELECTION_PROMOTION_EPOCHS);
+        }
+    }
+}
+
 static void a_promotion_needs_a_majority(void **state)
 {
     (void)state;
@@ -304,7 +327,7 @@ static void a_promotion_needs_a_majority(void **state)
     for (uint32_t count = 2; count <= 3; count++) {
         const struct member_status self = status_of(B, FIRST, 9, shard_of(count, count));
         election_promote(&self, 1, count, false, 0, &result);
-        assert_blocked(&result, "enough to have a primary");
+        assert_blocked(&result, "enough to have a primary if it got a new replica");
     }
 }
 
@@ -410,6 +433,8 @@ int main(void)
         cmocka_unit_test(an_empty_log_is_not_elected_while_another_member_may_have_data),
         cmocka_unit_test(a_promotion_exceeds_every_promise_and_any_concurrent_restart),
         cmocka_unit_test(a_promotion_must_intersect_the_old_and_the_new_quorum),
+        cmocka_unit_test(the_saved_quorum_counts_even_if_the_candidates_copy_lacks_it),
+        cmocka_unit_test(two_members_never_request_the_same_epoch),
         cmocka_unit_test(a_promotion_needs_a_majority),
         cmocka_unit_test(rebooted_members_vote_if_their_logs_are_synced),
         cmocka_unit_test(a_removed_node_is_not_promoted),

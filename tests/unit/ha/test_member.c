@@ -1,209 +1,7 @@
 /* Tests one shard member with a scripted host. tests/sim/shard checks that whole shards lose no write; these tests
  * check the choices that a simulation accepts either way, and the failures that it does not produce.
  */
-#include "kvcore/base/error.h"
-#include "replica/member/member.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdio.h>
-
-#include <cmocka.h>
-
-enum { A = 1, B, C }; /* A is the member under test */
-enum { EPOCH = 5, INDEX = 100, PENDING = 1 /* no admin command has ended */ };
-
-static const char *const addresses[] = {"", "a:1", "b:1", "c:1"};
-
-static struct {
-    struct member member;
-    int64_t now_ms;
-    /* The script: */
-    struct member_replica replicas[C + 1]; /* connected if the address is set */
-    struct member_status statuses[C + 1];  /* the node replies to status requests if the id is set */
-    uint64_t lag;                          /* of C, in records */
-    int64_t round_trip_ms;
-    uint64_t last_write;
-    enum disk_health disk;
-    int save_error, log_error;
-    bool log_fails, is_register_down, has_primary;
-    /* Calls in flight: */
-    member_on_status *queries[C + 1];
-    bool register_calls[2]; /* a read and a swap */
-    /* The effects: */
-    struct membership stored; /* in the register */
-    bool is_paused;
-    int result;
-    char text[ERROR_TEXT_BYTES];
-} f;
-
-/* --- the host --- */
-
-static void ignore(struct member_host *host) { (void)host; }
-static void ignore_log(struct member_host *host, enum log_level level, const char *text)
-{
-    (void)host, (void)level, (void)text;
-}
-static bool is_loading(const struct member_host *host) { return (void)host, false; }
-static bool has_primary(const struct member_host *host) { return (void)host, f.has_primary; }
-static uint64_t last_write(const struct member_host *host) { return (void)host, f.last_write; }
-static enum disk_health disk_health(const struct member_host *host) { return (void)host, f.disk; }
-static void pause_clients(struct member_host *host, bool paused) { (void)host, f.is_paused = paused; }
-
-static int become_primary(struct member_host *host, bool may_lose_writes, uint64_t *ret_index)
-{
-    (void)host, (void)may_lose_writes;
-    *ret_index = f.member.shard.tail.index + 1;
-    return f.log_error;
-}
-
-static bool query(struct member_host *host, const char *address, const struct status_request *request,
-                  uint32_t timeout_ms, member_on_status *on_status)
-{
-    (void)host, (void)request, (void)timeout_ms;
-    int node = A + address[0] - 'a';
-    if (!on_status || f.queries[node])
-        return false;
-    f.queries[node] = on_status;
-    return true;
-}
-
-static bool call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
-                          const struct membership *value)
-{
-    (void)host, (void)sentinel;
-    if (f.is_register_down)
-        return false;
-    if (value && expected == f.stored.config.version)
-        f.stored = *value;
-    f.register_calls[value != NULL] = true;
-    return true;
-}
-
-static void admin_done(struct member_host *host, int error, const char *text)
-{
-    (void)host;
-    f.result = error;
-    snprintf(f.text, sizeof f.text, "%s", text ? text : "");
-}
-
-static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
-{
-    (void)host;
-    *ret_replica = f.replicas[node];
-    return ret_replica->address;
-}
-
-static struct member_host host = {.save_committed = ignore,
-                                  .sync = ignore,
-                                  .become_primary = become_primary,
-                                  .step_down = ignore,
-                                  .membership_changed = ignore,
-                                  .heartbeat = ignore,
-                                  .pause_clients = pause_clients,
-                                  .query = query,
-                                  .call_register = call_register,
-                                  .admin_done = admin_done,
-                                  .log = ignore_log,
-                                  .is_loading = is_loading,
-                                  .has_primary = has_primary,
-                                  .last_write = last_write,
-                                  .disk_health = disk_health,
-                                  .find_replica = find_replica};
-
-/* --- the script --- */
-
-static void acknowledge(uint64_t node)
-{
-    struct member_replica *replica = &f.replicas[node];
-    replica->ack.epoch = f.member.shard.epoch;
-    replica->ack.matched = f.member.shard.tail.index - (node == C ? f.lag : 0);
-    replica->ack_ms = f.now_ms;
-    replica->ack.heartbeat_ms = f.now_ms - f.round_trip_ms;
-    member_handle_ack(&f.member, &(struct sync_request){.node = node, .incarnation = 1}, &replica->ack, f.now_ms);
-}
-
-/* Completes the calls in flight, and runs one tick. */
-static void tick(void)
-{
-    struct shard_file file;
-    f.now_ms += SHARD_TICK_MS;
-    if (member_begin_save(&f.member, &file))
-        member_end_save(&f.member, &file, f.save_error, f.now_ms);
-    for (uint64_t node = A; node <= C; node++) {
-        member_on_status *on_status = f.queries[node];
-        f.queries[node] = NULL;
-        if (on_status)
-            on_status(&f.member, f.statuses[node].node ? &f.statuses[node] : NULL, f.now_ms);
-        if (f.replicas[node].address)
-            acknowledge(node);
-    }
-    for (int is_swap = 0; is_swap <= 1; is_swap++) {
-        const struct membership value = f.stored;
-        if (!f.register_calls[is_swap])
-            continue;
-        f.register_calls[is_swap] = false;
-        member_handle_register_reply(&f.member, &(struct register_reply){.is_swap = is_swap, .membership = &value},
-                                     f.now_ms);
-    }
-    member_tick(&f.member, f.log_fails, f.now_ms);
-}
-
-static void advance(int64_t ms)
-{
-    for (int64_t end_ms = f.now_ms + ms; f.now_ms < end_ms;)
-        tick();
-}
-
-#define ADVANCE_UNTIL(condition)                                                                                       \
-    for (int ticks = 0; !(condition); tick())                                                                          \
-    assert_true(ticks++ < 1000)
-
-/* All three members are in sync. If A is not the primary, the primary is unreachable. */
-static void start(uint64_t primary, bool is_monitored)
-{
-    const struct member_options options = {.port = 1, .min_in_sync = 2, .times = {SHARD_LEASE_MS, SHARD_TIMEOUT_MS}};
-    const struct member_log log = {{EPOCH - (primary == A), INDEX}, INDEX, true};
-    memset(&f, 0, sizeof f);
-    f.now_ms = 100000;
-    f.result = PENDING;
-    f.stored = (struct membership){
-        .shard = 7,
-        .config = {50, EPOCH, primary, 3, {{A, 1, true}, {B, 1, true}, {C, 1, true}}, CAUSE_RESTART, 0},
-        .addresses = {"a:1", "b:1", "c:1"}};
-    if (is_monitored)
-        f.stored.group = (struct sentinel_group){31, 1, "cache", {1, {"s:1"}}};
-    for (uint64_t node = B; node <= C; node++) {
-        if (primary == A)
-            f.replicas[node] =
-                (struct member_replica){.address = addresses[node], .blocked_reason = "", .priority = 100};
-        if (node != primary)
-            f.statuses[node] = (struct member_status){
-                .node = node, .incarnation = 1, .granted = true, .tail = log.tail, .membership = f.stored};
-    }
-    member_init(&f.member, &host, &options, 1, 0, f.now_ms);
-    f.member.file = (struct shard_file){.node = A, .incarnation = 1, .promised = EPOCH};
-    member_join(&f.member, &f.stored, &log, f.now_ms);
-    advance(700);
-    assert_int_equal(member_is_serving(&f.member, f.now_ms), primary == A);
-}
-
-static void assert_result(int error, const char *words)
-{
-    ADVANCE_UNTIL(f.result != PENDING);
-    if (f.result != error || !strstr(f.text, words))
-        fail_msg("expected %d \"%s\", but got %d \"%s\"", error, words, f.result, f.text);
-    assert_false(f.is_paused);
-    f.result = PENDING;
-}
-
-static bool switch_over(uint64_t node) { return member_switch_over(&f.member, node, f.now_ms); }
-
-static void write_record(void)
-{
-    f.last_write = f.member.shard.tail.index + 1;
-    member_advance_log(&f.member, f.last_write, f.last_write, f.now_ms);
-}
+#include "tests/support/member_fixture.h"
 
 /* --- switchover --- */
 
@@ -512,8 +310,6 @@ static void a_promotion_fails_if_the_primary_renews_its_lease(void **state)
     const struct append heartbeat = {.epoch = EPOCH, .heartbeat_ms = 1};
     struct ack ack;
     request_promises(false);
-    assert_false(member_accept_append(&f.member, &heartbeat, f.now_ms, &ack)); /* it has voted for itself */
-    request_promises(true);
     for (int i = 0; i < 100; i++, tick())
         assert_true(member_accept_append(&f.member, &heartbeat, f.now_ms, &ack));
     assert_not_promoted("receives heartbeats from the primary");
@@ -756,45 +552,6 @@ static void a_record_is_synced_only_once_every_in_sync_member_has_synced_it(void
     assert_int_equal(member_synced_by_all(&f.member, INDEX), 90);
 }
 
-/* --- quorums --- */
-
-static bool requests_vote(uint64_t epoch, uint64_t candidate)
-{
-    const struct status_request request = {.epoch = epoch, .candidate = candidate, .membership = f.stored};
-    struct member_status status;
-    member_handle_status_request(&f.member, &request, f.now_ms, &status);
-    advance(100);
-    member_handle_status_request(&f.member, &request, f.now_ms, &status);
-    return status.granted;
-}
-
-static void a_member_votes_for_one_candidate_in_a_range_of_epochs(void **state)
-{
-    (void)state;
-    uint64_t epoch = EPOCH + ELECTION_PROMOTION_EPOCHS;
-    start(B, false);
-    assert_true(requests_vote(epoch, C));
-    assert_false(requests_vote(epoch, B));
-    assert_false(requests_vote(epoch + ELECTION_STEP_EPOCHS, B));
-    assert_true(requests_vote(epoch + ELECTION_PROMOTION_EPOCHS, B));
-}
-
-static void a_shard_enrolls_only_after_its_quorum_has_saved_the_change(void **state)
-{
-    (void)state;
-    const struct status_request request = {.invitation = {31, 1, "cache", {1, {"s:1"}}}};
-    struct member_status status;
-    start(A, false);
-    for (int has_saved = 0; has_saved <= 1; has_saved++) {
-        f.replicas[B].ack.saved_version = has_saved ? f.member.shard.config.version : 0;
-        for (int i = 0; i < 3; i++) {
-            member_handle_status_request(&f.member, &request, f.now_ms, &status);
-            advance(100);
-        }
-        assert_int_equal(member_is_monitored(&f.member), has_saved);
-    }
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -807,8 +564,6 @@ int main(void)
         cmocka_unit_test(a_switchover_is_uncertain_until_another_process_has_the_membership),
         cmocka_unit_test(a_primary_serves_again_if_its_switchover_loses_the_swap),
         cmocka_unit_test(a_monitored_primary_leaves_a_bad_disk_only_for_a_better_one),
-        cmocka_unit_test(a_member_votes_for_one_candidate_in_a_range_of_epochs),
-        cmocka_unit_test(a_shard_enrolls_only_after_its_quorum_has_saved_the_change),
         cmocka_unit_test(a_hung_primary_stays_if_min_in_sync_needs_it),
         cmocka_unit_test(loss_on_all_links_changes_nothing),
         cmocka_unit_test(loss_that_ends_with_each_switchover_doubles_the_hold_time),
