@@ -42,7 +42,7 @@
     X(READS_EARLY, "committed", 1, "a read returns an uncommitted write")                                              \
     X(REPEATS_EARLY, "committed", 45, "a retried write is acknowledged immediately")                                   \
     X(COMMITS_BACKWARDS, "committed", 33, "the commit index falls back to one replica's position")                     \
-    X(ALONE_UNSYNCED, "in-sync set", 290, "a primary without replicas acknowledges unsynced writes")                   \
+    X(ALONE_UNSYNCED, "in-sync set", 338, "a primary without replicas acknowledges unsynced writes")                   \
     X(READMITS_EARLY, "in-sync set", 249, "a replica is readmitted before it has all committed records")               \
     X(READS_UNLEASED, "leases", 55, "a primary serves reads without a lease")                                          \
     X(OLD_CLOCK, "leases", 535, "a lease is checked against the time before a SIGSTOP")                                \
@@ -69,28 +69,28 @@
     X(OUTDATED_SHOWS_LOG, "copies", 404, "an outdated node offers its log in an election")                             \
     X(OUTDATED_PRIMARY_STAYS, "copies", 44, "a primary that lacks committed records stays primary")                    \
     X(DISCARDS_COMMITTED, "copies", 44, "a replica truncates committed records")                                       \
-    X(ADMITS_FAR_MEMBER, "links", 5842, "a replica too slow for the lease stays in the in-sync set")                   \
+    X(ADMITS_FAR_MEMBER, "links", 7546, "a replica too slow for the lease stays in the in-sync set")                   \
     X(COUNTS_ONLY_RECORDS, "links", 45, "only a whole record counts as progress")                                      \
     X(EXPELS_CANDIDATES, "links", 66, "a primary removes its last replicas although its own network has failed")       \
     X(KEEPS_LOSSY_PRIMARY, "links", 270, "a primary with a lossy link does not switch over")                           \
     X(KEEPS_LOSSY_REPLICA, "links", 438, "a replica with a lossy link stays in the in-sync set")                       \
     X(LOAD_COUNTS_AS_LOSS, "links", 162, "the late replies of a busy primary count as packet loss")                    \
     X(AWAITS_EVERY_MEMBER, "power failure", 74, "members with synced logs wait for a machine that stays off")          \
-    X(TRUSTS_UNSYNCED_LOG, "power failure", 38, "a failover skips a member although writes are not synced")            \
-    X(NO_SEARCH, "addresses", 34, "members search for each other only at the membership's addresses")                  \
+    X(TRUSTS_UNSYNCED_LOG, "power failure", 194, "a failover skips a member although writes are not synced")           \
+    X(NO_SEARCH, "addresses", 58, "members search for each other only at the membership's addresses")                  \
     X(GRANTS_UNSAVED, "disks", 11, "a member grants an epoch before its promise is on disk")                           \
     X(ACKS_UNSAVED, "disks", 11, "a replica acknowledges an epoch before its promise is on disk")                      \
-    X(IGNORES_PROGRESS, "disks", 119, "a primary that waits for a slow disk is considered down")                       \
-    X(DROPS_SAVING_REPLICA, "disks", 35, "a replica times out while it saves its promise")                             \
+    X(IGNORES_PROGRESS, "disks", 191, "a primary that waits for a slow disk is considered down")                       \
+    X(DROPS_SAVING_REPLICA, "disks", 71, "a replica times out while it saves its promise")                             \
     X(KEEPS_HUNG_REPLICA, "disks", 23, "a replica with a hung disk stays in the in-sync set")                          \
-    X(KEEPS_HUNG_PRIMARY, "disks", 491, "a primary with a hung disk does not switch over")                             \
-    X(ELECTS_FULL_DISK, "disks", 107, "an election ignores the health of the disks")                                   \
-    X(ELECTS_UNSYNCED, "disks", 83, "an election leaves a replica with an unsynced log alone in the set")              \
-    X(PREEMPTS_SLOW_ROUND, "disks", 11, "a proposer does not wait for votes that are being saved")                     \
-    X(CHANGES_QUORUM_AT_ONCE, "quorums", 1546, "a primary changes the voters or min-in-sync by itself")                \
-    X(CHANGES_QUORUM_UNSAVED, "quorums", 3046, "the old quorum is dropped before it has saved the change")             \
-    X(PROMOTES_BY_SETTING, "quorums", 7702, "a candidate relies on its own min-in-sync")                               \
-    X(OVERTAKES_CANDIDATE, "quorums", 10, "a primary passes a candidate's epoch without votes")                        \
+    X(KEEPS_HUNG_PRIMARY, "disks", 755, "a primary with a hung disk does not switch over")                             \
+    X(ELECTS_FULL_DISK, "disks", 179, "an election ignores the health of the disks")                                   \
+    X(ELECTS_UNSYNCED, "disks", 2711, "an election leaves a replica with an unsynced log alone in the set")            \
+    X(PREEMPTS_SLOW_ROUND, "disks", 71, "a proposer does not wait for votes that are being saved")                     \
+    X(CHANGES_QUORUM_AT_ONCE, "quorums", 1798, "a primary changes the voters or min-in-sync by itself")                \
+    X(CHANGES_QUORUM_UNSAVED, "quorums", 3766, "the old quorum is dropped before it has saved the change")             \
+    X(PROMOTES_BY_SETTING, "quorums", 8170, "a candidate relies on its own min-in-sync")                               \
+    X(OVERTAKES_CANDIDATE, "quorums", 10138, "a primary passes a candidate's epoch without votes")                     \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \
