@@ -320,6 +320,12 @@ static struct shard_peer *alloc_peer(struct shard *shard, int64_t now_ms)
     return NULL;
 }
 
+/* A member that crashes while it saves a new incarnation returns with the previous one. */
+static bool has_abandoned_incarnation(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
+{
+    return !peer->matched && !required_incarnation(shard, peer) && now_ms - peer->ack_ms >= shard->times.timeout_ms;
+}
+
 void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_peer *ack, int64_t now_ms,
                       struct shard_actions *actions)
 {
@@ -328,9 +334,9 @@ void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_pe
     struct shard_peer *peer = find_peer(shard, ack->node);
     if (!peer && (peer = alloc_peer(shard, now_ms)))
         *peer = (struct shard_peer){.node = ack->node, .heartbeat_ms = NEVER_MS};
-    if (!peer || ack->incarnation < peer->incarnation)
+    if (!peer || (ack->incarnation < peer->incarnation && !has_abandoned_incarnation(shard, peer, now_ms)))
         return;
-    if (ack->incarnation > peer->incarnation)
+    if (ack->incarnation != peer->incarnation)
         *peer = (struct shard_peer){.node = ack->node, .incarnation = ack->incarnation, .heartbeat_ms = NEVER_MS};
     /* A member whose disk is full still replies, and may receive the same bytes repeatedly. That is not progress. */
     bool has_more =

@@ -104,6 +104,23 @@ static void an_impossible_acknowledgement_changes_nothing(void **state)
     }
 }
 
+static void a_member_rejoins_after_losing_an_unsaved_incarnation(void **state)
+{
+    (void)state;
+    for (int was_saved = 0; was_saved <= 1; was_saved++) {
+        const struct shard_peer renewed = {.node = THIRD, .incarnation = 2, .matched = was_saved ? FIRST_INDEX : 0};
+        struct shard shard;
+        struct shard_actions actions = {0};
+        int64_t late_ms = START_MS + SHARD_TIMEOUT_MS;
+        begin_epoch(&shard);
+        shard_handle_ack(&shard, 1, &renewed, START_MS, &actions);
+        shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, late_ms), late_ms, &actions);
+        shard_handle_ack(&shard, 1, ACK(THIRD, FIRST_INDEX, late_ms), late_ms, &actions);
+        shard_tick(&shard, late_ms, &actions);
+        assert_int_equal(shard_config_find(&shard.proposed, THIRD) != NULL, !was_saved);
+    }
+}
+
 static void an_implausibly_large_epoch_is_not_promised(void **state)
 {
     struct shard shard;
@@ -685,6 +702,7 @@ int main(void)
         cmocka_unit_test(a_shard_recovers_from_each_script),
         cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(an_impossible_acknowledgement_changes_nothing),
+        cmocka_unit_test(a_member_rejoins_after_losing_an_unsaved_incarnation),
         cmocka_unit_test(an_implausibly_large_epoch_is_not_promised),
         cmocka_unit_test(a_member_that_cannot_write_leaves_the_in_sync_set),
         cmocka_unit_test(a_disconnected_member_leaves_the_in_sync_set_early),
