@@ -136,10 +136,8 @@ static void every_omitted_rule_is_detected(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_workload_is_coherent),
-        cmocka_unit_test(embedded_mapping_gets_no_kept_data),
-        cmocka_unit_test(overtaken_write_causes_no_null_bytes),
-        cmocka_unit_test(seed_repeats_its_run),
+        cmocka_unit_test(every_workload_is_coherent),           cmocka_unit_test(embedded_mapping_gets_no_kept_data),
+        cmocka_unit_test(overtaken_write_causes_no_null_bytes), cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
