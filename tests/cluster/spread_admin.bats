@@ -365,7 +365,7 @@ layout() { cluster_status '[.shards[].slots, (.spread[] | .key, .slots)] | tojso
     on single du --json app | is_json 'v["keys"] == 600'
 }
 
-@test "load spreads no directory that is in use, and loads the files but fails if it cannot spread" {
+@test "load spreads no directory that is in use, and continues if it cannot spread" {
     is_long
     start_quickly 3
     fill used 5
@@ -376,7 +376,7 @@ layout() { cluster_status '[.shards[].slots, (.spread[] | .key, .slots)] | tojso
     kv set used/own value
     kv mkdir unused
     kv expire unused 1h
-    exits 4 'cannot restore the layout.*time to live' kv load -q --merge "$T/dump"
+    exits 0 'warning: cannot restore the layout.*time to live' kv load -q --merge "$T/dump"
     has_all unused 5
     kv rm -r unused
     kv load -q --merge "$T/dump"

@@ -462,10 +462,8 @@ static int load_archive(struct copy *copy, struct item_source *source, bool is_e
     const struct layout *layout = source_archive_layout(source);
     struct slot_map *map;
     int exit_code = shards_fetch_map(copy->cli, &map);
-    bool has_layout = true;
     if (exit_code == EXIT_OK && layout->shard_count) {
-        has_layout = layout_restore(layout, copy->cli, map, !merges);
-        is_empty &= has_layout; /* a failure may leave ordinary directories */
+        is_empty &= layout_restore(layout, copy->cli, map, !merges); /* a failure may leave ordinary directories */
         slot_map_free(map);
         exit_code = shards_fetch_map(copy->cli, &map);
     }
@@ -477,10 +475,6 @@ static int load_archive(struct copy *copy, struct item_source *source, bool is_e
     exit_code = copy_all(copy, source, sink_store_new(copy, map, "", is_empty, false), stdout);
     exit_code = evictions_end(&copy->evictions, exit_code, "load with --merge");
     slot_map_free(map);
-    if (exit_code == EXIT_OK && !has_layout) {
-        cli_error(copy->cli, "all files were loaded, but the layout of the dumped cluster was not restored");
-        return EXIT_FAILED;
-    }
     return exit_code;
 }
 

@@ -99,15 +99,16 @@ static int restore_dir(struct cluster_admin *admin, const struct layout_dir *dir
     return assigns_slots ? cluster_assign_range(admin, dir->key, (int)dir->first) : cluster_spread(admin, dir->key);
 }
 
-static void report_failure(const struct layout *layout, const struct cluster_admin *admin)
+static void warn_of_failure(const struct layout *layout, const struct cluster_admin *admin)
 {
-    cli_error(admin->cli, "cannot restore the layout of the dumped cluster, so a shard may become full: %s",
+    cli_error(admin->cli, "warning: cannot restore the layout of the dumped cluster, so a shard may become full: %s",
               admin->last_error);
     for (uint32_t i = 0; i < layout->dir_count; i++) {
         fputs("kv: load: as an admin, run at a node: kv cluster spread ", stderr);
         output_name(stderr, bytes_of(layout->dirs[i].key), true);
         fputc('\n', stderr);
     }
+    cli_error(admin->cli, "as an admin, check the balance of the shards: kv cluster check");
 }
 
 bool layout_restore(const struct layout *layout, struct cli *cli, const struct slot_map *map, bool assigns_slots)
@@ -133,7 +134,7 @@ bool layout_restore(const struct layout *layout, struct cli *cli, const struct s
     if (rc == 0 && assigns_slots && plan_slots(layout, admin.map, &plan))
         rc = cluster_migrate(&admin, &(struct migration_goal){.kind = GOAL_PLAN, .plan = &plan});
     if (rc < 0)
-        report_failure(layout, &admin);
+        warn_of_failure(layout, &admin);
     else
         cluster_push_map_to_all(&admin);
     cluster_close(&admin);

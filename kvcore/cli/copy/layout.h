@@ -28,7 +28,7 @@ bool layout_parse(struct layout *layout, char *text);
 
 /* Creates and spreads the directories in the cluster that has this map, except those that already have entries. With
  * `assigns_slots` and the same number of shards, also migrates the slots. Does nothing outside a cluster. Returns false
- * after an error message if it could not finish. */
+ * after a warning if it could not finish. */
 bool layout_restore(const struct layout *layout, struct cli *cli, const struct slot_map *map, bool assigns_slots);
 
 #endif
