@@ -121,7 +121,7 @@ void rule_history_short(const struct rule_input *input)
         rule_report(input,
                     "The history of %s goes back only %s instead of %s, for lack of space.\n"
                     "If keep-history is auto, which uses at most twice maxmemory, set it to a duration. Otherwise free "
-                    "disk space, or lower it.",
+                    "disk space, or lower keep-history.",
                     input->subject, duration_format(1000 * actual_ms).text,
                     duration_format(1000 * (actual_ms + missing_ms)).text);
 }
