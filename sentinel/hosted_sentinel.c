@@ -296,13 +296,8 @@ static void work_job(uv_work_t *work)
     else if ((job->is_copy = access(hosted->copy_marker, F_OK) == 0))
         job->rc = errmsg_set(&job->errmsg, -ESTALE,
                              "its directory is a copy, which may lack votes. If the original has not run since the "
-                             "copy was made, remove '%.150s'; otherwise %s",
-                             hosted->copy_marker,
-                             hosted->options.settings[0] ? "restart without that directory, and run `kv sentinel add`"
-                                                         : "`kv cluster rebalance` replaces the sentinel");
-    else if (hosted->options.settings[0])
-        job->rc = embedded_sentinel_new(hosted->options.settings, hosted->options.dir, &job->auth, &job->sentinel,
-                                        &job->errmsg);
+                             "copy was made, run `rm '%s'`; otherwise `kv cluster rebalance` replaces the sentinel",
+                             hosted->copy_marker);
     else
         job->rc = run_sentinel(hosted, &job->state, &job->errmsg);
 }
@@ -323,8 +318,7 @@ static void on_job_done(uv_work_t *work, int status)
             log_warning("the sentinel of this node cannot start; retrying every second: %s", job->errmsg.text);
         uv_timer_start(&hosted->retry, on_retry, RETRY_MS, 0);
     }
-    hosted->last_error =
-        job->rc < 0 && (job->state.address[0] || hosted->options.settings[0]) ? job->errmsg : (struct errmsg){0};
+    hosted->last_error = job->rc < 0 && job->state.address[0] ? job->errmsg : (struct errmsg){0};
     if (job->action != ACTION_RESTART)
         finish_request(hosted, job->rc, job->errmsg.text);
     run_requests(hosted);
@@ -495,47 +489,47 @@ static void apply_port_settings(struct hosted_sentinel *hosted)
         hosted->state.listen_port = port;
 }
 
-/* A configured sentinel may keep its votes elsewhere, where a copy of the data directory does not affect them. */
-static bool has_votes_in_data_dir(const struct hosted_sentinel *hosted)
-{
-    struct hosted_state state;
-    char path[sizeof hosted->dir + sizeof "/acceptor"], votes[PATH_MAX], data[PATH_MAX];
-    if (!hosted->options.settings[0])
-        return load_state(hosted->dir, &state) == 0;
-    snprintf(path, sizeof path, "%s/acceptor", hosted->dir);
-    return realpath(path, votes) && realpath(hosted->options.dir, data) && strncmp(votes, data, strlen(data)) == 0 &&
-           votes[strlen(data)] == '/';
-}
-
 /* Must precede the loading of the store, after which the directory is no longer recognized as a copy. */
 static int update_copy_marker(const struct hosted_sentinel *hosted, struct errmsg *errmsg)
 {
+    struct hosted_state state;
     struct disk *disk = NULL;
     if (hosted->options.dir[0] && hosted->options.is_restored)
         unlink(hosted->copy_marker);
-    if (hosted->options.is_restored || !hosted->options.is_copy || !has_votes_in_data_dir(hosted))
+    if (hosted->options.is_restored || !hosted->options.is_copy || load_state(hosted->dir, &state) < 0)
         return 0;
     int rc = disk_system(hosted->dir, &disk);
     if (rc == 0)
-        rc = paxos_file_save(disk, COPY_MARKER, bytes_of(""));
+        rc = paxos_file_save(disk, COPY_MARKER, bytes_of(state.address));
     disk_free(disk);
     return rc < 0 ? errmsg_set(errmsg, rc, "cannot write to '%.200s': %s", hosted->dir, error_text(rc)) : 0;
 }
 
-/* May block, because the loop is not running yet. */
-static void restart_now(struct hosted_sentinel *hosted)
+/* A configured sentinel starts even from copied votes, like kvsentinel. Otherwise, moving the nodes to new disks one by
+ * one would stop the majority. */
+static void warn_of_copied_votes(const struct hosted_sentinel_options *options)
 {
-    prepare_job(hosted, ACTION_RESTART);
-    work_job(&hosted->job.work);
-    on_job_done(&hosted->job.work, 0);
+    char dir[PATH_MAX], path[PATH_MAX + sizeof "/acceptor"], votes[PATH_MAX], data[PATH_MAX];
+    struct errmsg errmsg;
+    if (embedded_sentinel_find_dir(options->settings, options->dir, options->auth, dir, sizeof dir, &errmsg) < 0)
+        return;
+    snprintf(path, sizeof path, "%s/acceptor", dir);
+    if (realpath(path, votes) && realpath(options->dir, data) && strncmp(votes, data, strlen(data)) == 0 &&
+        votes[strlen(data)] == '/')
+        log_warning("the sentinel starts from a copy, which may lack votes. If the original has run since the copy was "
+                    "made, stop the node, remove '%s', start the node, and run `kv sentinel add HOST:PORT` with this "
+                    "sentinel's address",
+                    dir);
 }
 
 static void restore_sentinel(struct hosted_sentinel *hosted)
 {
     int rc = hosted->options.dir[0] ? load_state(hosted->dir, &hosted->state) : -ENOENT;
-    if (rc == 0) {
+    if (rc == 0) { /* may block, because the loop is not running yet */
         apply_port_settings(hosted);
-        restart_now(hosted);
+        prepare_job(hosted, ACTION_RESTART);
+        work_job(&hosted->job.work);
+        on_job_done(&hosted->job.work, 0);
         return;
     }
     if (rc != -ENOENT && rc != -ENOTDIR)
@@ -554,25 +548,21 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
     hosted->options = *options;
     (void)host_boot_id(); /* the first call is not thread-safe */
     snprintf(hosted->dir, sizeof hosted->dir, "%.4000s/sentinel", options->dir);
-    int rc = options->settings[0] ? embedded_sentinel_find_dir(options->settings, options->dir, options->auth,
-                                                               hosted->dir, sizeof hosted->dir, errmsg)
-                                  : 0;
     snprintf(hosted->trash_dir, sizeof hosted->trash_dir, "%s.gone", hosted->dir);
     snprintf(hosted->copy_marker, sizeof hosted->copy_marker, "%s/" COPY_MARKER, hosted->dir);
-    if (rc == 0)
-        rc = update_copy_marker(hosted, errmsg);
-    if (rc == 0 && options->settings[0] && access(hosted->copy_marker, F_OK) < 0)
-        rc = embedded_sentinel_new(options->settings, options->dir, options->auth, &hosted->sentinel, errmsg);
+    if (options->settings[0] && options->is_copy)
+        warn_of_copied_votes(options);
+    int rc = options->settings[0]
+                 ? embedded_sentinel_new(options->settings, options->dir, options->auth, &hosted->sentinel, errmsg)
+                 : update_copy_marker(hosted, errmsg);
     if (rc < 0) {
         free(hosted);
         return rc;
     }
     uv_timer_init(loop, &hosted->retry);
     hosted->retry.data = hosted;
-    if (!options->settings[0])
+    if (!hosted->sentinel)
         restore_sentinel(hosted);
-    else if (!hosted->sentinel)
-        restart_now(hosted);
     *ret_hosted = hosted;
     return 0;
 }
@@ -581,7 +571,7 @@ struct service *hosted_sentinel_service(struct hosted_sentinel *hosted) { return
 
 void hosted_sentinel_add_info(struct hosted_sentinel *hosted, struct kv_fields *fields)
 {
-    if (!hosted->sentinel && !hosted->state.address[0] && !hosted->options.settings[0])
+    if (!hosted->sentinel && !hosted->state.address[0])
         return;
     struct summary summary = {0};
     if (hosted->sentinel)

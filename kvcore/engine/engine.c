@@ -244,7 +244,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_text(fields, "persistence.durability", "%s", durability_names[engine->store.options.durability]);
     fields_text(fields, "persistence.node", "%016llx", loading ? 0 : (unsigned long long)engine->loading.conf.node_id);
     fields_gauge(fields, "persistence.loading", role_reports_loading(&engine->store.role),
-                 "1 while the node loads its data.");
+                 "1 while the node loads its data, or a cluster's node without replicas verifies its identity.");
     fields_gauge(fields, "persistence.loaded_percent", loading ? engine->store.role.loaded_percent : 100,
                  "The progress of loading.");
     fields_gauge(fields, "persistence.loaded_records", loading ? 0 : recovery->records,

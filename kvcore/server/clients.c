@@ -182,7 +182,10 @@ void clients_describe_session(const struct session *session, struct kv_fields *f
         redis_add_client_fields(&client->redis, fields);
 }
 
-static bool is_loading(struct redis_conn *redis) { return client_of(redis)->server->store->role.is_loading; }
+static bool is_loading(struct redis_conn *redis)
+{
+    return role_reports_loading(&client_of(redis)->server->store->role);
+}
 
 static struct script_cache *scripts_of(struct redis_conn *redis) { return &client_of(redis)->server->scripts; }
 

@@ -12,6 +12,7 @@
 enum {
     TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
     START_TICKS_MAX = TICKS_PER_SECOND / 2,
+    MAP_CHECK_TICKS_MAX = 4 * TICKS_PER_SECOND, /* how long a cluster's node without replicas may reply LOADING */
     SENTINEL_STALE_MS = 2000, /* a sentinel probes the primary at least once a second, with a timeout of one second */
 };
 
@@ -37,6 +38,11 @@ static void publish_addresses(struct replication *replication)
     replication->members[0] = '\0';
     replication->hides_primary = replication->member.identity.is_unverified;
     update_map_visibility(replication);
+    /* To clients, an empty list means standalone. A clone's listed and announced addresses are the original's. */
+    if (replication->hides_primary)
+        listen_address_choose(&replication->options.listens, NULL, replication->members);
+    if (replication->members[0] == ':') /* a wildcard: clients would connect to their own host, but ignore port 0 */
+        strcpy(replication->members, "0.0.0.0:0");
     for (uint32_t i = 0; !replication->hides_primary && i < membership->config.count; i++)
         len += membership->addresses[i][0] == '\0'
                    ? 0
@@ -261,6 +267,8 @@ static void report_start_if_due(struct replication *replication)
     if (!replication->start_ticks || (may_be_clone(replication) && --replication->start_ticks))
         return;
     replication->start_ticks = 0;
+    replication->map_check.is_initial = false;
+    update_map_visibility(replication);
     replication->server.on_started(replication->server.user);
 }
 
@@ -454,7 +462,7 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     int rc = start(replication, errmsg);
     if (rc < 0 || replication->leave)
         return rc;
-    replication->start_ticks = START_TICKS_MAX;
+    replication->start_ticks = replication->map_check.is_initial ? MAP_CHECK_TICKS_MAX : START_TICKS_MAX;
     update_map_visibility(replication);
     report_start_if_due(replication);
     return 0;

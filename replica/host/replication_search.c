@@ -172,6 +172,12 @@ static void warn_of_new_address(struct map_address_check *check, const char *add
                 check->address, address);
 }
 
+static void end_initial_check(struct replication *replication)
+{
+    replication->map_check.is_initial = false;
+    role_hide_map(&replication->engine->store.role, false);
+}
+
 static void on_map_address_reply(void *user, const struct kv_reply *reply)
 {
     struct replication *replication = user;
@@ -188,7 +194,8 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
     bool is_original =
         is_other && status.cluster == ownership->map->cluster && status.shard_number == ownership->number;
     check->has_passed = !is_original && !(is_other && status.is_loading);
-    check->is_initial &= !check->has_passed;
+    if (check->has_passed)
+        end_initial_check(replication);
     check->is_reused = is_other && !is_original && status.cluster == ownership->map->cluster;
     if (is_original && !replication->options.is_restored) {
         errmsg_set(&errmsg, -EEXIST,
@@ -347,12 +354,14 @@ void replication_search_request(struct replication *replication, const struct co
         status_request->invitation.registers_id != replication->engine->store.state.ownership.map->group.registers_id)
         return;
     replication->sentinel_group = status_request->invitation;
-    if (!status_request->target_address[0] || strcmp(status_request->target_address, recorded) == 0)
+    if (!status_request->target_address[0] || strcmp(status_request->target_address, recorded) == 0) {
         replication->lost_ms = clock_now_ms() + LOST_MS;
-    else if (may_move_to(replication, status_request->target_address))
+        end_initial_check(replication); /* the listed address leads to this process */
+    } else if (may_move_to(replication, status_request->target_address)) {
         peer_search_hint(&replication->search, status_request->target_address, clock_now_ms());
-    else
+    } else {
         warn_of_new_address(&replication->map_check, status_request->target_address);
+    }
 }
 
 const char *replication_new_address(struct replication *replication)

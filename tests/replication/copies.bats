@@ -354,7 +354,10 @@ from raw_client import RawClient
 address, key = sys.argv[1:]
 client = RawClient(f"kv://{address}")
 replies = [client.try_call(*call) for call in (["map"], ["slots"], ["get", key])]
-replies.append(client.call("hello", {"replica": True}).get("members"))
+members = client.call("hello", {"replica": True}).get("members")
+assert members != "", "clients would take this member for a standalone node"
+if members != address:
+    replies.append(members)
 with socket.create_connection(tuple(address.split(":")), 20) as redis:
     redis.sendall(f"CLUSTER SLOTS\r\nCLUSTER SHARDS\r\nCLUSTER NODES\r\nGET {key}\r\nQUIT\r\n".encode())
     replies += redis.makefile("rb")
@@ -364,22 +367,37 @@ for reply in replies:
 PYTHON
 }
 
+clone_has_loaded() { on clone --timeout 1 info persistence | grep -E 'node\W+0*[1-9a-f]'; }
+
+@test "a cluster's node whose listed address is unresponsive prints its ready line only after LOADING" {
+    is_long
+    start_cluster 3
+    kill -STOP "${NODE_PID[n2a]}"
+    image n2a clone
+    start_node clone
+    on clone info persistence | grep -E 'loading\W+0'
+    kill_node n2a
+}
+
 @test "a clone of a cluster's node gives out no address while it waits for the original" {
     is_long
     start_cluster 3
     start_node b --replica-of "$(address_of n3a)"
     wait_until in_sync n3a b
     key=$(key_of 1)
+    NODE_PORT[clone]=$(reserve_ports 127.0.0.1)
+    echo "127.0.0.1:${NODE_PORT[clone]}" >"$T/clone.address"
     for original in n2a n3a; do
         [ -n "$(addresses_from $original "$key")" ]
         kill -STOP "${NODE_PID[$original]}"
         image $original clone
-        started=$SECONDS
-        start_node clone
-        addresses=$(addresses_from clone "$key")
+        started=$SECONDS status=0
+        launch_node clone
+        wait_until clone_has_loaded && addresses=$(addresses_from clone "$key") || status=$?
         kill_node clone
         kill -CONT "${NODE_PID[$original]}"
         ((SECONDS - started < 4)) || skip "the machine is too slow: the clone waits for only 4 s"
+        [ "$status" = 0 ]
         [ -z "$addresses" ]
         rm -r "$T/clone"
     done
@@ -450,10 +468,13 @@ move_to_new_disk() {
     wait_until node_has "$moved" key value
     grep 'may lack votes' "$T/$moved.log"
     fails grep 'sentinel listens' "$T/$moved.log"
+    wait_until cluster_check_reports "rm '$T/$moved/sentinel/copied'"
     kv cluster rebalance
     [ ! -e "$T/$moved/sentinel/copied" ]
     wait_until has_three_sentinels
 }
+
+cluster_check_reports() { ! cluster_check_passes && grep -F "$1" "$T/check.out"; }
 
 has_three_sentinels() { [ "$(kv sentinel status --json | jq -c '[.sentinels[].state] | sort')" = '["this","up","up"]' ]; }
 
@@ -468,7 +489,7 @@ has_three_sentinels() { [ "$(kv sentinel status --json | jq -c '[.sentinels[].st
     wait_until has_three_sentinels
 }
 
-@test "a configured sentinel waits for the operator only if its votes were copied with the data directory" {
+@test "a configured sentinel starts after a move to a new disk, and warns if its votes were copied" {
     is_long
     start_node a
     for dir in '' "$T/b/votes" "$T/b-votes"; do
@@ -478,14 +499,13 @@ has_three_sentinels() { [ "$(kv sentinel status --json | jq -c '[.sentinels[].st
         wait_until sentinels_are_healthy s1
         stop_node b
         move_to_new_disk b
+        : >"$T/b.log"
         start_node b --sentinel "$T/s1.conf"
         wait_until on b ready
         if [ "$dir" != "$T/b-votes" ]; then
-            fails sentinel_request s1 sentinels
-            stop_node b
-            start_node b --sentinel "$T/s1.conf"
-            sentinel_request b duty | grep 'may lack votes'
-            rm "${dir:-$T/b/sentinel}/copied"
+            grep "may lack votes.*remove '${dir:-$T/b/sentinel}'" "$T/b.log"
+        else
+            fails grep 'may lack votes' "$T/b.log"
         fi
         wait_until sentinels_are_healthy s1
         stop_node b

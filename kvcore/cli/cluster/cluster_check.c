@@ -35,6 +35,16 @@ __attribute__((format(printf, 3, 4))) static void add_finding(struct check_state
 
 /* --- shards --- */
 
+static void check_hosted_sentinel(struct check_state *state, const char *node)
+{
+    const struct kv_request request = {.op = KV_OP_DUTY, .name = bytes_of(""), .value = bytes_of("")};
+    const struct kv_reply *reply = cluster_call(state->admin, node, &request, CLUSTER_QUERY_MS);
+    if (reply->error || !kv_reply_number(reply, "copied"))
+        return;
+    struct bytes note = kv_reply_text(reply, "note");
+    add_finding(state, "fault", "the sentinel of %s does not start: %.*s", node, (int)note.len, note.data);
+}
+
 static void check_member(struct check_state *state, const json_t *member, struct shard_memory *memory)
 {
     struct cluster_admin *admin = state->admin;
@@ -45,6 +55,7 @@ static void check_member(struct check_state *state, const json_t *member, struct
                                              .max_bytes = (uint64_t)row_sum(0, row_number(member, "max_bytes"))});
     if (admin->map->spreads.count && cluster_check_support(admin, row_text(member, "address")) == -ENOTSUP)
         add_finding(state, "fault", "%s", admin->last_error);
+    check_hosted_sentinel(state, row_text(member, "address"));
 }
 
 static void check_shards(struct check_state *state, const json_t *status)
