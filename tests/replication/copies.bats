@@ -323,14 +323,14 @@ replace_log_by_snapshots() {
     kill -CONT "${NODE_PID[s1]}"
     configure_sentinel s4
     start_sentinel s4
-    clone=kv+sentinel://$(address_of s4)
-    fails kv -s "$clone/cache" --timeout 1 set key clone
-    wait_until exits 3 'is a clone' kv -s "$clone/cache" --timeout 1 set key clone
-    for command in check status; do exits 4 'is a clone' kv -s "$clone/cache" sentinel $command; done
+    url=kv+sentinel://$(address_of s4)
+    fails kv -s "$url/cache" --timeout 1 set key clone
+    wait_until exits 3 'is a clone' kv -s "$url/cache" --timeout 1 set key clone
+    for command in check status; do exits 4 'is a clone' kv -s "$url/cache" sentinel $command; done
     exec {redis}<>"/dev/tcp/$SENTINEL_HOST/${NODE_PORT[s4]}"
     printf '%s\r\n' 'SENTINEL get-master-addr-by-name cache' 'SENTINEL masters' >&"$redis"
     [ "$(head -n 2 <&"$redis" | tr -d '\r\n')" = '*-1*0' ]
-    is original kv -s "$clone,$SENTINELS/cache" get key
+    is original kv -s "$url,$SENTINELS/cache" get key
 }
 
 @test "a clone of a replica sends no client to the primary while it waits for the original" {
@@ -427,7 +427,14 @@ clone_has_loaded() { on clone --timeout 1 info persistence | grep -E 'node\W+0*[
     wait_until is new on n1a get "$key"
 }
 
-cluster_omits() { kv cluster status --json >"$T/status" && ! grep -qF "$(address_of "$1")" "$T/status"; }
+# map_has NODE MEMBER COUNT: succeeds if NODE's slot map, which lags behind the membership, lists MEMBER COUNT times.
+map_has() {
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B - "$(address_of "$1")" "$(address_of "$2")" "$3" <<'PYTHON'
+import sys
+from raw_client import RawClient
+sys.exit(str(RawClient(f"kv://{sys.argv[1]}").call("map")).count(sys.argv[2]) != int(sys.argv[3]))
+PYTHON
+}
 
 @test "a copy of a cluster's node that has lost its last replica needs --restored" {
     is_long
@@ -436,9 +443,10 @@ cluster_omits() { kv cluster status --json >"$T/status" && ! grep -qF "$(address
     kv set "$key" value
     start_node b --replica-of "$(address_of n3a)"
     wait_until in_sync n3a b
+    wait_until map_has n3a b 1
     stop_node b
     wait_until on n3a forget "$(address_of b)"
-    wait_until cluster_omits b
+    wait_until map_has n3a b 0
     wait_until cluster_check_passes
     stop_node n3a
     move_to_new_disk n3a
