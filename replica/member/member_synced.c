@@ -2,13 +2,13 @@
  *
  * A primary with the durability `synced` acknowledges a write only once every in-sync member has synced it. A member
  * that has also synced all records from before the current configuration therefore has every acknowledged write on
- * disk while that configuration lasts. The member saves that version, and an election compares it with the newest.
+ * disk while that configuration lasts. The member saves that version, and the sentinels compare it with theirs.
  */
 #include "replica/member/member_internal.h"
 
 uint64_t member_synced_version(const struct member *member)
 {
-    bool applies = member->options.syncs_writes && member->shard.committed;
+    bool applies = member->options.syncs_writes && member_is_monitored(member) && member->shard.committed;
     return applies ? member->shard.config.version : 0;
 }
 

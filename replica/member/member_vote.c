@@ -22,11 +22,8 @@ bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
         return epoch == vote->epoch && candidate == vote->candidate && !member->unsaved;
     if (epoch < shard->promised + ELECTION_GAP_EPOCHS || epoch - shard->promised > UINT32_MAX)
         return false;
-    /* A restarted primary has no role while it waits for a missing member, and its vote may be needed. */
-    bool is_waiting = shard->role == ROLE_NONE && member->poll.awaited[0] && member->now_ms >= shard->lease_until_ms &&
-                      !member->host->is_loading(member->host);
     /* A lease does not protect the primary from itself, and a candidate has waited for the lease that it granted. */
-    if (candidate == config->primary || candidate == member->file.node || is_waiting) {
+    if (candidate == config->primary || candidate == member->file.node) {
         shard->promised = epoch;
         member_save(member);
     } else {

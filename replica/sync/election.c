@@ -141,17 +141,6 @@ static uint32_t replied_set(const struct membership *latest, const struct member
     return set;
 }
 
-/* Returns the members that have synced every acknowledged write that they ever had (replica/member/member_synced.c).
- * The durability changes only with the epoch, so that also holds for later versions which no replier has seen. */
-static uint32_t synced_set(const struct membership *latest, const struct member_status *members, size_t count)
-{
-    uint32_t set = 0;
-    for (size_t i = 0; i < count; i++)
-        if (members[i].tail.index && members[i].synced_version == latest->config.version)
-            set |= quorum_bit(latest, members[i].node);
-    return set;
-}
-
 void election_after_restart(const struct member_status *members, size_t count, uint64_t random,
                             struct election_result *ret_result)
 {
@@ -278,14 +267,11 @@ void election_promote(const struct member_status *members, size_t count, uint32_
     uint32_t intact = replied_set(latest, members, count, true);
     uint32_t replied = replied_set(latest, members, count, false);
     bool has_votes = quorum_can_elect(&voters, replied);
-    ret_result->may_lose_writes =
-        !has_votes || !quorum_has_all_writes(&voters, intact | synced_set(latest, members, count));
+    ret_result->may_lose_writes = !has_votes || !quorum_has_all_writes(&voters, intact);
     if (!ret_result->may_lose_writes) {
         uint64_t highest = highest_epoch(latest, members, count);
         uint64_t epoch = election_candidate_epoch(&latest->config, members[0].node, highest);
         elect(ret_result, &voters, members, count, &members[0], true, epoch - highest - 1);
-        if (!quorum_has_all_writes(&voters, intact)) /* readers of a replica may have seen unsynced records */
-            ret_result->membership.config.cause = CAUSE_UNCLEAN_FAILOVER;
     } else if (forced) {
         elect_self(ret_result, latest, members, count, forced, true, random);
         reset_quorum(&ret_result->membership);

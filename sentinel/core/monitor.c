@@ -152,7 +152,6 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .shard_number = status->shard_number,
                                 .promised = status->promised,
                                 .tail = status->tail,
-                                .synced_version = status->synced_version,
                                 .priority = status->priority,
                                 .min_in_sync = status->min_in_sync,
                                 .host = status->host,

@@ -67,7 +67,6 @@ struct node_status {
     bool max_is_derived;
     int64_t time_ms; /* its wall clock */
     struct tls_expiry tls_expiry;
-    uint64_t synced_version;
 };
 
 /* A member's state when it promised the epoch that is being prepared. */

@@ -29,8 +29,8 @@ static bool is_better(const struct monitor *monitor, uint32_t a, uint32_t b)
         return b == primary;
     if (first->last.register_unreachable != second->last.register_unreachable)
         return second->last.register_unreachable;
-    if ((first->link.penalty >= LINK_PENALTY_LOSSY) != (second->link.penalty >= LINK_PENALTY_LOSSY))
-        return first->link.penalty < second->link.penalty;
+    if (monitor_is_lossy(&first->link) != monitor_is_lossy(&second->link))
+        return monitor_is_lossy(&second->link);
     if (first->last.priority != second->last.priority)
         return first->last.priority < second->last.priority;
     return log_position_is_after(first->promise.tail, second->promise.tail);

@@ -39,6 +39,7 @@ void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const
                        int64_t now_ms);
 /* Call this in each step. If a sample of nodes[i] is due, its probe in `actions` becomes one. */
 void monitor_sample_link(struct monitor *monitor, uint32_t i, int64_t now_ms, struct monitor_actions *actions);
+bool monitor_is_lossy(const struct link_meter *link);
 void monitor_report_links(const struct monitor *monitor, uint32_t receiver, struct link_ratings *ret_report);
 
 /* --- monitor_locate.c --- */

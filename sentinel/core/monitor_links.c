@@ -147,6 +147,8 @@ static uint32_t reported_penalty(const struct link_meter *link)
     return is_mild ? LINK_PENALTY_LOSSY - 1 : link->penalty;
 }
 
+bool monitor_is_lossy(const struct link_meter *link) { return reported_penalty(link) >= LINK_PENALTY_LOSSY; }
+
 void monitor_report_links(const struct monitor *monitor, uint32_t receiver, struct link_ratings *ret_report)
 {
     const struct link_meter *own = &monitor->nodes[receiver].link;

@@ -27,25 +27,13 @@ void monitor_emit(const struct monitor *monitor, const char *event, const char *
 
 /* --- events ------------------------------------------------------------------------------------------------------- */
 
-/* Returns whether two members had synced every write that was acknowledged before this failover. One is no proof,
- * because its disk may have been restored from a snapshot. */
-static bool has_two_synced_logs(const struct monitor *monitor)
-{
-    const struct shard_config *config = &monitor->membership.config;
-    uint32_t count = 0;
-    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + config->count; node++)
-        count += !node->last_error[0] && node->last.tail.index && node->last.synced_version + 1 == config->version;
-    return count >= 2;
-}
-
 static void emit_epoch(const struct monitor *monitor)
 {
     const struct membership *membership = &monitor->membership;
     const char *primary = membership_address(membership, membership->config.primary);
     const char *former = membership_address(membership, membership->config.old_primary);
     unsigned long long epoch = membership->config.epoch;
-    enum epoch_cause cause = membership->config.cause;
-    switch (cause == CAUSE_UNCLEAN_FAILOVER && has_two_synced_logs(monitor) ? CAUSE_FAILOVER : cause) {
+    switch (membership->config.cause) {
     case CAUSE_RESTART:
         monitor_emit(monitor, "epoch",
                      "%s stays the primary, in epoch %llu: it was restarted, or a failover was started and not needed",
@@ -61,8 +49,8 @@ static void emit_epoch(const struct monitor *monitor)
         break;
     case CAUSE_UNCLEAN_FAILOVER:
         monitor_emit(monitor, "loss",
-                     "%s is the primary, in epoch %llu: no member with every acknowledged write was left; its log "
-                     "shows the index from which writes may be missing",
+                     "%s is the primary, in epoch %llu: its log shows the index from which writes may be missing. "
+                     "Writes with the durability synced are kept, unless the promotion was forced or a disk lost them",
                      primary, epoch);
         break;
     }

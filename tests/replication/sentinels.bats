@@ -101,7 +101,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     exits 4 'some may be lost' on b promote
     exits 0 'may be missing' on b promote --force
     is old on b get key
-    wait_until sentinel_reports s2 events '"loss"'
+    wait_until sentinel_reports s2 events '"loss".*synced are kept, unless.*lost them'
     start_node a
     wait_until shard_is_healthy 2 s1
     ls "$T"/a/cut-*.aof

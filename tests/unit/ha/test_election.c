@@ -361,18 +361,12 @@ static void with_sentinels_only_an_in_sync_member_is_promoted_without_loss(void 
     assert_elected(&result, B, CAUSE_UNCLEAN_FAILOVER, 1);
 }
 
-static void rebooted_members_vote_if_their_logs_are_synced(void **state)
+static void rebooted_members_need_force_even_if_their_logs_are_synced(void **state)
 {
     (void)state;
     struct election_result result;
     struct member_status members[] = {status_of(B, SECOND, 9, shard_of(3, 3)), status_of(C, SECOND, 9, shard_of(3, 3))};
     members[0].synced_version = members[1].synced_version = members[0].membership.config.version;
-    election_promote(members, 2, 2, false, 0, &result);
-    assert_int_equal(result.outcome, ELECTION_ELECTED);
-    assert_false(result.may_lose_writes);
-    election_promote(members, 2, 1, false, 0, &result);
-    assert_blocked(&result, "--force");
-    members[1].synced_version--;
     election_promote(members, 2, 2, false, 0, &result);
     assert_blocked(&result, "--force");
 }
@@ -436,7 +430,7 @@ int main(void)
         cmocka_unit_test(the_saved_quorum_counts_even_if_the_candidates_copy_lacks_it),
         cmocka_unit_test(two_members_never_request_the_same_epoch),
         cmocka_unit_test(a_promotion_needs_a_majority),
-        cmocka_unit_test(rebooted_members_vote_if_their_logs_are_synced),
+        cmocka_unit_test(rebooted_members_need_force_even_if_their_logs_are_synced),
         cmocka_unit_test(a_removed_node_is_not_promoted),
         cmocka_unit_test(with_sentinels_only_an_in_sync_member_is_promoted_without_loss),
         cmocka_unit_test(leaving_the_sentinels_needs_every_in_sync_member_or_force),

@@ -402,6 +402,19 @@ static void mild_loss_does_not_make_a_link_lossy(void **state)
     assert_true(reports_loss(5));
 }
 
+static void only_a_lossy_link_overrides_the_priority(void **state)
+{
+    for (int is_lossy = 0; is_lossy <= 1; is_lossy++) {
+        set_up(state);
+        fail_primary();
+        f.nodes[B].priority = 1;
+        f.monitor.nodes[B].link = (struct link_meter){.penalty = LINK_PENALTY_LOSSY, .loss_score = is_lossy ? 40 : 10};
+        receive_status(B, EPOCH + 1);
+        receive_status(C, EPOCH + 1);
+        assert_promotes(is_lossy ? C : B, CAUSE_FAILOVER);
+    }
+}
+
 static void empty_log_is_never_promoted(void **state)
 {
     (void)state;
@@ -723,6 +736,7 @@ int main(void)
         TEST(an_unclean_failover_waits_if_the_longest_log_has_priority_0),
         TEST(one_restored_disk_does_not_decide_a_failover_after_a_power_failure),
         TEST(mild_loss_does_not_make_a_link_lossy),
+        TEST(only_a_lossy_link_overrides_the_priority),
         TEST(a_failover_inherits_a_loss_that_no_log_records_yet),
         TEST(a_failover_waits_for_a_slow_disk_but_not_for_a_hung_one),
         TEST(an_election_is_discarded_if_the_membership_changes_before_its_swap),
