@@ -69,23 +69,23 @@
     X(OUTDATED_SHOWS_LOG, "copies", 404, "an outdated node offers its log in an election")                             \
     X(OUTDATED_PRIMARY_STAYS, "copies", 44, "a primary that lacks committed records stays primary")                    \
     X(DISCARDS_COMMITTED, "copies", 44, "a replica truncates committed records")                                       \
-    X(ADMITS_FAR_MEMBER, "links", 7546, "a replica too slow for the lease stays in the in-sync set")                   \
+    X(ADMITS_FAR_MEMBER, "links", 9718, "a replica too slow for the lease stays in the in-sync set")                   \
     X(COUNTS_ONLY_RECORDS, "links", 45, "only a whole record counts as progress")                                      \
     X(EXPELS_CANDIDATES, "links", 66, "a primary removes its last replicas although its own network has failed")       \
     X(KEEPS_LOSSY_PRIMARY, "links", 270, "a primary with a lossy link does not switch over")                           \
     X(KEEPS_LOSSY_REPLICA, "links", 438, "a replica with a lossy link stays in the in-sync set")                       \
     X(LOAD_COUNTS_AS_LOSS, "links", 162, "the late replies of a busy primary count as packet loss")                    \
     X(AWAITS_EVERY_MEMBER, "power failure", 74, "members with synced logs wait for a machine that stays off")          \
-    X(TRUSTS_UNSYNCED_LOG, "power failure", 194, "a failover skips a member although writes are not synced")           \
-    X(NO_SEARCH, "addresses", 58, "members search for each other only at the membership's addresses")                  \
+    X(TRUSTS_UNSYNCED_LOG, "power failure", 338, "a failover skips a member although writes are not synced")           \
+    X(NO_SEARCH, "addresses", 70, "members search for each other only at the membership's addresses")                  \
     X(GRANTS_UNSAVED, "disks", 11, "a member grants an epoch before its promise is on disk")                           \
     X(ACKS_UNSAVED, "disks", 11, "a replica acknowledges an epoch before its promise is on disk")                      \
-    X(IGNORES_PROGRESS, "disks", 191, "a primary that waits for a slow disk is considered down")                       \
+    X(IGNORES_PROGRESS, "disks", 263, "a primary that waits for a slow disk is considered down")                       \
     X(DROPS_SAVING_REPLICA, "disks", 71, "a replica times out while it saves its promise")                             \
     X(KEEPS_HUNG_REPLICA, "disks", 23, "a replica with a hung disk stays in the in-sync set")                          \
-    X(KEEPS_HUNG_PRIMARY, "disks", 755, "a primary with a hung disk does not switch over")                             \
-    X(ELECTS_FULL_DISK, "disks", 179, "an election ignores the health of the disks")                                   \
-    X(ELECTS_UNSYNCED, "disks", 2711, "an election leaves a replica with an unsynced log alone in the set")            \
+    X(KEEPS_HUNG_PRIMARY, "disks", 1055, "a primary with a hung disk does not switch over")                            \
+    X(ELECTS_FULL_DISK, "disks", 191, "an election ignores the health of the disks")                                   \
+    X(ELECTS_UNSYNCED, "disks", 5615, "an election leaves a replica with an unsynced log alone in the set")            \
     X(PREEMPTS_SLOW_ROUND, "disks", 71, "a proposer does not wait for votes that are being saved")                     \
     X(CHANGES_QUORUM_AT_ONCE, "quorums", 1798, "a primary changes the voters or min-in-sync by itself")                \
     X(CHANGES_QUORUM_UNSAVED, "quorums", 3766, "the old quorum is dropped before it has saved the change")             \
