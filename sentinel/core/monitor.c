@@ -182,6 +182,19 @@ static bool is_making_progress(const struct monitor *monitor, uint32_t at, int64
     return true;
 }
 
+static bool has_successor(const struct monitor *monitor, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    for (uint32_t i = 0; i < config->count; i++) {
+        const struct node_status *last = &monitor->nodes[i].last;
+        if (config->members[i].in_sync && monitor_is_responsive(monitor, i, now_ms) && last->priority &&
+            !last->register_unreachable && last->disk_health == DISK_HEALTHY &&
+            shard_config_count_in_sync(config) > last->min_in_sync)
+            return true;
+    }
+    return false;
+}
+
 static void record_serving(struct monitor *monitor, int64_t now_ms)
 {
     if (monitor->phase != MONITOR_IDLE || !monitor->has_served)
@@ -214,7 +227,7 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
         node->promise.is_given = false; /* the member has left this address, and `last` no longer describes it */
         return node;
     }
-    monitor_rate_link(monitor, node, status, now_ms);
+    monitor_rate_link(monitor, node, status, has_successor(monitor, now_ms), now_ms);
     if (status->is_serving && status->node == config->primary && node->last.epoch == config->epoch)
         record_serving(monitor, now_ms);
     else if (status->node == config->primary && status->role != ROLE_NONE && is_making_progress(monitor, at, now_ms))

@@ -34,9 +34,9 @@ enum { MONITOR_SAMPLE_MS = 100 }; /* the probe interval during a link check */
 
 /* Returns monitor->stalled_ms plus the delay of the next step. */
 int64_t monitor_stalled_ms(const struct monitor *monitor, int64_t now_ms);
-/* Call this for each status reply of a member. */
+/* Call this for each status reply of a member. `has_successor`: an in-sync member could take over. */
 void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const struct member_status *status,
-                       int64_t now_ms);
+                       bool has_successor, int64_t now_ms);
 /* Call this in each step. If a sample of nodes[i] is due, its probe in `actions` becomes one. */
 void monitor_sample_link(struct monitor *monitor, uint32_t i, int64_t now_ms, struct monitor_actions *actions);
 bool monitor_is_lossy(const struct link_meter *link);

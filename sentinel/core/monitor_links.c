@@ -70,26 +70,12 @@ static void end_sample(const struct monitor *monitor, struct monitor_node *node,
     link->member_clock_ms = reply->clock_ms;
 }
 
-static bool has_successor(const struct monitor *monitor, int64_t now_ms)
-{
-    const struct shard_config *config = &monitor->membership.config;
-    for (uint32_t i = 0; i < config->count; i++) {
-        const struct node_status *last = &monitor->nodes[i].last;
-        if (config->members[i].in_sync && monitor_is_responsive(monitor, i, now_ms) && last->priority &&
-            !last->register_unreachable && last->disk_health == DISK_HEALTHY &&
-            shard_config_count_in_sync(config) > last->min_in_sync)
-            return true;
-    }
-    return false;
-}
-
 /* A cluster's primary that cannot open connections still serves, but blocks cross-shard renames and migrations. The
  * symptom is that it does not reach the register, although this sentinel does. */
-static void check_outbound(struct monitor *monitor, struct monitor_node *node, int64_t now_ms)
+static void check_outbound(struct monitor *monitor, struct monitor_node *node, bool has_successor, int64_t now_ms)
 {
     if (!monitor->map_entry.cluster || node->last.node != monitor->membership.config.primary ||
-        !node->last.register_unreachable || monitor->register_error[0] || monitor->is_behind ||
-        !has_successor(monitor, now_ms)) {
+        !node->last.register_unreachable || monitor->register_error[0] || monitor->is_behind || !has_successor) {
         node->link.cut_off_reads = 0;
     } else if (!monitor->call_pending && now_ms - monitor->called_ms >= CUT_OFF_READ_MS) {
         node->link.cut_off_reads++;
@@ -98,7 +84,7 @@ static void check_outbound(struct monitor *monitor, struct monitor_node *node, i
 }
 
 void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const struct member_status *status,
-                       int64_t now_ms)
+                       bool has_successor, int64_t now_ms)
 {
     struct link_meter *link = &node->link;
     uint64_t process = status->link.clock_ms ? status->process : 0;
@@ -108,7 +94,7 @@ void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const
         };
     if (link->is_in_flight)
         end_sample(monitor, node, &status->link, now_ms);
-    check_outbound(monitor, node, now_ms);
+    check_outbound(monitor, node, has_successor, now_ms);
     link->member_stalled_ms = status->link.stalled_ms;
     if (status->link.wants_check && now_ms >= monitor->link_check_until_ms)
         node->last_send_ms = 0; /* writes may be waiting for the result */
