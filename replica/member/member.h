@@ -215,6 +215,7 @@ struct member_links {
     int64_t old_sentinel_until_ms;  /* until then, a sentinel that sends no reports is assumed to run */
     int64_t check_until_ms;         /* until then, the sentinels are asked to sample all members */
     int64_t tick_ms, stalled_ms;    /* see struct link_reply */
+    int64_t overloaded_until_ms;    /* until then, a recent stall explains delays in replication */
     int64_t primary_ms, replica_ms; /* the last tick in each role */
     int64_t switchover_ms, hold_ms; /* the start and the length of the hold time */
     unsigned attempts_left;

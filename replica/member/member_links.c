@@ -16,6 +16,7 @@ enum {
     FAILOVER_MS = 3000,                  /* the time that a failover gets in addition to down-after */
     SWITCHOVER_ATTEMPTS = 5,             /* within one hold time */
     CONFIRM_MS = 5000,                   /* loss that the primary's traffic has caused is no longer reported by then */
+    OVERLOAD_FOR_MS = 1000,
     HOLD_MS = 60000,
     HOLD_MS_MAX = 64 * HOLD_MS,
 };
@@ -25,6 +26,8 @@ static int64_t stalled_ms(const struct member *member)
     int64_t gap_ms = member->links.tick_ms ? member->now_ms - member->links.tick_ms : 0;
     return member->links.stalled_ms + (gap_ms > 2 * SHARD_TICK_MS ? gap_ms : 0);
 }
+
+static bool is_overloaded(const struct member *member) { return member->now_ms < member->links.overloaded_until_ms; }
 
 struct link_reply links_handle_report(struct member *member, const struct link_ratings *report)
 {
@@ -102,7 +105,7 @@ bool links_is_better(const struct member *member, uint64_t node) { return has_ma
 static bool is_unreachable(const struct member *member, const struct shard_peer *peer)
 {
     bool is_new = member->shard.config.cause == CAUSE_FAILOVER && member->now_ms - member->links.replica_ms < HOLD_MS;
-    return (peer->is_slow && !is_new) || member->now_ms - peer->ack_ms >= SUSPECT_MS;
+    return (peer->is_slow && !is_new && !is_overloaded(member)) || member->now_ms - peer->ack_ms >= SUSPECT_MS;
 }
 
 /* Counts only members that have replied in this epoch. If no two members reach each other, failovers must end. */
@@ -143,7 +146,8 @@ static void check_replica(struct member *member, struct shard_peer *peer)
     peer->is_lossy = is_lossy;
     bool is_target = member->switchover.target == peer->node && links_is_better(member, peer->node);
     peer->must_stay = is_in_sync && (is_target || must_stay_in_sync(member, peer));
-    if (peer->must_stay || has_majority(member, doubts_self, peer->node, 0))
+    /* After a stall of the primary, every replica appears to have failed. */
+    if (!is_overloaded(member) && (peer->must_stay || has_majority(member, doubts_self, peer->node, 0)))
         member->shard.yields_until_ms = member->now_ms + shard_scale_ms(&member->options.times, SHARD_STUCK_MS);
 }
 
@@ -192,6 +196,8 @@ static void check_outbound(struct member *member)
 
 void links_tick(struct member *member)
 {
+    if (stalled_ms(member) - member->links.stalled_ms > SHARD_STALL_MS)
+        member->links.overloaded_until_ms = member->now_ms + OVERLOAD_FOR_MS;
     member->links.stalled_ms = stalled_ms(member);
     member->links.tick_ms = member->now_ms;
     for (uint32_t i = 0; member_is_primary(member) && i < member->shard.peer_count; i++)

@@ -84,6 +84,8 @@ struct link_meter {
     uint32_t penalty, loss_score, timely_samples;
     uint32_t cut_off_reads; /* successful register reads in a row while this primary could not read it */
     bool is_in_flight, skips_probe;
+    int64_t reply_clock_ms;              /* the member's clock in its last reply */
+    int64_t overloaded_until_ms;         /* until then, load explains the member's delays */
     int64_t sample_ms;                   /* when the last sample was sent */
     int64_t stalled_before_ms;           /* the stalls of both processes until then */
     int64_t member_stalled_ms;           /* from the last reply */

@@ -20,6 +20,8 @@ enum {
     CUT_OFF_READS = 24, /* these take longer than a member needs to notice that the register is back */
     CUT_OFF_READ_MS = 90,
     STALL_CHECK_MS = 20,
+    OVERLOAD_STALL_MS = 100,
+    OVERLOAD_FOR_MS = 1000,
 };
 
 int64_t monitor_stalled_ms(const struct monitor *monitor, int64_t now_ms)
@@ -70,6 +72,18 @@ static void end_sample(const struct monitor *monitor, struct monitor_node *node,
     link->member_clock_ms = reply->clock_ms;
 }
 
+/* A member whose event loop is blocked most of the time still returns samples, but misses other deadlines. That must
+ * not count as evidence against the primary's network. */
+static void check_load(struct link_meter *link, const struct link_reply *reply, int64_t now_ms)
+{
+    int64_t stalled_ms = reply->stalled_ms - link->member_stalled_ms;
+    if (link->reply_clock_ms && stalled_ms >= OVERLOAD_STALL_MS &&
+        2 * stalled_ms > reply->clock_ms - link->reply_clock_ms)
+        link->overloaded_until_ms = now_ms + OVERLOAD_FOR_MS;
+    link->member_stalled_ms = reply->stalled_ms;
+    link->reply_clock_ms = reply->clock_ms;
+}
+
 /* A cluster's primary that cannot open connections still serves, but blocks cross-shard renames and migrations. The
  * symptom is that it does not reach the register, although this sentinel does. */
 static void check_outbound(struct monitor *monitor, struct monitor_node *node, bool has_successor, int64_t now_ms)
@@ -77,7 +91,8 @@ static void check_outbound(struct monitor *monitor, struct monitor_node *node, b
     if (!monitor->map_entry.cluster || node->last.node != monitor->membership.config.primary ||
         !node->last.register_unreachable || monitor->register_error[0] || monitor->is_behind || !has_successor) {
         node->link.cut_off_reads = 0;
-    } else if (!monitor->call_pending && now_ms - monitor->called_ms >= CUT_OFF_READ_MS) {
+    } else if (!monitor->call_pending && now_ms - monitor->called_ms >= CUT_OFF_READ_MS &&
+               now_ms >= node->link.overloaded_until_ms) {
         node->link.cut_off_reads++;
         monitor_on_register_hint(monitor);
     }
@@ -94,8 +109,8 @@ void monitor_rate_link(struct monitor *monitor, struct monitor_node *node, const
         };
     if (link->is_in_flight)
         end_sample(monitor, node, &status->link, now_ms);
+    check_load(link, &status->link, now_ms);
     check_outbound(monitor, node, has_successor, now_ms);
-    link->member_stalled_ms = status->link.stalled_ms;
     if (status->link.wants_check && now_ms >= monitor->link_check_until_ms)
         node->last_send_ms = 0; /* writes may be waiting for the result */
     if (status->link.wants_check || link->penalty)
@@ -146,9 +161,10 @@ void monitor_report_links(const struct monitor *monitor, uint32_t receiver, stru
                                         .count = monitor->membership.config.count};
     for (uint32_t i = 0; i < ret_report->count; i++) {
         const struct link_meter *link = &monitor->nodes[i].link;
-        ret_report->ratings[i] = (struct link_rating){
-            .node = monitor->membership.config.members[i].node,
-            .penalty = reported_penalty(link),
-            .is_reached = link->reached_ms && now_ms - link->reached_ms < 2 * MONITOR_SAMPLE_MS + link->round_trip_ms};
+        ret_report->ratings[i] =
+            (struct link_rating){.node = monitor->membership.config.members[i].node,
+                                 .penalty = reported_penalty(link),
+                                 .is_reached = link->reached_ms && now_ms >= link->overloaded_until_ms &&
+                                               now_ms - link->reached_ms < 2 * MONITOR_SAMPLE_MS + link->round_trip_ms};
     }
 }

@@ -236,6 +236,30 @@ static void slow_replicas_cause_no_second_failover(void **state)
     }
 }
 
+static void an_overloaded_primary_continues_without_slow_replicas(void **state)
+{
+    (void)state;
+    start(A, true);
+    write_record();
+    f.round_trip_ms = SHARD_TIMEOUT_MS;
+    for (int i = 0; i < 3; i++) {
+        f.now_ms += 2 * SHARD_STALL_MS;
+        report_links(500, 0, 0);
+    }
+    assert_int_equal(shard_config_count_in_sync(&f.stored.config), 1);
+}
+
+static void a_stall_does_not_make_the_primary_yield(void **state)
+{
+    (void)state;
+    start(A, true);
+    member_set_min_in_sync(&f.member, 3);
+    report_links(100, 0, 0);
+    f.now_ms += 1600;
+    member_tick(&f.member, false, f.now_ms);
+    assert_true(f.member.shard.yields_until_ms <= f.now_ms);
+}
+
 static void an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue(void **state)
 {
     (void)state;
@@ -569,6 +593,8 @@ int main(void)
         cmocka_unit_test(loss_that_ends_with_each_switchover_doubles_the_hold_time),
         cmocka_unit_test(shared_or_later_loss_does_not_end_the_hold_time),
         cmocka_unit_test(slow_replicas_cause_no_second_failover),
+        cmocka_unit_test(an_overloaded_primary_continues_without_slow_replicas),
+        cmocka_unit_test(a_stall_does_not_make_the_primary_yield),
         cmocka_unit_test(an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue),
         cmocka_unit_test(rejected_writes_cause_a_switchover_after_a_second_and_once_a_minute),
         cmocka_unit_test(a_promotion_needs_the_promise_of_every_member_that_replies),

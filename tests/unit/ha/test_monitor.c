@@ -395,6 +395,32 @@ static bool reports_loss(int period)
     return is_lossy;
 }
 
+/* Returns whether B counts as reached after two seconds in which it stalls this long between two samples. */
+static bool is_reached_despite(int64_t stall_ms)
+{
+    struct link_reply *reply = &f.nodes[B].link;
+    struct status_request request;
+    f.nodes[B].process = 1;
+    reply->wants_check = true;
+    for (int i = 0; i < 10; i++) {
+        advance(200);
+        reply->clock_ms = f.now_ms;
+        reply->stalled_ms += stall_ms;
+        reply->sample_ms = f.monitor.nodes[B].link.sample_ms;
+        receive_status(B, 0);
+        receive_status(A, 0);
+    }
+    monitor_build_request(&f.monitor, A, &request);
+    return request.links.ratings[B].is_reached;
+}
+
+static void an_overloaded_replica_is_no_evidence_against_the_primary(void **state)
+{
+    (void)state;
+    assert_false(is_reached_despite(180));
+    assert_true(is_reached_despite(30));
+}
+
 static void mild_loss_does_not_make_a_link_lossy(void **state)
 {
     (void)state;
@@ -735,6 +761,7 @@ int main(void)
         TEST(a_new_primary_is_alone_in_sync_only_if_it_is_synced_and_can_serve),
         TEST(an_unclean_failover_waits_if_the_longest_log_has_priority_0),
         TEST(one_restored_disk_does_not_decide_a_failover_after_a_power_failure),
+        TEST(an_overloaded_replica_is_no_evidence_against_the_primary),
         TEST(mild_loss_does_not_make_a_link_lossy),
         TEST(only_a_lossy_link_overrides_the_priority),
         TEST(a_failover_inherits_a_loss_that_no_log_records_yet),
