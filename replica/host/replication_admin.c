@@ -437,7 +437,8 @@ static void forget(struct replication *replication, struct conn *conn, const str
              senders_find_node(&replication->senders, membership->config.members[i].node))
         replication_reject(
             conn, message->id, -EBUSY,
-            "forget: that member is still connected or in sync; run `kv replicaof none` there to make it leave");
+            "forget: that member is still connected or in sync; run `kv replicaof none` there to make it leave, "
+            "or stop it");
     else if (!member_has_quorum(&replication->member))
         replication_reject(conn, message->id, -EBUSY, "forget: %s", MEMBER_NO_QUORUM_TEXT);
     else

@@ -49,8 +49,8 @@
     "primary and run `kv promote --force` at the replica. To discard them, run `kv replicaof --force PRIMARY` there"
 
 #define MEMBER_NO_QUORUM_TEXT                                                                                          \
-    "no quorum is in sync, and the missing members may have another primary. Start them, or run "                      \
-    "`kv promote --force` at this node"
+    "no quorum is in sync, and the missing members may have another primary. Start them, or make sure that they "      \
+    "are stopped and run `kv promote --force` at this node"
 
 struct member;
 

@@ -39,11 +39,10 @@ const char *member_check_promotion(const struct member *member, bool unmonitors,
     if (!unmonitors || !probed_ms || ago_ms >= UNMONITOR_WAIT_MS ||
         register_client_is_unreachable(&member->register_client, now_ms))
         return NULL;
-    snprintf(
-        buffer, ERROR_TEXT_BYTES,
-        "a sentinel polled this node %.1f s ago, so they may still monitor this shard; once all are stopped, or run "
-        "without its `monitor`, try again in %d s",
-        (double)ago_ms / 1000, UNMONITOR_WAIT_MS / 1000);
+    snprintf(buffer, ERROR_TEXT_BYTES,
+             "a sentinel polled this node %.1f s ago, so the sentinels may still monitor this shard; once all are "
+             "stopped, or run without the shard's `monitor`, try again in %d s",
+             (double)ago_ms / 1000, UNMONITOR_WAIT_MS / 1000);
     return buffer;
 }
 

@@ -178,18 +178,17 @@ void election_after_restart(const struct member_status *members, size_t count, u
 }
 
 /* Returns false, and sets `errmsg`, if another member is the primary or has a better log, or if this node is not a
- * member. */
+ * member. `serving_advice` ends the message if a primary is serving. */
 static bool can_promote(const struct membership *latest, const struct member_status *members, size_t count,
-                        struct election_result *result)
+                        const char *serving_advice, struct election_result *result)
 {
     const struct member_status *self = &members[0],
                                *best = most_up_to_date(&latest->config, members, count, false, false);
     const struct member_status *primary = find(members, count, latest->config.primary);
     for (size_t i = 0; i < count; i++) {
         if (members[i].is_serving) {
-            errmsg_append(&result->errmsg,
-                          "%s is the primary, and is serving; `kv failover` switches over without loss",
-                          membership_address(latest, members[i].node));
+            errmsg_append(&result->errmsg, "%s is the primary, and is serving; %s",
+                          membership_address(latest, members[i].node), serving_advice);
             return false;
         }
     }
@@ -255,7 +254,8 @@ void election_promote(const struct member_status *members, size_t count, uint32_
 {
     const struct membership *latest = election_newest_membership(members, count);
     *ret_result = (struct election_result){.outcome = ELECTION_BLOCKED};
-    if (!can_promote(latest, members, count, ret_result) || !check_disk(latest, members, count, ret_result))
+    if (!can_promote(latest, members, count, "`kv failover` switches over without loss", ret_result) ||
+        !check_disk(latest, members, count, ret_result))
         return;
     if (latest->group.registers_id) {
         if (can_promote_monitored(latest, members, count, forced, ret_result))
@@ -277,11 +277,12 @@ void election_promote(const struct member_status *members, size_t count, uint32_
         reset_quorum(&ret_result->membership);
     } else if (!has_votes) {
         errmsg_append(&ret_result->errmsg,
-                      "%u of %u members are missing. They are enough to have a primary%s, and may have acknowledged "
-                      "writes that this node lacks. Make sure that they are stopped; `kv promote --force` accepts "
-                      "losing those writes",
+                      "%u of %u members are missing. The missing members are enough to have a primary%s, and may have "
+                      "acknowledged writes that this node lacks. Make sure that they are stopped; "
+                      "`kv promote --force` accepts losing those writes",
                       latest->config.count - (uint32_t)__builtin_popcount(replied), latest->config.count,
-                      quorum_has_all_writes(&voters, replied) ? " if it got a new replica or a lower min-in-sync" : "");
+                      quorum_has_all_writes(&voters, replied) ? " if the shard got a new replica or a lower min-in-sync"
+                                                              : "");
     } else {
         errmsg_append(&ret_result->errmsg,
                       "%u of %u members are missing or have rebooted, and may have acknowledged writes that this node "
@@ -301,8 +302,9 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
                       membership_address(latest, latest->config.primary));
         return;
     }
-    if (!members[0].is_serving && !(can_promote(latest, members, count, ret_result) &&
-                                    can_promote_monitored(latest, members, count, forced, ret_result)))
+    if (!members[0].is_serving &&
+        !(can_promote(latest, members, count, "run `kv sentinel release` there", ret_result) &&
+          can_promote_monitored(latest, members, count, forced, ret_result)))
         return;
     errmsg_append(&ret_result->errmsg, "%s",
                   forced ? "this node is the primary, without sentinels; not notified: "
@@ -311,9 +313,9 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
         errmsg_set(&ret_result->errmsg, 0, "no sentinels monitor this shard any more");
     } else {
         errmsg_append(&ret_result->errmsg,
-                      ". Writes that only those have are lost, and the old sentinels could still make one of them a "
-                      "second primary: %s",
-                      forced ? "never start these again with their old directories"
+                      ". Writes that only those members have are lost, and the old sentinels could still make one "
+                      "of them a second primary: %s",
+                      forced ? "never restart those sentinels with their old directories"
                              : "start those members, or use --force if the sentinels are permanently gone");
         if (!forced)
             return;

@@ -72,8 +72,9 @@ static void add_unreachable(struct health_report *report, const char *kind, cons
                     error);
     else
         add_finding(report, LEVEL_WARNING,
-                    "the %s %s does not reply (%s): start it, or run `%s` if it is permanently gone", kind, address,
-                    error, removal);
+                    "the %s %s does not reply (%s): start it, check its network, or run `%s` if it is "
+                    "permanently gone",
+                    kind, address, error, removal);
 }
 
 static void check_clock(struct health_report *report, const char *address, int64_t ahead_ms)

@@ -53,5 +53,5 @@ has_replica_in_sync() { kv -s "$1" replicas | grep -q 'following *yes'; }
     exits 0 '^cut-[0-9]*.aof: truncated from the log, records' kv check "$T/primary"
     exits 0 '^  made +alone$' kv check "$T/primary"
     exits 0 '^  written +both$' kv check "$T/primary"
-    grep 'were truncated from the log, because the shard never committed them' "$T/server.log"
+    grep 'were truncated from the log, because the current primary lacks them' "$T/server.log"
 }

@@ -277,6 +277,8 @@ static void print_changes(const struct config_run *run, bool is_reload)
         puts(", until the next restart or reload: change the configuration too.");
     else
         puts(json_array_size(run->rows) ? "." : "; nothing has changed.");
+    if (replied < count_targets(run))
+        puts("A member that timed out may still apply the change later.");
 }
 
 /* --- the command --- */

@@ -347,7 +347,7 @@ static int finalize_tail(struct disk *disk, uint64_t index)
     rc = rename_tail(disk, index, name);
     if (rc == 0)
         log_warning("the writes from index %" PRIu64
-                    " on were truncated from the log, because the shard never committed them: they are saved in %s in "
+                    " on were truncated from the log, because the current primary lacks them: they are saved in %s in "
                     "the data directory, and `kv check` shows them",
                     index, name);
     return rc;

@@ -327,7 +327,7 @@ static void a_promotion_needs_a_majority(void **state)
     for (uint32_t count = 2; count <= 3; count++) {
         const struct member_status self = status_of(B, FIRST, 9, shard_of(count, count));
         election_promote(&self, 1, count, false, 0, &result);
-        assert_blocked(&result, "enough to have a primary if it got a new replica");
+        assert_blocked(&result, "enough to have a primary if the shard got a new replica");
     }
 }
 
@@ -389,7 +389,7 @@ static void leaving_the_sentinels_needs_every_in_sync_member_or_force(void **sta
     assert_blocked(&result, "is in sync, and this node is not");
     members[2].is_serving = true;
     election_unmonitor(members, 3, true, 0, &result);
-    assert_blocked(&result, "a:1 is the primary, and is serving");
+    assert_blocked(&result, "a:1 is the primary, and is serving; run `kv sentinel release` there");
 }
 
 static void a_replaced_primary_cannot_take_the_shard_back_by_leaving_the_sentinels(void **state)
