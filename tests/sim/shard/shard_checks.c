@@ -151,7 +151,7 @@ static void forget_beyond(uint32_t tail)
 
 /* A primary that is alone in the in-sync set syncs before it commits, so even an unclean failover then loses nothing.
  * The exceptions are `kv promote` and an election without sentinels, which may leave the new primary alone in the set
- * with unsynced records. */
+ * with unsynced records, and a shard of one member, which has the durability of a standalone node. */
 static void check_unclean_failover(const struct shard_config *before, const struct shard_config *config)
 {
     for (const struct shard_member *member = before->members; member < before->members + before->count; member++) {
@@ -166,7 +166,7 @@ static void check_unclean_failover(const struct shard_config *before, const stru
     if (sim.nodes[primary].disk.is_old && !sim.is_forced &&
         has_incarnation(primary, shard_config_find(config, config->primary)))
         sim_fail("n%d is elected with an old image of its disk", primary);
-    sim.may_lose |= shard_config_count_in_sync(before) > 1 || sim.was_promoted;
+    sim.may_lose |= shard_config_count_in_sync(before) > 1 || before->count == 1 || sim.was_promoted;
     if (!sim.may_lose)
         return;
     sim.unclean_epoch = config->epoch;
