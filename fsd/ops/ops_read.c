@@ -104,7 +104,7 @@ static bool should_retry(struct delayed_read *read, bool has_data)
     if (thread_state == 'D')
         return false;
     if (!read->retry_end_ms) /* a hidden thread may wait twice, first for its readahead */
-        read->retry_end_ms = now_ms + (thread_state < 0 ? RETRY_MS / 2 : RETRY_MS);
+        read->retry_end_ms = wait->since_ms + (thread_state < 0 ? RETRY_MS / 2 : RETRY_MS);
     return now_ms < read->retry_end_ms;
 }
 
