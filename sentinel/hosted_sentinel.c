@@ -550,7 +550,7 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
     snprintf(hosted->dir, sizeof hosted->dir, "%.4000s/sentinel", options->dir);
     snprintf(hosted->trash_dir, sizeof hosted->trash_dir, "%s.gone", hosted->dir);
     snprintf(hosted->copy_marker, sizeof hosted->copy_marker, "%s/" COPY_MARKER, hosted->dir);
-    if (options->settings[0] && options->is_copy)
+    if (options->settings[0] && options->is_copy && !options->is_restored)
         warn_of_copied_votes(options);
     int rc = options->settings[0]
                  ? embedded_sentinel_new(options->settings, options->dir, options->auth, &hosted->sentinel, errmsg)

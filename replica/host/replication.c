@@ -267,7 +267,7 @@ static void report_start_if_due(struct replication *replication)
     if (!replication->start_ticks || (may_be_clone(replication) && --replication->start_ticks))
         return;
     replication->start_ticks = 0;
-    replication->map_check.is_initial = false;
+    replication->map_check.is_initial &= replication->map_check.awaits_load;
     update_map_visibility(replication);
     replication->server.on_started(replication->server.user);
 }

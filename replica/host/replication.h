@@ -87,9 +87,10 @@ struct shard_file_job {
 struct map_address_check {
     char address[MEMBER_ADDRESS_BYTES]; /* the node's address in the slot map */
     bool in_flight;
-    bool has_passed; /* no other node of this shard replies there */
-    bool is_reused;  /* a node of another shard of the cluster replies there */
-    bool is_initial; /* the check began when the node started, and clients wait for it */
+    bool has_passed;  /* no other node of this shard replies there */
+    bool is_reused;   /* a node of another shard of the cluster replies there */
+    bool awaits_load; /* another process is loading at the address, and may turn out to be the original */
+    bool is_initial;  /* the check began when the node started, and clients wait for it */
     bool has_reported, has_warned;
     int64_t due_ms;
 };

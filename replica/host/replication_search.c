@@ -193,7 +193,8 @@ static void on_map_address_reply(void *user, const struct kv_reply *reply)
     bool is_other = has_replied && status.process != replication->member.process;
     bool is_original =
         is_other && status.cluster == ownership->map->cluster && status.shard_number == ownership->number;
-    check->has_passed = !is_original && !(is_other && status.is_loading);
+    check->awaits_load = is_other && status.is_loading;
+    check->has_passed = !is_original && !check->awaits_load;
     if (check->has_passed)
         end_initial_check(replication);
     check->is_reused = is_other && !is_original && status.cluster == ownership->map->cluster;

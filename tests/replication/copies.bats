@@ -393,7 +393,8 @@ clone_has_loaded() { on clone --timeout 1 info persistence | grep -E 'node\W+0*[
         image $original clone
         started=$SECONDS status=0
         launch_node clone
-        wait_until clone_has_loaded && addresses=$(addresses_from clone "$key") || status=$?
+        wait_until clone_has_loaded || { kill -CONT "${NODE_PID[$original]}" && false; }
+        addresses=$(addresses_from clone "$key") || status=$?
         kill_node clone
         kill -CONT "${NODE_PID[$original]}"
         ((SECONDS - started < 4)) || skip "the machine is too slow: the clone waits for only 4 s"

@@ -278,7 +278,7 @@ static void print_changes(const struct config_run *run, bool is_reload)
     else
         puts(json_array_size(run->rows) ? "." : "; nothing has changed.");
     if (replied < count_targets(run))
-        puts("A member that timed out may still apply the change later.");
+        puts("If a member has timed out, it may still apply the change later.");
 }
 
 /* --- the command --- */
