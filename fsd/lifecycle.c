@@ -87,6 +87,7 @@ void fs_close(struct fs *fs)
     pending_names_clear(&fs->pending_names);
     buf_close(&fs->pending_names.changed_ids);
     buf_close(&fs->scratch);
+    listers_close(&fs->listers);
     buf_close(&fs->groups);
     uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);
     busy_poll_close(&fs->busy);

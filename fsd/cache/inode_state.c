@@ -242,7 +242,7 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
         return results;
     if (state->listings < state->idle_listings)
         state->idle_listings = state->listings;
-    if (event->is_last && (!state->listings || --state->suspect_listings == 0)) {
+    if (event->is_last && !event->has_stalled && (!state->listings || --state->suspect_listings == 0)) {
         state->listings -= state->idle_listings;
         state->suspect_listings = 0;
     }

@@ -39,7 +39,8 @@
 
 #include "kvcore/rpc/request.h"
 
-/* A program may abandon a listing. The listings in progress count as ended once this many others have. */
+/* A program may abandon a listing. The listings in progress count as ended once this many others have,
+ * unless a thread is stalled. */
 enum { INODE_SUSPECT_LISTINGS = 8 };
 /* Dropping all pages of a larger file is too expensive as a precaution. */
 enum { INODE_SMALL_BYTES = 256 << 10 };
@@ -136,7 +137,8 @@ struct inode_event {
     bool keeps_size; /* INODE_SET: the kernel has the size of `attr` already */
     uint32_t ticks;  /* with is_last: the CPU time of `thread` */
     bool is_last, is_error;
-    bool is_open; /* the file has a handle */
+    bool has_stalled; /* with is_last: another thread may yet add a page of the listing */
+    bool is_open;     /* the file has a handle */
 };
 
 /* Applies the event. Returns the parts that a repair in progress no longer covers, and the other results above. */

@@ -65,22 +65,11 @@ double late_timeouts_record(const struct fs_call *call, uint64_t dir, double tim
     return buf_append(&state_of(fs)->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
 }
 
-static bool is_stalled(struct timed_reply *reply)
-{
-    uint64_t ticks;
-    char state = proc_stat_read(reply->thread, &ticks);
-    if (state != 'R' && state != 'D')
-        return false;
-    if (!reply->goal_ticks)
-        reply->goal_ticks = ticks + PROC_STAT_PROGRESS_TICKS;
-    return ticks < reply->goal_ticks;
-}
-
 void late_timeouts_poll(struct fs *fs)
 {
     state_of(fs)->polled_ms = clock_now_ms();
     for (size_t i = count_replies(fs); i--;)
-        if (!is_stalled(reply_at(fs, i)))
+        if (!proc_stat_is_stalled(reply_at(fs, i)->thread, &reply_at(fs, i)->goal_ticks))
             remove_reply(fs, i);
 }
 

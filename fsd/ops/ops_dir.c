@@ -127,14 +127,18 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     uint64_t ticks = 0;
     if (is_last && call->req->caller.pid)
         proc_stat_read(call->req->caller.pid, &ticks);
+    bool is_last_suspect = is_last && attr_barrier_state(fs->barrier, call->id)->suspect_listings == 1;
     const struct inode_event listed = {.kind = INODE_LISTED,
                                        .thread = (uint32_t)call->req->caller.pid,
                                        .ticks = (uint32_t)ticks,
                                        .is_last = is_last,
-                                       .is_error = reply->error};
+                                       .is_error = reply->error,
+                                       .has_stalled = is_last_suspect && listers_has_stalled(&fs->listers, call->id)};
     record_listing(call, &listed);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
+    if (rc == 0 && !is_last)
+        rc = listers_add(&fs->listers, call->req->caller.pid, call->id);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
         log_warning("cannot list the root directory: %s", reply->text); /* unlike errno, the text names the shard */
     if (rc < 0) {
@@ -180,6 +184,7 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
     const struct inode_event requested = {
         .kind = INODE_LISTING_REQUESTED, .thread = (uint32_t)req->caller.pid, .start = call->offset};
     record_listing(call, &requested);
+    listers_remove(&call->fs->listers, call->req->caller.pid);
     if (!offset && has_completer_resumed(call))
         attr_barrier_note(call->fs->barrier, call->id, INODE_LISTING_MISSED);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;

@@ -17,6 +17,7 @@
 #include "fsd/cache/write_buffer.h"
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/fuse/kernel_reply.h"
+#include "fsd/host/listers.h"
 #include "fsd/locks/lock_calls.h"
 #include "fsd/locks/open_files.h"
 #include "kvcore/base/buf.h"
@@ -189,7 +190,8 @@ struct fs {
     struct inuse_replies inuse;
     struct kv_attr root; /* the root's last known attributes */
     struct buf scratch;  /* a buffer for listings and xattr names */
-    struct buf groups;   /* the groups of the last identified caller (caller.h) */
+    struct listers listers;
+    struct buf groups; /* the groups of the last identified caller (caller.h) */
     struct fs_deadlines deadlines;
     struct fs_calls calls;
     struct fs_buffer buffer;
