@@ -240,6 +240,8 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
     state->listers &= ~((uint32_t)event->is_last << event->thread % 32);
     if (!state->suspect_listings)
         return results;
+    if (event->has_stalled && !state->listings) /* two threads have shared a bit in `listers` */
+        state->listings = 1;
     if (state->listings < state->idle_listings)
         state->idle_listings = state->listings;
     if (event->is_last && !event->has_stalled && (!state->listings || --state->suspect_listings == 0)) {

@@ -15,11 +15,11 @@ struct listers {
 void listers_close(struct listers *listers);
 
 /* Call this before sending a page. Returns -ENOMEM on failure. */
-int listers_add(struct listers *listers, int thread, uint64_t dir);
+int listers_add(struct listers *listers, int thread, uint64_t dir, uint64_t version);
 /* Call this when the thread requests a page. */
 void listers_remove(struct listers *listers, int thread);
 
-/* Returns whether a thread may not have applied its page of this directory yet. */
-bool listers_has_stalled(struct listers *listers, uint64_t dir);
+/* Returns whether a thread may not have applied a page from before this version of the directory. */
+bool listers_has_stalled(struct listers *listers, uint64_t dir, uint64_t version);
 
 #endif

@@ -127,18 +127,21 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     uint64_t ticks = 0;
     if (is_last && call->req->caller.pid)
         proc_stat_read(call->req->caller.pid, &ticks);
-    bool is_last_suspect = is_last && attr_barrier_state(fs->barrier, call->id)->suspect_listings == 1;
+    const struct inode_state *state = attr_barrier_state(fs->barrier, call->id);
+    uint64_t version = state->version;
+    bool is_last_suspect = is_last && state->suspect_listings && (state->suspect_listings == 1 || state->listings <= 1);
     const struct inode_event listed = {.kind = INODE_LISTED,
                                        .thread = (uint32_t)call->req->caller.pid,
                                        .ticks = (uint32_t)ticks,
                                        .is_last = is_last,
                                        .is_error = reply->error,
-                                       .has_stalled = is_last_suspect && listers_has_stalled(&fs->listers, call->id)};
+                                       .has_stalled =
+                                           is_last_suspect && listers_has_stalled(&fs->listers, call->id, version)};
     record_listing(call, &listed);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (rc == 0 && !is_last)
-        rc = listers_add(&fs->listers, call->req->caller.pid, call->id);
+        rc = listers_add(&fs->listers, call->req->caller.pid, call->id, version);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
         log_warning("cannot list the root directory: %s", reply->text); /* unlike errno, the text names the shard */
     if (rc < 0) {

@@ -223,6 +223,18 @@ static void listing_that_starts_in_the_cache_ends_no_other(void **state)
     assert_false(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
 }
 
+static void stalled_listing_stays_suspect(void **state)
+{
+    (void)state;
+    start(S_IFDIR);
+    STEP(INODE_LISTING_REQUESTED, .thread = READER);
+    inode.suspect_listings = 1;
+    STEP(INODE_LISTING_REQUESTED, .thread = READER + 32, .start = 5); /* the same bit in `listers` */
+    STEP(INODE_LISTED, .thread = READER + 32, .is_last = true, .has_stalled = true);
+    assert_true(STEP(INODE_LISTED, .thread = READER, .is_last = true) & INODE_CONTENTS);
+    assert_int_equal(inode.suspect_listings, 0);
+}
+
 static void only_one_listing_completes_the_cache(void **state)
 {
     (void)state;
@@ -291,6 +303,7 @@ int main(void)
         cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
         cmocka_unit_test(listing_that_starts_in_the_cache_ends_no_other),
         cmocka_unit_test(only_one_listing_completes_the_cache),
+        cmocka_unit_test(stalled_listing_stays_suspect),
         cmocka_unit_test(size_of_a_direct_write_does_not_fit_the_cached_pages),
         cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
         cmocka_unit_test(pages_survive_new_attributes_only_with_an_old_data_version),
