@@ -12,7 +12,7 @@
 enum {
     TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
     START_TICKS_MAX = TICKS_PER_SECOND / 2,
-    MAP_CHECK_TICKS_MAX = 4 * TICKS_PER_SECOND, /* how long a cluster's node without replicas may reply LOADING */
+    MAP_CHECK_TICKS_MAX = 4 * TICKS_PER_SECOND, /* how long the address check may delay the ready line */
     SENTINEL_STALE_MS = 2000, /* a sentinel probes the primary at least once a second, with a timeout of one second */
 };
 

@@ -493,16 +493,20 @@ static void fail_permanently(int endpoint, unsigned kind)
 }
 
 /* Fails a node, a sentinel, a machine that hosts one of each, or one link. A machine that can send but not receive gets
- * a longer limit: its primary's heartbeats delay the promises, and a swap may then wait for its sentinel. */
+ * a longer limit: its primary's heartbeats delay the promises, and a swap may then wait for its sentinel.
+ * So does a shard in which several restarted members have yet to renew their incarnations, by two swaps each. */
 int sim_single_failure(void)
 {
     unsigned kind = sim_below(6), victim = sim_below(10);
     int at = pick_node(), other = sim_maybe(500) ? any_node() : pick_sentinel();
+    int renewals = 0;
+    for (int i = 0; i < sim.node_count; i++)
+        renewals += sim.nodes[i].member.file.next_incarnation != 0;
     if (victim < 7)
         fail_permanently(at, kind);
     if (victim >= 3 && victim < 8)
         fail_permanently(pick_sentinel(), kind);
     if (victim >= 8)
         sim_cut_off(at, other, other + 1, HORIZON_MS);
-    return kind == 4 && victim >= 3 && victim < 7 ? 1500 : 1000;
+    return (kind == 4 && victim >= 3 && victim < 7) || renewals > 2 ? 1500 : 1000;
 }
