@@ -218,8 +218,21 @@ static bool are_all_outdated(void)
     return true;
 }
 
+/* A member that moves informs only the other members. A forgotten or new node needs `kv replicaof` again. */
+static void redirect_non_member(int at)
+{
+    const struct shard_config *config = &sim.membership->config;
+    if (sim.sentinel_count || !is_running(at) || shard_config_find(config, sim_id_of(at)))
+        return;
+    for (const struct shard_member *member = config->members; member < config->members + config->count; member++)
+        (void)membership_set_address(&sim.nodes[at].member.file.membership, member->node, member->incarnation,
+                                     sim_address_of(sim_node_of(member->node)));
+}
+
 void sim_operator_repair(void)
 {
+    for (int i = 0; i < sim.node_count && sim.now_ms >= FAULT_PHASE_MS + PROMOTE_AFTER_MS; i++)
+        redirect_non_member(i);
     if (sim.has_clone && sim.now_ms >= FAULT_PHASE_MS + STEADY_MS)
         remove_clone();
     for (int i = 0; i < sim.node_count; i++)
