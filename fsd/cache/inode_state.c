@@ -81,6 +81,19 @@ static void compare_size(struct inode_state *state, uint64_t bytes)
     state->bytes = bytes;
 }
 
+static unsigned mark_listing_stale(struct inode_state *state)
+{
+    state->contents = PART_STALE;
+    return INODE_CONTENTS | INODE_NEW_CONTENTS;
+}
+
+static unsigned outdate_listing(struct inode_state *state)
+{
+    state->generation++;
+    state->has_mixed_listing = state->has_partial_listing;
+    return inode_state_has_late_completer(state) ? mark_listing_stale(state) : 0;
+}
+
 /* The version of a directory with several shards does not cover all of them, but its mtime does. */
 static unsigned compare_attr(struct inode_state *state, const struct inode_event *event)
 {
@@ -96,12 +109,7 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
         compare_size(state, attr->size);
     if (may_be_foreign)
         overtake_reply(state);
-    if (mtime_hash != state->mtime_hash && state->listings && !state->suspect_listings)
-        state->contents = PART_STALE; /* a later listing could continue in the pages of the one in progress */
-    if (has_changed && state->listings) {
-        state->suspect_listings = INODE_SUSPECT_LISTINGS;
-        state->idle_listings = state->listings;
-    }
+    unsigned results = has_changed && S_ISDIR(attr->mode) ? outdate_listing(state) : 0;
     state->version = attr->version;
     state->perm_hash = perm_hash;
     state->mtime_hash = mtime_hash;
@@ -109,7 +117,7 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
     state->is_leased = event->is_leased || (state->is_leased && !S_ISDIR(attr->mode));
     state->has_valid_version = state->is_leased;
     bool has_old_contents = (may_be_foreign && !keeps_data) || state->contents == PART_DROPPING;
-    return INODE_NEW_ATTR | (has_old_contents ? mark_contents_stale(state) : 0);
+    return results | INODE_NEW_ATTR | (has_old_contents ? mark_contents_stale(state) : 0);
 }
 
 static void assume_attr(struct inode_state *state, const struct kv_attr *attr)
@@ -216,40 +224,22 @@ static void on_repaired(struct inode_state *state, unsigned parts)
         state->contents = PART_CURRENT;
 }
 
-/* A listing may start in the kernel's cache, and send its first request later. */
-static void on_listing_requested(struct inode_state *state, const struct inode_event *event)
+static unsigned on_old_pages_added(struct inode_state *state)
 {
-    uint32_t listers = state->listings ? state->listers : 0, lister = 1u << event->thread % 32;
-    if (!event->start || !(listers & lister))
-        state->listings += state->listings < UINT16_MAX;
-    state->listers = listers | lister;
+    if (!state->has_mixed_listing || state->has_hidden_lister)
+        return 0;
+    state->has_mixed_listing = false;
+    return mark_listing_stale(state);
 }
 
 /* The kernel uses only a complete listing. */
-static unsigned on_listed(struct inode_state *state, const struct inode_event *event)
+static unsigned on_listing_completed(struct inode_state *state, const struct inode_event *event)
 {
-    unsigned results = event->is_last ? add_contents(state) : 0;
-    if (event->is_last) {
-        state->has_partial_listing = state->completer || event->is_error;
-        if (!state->has_partial_listing) {
-            state->completer = event->thread ? event->thread : UINT32_MAX;
-            state->completer_ticks = event->ticks;
-        }
-    }
-    state->listings -= event->is_last && state->listings;
-    state->listers &= ~((uint32_t)event->is_last << event->thread % 32);
-    if (!state->suspect_listings)
-        return results;
-    if (event->has_stalled && !state->listings) /* two threads have shared a bit in `listers` */
-        state->listings = 1;
-    if (state->listings < state->idle_listings)
-        state->idle_listings = state->listings;
-    if (event->is_last && !event->has_stalled && (!state->listings || --state->suspect_listings == 0)) {
-        state->listings -= state->idle_listings;
-        state->suspect_listings = 0;
-    }
-    state->contents = PART_STALE;
-    return INODE_CONTENTS | INODE_NEW_CONTENTS | INODE_INVALIDATE;
+    state->completions += state->completions < 2;
+    state->completer = event->thread;
+    state->completer_ticks = event->ticks;
+    state->has_partial_listing = event->has_pending_page;
+    return add_contents(state);
 }
 
 /* The kernel invalidates the directory's attributes too, but then still applies an older reply whose thread has not
@@ -257,8 +247,8 @@ static unsigned on_listed(struct inode_state *state, const struct inode_event *e
  * A later listing must not continue in the pages of one that is in progress. */
 static unsigned on_name_changed(struct inode_state *state, uint32_t thread)
 {
-    bool is_partial = state->listings || state->has_partial_listing;
-    state->has_partial_listing = false;
+    bool is_partial = state->has_partial_listing;
+    state->has_partial_listing = state->has_mixed_listing = false; /* the thread's lock excludes all listers */
     return (take_other_readers(state, thread) ? INODE_INVALIDATE : 0) | (is_partial ? INODE_DROP_LISTING : 0);
 }
 
@@ -279,8 +269,10 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         return add_contents(state);
     case INODE_PAGES_WRITTEN:
         return on_pages_written(state, event);
-    case INODE_LISTED:
-        return on_listed(state, event);
+    case INODE_OLD_PAGES_ADDED:
+        return on_old_pages_added(state);
+    case INODE_LISTING_COMPLETED:
+        return on_listing_completed(state, event);
     case INODE_NAME_CHANGED:
         return on_name_changed(state, event->thread);
     case INODE_DIRECT_WRITE:
@@ -301,7 +293,8 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         state->is_leased = state->has_valid_version = false;
         break;
     case INODE_DROP_QUEUED:
-        state->contents = state->contents == PART_ABSENT ? PART_ABSENT : PART_DROPPING;
+        if (state->contents != PART_ABSENT && !inode_state_has_late_completer(state))
+            state->contents = PART_DROPPING;
         break;
     case INODE_DROP_DONE:
         state->contents = state->contents == PART_DROPPING ? PART_ABSENT : state->contents;
@@ -309,11 +302,12 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
     case INODE_REPAIRED:
         on_repaired(state, event->parts);
         break;
-    case INODE_LISTING_MISSED:
+    case INODE_COMPLETER_RESUMED:
         state->completer = 0;
         break;
     case INODE_LISTING_REQUESTED:
-        on_listing_requested(state, event);
+        state->has_partial_listing = true;
+        state->has_hidden_lister |= !event->thread;
         break;
     }
     return 0;
@@ -327,8 +321,6 @@ static void check_invariants(const struct inode_state *state, unsigned results)
     CHECK(state->reply != REPLY_OVERTAKEN || (state->perms == PART_STALE && state->size == PART_STALE));
     CHECK(state->reply != REPLY_TRUNCATING || state->reply_sets_size);
     CHECK(!(results & INODE_CONTENTS) || state->contents == PART_STALE);
-    CHECK(state->suspect_listings <= INODE_SUSPECT_LISTINGS);
-    CHECK(!state->suspect_listings || (state->listings && state->idle_listings <= state->listings));
 }
 
 unsigned inode_state_step(struct inode_state *state, const struct inode_event *event)
@@ -345,6 +337,17 @@ unsigned inode_state_stale(const struct inode_state *state)
     bool has_old_contents = state->contents == PART_STALE || state->contents == PART_DROPPING;
     return (state->perms == PART_STALE ? INODE_PERMS : 0) | (state->size == PART_STALE ? INODE_SIZE : 0) |
            (has_old_contents ? INODE_CONTENTS : 0) | (state->reply == REPLY_OVERTAKEN ? INODE_REPLY : 0);
+}
+
+bool inode_state_may_complete(const struct inode_state *state)
+{
+    return !state->has_mixed_listing && !(inode_state_stale(state) & INODE_CONTENTS) &&
+           !(state->has_hidden_lister && state->completions);
+}
+
+bool inode_state_has_late_completer(const struct inode_state *state)
+{
+    return state->has_mixed_listing && state->completions > 1 && state->completer;
 }
 
 bool inode_state_has_size(const struct inode_state *state, uint64_t bytes)

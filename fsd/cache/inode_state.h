@@ -23,25 +23,23 @@
  *    attributes before the pages are gone. So contents are stale if the version has changed without a lease,
  *    unless the data version shows that only the attributes have changed.
  * 4. It fills a short READ reply with null bytes, and copies from the page up to its own size of the file.
- * 5. It notes a listing's mtime when any thread starts to read the directory, until the first page is cached. So after
- *    a change during a listing, the contents are stale until all listings in progress have ended.
+ * 5. It notes a listing's mtime when any thread starts to read the directory, until the first page is cached. So a
+ *    listing that has overlapped a change is dropped before its completion, once no thread can add an older page.
  * 6. A write unlocks its page before it sends the request. If the page is dropped then, a READ can overtake the write
  *    and cache the old data.
  * 7. On a mount of a server, it also drops all pages for the mtime of its own write. So it is made to discard the
  *    replies for a large open file, until the additional getattrs have cost about as much as reading the file again.
  * 8. It splits a write after a partly written first page that is not cached, and keeps the lock between the parts.
- * 9. An empty READDIR reply marks the cached listing as complete whenever its thread resumes, even if the cache has
- *    been reset and refilled from older replies since. Only a complete cache is reset. So after one empty reply, no
- *    other is sent until that thread has resumed and a new listing has missed the cache.
+ * 9. An empty READDIR reply completes the cached listing whenever its thread resumes, even if the cache has been reset
+ *    and refilled from older replies since. Only a complete cache is reset, so an inode's first such reply is safe.
+ *    After a later one, a drop counts only once that thread has resumed, or no thread can add an older page.
+ *    Neither is known of a hidden thread, so a directory that one has listed gets no later such reply.
  */
 #ifndef KV_FSD_CACHE_INODE_STATE_H
 #define KV_FSD_CACHE_INODE_STATE_H
 
 #include "kvcore/rpc/request.h"
 
-/* A program may abandon a listing. The listings in progress count as ended once this many others have,
- * unless a thread is stalled. */
-enum { INODE_SUSPECT_LISTINGS = 8 };
 /* Dropping all pages of a larger file is too expensive as a precaution. */
 enum { INODE_SMALL_BYTES = 256 << 10 };
 
@@ -76,7 +74,7 @@ struct inode_state {
     union {
         uint64_t reply_bytes; /* the size that a file's last unchecked reply sets, or to which it raises the size */
         struct {
-            uint32_t completer;       /* the thread of the empty reply (rule 9); 0 for none, UINT32_MAX if unknown */
+            uint32_t completer;       /* the thread of the empty reply (rule 9); 0 if hidden or resumed */
             uint32_t completer_ticks; /* its CPU time at that reply */
         };
     };
@@ -87,12 +85,10 @@ struct inode_state {
     uint32_t reader;
     union {
         uint32_t read_pages; /* those pages, as bits modulo 32 (rule 6) */
-        uint32_t listers;    /* the threads that `listings` counts, as bits modulo 32 */
+        uint32_t generation; /* counts a directory's changes */
     };
-    uint16_t hidden_replies;  /* how many more replies the kernel should discard, to keep its pages (rule 7) */
-    uint16_t listings;        /* listings that have started and not ended */
-    uint16_t idle_listings;   /* the lowest value of `listings` since the last change; that many may be abandoned */
-    uint8_t suspect_listings; /* at most this many more must end before a cached listing can be trusted */
+    uint16_t hidden_replies; /* how many more replies the kernel should discard, to keep its pages (rule 7) */
+    uint8_t completions;     /* the empty READDIR replies so far, up to 2 */
     enum inode_part_state perms, size, contents;
     enum inode_reply_state reply;
     bool reply_sets_size : 1;
@@ -100,8 +96,10 @@ struct inode_state {
     bool is_appending : 1;     /* the rest of a split append may follow (rule 8) */
     bool has_direct_write : 1; /* a write is in flight whose data is not in the cached pages */
     bool is_file : 1;
-    bool has_partial_listing : 1; /* the last listing has ended without completing the kernel's cache */
-    bool has_valid_version : 1;   /* the store cannot have lost the write of `version`, and reused that number */
+    bool has_partial_listing : 1; /* the kernel may have an incomplete listing, or may still get a page of one */
+    bool has_mixed_listing : 1;   /* the directory has changed since such a page was requested */
+    bool has_hidden_lister : 1;
+    bool has_valid_version : 1; /* the store cannot have lost the write of `version`, and reused that number */
     bool is_leased : 1; /* the mount would have learned of any change by another client since the newest reply */
 };
 
@@ -120,10 +118,11 @@ enum inode_event_kind {
     INODE_DROP_QUEUED,       /* the notifier will drop the contents */
     INODE_DROP_DONE,         /* the notifier has drained its queue */
     INODE_REPAIRED,          /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
-    INODE_LISTING_REQUESTED, /* `thread` requests the page of a listing at `start` */
-    INODE_LISTED,            /* the kernel gets a page of a listing; the last is empty or an error */
-    INODE_LISTING_MISSED,    /* a new listing has missed the kernel's cache, and `completer` has resumed */
-    INODE_NAME_CHANGED,      /* `thread` has changed a name in the directory */
+    INODE_LISTING_REQUESTED, /* `thread` requests a page of a listing */
+    INODE_OLD_PAGES_ADDED,   /* no thread can add a page from before the directory's last change any more */
+    INODE_LISTING_COMPLETED, /* `thread` gets the empty reply */
+    INODE_COMPLETER_RESUMED,
+    INODE_NAME_CHANGED, /* `thread` has changed a name in the directory */
 };
 
 struct inode_event {
@@ -134,11 +133,10 @@ struct inode_event {
     uint32_t thread;     /* the thread that waits for the reply, or 0 if unknown */
     uint64_t start, end; /* `end` is 0 for a write that leaves the kernel's size alone */
     unsigned parts;
-    bool keeps_size; /* INODE_SET: the kernel has the size of `attr` already */
-    uint32_t ticks;  /* with is_last: the CPU time of `thread` */
-    bool is_last, is_error;
-    bool has_stalled; /* with is_last: another thread may yet add a page of the listing */
-    bool is_open;     /* the file has a handle */
+    bool keeps_size;       /* INODE_SET: the kernel has the size of `attr` already */
+    uint32_t ticks;        /* INODE_LISTING_COMPLETED: the CPU time of `thread` */
+    bool has_pending_page; /* likewise: another thread may still add a page */
+    bool is_open;          /* the file has a handle */
 };
 
 /* Applies the event. Returns the parts that a repair in progress no longer covers, and the other results above. */
@@ -146,6 +144,12 @@ unsigned inode_state_step(struct inode_state *state, const struct inode_event *e
 
 /* Returns the parts that need a repair. */
 unsigned inode_state_stale(const struct inode_state *state);
+
+/* Returns whether a listing may end with the empty reply, provided that the previous completer has resumed. */
+bool inode_state_may_complete(const struct inode_state *state);
+
+/* Returns whether a stalled thread could complete a listing with older pages (rule 9). */
+bool inode_state_has_late_completer(const struct inode_state *state);
 
 /* Returns whether the kernel has the size `bytes` once it has applied the last unchecked reply. */
 bool inode_state_has_size(const struct inode_state *state, uint64_t bytes);

@@ -7,6 +7,8 @@
 
 #include <xxhash.h>
 
+enum { BYTES_PER_NAME = 16 }; /* converts the size of a listing for META_CACHE_NAMES_MAX */
+
 struct cached_entry {
     struct lru_entry lru; /* the key is from hash_of */
     uint64_t id;          /* 0 if the name is absent */
@@ -134,6 +136,7 @@ static void drop_dir(struct meta_cache *cache, struct cached_dir *dir)
         return;
     cache->name_count -= dir->name_count;
     hash_set_free(&dir->names);
+    meta_cache_drop_listing(dir);
     meta_cache_reset_read_ahead(&dir->ahead);
     lru_table_remove(&cache->dirs, dir);
 }
@@ -162,6 +165,7 @@ void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir)
 {
     cache->name_count -= dir->name_count;
     dir->name_count = count_of(dir->names) + count_of(dir->ahead.read) + dir->ahead.files.len / sizeof(uint64_t);
+    dir->name_count += (dir->listing.entries.len + dir->listing.names.len) / BYTES_PER_NAME;
     cache->name_count += dir->name_count;
     while (cache->name_count > META_CACHE_NAMES_MAX)
         drop_dir(cache, lru_table_oldest(&cache->dirs));
@@ -201,6 +205,7 @@ void meta_cache_close(struct meta_cache *cache)
 {
     meta_cache_set_enabled(cache, false);
     lru_table_clear(&cache->histories);
+    buf_close(&cache->page);
 }
 
 static void drop_all(struct meta_cache *cache)
@@ -408,6 +413,7 @@ static void apply_page(struct meta_cache *cache, const struct meta_cache_request
         drop_dir(cache, dir);
         return;
     }
+    meta_cache_fill_listing(dir, sent->cookie, reply);
     meta_cache_prefetch_on_page(cache, dir, sent, reply);
     meta_cache_account_dir(cache, dir);
 }
@@ -477,8 +483,12 @@ static void apply_write(struct meta_cache *cache, const struct meta_cache_reques
         drop_all(cache);
         return;
     }
-    for (size_t i = 0; i < reply->post_op_count; i++)
+    for (size_t i = 0; i < reply->post_op_count; i++) {
         apply_post_op(cache, sent, reply->post_op_attrs[i]);
+        meta_cache_drop_listing(lru_table_find(&cache->dirs, reply->post_op_attrs[i].id));
+    }
+    meta_cache_drop_listing(lru_table_find(&cache->dirs, sent->dir));
+    meta_cache_drop_listing(lru_table_find(&cache->dirs, sent->to_dir));
     /* rename(2) between two links to one inode does nothing. */
     if (sent->removes && is_newest(cache, sent, sent->dir) && reply->post_op_count)
         remove_name(cache, sent->dir, sent->name);
@@ -579,16 +589,6 @@ static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, str
     return true;
 }
 
-static bool serve_last_page(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply)
-{
-    const struct cached_dir *dir = lru_table_find(&cache->dirs, request->inode.id);
-    if (!dir || !dir->last_cookie || dir->last_cookie != request->cookie)
-        return false;
-    *ret_reply = (struct kv_reply){.kind = KV_REPLY_ENTRIES, .shape = KV_ENTRY_COOKIE_ATTR};
-    cache->hits++;
-    return true;
-}
-
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply)
 {
@@ -597,7 +597,7 @@ bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request
     if (request->op == KV_OP_READ)
         return meta_cache_serve_read(cache, request, thread, ret_reply);
     if (request->op == KV_OP_READDIR)
-        return serve_last_page(cache, request, ret_reply);
+        return meta_cache_serve_listing(cache, request, ret_reply);
     return request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME &&
            serve_lookup(cache, &request->inode, ret_reply);
 }

@@ -34,6 +34,7 @@
 #define KV_FSD_CACHE_META_CACHE_H
 
 #include "fsd/cache/lru_table.h"
+#include "kvcore/base/buf.h"
 #include "kvcore/rpc/request.h"
 
 struct clock;
@@ -126,6 +127,7 @@ struct meta_cache {
     uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
     struct lru_table inodes, entries, dirs, histories;
     size_t name_count;
+    struct buf page; /* the struct kv_entry array of the last page that was served */
     struct meta_cache_negative negatives[META_CACHE_NEGATIVES];
     struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
     struct meta_cache_prefetch prefetch;
@@ -168,7 +170,7 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
 
-/* Serves a stat by name, a read, or the empty page that ends a listing. Returns false if the request must go to the
+/* Serves a stat by name, a read, or a listing without its attributes. Returns false if the request must go to the
  * server. The reply is valid until the next call of this function, or the next write, reply or recall. `thread` is the
  * calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
@@ -187,6 +189,8 @@ void meta_cache_on_open(struct meta_cache *cache, uint32_t thread);
 /* Call this when a program requests a page of a listing, and when it gets one. Returns true if the caller must
  * invalidate the kernel's attributes of the directory, because their times may lag. */
 bool meta_cache_on_listing(struct meta_cache *cache, uint64_t id);
+/* Caches the entries of the listing that is starting, until the directory changes. */
+void meta_cache_keep_listing(struct meta_cache *cache, uint64_t id);
 /* Call this when a thread gets a regular file from a lookup. */
 void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread);
 

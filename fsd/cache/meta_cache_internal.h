@@ -37,6 +37,12 @@ struct read_ahead {
     size_t late_misses;    /* misses since the pass has ended */
 };
 
+/* The entries of a directory from its start, in the order of their cookies. */
+struct cached_listing {
+    struct buf entries, names;
+    bool is_wanted, is_complete;
+};
+
 /* A directory whose names are cached, or are being listed. */
 struct cached_dir {
     struct lru_entry lru; /* the key is the id */
@@ -46,6 +52,7 @@ struct cached_dir {
     bool is_complete;
     uint64_t last_cookie; /* the cookie of the last entry, or 0 if unknown */
     struct read_ahead ahead;
+    struct cached_listing listing;
     size_t name_count; /* its share of meta_cache.name_count */
     int64_t savings;   /* the requests that prefetching has saved, less those that it has sent */
 };
@@ -99,6 +106,14 @@ struct dir_history *meta_cache_open_history(struct meta_cache *cache, uint64_t i
 void meta_cache_count_recall(struct meta_cache *cache, const struct kv_invalidation *change);
 /* Returns when times that were requested at `sent_ms` expire, or 0 if the directory needs an ordinary lease. */
 int64_t meta_cache_lazy_deadline(struct meta_cache *cache, uint64_t id, int64_t sent_ms);
+
+/* meta_cache_listing.c */
+
+/* Accepts NULL. */
+void meta_cache_drop_listing(struct cached_dir *dir);
+/* Adds the page that was requested at `cookie`. */
+void meta_cache_fill_listing(struct cached_dir *dir, uint64_t cookie, const struct kv_reply *reply);
+bool meta_cache_serve_listing(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply);
 
 /* meta_cache_values.c */
 

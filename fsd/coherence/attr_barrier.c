@@ -2,6 +2,7 @@
 
 #include "fsd/cache/logged_path.h"
 #include "fsd/coherence/direct_io.h"
+#include "fsd/host/proc_stat.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -405,6 +406,28 @@ static bool is_behind_read(const struct attr_barrier *barrier, const struct attr
     return read && read != wait && (is_read(wait) || (wait->kind == ATTR_WAIT_INODE && read->parts & INODE_REPLY));
 }
 
+/* A thread stays runnable from its reply until it has applied that reply. */
+bool attr_barrier_has_completer_resumed(const struct inode_state *state)
+{
+    uint64_t ticks = 0;
+    return !state->completer || proc_stat_read((pid_t)state->completer, &ticks) != 'R' ||
+           (uint32_t)ticks - state->completer_ticks >= PROC_STAT_PROGRESS_TICKS;
+}
+
+/* Returns whether two stalled threads could still cache an older listing after a drop (rule 9 in inode_state.h). */
+static bool is_behind_listers(struct attr_barrier *barrier, const struct attr_wait *wait)
+{
+    uint64_t id = wait->attr.id;
+    const struct inode_state *state = attr_barrier_state(barrier, id);
+    if (!(wait->parts & INODE_CONTENTS) || !inode_state_has_late_completer(state))
+        return false;
+    if (attr_barrier_has_completer_resumed(state)) {
+        attr_barrier_note(barrier, id, INODE_COMPLETER_RESUMED);
+        return false;
+    }
+    return state->has_hidden_lister || listers_find_pending(&barrier->fs->listers, id, state->generation) == PAGE_OLD;
+}
+
 void attr_barrier_start_workers(struct attr_barrier *barrier)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
@@ -413,7 +436,7 @@ void attr_barrier_start_workers(struct attr_barrier *barrier)
             reserved = 1;
         if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
             !attr_barrier_find_worker(barrier, wait) && !is_behind_read(barrier, wait) &&
-            !is_behind_resize(barrier, wait) && !wait->awaits_path)
+            !is_behind_resize(barrier, wait) && !wait->awaits_path && !is_behind_listers(barrier, wait))
             start_worker(barrier, wait);
     }
 }

@@ -1,12 +1,15 @@
 #include "fsd/host/listers.h"
 
+#include "fsd/host/inode_probe.h"
 #include "fsd/host/proc_stat.h"
 
 enum { SPARE_LISTERS = 64, ALL_DIRS = 0 };
 
 struct lister {
     int thread;
-    uint64_t dir, version;
+    uint32_t generation;
+    bool has_reply;
+    uint64_t dir;
     uint64_t goal_ticks; /* see proc_stat_is_stalled */
 };
 
@@ -23,40 +26,49 @@ static void remove_at(struct listers *listers, size_t index)
     *lister_at(listers, index) = *lister_at(listers, count_of(listers));
 }
 
-/* Returns how many threads remain that have a page of another version of the directory. */
-static size_t remove_resumed(struct listers *listers, uint64_t dir, uint64_t version)
+/* A thread that /proc hides counts as stalled until it exits. */
+static bool may_add_page(struct lister *lister)
 {
-    size_t stalled = 0;
-    for (size_t i = count_of(listers); i--;) {
-        struct lister *lister = lister_at(listers, i);
-        if (dir != ALL_DIRS && (lister->dir != dir || lister->version == version))
-            continue;
-        if (proc_stat_is_stalled(lister->thread, &lister->goal_ticks))
-            stalled++;
-        else
-            remove_at(listers, i);
-    }
-    return stalled;
+    return !lister->has_reply || proc_stat_is_stalled(lister->thread, &lister->goal_ticks) ||
+           inode_probe_thread_state(lister->thread) < 0;
 }
 
 void listers_close(struct listers *listers) { buf_close(&listers->threads); }
 
-int listers_add(struct listers *listers, int thread, uint64_t dir, uint64_t version)
+int listers_on_request(struct listers *listers, int thread, uint64_t dir, uint32_t generation)
 {
-    const struct lister lister = {.thread = thread, .dir = dir, .version = version};
-    if (count_of(listers) >= 2 * listers->kept + SPARE_LISTERS)
-        listers->kept = remove_resumed(listers, ALL_DIRS, 0);
+    const struct lister lister = {.thread = thread, .dir = dir, .generation = generation};
+    listers_on_reply(listers, thread, false);
+    if (count_of(listers) >= 2 * listers->kept + SPARE_LISTERS) {
+        listers_find_pending(listers, ALL_DIRS, 0);
+        listers->kept = count_of(listers);
+    }
     return thread ? buf_append(&listers->threads, &lister, sizeof lister) : 0;
 }
 
-void listers_remove(struct listers *listers, int thread)
+void listers_on_reply(struct listers *listers, int thread, bool has_entries)
 {
-    for (size_t i = count_of(listers); i--;)
-        if (lister_at(listers, i)->thread == thread)
+    for (size_t i = count_of(listers); i--;) {
+        if (lister_at(listers, i)->thread != thread)
+            continue;
+        if (has_entries)
+            lister_at(listers, i)->has_reply = true;
+        else
             remove_at(listers, i);
+    }
 }
 
-bool listers_has_stalled(struct listers *listers, uint64_t dir, uint64_t version)
+enum pending_page listers_find_pending(struct listers *listers, uint64_t dir, uint32_t generation)
 {
-    return remove_resumed(listers, dir, version) > 0;
+    enum pending_page oldest = PAGE_NONE;
+    for (size_t i = count_of(listers); i--;) {
+        struct lister *lister = lister_at(listers, i);
+        if (dir != ALL_DIRS && lister->dir != dir)
+            continue;
+        if (!may_add_page(lister))
+            remove_at(listers, i);
+        else if (oldest != PAGE_OLD)
+            oldest = lister->generation == generation ? PAGE_CURRENT : PAGE_OLD;
+    }
+    return oldest;
 }

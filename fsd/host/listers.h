@@ -1,6 +1,6 @@
-/* Records the threads that have been sent a page of a listing, and have not requested the next one. Such a thread has
- * either abandoned its listing, or is stalled and may yet add the page to the kernel's cache. /proc tells them apart,
- * unless the thread is hidden. */
+/* Records the threads that have requested a page of a listing, and not yet the next one. After the reply, such a thread
+ * has either abandoned its listing, or is stalled and may yet add the page to the kernel's cache. /proc tells them
+ * apart. Threads without an id are not recorded. */
 #ifndef KV_FSD_HOST_LISTERS_H
 #define KV_FSD_HOST_LISTERS_H
 
@@ -12,14 +12,15 @@ struct listers {
     size_t kept;        /* how many were left by the last check of all threads */
 };
 
+/* The oldest page that a thread may still add to the kernel's cache. */
+enum pending_page { PAGE_NONE, PAGE_CURRENT, PAGE_OLD };
+
 void listers_close(struct listers *listers);
 
-/* Call this before sending a page. Returns -ENOMEM on failure. */
-int listers_add(struct listers *listers, int thread, uint64_t dir, uint64_t version);
-/* Call this when the thread requests a page. */
-void listers_remove(struct listers *listers, int thread);
+/* `generation` counts the directory's changes. Returns -ENOMEM on failure. */
+int listers_on_request(struct listers *listers, int thread, uint64_t dir, uint32_t generation);
+void listers_on_reply(struct listers *listers, int thread, bool has_entries);
 
-/* Returns whether a thread may not have applied a page from before this version of the directory. */
-bool listers_has_stalled(struct listers *listers, uint64_t dir, uint64_t version);
+enum pending_page listers_find_pending(struct listers *listers, uint64_t dir, uint32_t generation);
 
 #endif

@@ -9,8 +9,8 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/listing_end.h"
 #include "fsd/control/control_files.h"
-#include "fsd/host/proc_stat.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -89,59 +89,33 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
     return (ssize_t)whole;
 }
 
-static void record_listing(const struct fs_call *call, const struct inode_event *event)
+static void record_listing(const struct fs_call *call)
 {
     if (meta_cache_on_listing(&call->fs->meta_cache, call->id))
         kernel_notify_attrs(call->fs->conn, ino_of_id(call->id));
-    attr_barrier_record(call->fs->barrier, call->id, event);
 }
 
-/* A thread stays runnable from its reply until it has applied that reply (rule 9 in inode_state.h). */
-static bool has_completer_resumed(const struct fs_call *call)
+static int record_request(const struct fs_call *call)
 {
-    const struct attr_barrier *barrier = call->fs->barrier;
-    const struct inode_state *state = attr_barrier_state(barrier, call->id);
-    pid_t completer = (pid_t)state->completer;
-    uint64_t ticks = 0;
-    for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        if (wait->attr.id == call->id && wait->kind == ATTR_WAIT_STEP)
-            return false; /* the reply has not been sent yet */
-    return completer <= 0 || completer == call->req->caller.pid || proc_stat_read(completer, &ticks) != 'R' ||
-           (uint32_t)ticks - state->completer_ticks >= PROC_STAT_PROGRESS_TICKS;
-}
-
-/* A reply that is too short for an entry ends the program's listing, but does not complete the kernel's cache. */
-static void reply_end(const struct fs_call *call)
-{
-    static const char padding[8];
-    if (attr_barrier_state(call->fs->barrier, call->id)->has_partial_listing)
-        kernel_reply_data(call->req, padding, sizeof padding);
-    else
-        fs_reply_listing_end(call->req, call->id);
+    struct fs *fs = call->fs;
+    pid_t thread = call->req->caller.pid;
+    record_listing(call);
+    attr_barrier_record(fs->barrier, call->id,
+                        &(struct inode_event){INODE_LISTING_REQUESTED, .thread = (uint32_t)thread});
+    const struct inode_state *state = attr_barrier_state(fs->barrier, call->id);
+    if (!call->offset && state->has_hidden_lister && !inode_state_may_complete(state))
+        meta_cache_keep_listing(&fs->meta_cache, call->id);
+    return listers_on_request(&fs->listers, thread, call->id, state->generation);
 }
 
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
     bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
-    uint64_t ticks = 0;
-    if (is_last && call->req->caller.pid)
-        proc_stat_read(call->req->caller.pid, &ticks);
-    const struct inode_state *state = attr_barrier_state(fs->barrier, call->id);
-    uint64_t version = state->version;
-    bool is_last_suspect = is_last && state->suspect_listings && (state->suspect_listings == 1 || state->listings <= 1);
-    const struct inode_event listed = {.kind = INODE_LISTED,
-                                       .thread = (uint32_t)call->req->caller.pid,
-                                       .ticks = (uint32_t)ticks,
-                                       .is_last = is_last,
-                                       .is_error = reply->error,
-                                       .has_stalled =
-                                           is_last_suspect && listers_has_stalled(&fs->listers, call->id, version)};
-    record_listing(call, &listed);
+    record_listing(call);
+    listers_on_reply(&fs->listers, call->req->caller.pid, !is_last);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
-    if (rc == 0 && !is_last)
-        rc = listers_add(&fs->listers, call->req->caller.pid, call->id, version);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
         log_warning("cannot list the root directory: %s", reply->text); /* unlike errno, the text names the shard */
     if (rc < 0) {
@@ -150,11 +124,11 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     }
     if (is_last) {
         contended_dirs_on_end(fs, call->id, call->offset > COOKIE_DOT_DOT ? call->offset : 0);
-        reply_end(call);
+        listing_end_reply(call->req, call->id);
         return NULL;
     }
     struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->req->opcode == FUSE_READDIRPLUS,
-                                     call->flags};
+                                     call->flags && reply != &fs->cached_reply};
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);
     if (!listing.len && reply->count) {
@@ -184,12 +158,7 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
     call->offset = (uint64_t)offset;
     call->size = size;
     call->flags = plus && (offset || !contended_dirs_omits_attrs(call->fs, call->id));
-    const struct inode_event requested = {
-        .kind = INODE_LISTING_REQUESTED, .thread = (uint32_t)req->caller.pid, .start = call->offset};
-    record_listing(call, &requested);
-    listers_remove(&call->fs->listers, call->req->caller.pid);
-    if (!offset && has_completer_resumed(call))
-        attr_barrier_note(call->fs->barrier, call->id, INODE_LISTING_MISSED);
+    int rc = record_request(call);
     size_t limit = size / (plus ? PLUS_BYTES_MIN : ENTRY_BYTES_MIN) + 1;
     if (limit < PAGE_ENTRIES_MIN)
         limit = PAGE_ENTRIES_MIN;
@@ -206,8 +175,8 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
         request.options |= KV_OPT_LEASE | KV_OPT_LONG;
     struct fs *fs = call->fs;
     uint64_t unique = req->unique;
-    if (contended_dirs_is_end(fs, call->id, call->offset))
-        fs_resume(call, NULL, 0);
+    if (rc < 0 || contended_dirs_is_end(fs, call->id, call->offset))
+        fs_resume(call, NULL, rc);
     else
         fs_submit(call, &request);
     if (!offset)

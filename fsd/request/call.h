@@ -79,8 +79,6 @@ int fs_errno(const struct fs_call *call, int error);
 void fs_reply_write(struct kernel_request *req, uint64_t id, size_t size, uint64_t write_end);
 /* Replies with ENODATA to a getxattr of security.capability, once no worker may zero a page of the file. */
 void fs_reply_no_capability(struct kernel_request *req, uint64_t id);
-/* Sends the empty last page of a listing, once the stale pages of the directory are gone. */
-void fs_reply_listing_end(struct kernel_request *req, uint64_t id);
 /* Replies to a setattr. */
 void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bool leased, bool truncates);
 /* Replies to a getattr with attributes from the mount's cache. */

@@ -114,3 +114,22 @@ PYTHON
     kill "$holder"
     wait_until is_in_use 0
 }
+
+@test "a listing shows every change, and is cached again after each" {
+    is_long
+    local change before
+    start_server
+    printf 'dir/name-%d v ' {1..1500} | xargs kv mset
+    mount_hidden rw
+    is_cached() {
+        before=$(grep ^requests.total: "$M/.kvfs/stats")
+        diff <(ls "$M/dir" | sort) <(kv ls dir | sed 's,^dir/,,' | sort) >>"$T/differences"
+        [ "$before" = "$(grep ^requests.total: "$M/.kvfs/stats")" ]
+    }
+    for change in true 'kv set dir/new v' 'kv rm dir/name-1' "touch $M/dir/own" "rm $M/dir/name-2" \
+        "mv $M/dir/own $M/moved" "mv $M/moved $M/dir/back"; do
+        $change
+        wait_until is_cached
+    done
+    is '' cat "$T/differences"
+}

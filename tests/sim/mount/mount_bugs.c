@@ -24,7 +24,6 @@ WRAP(attr_barrier_wait);
 WRAP(fs_awaits_store);
 WRAP(inode_refresh_soon);
 WRAP(inode_refresh_is_current);
-WRAP(fs_reply_listing_end);
 WRAP(attr_barrier_may_zero);
 WRAP(recent_resizes_add);
 WRAP(kernel_reply_open);
@@ -75,10 +74,14 @@ unsigned __wrap_inode_state_step(struct inode_state *state, const struct inode_e
         state->reply = REPLY_APPLIED;
     if (run_has_bug(BUG_LATE_WRITE) && event->kind == INODE_WRITTEN)
         state->reply = REPLY_APPLIED;
-    if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_REQUESTED && !event->start)
-        state->contents = PART_ABSENT;
-    if (run_has_bug(BUG_SECOND_END) && event->kind == INODE_LISTED)
+    if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_REQUESTED)
+        state->has_mixed_listing = false;
+    if (run_has_bug(BUG_SECOND_END) && event->kind == INODE_LISTING_COMPLETED)
         state->completer = 0;
+    if (run_has_bug(BUG_EARLY_DROP) && event->kind == INODE_LISTING_COMPLETED)
+        state->completions = 1;
+    if (run_has_bug(BUG_HIDDEN_LISTER))
+        state->has_hidden_lister = false;
     return results;
 }
 
@@ -131,14 +134,6 @@ bool __wrap_inode_refresh_is_current(const struct fs *fs, uint64_t id)
 }
 
 /* The drop at the end of a stale listing would mask this bug. */
-void __wrap_fs_reply_listing_end(struct kernel_request *req, uint64_t id)
-{
-    if (run_has_bug(BUG_SECOND_LISTING))
-        kernel_reply_data(req, NULL, 0);
-    else
-        __real_fs_reply_listing_end(req, id);
-}
-
 bool __wrap_attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
 {
     return !run_has_bug(BUG_ZEROED_WRITE) && __real_attr_barrier_may_zero(barrier, id);

@@ -183,6 +183,7 @@ static void add_programs(struct host *host, struct program program, unsigned cal
         struct fiber *fiber = fiber_start(host, run_format("%c%u", host->name, i + 1), run_actor, actor);
         fiber->uid = PROGRAM_UID;
         fiber->is_program = !host->client;
+        fiber->is_hidden = mount_run.options.workload == WORKLOAD_SLOW_LISTING && run_one_in(12);
     }
 }
 

@@ -7,7 +7,7 @@
 
 WRAP(fs_await_kernel_briefly);
 
-enum { POLL_US = 50, WRITE_US_MAX = 100000, DEADLOCK_US = 10000000, DOTS = 2 };
+enum { POLL_US = 50, STALL_US = 200000, WRITE_US_MAX = 100000, DEADLOCK_US = 10000000, DOTS = 2 };
 
 struct lister {
     const char *path;
@@ -20,6 +20,7 @@ struct lister {
 static struct {
     struct host *mount, *writer;
     struct lister *starting;
+    bool hides_listers;
     uint64_t locked_dir; /* if set, the next write that waits gets a dentry notification for this directory */
 } sim;
 
@@ -52,6 +53,8 @@ static void stall_lister(uint64_t offset)
     fiber_self()->on_readdir_reply = NULL;
     lister->is_stalled = true;
     await_flag(&lister->is_stalled, false);
+    if (lister->stalls_at_end && !offset)
+        fiber_self()->on_readdir_reply = stall_lister;
 }
 
 static void run_lister(void *user)
@@ -63,19 +66,38 @@ static void run_lister(void *user)
         fiber_wait(lister, "the end of the run", FIBER_FOREVER);
 }
 
+/* Returns once the thread has stalled or ended, or kvfs keeps it waiting. */
 static void start_lister(struct lister *lister, const char *name)
 {
     struct fiber *fiber = fiber_start(sim.mount, name, run_lister, lister);
     fiber->is_program = true;
     fiber->on_readdir_reply = stall_lister;
+    fiber->is_hidden = sim.hides_listers;
     sim.starting = lister;
-    await_flag(&lister->is_stalled, true);
+    for (uint64_t end_us = fiber_now_us() + STALL_US;
+         !lister->is_stalled && !lister->is_done && fiber_now_us() < end_us;)
+        fiber_sleep(POLL_US);
 }
 
 static void finish_lister(struct lister *lister)
 {
-    lister->is_stalled = false;
-    await_flag(&lister->is_done, true);
+    while (!lister->is_done) {
+        lister->is_stalled = false;
+        fiber_sleep(POLL_US);
+    }
+}
+
+static void remove_old_name(const char *path)
+{
+    const struct kv_request move = {KV_OP_RENAME, .target = kv_ref_key(bytes_of(run_format("%s-old", path)))};
+    write_key(move, run_format("%s/old", path));
+}
+
+static void expect_empty(struct lister *lister)
+{
+    finish_lister(lister);
+    if (lister->listing.count != DOTS)
+        run_fail(VIOLATION_LISTING, "a listing of %s shows a name that was removed before it started", lister->path);
 }
 
 /* A new listing resets the kernel's cache. One stalled thread then adds a removed name, and another ends. */
@@ -88,14 +110,31 @@ static void list_beside_stalled_threads(const char *path, bool ends_first)
     start_lister(&first, "A2");
     start_lister(&second, "A3");
     finish_lister(ends_first ? &first : &second);
-    const struct kv_request move = {KV_OP_RENAME, .target = kv_ref_key(bytes_of(ends_first ? "x" : "y"))};
-    write_key(move, run_format("%s/old", path));
+    remove_old_name(path);
     start_lister(&newer, "A4");
     finish_lister(&page);
     finish_lister(ends_first ? &second : &first);
-    finish_lister(&newer);
-    if (newer.listing.count != DOTS)
-        run_fail(VIOLATION_LISTING, "a listing of %s shows a name that was removed before it started", path);
+    expect_empty(&newer);
+}
+
+/* Likewise, but the thread that ends gets its empty reply after another has completed the cache. */
+static void list_beside_late_completer(const char *path)
+{
+    struct lister page = {path, .calls_max = 1}, late = {path, .calls_max = UINT_MAX}, first = late, newer = late;
+    write_key((struct kv_request){.op = KV_OP_SET}, run_format("%s/old", path));
+    start_lister(&page, "A1");
+    start_lister(&late, "A2");
+    start_lister(&first, "A3");
+    finish_lister(&first);
+    sim.starting = &late;
+    late.stalls_at_end = true;
+    late.is_stalled = false;
+    await_flag(&late.is_stalled, true);
+    remove_old_name(path);
+    start_lister(&newer, "A4");
+    finish_lister(&page);
+    finish_lister(&late);
+    expect_empty(&newer);
 }
 
 bool __wrap_fs_await_kernel_briefly(struct fs_call *call)
@@ -138,6 +177,9 @@ static void run_scripts(void *user)
     (void)user;
     list_beside_stalled_threads("d", true);
     list_beside_stalled_threads("e", false);
+    list_beside_late_completer("f");
+    sim.hides_listers = true;
+    list_beside_late_completer("g");
     write_in_locked_dir();
     run_exit();
 }

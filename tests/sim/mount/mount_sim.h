@@ -88,6 +88,8 @@
     X(OVERTAKEN_LISTING, "overtaken-listing") /* a change during a listing is ignored */                               \
     X(SECOND_LISTING, "second-listing")       /* the start of a listing clears the mark of a stale one */              \
     X(SECOND_END, "second-end")               /* every listing ends with an empty reply */                             \
+    X(EARLY_DROP, "early-drop")               /* the drop of a listing does not wait for stalled threads */            \
+    X(HIDDEN_LISTER, "hidden-lister")         /* a hidden thread is assumed to have applied its replies */             \
     X(STUCK_NOTIFIER, "stuck-notifier")       /* a direct write waits for the notifier until its deadline */           \
     X(RESIZING_SETATTR, "resizing-setattr")   /* the reply to a setattr or link does not wait for the size */          \
     X(PREEMPTED_SETATTR, "preempted-setattr") /* a worker stores a size before such a reply is applied */              \

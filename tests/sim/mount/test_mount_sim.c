@@ -20,6 +20,8 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_SLOW_LISTING, SETTING_ROOT, BUG_OVERTAKEN_LISTING, VIOLATION_LISTING},
     {1, WORKLOAD_SLOW_LISTING, SETTING_ROOT, BUG_SECOND_LISTING, VIOLATION_LISTING},
     {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_SECOND_END, VIOLATION_LISTING},
+    {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_EARLY_DROP, VIOLATION_LISTING},
+    {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_HIDDEN_LISTER, VIOLATION_LISTING},
     {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_STUCK_NOTIFIER, VIOLATION_STALL},
     {1, WORKLOAD_PREEMPTED_TOUCH, SETTING_ROOT, BUG_RESIZING_SETATTR, VIOLATION_NULLS},
     {1, WORKLOAD_PREEMPTED_TOUCH, SETTING_ROOT, BUG_PREEMPTED_SETATTR, VIOLATION_BESIDE},
@@ -101,12 +103,6 @@ static void overtaken_write_causes_no_null_bytes(void **state)
     expect_coherence((struct mount_options){83001279, WORKLOAD_SLOW_WRITE, .setting = SETTING_EMBEDDED_USER});
 }
 
-static void stalled_listing_does_not_count_as_abandoned(void **state)
-{
-    (void)state;
-    expect_coherence((struct mount_options){52201724, WORKLOAD_SLOW_LISTING, .setting = SETTING_ROOT});
-}
-
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -142,11 +138,8 @@ static void every_omitted_rule_is_detected(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_workload_is_coherent),
-        cmocka_unit_test(embedded_mapping_gets_no_kept_data),
-        cmocka_unit_test(overtaken_write_causes_no_null_bytes),
-        cmocka_unit_test(stalled_listing_does_not_count_as_abandoned),
-        cmocka_unit_test(seed_repeats_its_run),
+        cmocka_unit_test(every_workload_is_coherent),           cmocka_unit_test(embedded_mapping_gets_no_kept_data),
+        cmocka_unit_test(overtaken_write_causes_no_null_bytes), cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -176,26 +176,28 @@ static void only_another_threads_read_of_the_page_can_overtake_a_write(void **st
     assert_stale(INODE_CONTENTS);
 }
 
-static bool list_is_suspect(void)
+static void list(uint32_t thread, bool has_pending_page)
 {
-    STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
-    STEP(INODE_LISTING_REQUESTED);
-    STEP(INODE_LISTED, .is_last = true);
-    return inode_state_stale(&inode);
+    STEP(INODE_LISTING_REQUESTED, .thread = thread);
+    assert_true(inode_state_may_complete(&inode));
+    STEP(INODE_LISTING_COMPLETED, .thread = thread, .has_pending_page = has_pending_page);
 }
 
-static void change_during_an_abandoned_listing_affects_a_limited_number(void **state)
+static void listing_that_overlaps_a_change_is_dropped_first(void **state)
 {
     (void)state;
     start(S_IFDIR);
-    STEP(INODE_LISTING_REQUESTED);
-    assert_false(list_is_suspect());
+    STEP(INODE_LISTING_REQUESTED, .thread = READER);
+    uint32_t generation = inode.generation;
     attr.mtime_ns++; /* as by a change at another shard */
     fetch(READER);
-    assert_stale(INODE_CONTENTS);
-    for (int i = 0; i < INODE_SUSPECT_LISTINGS; i++)
-        assert_true(list_is_suspect());
-    assert_false(list_is_suspect());
+    assert_int_not_equal(inode.generation, generation);
+    STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
+    assert_false(inode_state_may_complete(&inode));
+    STEP(INODE_OLD_PAGES_ADDED);
+    assert_false(inode_state_may_complete(&inode));
+    STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
+    assert_true(inode_state_may_complete(&inode));
 }
 
 static void changed_name_invalidates_the_replies_of_other_threads(void **state)
@@ -209,47 +211,38 @@ static void changed_name_invalidates_the_replies_of_other_threads(void **state)
     assert_int_equal(STEP(INODE_NAME_CHANGED, .thread = 0), INODE_INVALIDATE);
 }
 
-static void listing_that_starts_in_the_cache_ends_no_other(void **state)
+static void changed_name_drops_only_a_partial_listing(void **state)
 {
     (void)state;
     start(S_IFDIR);
-    STEP(INODE_LISTING_REQUESTED, .thread = READER);
-    STEP(INODE_LISTING_REQUESTED, .thread = WRITER, .start = 5);
-    STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
+    list(READER, true);
     assert_true(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
-    STEP(INODE_LISTING_REQUESTED, .thread = READER, .start = 5);
-    STEP(INODE_LISTED, .thread = READER, .is_last = true);
-    assert_true(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING); /* the second end has not completed the cache */
+    list(READER, false);
     assert_false(STEP(INODE_NAME_CHANGED) & INODE_DROP_LISTING);
 }
 
-static void stalled_listing_stays_suspect(void **state)
+static void notifier_repairs_no_listing_beside_a_late_completer(void **state)
 {
     (void)state;
     start(S_IFDIR);
-    STEP(INODE_LISTING_REQUESTED, .thread = READER);
-    inode.suspect_listings = 1;
-    STEP(INODE_LISTING_REQUESTED, .thread = READER + 32, .start = 5); /* the same bit in `listers` */
-    STEP(INODE_LISTED, .thread = READER + 32, .is_last = true, .has_stalled = true);
-    assert_true(STEP(INODE_LISTED, .thread = READER, .is_last = true) & INODE_CONTENTS);
-    assert_int_equal(inode.suspect_listings, 0);
+    list(READER, false);
+    list(WRITER, true);
+    change_elsewhere(0);
+    fetch(READER);
+    STEP(INODE_DROP_QUEUED);
+    STEP(INODE_DROP_DONE);
+    assert_stale(INODE_CONTENTS);
+    assert_true(inode_state_has_late_completer(&inode));
+    STEP(INODE_COMPLETER_RESUMED);
+    assert_false(inode_state_has_late_completer(&inode));
 }
 
-static void only_one_listing_completes_the_cache(void **state)
+static void hidden_thread_completes_only_the_first_listing(void **state)
 {
     (void)state;
     start(S_IFDIR);
-    STEP(INODE_LISTED, .thread = READER, .is_last = true);
-    assert_false(inode.has_partial_listing);
-    change_here(INODE_SET, 0);
-    STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
-    assert_true(inode.has_partial_listing);
-    assert_int_equal(inode.completer, READER);
-    STEP(INODE_LISTING_MISSED);
-    STEP(INODE_LISTED, .thread = READER, .is_last = true, .is_error = true);
-    assert_true(inode.has_partial_listing);
-    STEP(INODE_LISTED, .thread = WRITER, .is_last = true);
-    assert_false(inode.has_partial_listing);
+    list(0, false);
+    assert_false(inode_state_may_complete(&inode));
 }
 
 static void size_of_a_direct_write_does_not_fit_the_cached_pages(void **state)
@@ -300,10 +293,10 @@ int main(void)
         cmocka_unit_test(read_waits_for_a_reply_that_would_raise_the_size),
         cmocka_unit_test(failed_write_makes_its_pages_stale),
         cmocka_unit_test(only_another_threads_read_of_the_page_can_overtake_a_write),
-        cmocka_unit_test(change_during_an_abandoned_listing_affects_a_limited_number),
-        cmocka_unit_test(listing_that_starts_in_the_cache_ends_no_other),
-        cmocka_unit_test(only_one_listing_completes_the_cache),
-        cmocka_unit_test(stalled_listing_stays_suspect),
+        cmocka_unit_test(listing_that_overlaps_a_change_is_dropped_first),
+        cmocka_unit_test(changed_name_drops_only_a_partial_listing),
+        cmocka_unit_test(hidden_thread_completes_only_the_first_listing),
+        cmocka_unit_test(notifier_repairs_no_listing_beside_a_late_completer),
         cmocka_unit_test(size_of_a_direct_write_does_not_fit_the_cached_pages),
         cmocka_unit_test(changed_name_invalidates_the_replies_of_other_threads),
         cmocka_unit_test(pages_survive_new_attributes_only_with_an_old_data_version),
