@@ -81,17 +81,12 @@ static void compare_size(struct inode_state *state, uint64_t bytes)
     state->bytes = bytes;
 }
 
-static unsigned mark_listing_stale(struct inode_state *state)
+static void outdate_listing(struct inode_state *state)
 {
-    state->contents = PART_STALE;
-    return INODE_CONTENTS | INODE_NEW_CONTENTS;
-}
-
-static unsigned outdate_listing(struct inode_state *state)
-{
+    if (state->is_file)
+        return;
     state->generation++;
     state->has_mixed_listing = state->has_partial_listing;
-    return inode_state_has_late_completer(state) ? mark_listing_stale(state) : 0;
 }
 
 /* The version of a directory with several shards does not cover all of them, but its mtime does. */
@@ -109,7 +104,8 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
         compare_size(state, attr->size);
     if (may_be_foreign)
         overtake_reply(state);
-    unsigned results = has_changed && S_ISDIR(attr->mode) ? outdate_listing(state) : 0;
+    if (has_changed)
+        outdate_listing(state);
     state->version = attr->version;
     state->perm_hash = perm_hash;
     state->mtime_hash = mtime_hash;
@@ -117,7 +113,7 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
     state->is_leased = event->is_leased || (state->is_leased && !S_ISDIR(attr->mode));
     state->has_valid_version = state->is_leased;
     bool has_old_contents = (may_be_foreign && !keeps_data) || state->contents == PART_DROPPING;
-    return results | INODE_NEW_ATTR | (has_old_contents ? mark_contents_stale(state) : 0);
+    return INODE_NEW_ATTR | (has_old_contents ? mark_contents_stale(state) : 0);
 }
 
 static void assume_attr(struct inode_state *state, const struct kv_attr *attr)
@@ -140,6 +136,10 @@ static unsigned on_fetched(struct inode_state *state, const struct inode_event *
         state->reply = REPLY_APPLIED;
     if (S_ISDIR(event->attr->mode))
         add_reader(state, thread);
+    if (state->has_completed && thread && !state->completer && thread != state->safe_lister) {
+        state->safe_lister = thread;
+        state->has_safe_listing = false;
+    }
     bool keeps_pages = state->hidden_replies && event->is_open && state->is_leased && state->contents == PART_CURRENT;
     state->hidden_replies = keeps_pages ? state->hidden_replies - 1 : 0;
     return compare_attr(state, event) | (keeps_pages ? INODE_INVALIDATE : 0);
@@ -224,21 +224,40 @@ static void on_repaired(struct inode_state *state, unsigned parts)
         state->contents = PART_CURRENT;
 }
 
-static unsigned on_old_pages_added(struct inode_state *state)
+static void clear_completer(struct inode_state *state)
+{
+    state->completer = 0;
+    state->has_late_completer = false;
+}
+
+static void on_listing_requested(struct inode_state *state, const struct inode_event *event)
+{
+    if (event->thread == state->completer)
+        clear_completer(state);
+    state->has_partial_listing = true;
+    state->has_hidden_lister |= !event->thread;
+    state->has_safe_listing |= !event->start && (!state->has_completed || event->thread == state->safe_lister);
+}
+
+static unsigned on_old_listers_resumed(struct inode_state *state)
 {
     if (!state->has_mixed_listing || state->has_hidden_lister)
         return 0;
     state->has_mixed_listing = false;
-    return mark_listing_stale(state);
+    state->contents = PART_STALE;
+    return INODE_CONTENTS | INODE_NEW_CONTENTS;
 }
 
 /* The kernel uses only a complete listing. */
 static unsigned on_listing_completed(struct inode_state *state, const struct inode_event *event)
 {
-    state->completions += state->completions < 2;
+    state->has_late_completer = !inode_state_is_safe_end(state, event->thread);
+    state->has_completed = true;
+    state->has_safe_listing = false;
+    state->safe_lister = event->thread;
     state->completer = event->thread;
     state->completer_ticks = event->ticks;
-    state->has_partial_listing = event->has_pending_page;
+    state->has_partial_listing = event->has_pending_page || state->has_late_completer;
     return add_contents(state);
 }
 
@@ -248,7 +267,9 @@ static unsigned on_listing_completed(struct inode_state *state, const struct ino
 static unsigned on_name_changed(struct inode_state *state, uint32_t thread)
 {
     bool is_partial = state->has_partial_listing;
-    state->has_partial_listing = state->has_mixed_listing = false; /* the thread's lock excludes all listers */
+    /* The thread's lock excludes all listers. */
+    state->has_partial_listing = state->has_mixed_listing = state->has_hidden_lister = false;
+    clear_completer(state);
     return (take_other_readers(state, thread) ? INODE_INVALIDATE : 0) | (is_partial ? INODE_DROP_LISTING : 0);
 }
 
@@ -269,8 +290,8 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         return add_contents(state);
     case INODE_PAGES_WRITTEN:
         return on_pages_written(state, event);
-    case INODE_OLD_PAGES_ADDED:
-        return on_old_pages_added(state);
+    case INODE_OLD_LISTERS_RESUMED:
+        return on_old_listers_resumed(state);
     case INODE_LISTING_COMPLETED:
         return on_listing_completed(state, event);
     case INODE_NAME_CHANGED:
@@ -293,7 +314,8 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         state->is_leased = state->has_valid_version = false;
         break;
     case INODE_DROP_QUEUED:
-        if (state->contents != PART_ABSENT && !inode_state_has_late_completer(state))
+        outdate_listing(state);
+        if (state->contents != PART_ABSENT && !state->has_late_completer)
             state->contents = PART_DROPPING;
         break;
     case INODE_DROP_DONE:
@@ -303,11 +325,13 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         on_repaired(state, event->parts);
         break;
     case INODE_COMPLETER_RESUMED:
-        state->completer = 0;
+        clear_completer(state);
         break;
     case INODE_LISTING_REQUESTED:
-        state->has_partial_listing = true;
-        state->has_hidden_lister |= !event->thread;
+        on_listing_requested(state, event);
+        break;
+    case INODE_LISTER_HIDDEN:
+        state->has_hidden_lister = true;
         break;
     }
     return 0;
@@ -342,12 +366,12 @@ unsigned inode_state_stale(const struct inode_state *state)
 bool inode_state_may_complete(const struct inode_state *state)
 {
     return !state->has_mixed_listing && !(inode_state_stale(state) & INODE_CONTENTS) &&
-           !(state->has_hidden_lister && state->completions);
+           (state->has_completed ? !state->has_hidden_lister : state->has_safe_listing);
 }
 
-bool inode_state_has_late_completer(const struct inode_state *state)
+bool inode_state_is_safe_end(const struct inode_state *state, uint32_t thread)
 {
-    return state->has_mixed_listing && state->completions > 1 && state->completer;
+    return state->has_safe_listing && (!state->has_completed || state->safe_lister == thread);
 }
 
 bool inode_state_has_size(const struct inode_state *state, uint64_t bytes)

@@ -31,9 +31,9 @@
  *    replies for a large open file, until the additional getattrs have cost about as much as reading the file again.
  * 8. It splits a write after a partly written first page that is not cached, and keeps the lock between the parts.
  * 9. An empty READDIR reply completes the cached listing whenever its thread resumes, even if the cache has been reset
- *    and refilled from older replies since. Only a complete cache is reset, so an inode's first such reply is safe.
- *    After a later one, a drop counts only once that thread has resumed, or no thread can add an older page.
- *    Neither is known of a hidden thread, so a directory that one has listed gets no later such reply.
+ *    and partly refilled since. Only a complete cache is reset. So the reply is safe if it is the inode's first, or if
+ *    its listing began after the previous completer had resumed. Otherwise a repair waits for this thread.
+ *    Nothing shows when a hidden thread has resumed, so after its request only the first such reply is sent.
  */
 #ifndef KV_FSD_CACHE_INODE_STATE_H
 #define KV_FSD_CACHE_INODE_STATE_H
@@ -87,8 +87,8 @@ struct inode_state {
         uint32_t read_pages; /* those pages, as bits modulo 32 (rule 6) */
         uint32_t generation; /* counts a directory's changes */
     };
+    uint32_t safe_lister;    /* a thread that has sent a request since the completer resumed, or 0 */
     uint16_t hidden_replies; /* how many more replies the kernel should discard, to keep its pages (rule 7) */
-    uint8_t completions;     /* the empty READDIR replies so far, up to 2 */
     enum inode_part_state perms, size, contents;
     enum inode_reply_state reply;
     bool reply_sets_size : 1;
@@ -98,29 +98,33 @@ struct inode_state {
     bool is_file : 1;
     bool has_partial_listing : 1; /* the kernel may have an incomplete listing, or may still get a page of one */
     bool has_mixed_listing : 1;   /* the directory has changed since such a page was requested */
-    bool has_hidden_lister : 1;
-    bool has_valid_version : 1; /* the store cannot have lost the write of `version`, and reused that number */
+    bool has_hidden_lister : 1;   /* since this mount's last change of a name */
+    bool has_safe_listing : 1;    /* `safe_lister`, or at first any thread, has then requested a first page */
+    bool has_completed : 1;       /* an empty READDIR reply has been sent */
+    bool has_late_completer : 1;  /* the last one was not safe (rule 9), and `completer` may not have resumed */
+    bool has_valid_version : 1;   /* the store cannot have lost the write of `version`, and reused that number */
     bool is_leased : 1; /* the mount would have learned of any change by another client since the newest reply */
 };
 
 enum inode_event_kind {
-    INODE_FETCHED,           /* the store has returned `attr` */
-    INODE_SET,               /* the kernel gets `attr` in an unchecked reply */
-    INODE_WRITTEN,           /* a write up to `end` has succeeded; `attr` may be NULL */
-    INODE_MISWRITTEN,        /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
-    INODE_PAGES_READ,        /* the kernel is reading from `start` to `end` into its page cache */
-    INODE_PAGES_WRITTEN,     /* a write has put its data there, from `start` to `end` */
-    INODE_DIRECT_WRITE,      /* a write has started that bypasses the page cache */
-    INODE_APPEND_SPLIT,      /* an append has filled the rest of a page, and may continue in another request */
-    INODE_END_SEEN,          /* a read has shown that the file ends at `end` */
-    INODE_LEASE_ENDED,       /* another client has changed the inode, or may do so without notice */
-    INODE_ALL_LEASES_ENDED,  /* likewise, and the store may have lost writes */
-    INODE_DROP_QUEUED,       /* the notifier will drop the contents */
-    INODE_DROP_DONE,         /* the notifier has drained its queue */
-    INODE_REPAIRED,          /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
-    INODE_LISTING_REQUESTED, /* `thread` requests a page of a listing */
-    INODE_OLD_PAGES_ADDED,   /* no thread can add a page from before the directory's last change any more */
-    INODE_LISTING_COMPLETED, /* `thread` gets the empty reply */
+    INODE_FETCHED,             /* the store has returned `attr` */
+    INODE_SET,                 /* the kernel gets `attr` in an unchecked reply */
+    INODE_WRITTEN,             /* a write up to `end` has succeeded; `attr` may be NULL */
+    INODE_MISWRITTEN,          /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
+    INODE_PAGES_READ,          /* the kernel is reading from `start` to `end` into its page cache */
+    INODE_PAGES_WRITTEN,       /* a write has put its data there, from `start` to `end` */
+    INODE_DIRECT_WRITE,        /* a write has started that bypasses the page cache */
+    INODE_APPEND_SPLIT,        /* an append has filled the rest of a page, and may continue in another request */
+    INODE_END_SEEN,            /* a read has shown that the file ends at `end` */
+    INODE_LEASE_ENDED,         /* another client has changed the inode, or may do so without notice */
+    INODE_ALL_LEASES_ENDED,    /* likewise, and the store may have lost writes */
+    INODE_DROP_QUEUED,         /* the notifier will drop the contents */
+    INODE_DROP_DONE,           /* the notifier has drained its queue */
+    INODE_REPAIRED,            /* `parts` are current; INODE_NEW_CONTENTS means that pages have come since the drop */
+    INODE_LISTING_REQUESTED,   /* `thread` requests the page of a listing at `start` */
+    INODE_LISTER_HIDDEN,       /* a thread that lists the directory has an id, but /proc does not show it */
+    INODE_OLD_LISTERS_RESUMED, /* no thread can add a page from before the directory's last change any more */
+    INODE_LISTING_COMPLETED,   /* `thread` gets the empty reply */
     INODE_COMPLETER_RESUMED,
     INODE_NAME_CHANGED, /* `thread` has changed a name in the directory */
 };
@@ -148,8 +152,8 @@ unsigned inode_state_stale(const struct inode_state *state);
 /* Returns whether a listing may end with the empty reply, provided that the previous completer has resumed. */
 bool inode_state_may_complete(const struct inode_state *state);
 
-/* Returns whether a stalled thread could complete a listing with older pages (rule 9). */
-bool inode_state_has_late_completer(const struct inode_state *state);
+/* Returns whether the kernel cannot reset its cache before `thread` has applied the empty reply (rule 9). */
+bool inode_state_is_safe_end(const struct inode_state *state, uint32_t thread);
 
 /* Returns whether the kernel has the size `bytes` once it has applied the last unchecked reply. */
 bool inode_state_has_size(const struct inode_state *state, uint64_t bytes);

@@ -88,6 +88,8 @@ static struct cached_inode *update_attr(struct meta_cache *cache, const struct m
     bool is_cacheable = is_newest(cache, sent, attr->id) && attr->leased;
     uint64_t *overtaken = overtaken_at(cache, attr->id);
     *overtaken = sent->number > *overtaken ? sent->number - 1 : *overtaken;
+    if (!is_cacheable && !sent->omits_attrs)
+        meta_cache_drop_listing(lru_table_find(&cache->dirs, attr->id));
     if (is_cacheable) {
         inode = inode ? inode : add_inode(cache, attr);
         if (inode) {
@@ -413,7 +415,8 @@ static void apply_page(struct meta_cache *cache, const struct meta_cache_request
         drop_dir(cache, dir);
         return;
     }
-    meta_cache_fill_listing(dir, sent->cookie, reply);
+    if (is_listable(cache, sent->dir))
+        meta_cache_fill_listing(dir, sent->cookie, reply);
     meta_cache_prefetch_on_page(cache, dir, sent, reply);
     meta_cache_account_dir(cache, dir);
 }
@@ -597,7 +600,7 @@ bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request
     if (request->op == KV_OP_READ)
         return meta_cache_serve_read(cache, request, thread, ret_reply);
     if (request->op == KV_OP_READDIR)
-        return meta_cache_serve_listing(cache, request, ret_reply);
+        return is_listable(cache, request->inode.id) && meta_cache_serve_listing(cache, request, ret_reply);
     return request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME &&
            serve_lookup(cache, &request->inode, ret_reply);
 }

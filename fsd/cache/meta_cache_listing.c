@@ -1,6 +1,8 @@
 /* Caches the entries of the directories whose listings the kernel may not cache (rule 9 in inode_state.h). */
 #include "fsd/cache/meta_cache_internal.h"
 
+enum { ENTRIES_MAX = 1 << 17 };
+
 struct listed_entry {
     uint64_t cookie, id;
     uint32_t mode, name_at, name_len;
@@ -63,8 +65,7 @@ void meta_cache_fill_listing(struct cached_dir *dir, uint64_t cookie, const stru
                                             (uint32_t)listing->names.len, (uint32_t)entry->name.len};
         if (entry->cookie <= end)
             continue;
-        if (count_of(listing) == 2 * META_CACHE_LISTED_MAX ||
-            buf_append(&listing->entries, &listed, sizeof listed) < 0 ||
+        if (count_of(listing) == ENTRIES_MAX || buf_append(&listing->entries, &listed, sizeof listed) < 0 ||
             buf_append(&listing->names, entry->name.data, entry->name.len) < 0) {
             meta_cache_drop_listing(dir);
             return;

@@ -70,11 +70,31 @@ static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct
     }
 }
 
+/* A thread stays runnable from its reply until it has applied that reply. */
+static bool has_completer_resumed(const struct inode_state *state)
+{
+    uint64_t ticks = 0;
+    char letter = proc_stat_read((pid_t)state->completer, &ticks);
+    if (!letter)
+        return inode_probe_thread_state((pid_t)state->completer) == 'X';
+    return letter != 'R' || (uint32_t)ticks - state->completer_ticks >= PROC_STAT_PROGRESS_TICKS;
+}
+
+bool attr_barrier_poll_completer(struct attr_barrier *barrier, uint64_t id)
+{
+    struct inode_state *state = lookup_counts_state(&barrier->fs->inodes, id);
+    if (state && state->completer && has_completer_resumed(state))
+        inode_state_step(state, &(struct inode_event){.kind = INODE_COMPLETER_RESUMED});
+    return !state || !state->completer;
+}
+
 void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct inode_event *event)
 {
     struct inode_state *state = lookup_counts_state(&barrier->fs->inodes, id);
     if (!state)
         return;
+    if (event->kind == INODE_FETCHED && state->has_completed)
+        attr_barrier_poll_completer(barrier, id);
     bool was_dropping = state->contents == PART_DROPPING;
     uint64_t old_version = state->version, old_bytes = state->bytes;
     unsigned results = inode_state_step(state, event);
@@ -406,26 +426,11 @@ static bool is_behind_read(const struct attr_barrier *barrier, const struct attr
     return read && read != wait && (is_read(wait) || (wait->kind == ATTR_WAIT_INODE && read->parts & INODE_REPLY));
 }
 
-/* A thread stays runnable from its reply until it has applied that reply. */
-bool attr_barrier_has_completer_resumed(const struct inode_state *state)
+/* Returns whether a stalled thread could complete a wrong listing after a drop (rule 9 in inode_state.h). */
+static bool is_behind_completer(struct attr_barrier *barrier, const struct attr_wait *wait)
 {
-    uint64_t ticks = 0;
-    return !state->completer || proc_stat_read((pid_t)state->completer, &ticks) != 'R' ||
-           (uint32_t)ticks - state->completer_ticks >= PROC_STAT_PROGRESS_TICKS;
-}
-
-/* Returns whether two stalled threads could still cache an older listing after a drop (rule 9 in inode_state.h). */
-static bool is_behind_listers(struct attr_barrier *barrier, const struct attr_wait *wait)
-{
-    uint64_t id = wait->attr.id;
-    const struct inode_state *state = attr_barrier_state(barrier, id);
-    if (!(wait->parts & INODE_CONTENTS) || !inode_state_has_late_completer(state))
-        return false;
-    if (attr_barrier_has_completer_resumed(state)) {
-        attr_barrier_note(barrier, id, INODE_COMPLETER_RESUMED);
-        return false;
-    }
-    return state->has_hidden_lister || listers_find_pending(&barrier->fs->listers, id, state->generation) == PAGE_OLD;
+    return wait->parts & INODE_CONTENTS && attr_barrier_state(barrier, wait->attr.id)->has_late_completer &&
+           !attr_barrier_poll_completer(barrier, wait->attr.id);
 }
 
 void attr_barrier_start_workers(struct attr_barrier *barrier)
@@ -436,7 +441,7 @@ void attr_barrier_start_workers(struct attr_barrier *barrier)
             reserved = 1;
         if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
             !attr_barrier_find_worker(barrier, wait) && !is_behind_read(barrier, wait) &&
-            !is_behind_resize(barrier, wait) && !wait->awaits_path && !is_behind_listers(barrier, wait))
+            !is_behind_resize(barrier, wait) && !wait->awaits_path && !is_behind_completer(barrier, wait))
             start_worker(barrier, wait);
     }
 }

@@ -158,7 +158,7 @@ bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id);
 bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id);
 
 /* Returns whether the kernel has applied the directory's last empty READDIR reply. */
-bool attr_barrier_has_completer_resumed(const struct inode_state *state);
+bool attr_barrier_poll_completer(struct attr_barrier *barrier, uint64_t id);
 
 /* Replies and returns true if the request is one of a worker's, and needs no reply from the store. */
 bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req, uint64_t ino);

@@ -6,7 +6,8 @@
 
 struct kernel_request;
 
-/* Replies to a READDIR beyond the last entry of the directory, once its stale pages are gone. */
-void listing_end_reply(struct kernel_request *req, uint64_t id);
+/* Replies to a READDIR beyond the last entry of the directory, once its stale pages are gone. `generation` is the
+ * directory's at the time of the request. */
+void listing_end_reply(struct kernel_request *req, uint64_t id, uint32_t generation);
 
 #endif

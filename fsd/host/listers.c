@@ -2,6 +2,7 @@
 
 #include "fsd/host/inode_probe.h"
 #include "fsd/host/proc_stat.h"
+#include "fsd/host/proc_syscall.h"
 
 enum { SPARE_LISTERS = 64, ALL_DIRS = 0 };
 
@@ -26,11 +27,13 @@ static void remove_at(struct listers *listers, size_t index)
     *lister_at(listers, index) = *lister_at(listers, count_of(listers));
 }
 
-/* A thread that /proc hides counts as stalled until it exits. */
+/* A thread can also sleep between two entries, in a page fault. Unless /proc rules that out, only its exit counts. */
 static bool may_add_page(struct lister *lister)
 {
-    return !lister->has_reply || proc_stat_is_stalled(lister->thread, &lister->goal_ticks) ||
-           inode_probe_thread_state(lister->thread) < 0;
+    if (!lister->has_reply || proc_stat_is_stalled(lister->thread, &lister->goal_ticks))
+        return true;
+    int state = inode_probe_thread_state(lister->thread);
+    return state < 0 || (state == 'S' && proc_syscall_classify(lister->thread) != PROC_SYSCALL_OTHER);
 }
 
 void listers_close(struct listers *listers) { buf_close(&listers->threads); }

@@ -21,6 +21,7 @@ void listers_close(struct listers *listers);
 int listers_on_request(struct listers *listers, int thread, uint64_t dir, uint32_t generation);
 void listers_on_reply(struct listers *listers, int thread, bool has_entries);
 
+/* Also removes the threads of this directory that have resumed. */
 enum pending_page listers_find_pending(struct listers *listers, uint64_t dir, uint32_t generation);
 
 #endif

@@ -26,11 +26,22 @@ static bool read_call(int thread, struct syscall_info *ret_call)
 /* Detects a 32-bit program on a 64-bit kernel, whose system calls have different numbers. */
 static bool is_compat(const struct syscall_info *call) { return sizeof(long) > 4 && call->stack <= UINT32_MAX; }
 
+static bool may_be_getdents(const struct syscall_info *call)
+{
+#ifdef SYS_getdents
+    if (call->number == SYS_getdents)
+        return true;
+#endif
+    return call->number == SYS_getdents64 || is_compat(call);
+}
+
 enum proc_syscall_kind proc_syscall_classify(int thread)
 {
     struct syscall_info call = {0};
     if (!read_call(thread, &call))
         return call.running ? PROC_SYSCALL_RUNNING : PROC_SYSCALL_UNKNOWN;
+    if (may_be_getdents(&call))
+        return PROC_SYSCALL_GETDENTS;
     bool mounts = !is_compat(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
     return mounts ? PROC_SYSCALL_MOUNT : PROC_SYSCALL_OTHER;
 }

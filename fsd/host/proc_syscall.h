@@ -5,11 +5,12 @@
 enum proc_syscall_kind {
     PROC_SYSCALL_RUNNING, /* the thread has not blocked yet, so /proc shows no system call */
     PROC_SYSCALL_MOUNT,
+    PROC_SYSCALL_GETDENTS, /* or any call of a 32-bit program */
     PROC_SYSCALL_OTHER,
     PROC_SYSCALL_UNKNOWN, /* the thread is not visible in /proc, or its system call may not be read */
 };
 
-/* Determines whether the thread is mounting a file system. Does not wait for the thread to block. */
+/* Does not wait for the thread to block. */
 enum proc_syscall_kind proc_syscall_classify(int thread);
 
 #endif

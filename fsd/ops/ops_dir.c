@@ -95,16 +95,18 @@ static void record_listing(const struct fs_call *call)
         kernel_notify_attrs(call->fs->conn, ino_of_id(call->id));
 }
 
-static int record_request(const struct fs_call *call)
+static int record_request(struct fs_call *call)
 {
     struct fs *fs = call->fs;
     pid_t thread = call->req->caller.pid;
     record_listing(call);
-    attr_barrier_record(fs->barrier, call->id,
-                        &(struct inode_event){INODE_LISTING_REQUESTED, .thread = (uint32_t)thread});
+    attr_barrier_record(
+        fs->barrier, call->id,
+        &(struct inode_event){INODE_LISTING_REQUESTED, .thread = (uint32_t)thread, .start = call->offset});
     const struct inode_state *state = attr_barrier_state(fs->barrier, call->id);
-    if (!call->offset && state->has_hidden_lister && !inode_state_may_complete(state))
+    if (!call->offset && !inode_state_may_complete(state))
         meta_cache_keep_listing(&fs->meta_cache, call->id);
+    call->version = state->generation;
     return listers_on_request(&fs->listers, thread, call->id, state->generation);
 }
 
@@ -124,7 +126,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     }
     if (is_last) {
         contended_dirs_on_end(fs, call->id, call->offset > COOKIE_DOT_DOT ? call->offset : 0);
-        listing_end_reply(call->req, call->id);
+        listing_end_reply(call->req, call->id, (uint32_t)call->version);
         return NULL;
     }
     struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->req->opcode == FUSE_READDIRPLUS,

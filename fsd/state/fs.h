@@ -71,7 +71,7 @@ struct fs_call {
     uint64_t offset;       /* readdir: the position; write: the offset that the kernel sent */
     size_t size;           /* the size of the buffer to fill, or the number of bytes written */
     uint64_t recall_count; /* fs.recall_count when the request was sent */
-    uint64_t version;      /* a write: the newest known version of the inode at that time */
+    uint64_t version;      /* a write: the newest known version of the inode at that time; readdir: its generation */
     uint64_t retry_end_ms; /* a paged read: the loop time until which it may be repeated, or 0 at first */
     struct meta_cache_request sent;
     bool may_return_inode; /* the call is counted in `generation` (inuse_replies.h) */

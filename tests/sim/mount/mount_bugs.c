@@ -49,8 +49,7 @@ void __wrap_writeback_add_condition(const struct fs *fs, struct kv_request *requ
 
 static bool is_ignored(const struct inode_event *event)
 {
-    return (run_has_bug(BUG_OLD_DIR_REPLY) && event->kind == INODE_NAME_CHANGED) ||
-           (run_has_bug(BUG_OVERTAKEN_LISTING) && event->kind == INODE_LISTING_REQUESTED);
+    return run_has_bug(BUG_OLD_DIR_REPLY) && event->kind == INODE_NAME_CHANGED;
 }
 
 /* Returns whether the bug leaves contents alone that this event has marked as stale. */
@@ -74,12 +73,14 @@ unsigned __wrap_inode_state_step(struct inode_state *state, const struct inode_e
         state->reply = REPLY_APPLIED;
     if (run_has_bug(BUG_LATE_WRITE) && event->kind == INODE_WRITTEN)
         state->reply = REPLY_APPLIED;
+    if (run_has_bug(BUG_OVERTAKEN_LISTING))
+        state->has_partial_listing = false;
     if (run_has_bug(BUG_SECOND_LISTING) && event->kind == INODE_LISTING_REQUESTED)
         state->has_mixed_listing = false;
     if (run_has_bug(BUG_SECOND_END) && event->kind == INODE_LISTING_COMPLETED)
         state->completer = 0;
     if (run_has_bug(BUG_EARLY_DROP) && event->kind == INODE_LISTING_COMPLETED)
-        state->completions = 1;
+        state->has_late_completer = false;
     if (run_has_bug(BUG_HIDDEN_LISTER))
         state->has_hidden_lister = false;
     return results;

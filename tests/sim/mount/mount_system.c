@@ -5,6 +5,7 @@
 #include "fsd/host/mountpoint.h"
 #include "fsd/host/proc_stack.h"
 #include "fsd/host/proc_stat.h"
+#include "fsd/host/proc_syscall.h"
 #include "fsd/leases/watchdog.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/busy_poll.h"
@@ -29,6 +30,13 @@ enum proc_stack_call __wrap_proc_stack_classify(pid_t thread)
     if (!thread || !fiber_self()->host->is_privileged)
         return PROC_STACK_UNREADABLE;
     return fiber_find((uint32_t)thread)->is_in_path_walk ? PROC_STACK_PATH_WALK : PROC_STACK_LOCKED_DIR;
+}
+
+WRAP(proc_syscall_classify);
+
+enum proc_syscall_kind __wrap_proc_syscall_classify(int thread)
+{
+    return thread && fiber_find((uint32_t)thread)->is_listing ? PROC_SYSCALL_GETDENTS : PROC_SYSCALL_OTHER;
 }
 
 WRAP(proc_stat_read);

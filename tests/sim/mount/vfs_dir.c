@@ -97,6 +97,7 @@ static int read_daemon(struct vfs_file *file, struct vfs_listing *listing)
         const struct fuse_dirent *dirent = (const void *)(is_plus ? at + sizeof *found : at);
         struct vfs_dirent entry = {.id = dirent->ino, .cookie = dirent->off};
         snprintf(entry.name, sizeof entry.name, "%.*s", (int)dirent->namelen, dirent->name);
+        fiber_yield("cache an entry");
         cache_entry(&dir->cache, end_of(listing), &entry);
         add_entry(listing, &entry);
         if (is_plus && found->nodeid)

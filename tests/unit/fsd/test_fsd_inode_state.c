@@ -194,7 +194,7 @@ static void listing_that_overlaps_a_change_is_dropped_first(void **state)
     assert_int_not_equal(inode.generation, generation);
     STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
     assert_false(inode_state_may_complete(&inode));
-    STEP(INODE_OLD_PAGES_ADDED);
+    STEP(INODE_OLD_LISTERS_RESUMED);
     assert_false(inode_state_may_complete(&inode));
     STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
     assert_true(inode_state_may_complete(&inode));
@@ -226,15 +226,19 @@ static void notifier_repairs_no_listing_beside_a_late_completer(void **state)
     (void)state;
     start(S_IFDIR);
     list(READER, false);
-    list(WRITER, true);
+    list(WRITER, false);
     change_elsewhere(0);
     fetch(READER);
     STEP(INODE_DROP_QUEUED);
     STEP(INODE_DROP_DONE);
     assert_stale(INODE_CONTENTS);
-    assert_true(inode_state_has_late_completer(&inode));
+    assert_true(inode.has_late_completer);
     STEP(INODE_COMPLETER_RESUMED);
-    assert_false(inode_state_has_late_completer(&inode));
+    STEP(INODE_OLD_LISTERS_RESUMED);
+    STEP(INODE_REPAIRED, .parts = INODE_CONTENTS);
+    fetch(READER);
+    list(READER, false);
+    assert_false(inode.has_late_completer);
 }
 
 static void hidden_thread_completes_only_the_first_listing(void **state)
