@@ -10,6 +10,7 @@
 #include "kvcore/client/client.h"
 
 #include <inttypes.h>
+#include <unistd.h>
 
 #define CONNECTED "connected" /* a gauge, which .kvfs/stats shows as yes or no */
 
@@ -99,6 +100,7 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
     bool is_connected = backend_connected(fs->backend);
     fields_identity(fields, "store", fs->backend->shared ? "server" : "embedded", "The kind of store that is mounted.");
     fields_gauge(fields, CONNECTED, is_connected, "1 if the mount is connected to its store, otherwise 0.");
+    fields_number(fields, "pid", (uint64_t)getpid());
     add_calls(fs->meter, fields);
     add_traffic(fs, fields);
     /* Not a metric, because it is only as recent as the last read of .kvfs/stats. The replica exports its own lag. */
