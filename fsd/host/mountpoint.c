@@ -6,11 +6,15 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mount.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
+#include <sys/sysmacros.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 void mountpoint_open(const char *path, const char *name)
@@ -51,11 +55,44 @@ static bool is_empty(const char *path)
 }
 
 /* Returns whether the mount's daemon is still running. Uses statvfs(3), because stat(2) may be served from the
- * cache. */
+ * cache. Waits for a daemon that is stopped or restarting; ECONNABORTED means that it has died meanwhile. */
 static bool is_alive(const char *path)
 {
     struct statvfs info;
-    return statvfs(path, &info) == 0 || errno != ENOTCONN;
+    return statvfs(path, &info) == 0 || (errno != ENOTCONN && errno != ECONNABORTED);
+}
+
+/* Returns whether `link` leads to a kvfs that is mounted at `real`, and not to a file system that covers it. */
+static bool is_kvfs(const char *link, const char *real)
+{
+    char listed[32], opened[32];
+    uint64_t device = mountinfo_stat_device(link);
+    snprintf(opened, sizeof opened, "%u:%u", major(device), minor(device));
+    return mountinfo_current_device(real, listed, sizeof listed) && strcmp(listed, opened) == 0;
+}
+
+static bool detach_as_user(char *path)
+{
+    char *const argv[] = {"fusermount3", "-u", "-q", "-z", "--", path, NULL};
+    pid_t child;
+    int status;
+    return posix_spawnp(&child, argv[0], NULL, NULL, argv, environ) == 0 && waitpid(child, &status, 0) == child &&
+           status == 0;
+}
+
+/* The descriptor pins the mount, so root cannot detach one that a concurrent kvfs has just put in its place. */
+bool mountpoint_detach_dead(const char *path)
+{
+    char link[32], real[PATH_MAX] = "";
+    int fd = open(path, O_PATH | O_CLOEXEC);
+    if (fd < 0)
+        return false;
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    bool detached = false;
+    if (readlink(link, real, sizeof real - 1) > 0 && is_kvfs(link, real) && !is_alive(link))
+        detached = umount2(link, MNT_DETACH) == 0 || (errno == EPERM && is_kvfs(link, real) && detach_as_user(real));
+    close(fd);
+    return detached;
 }
 
 int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg)

@@ -12,6 +12,10 @@
  * from resolving the path. */
 int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg);
 
+/* Lazily unmounts a kvfs at `path` whose FUSE connection has ended, and returns whether it did. Leaves a live mount and
+ * any other file system in place. */
+bool mountpoint_detach_dead(const char *path);
+
 /* Opens and closes the file `name` below the mount point. Ignores errors. */
 void mountpoint_open(const char *path, const char *name);
 

@@ -96,6 +96,18 @@ daemon_of() {
     return 0
 }
 
+# kill_mount DIR: kills all processes of the mount, as when its host or container dies, and waits until they have exited.
+kill_mount() {
+    local pid pids
+    pid=$(daemon_of "$1")
+    mapfile -t pids < <(pgrep -P "$pid")
+    kill -KILL "${pids[@]}" "$pid"
+    for pid in "${pids[@]}" "$pid"; do wait_until all_threads_ended "$pid" || return; done
+}
+
+# The main thread can be a zombie while other threads still keep the descriptors open.
+all_threads_ended() { process_ended "$1" && ! grep -qsE '^Threads:\s([2-9]|..)' "/proc/$1/status"; }
+
 # waits_for_mount PID: succeeds if the process is blocked in a FUSE request.
 waits_for_mount() { grep -q 'fuse\|request_wait' "/proc/$1/wchan"; }
 
@@ -158,7 +170,7 @@ mount_kvfs() {
     local store=$1 dir=$2
     shift 2
     needs_mount
-    [ -d "$dir" ] || mkdir -p "$dir"
+    [ -d "$dir" ] || is_mounted "$dir" || mkdir -p "$dir"
     [[ -z ${KV_MOUNT_OPTIONS:-} || $store != kv*://* ]] || set -- -o "$KV_MOUNT_OPTIONS" "$@"
     # shellcheck disable=SC2086 # the prefix is a command with arguments
     if ! timeout 20 ${KV_MOUNT_PREFIX:-} "$KV_BIN/kvfs" "$@" "$store" "$dir" >"$T/kvfs.log" 2>&1 </dev/null 3>&-; then

@@ -495,6 +495,17 @@ END
     is part cat "$T"/kvfs-unwritten-*
 }
 
+@test "the same command replaces a dead mount" {
+    is_long
+    mount_redis
+    seed <<<'set key value'
+    kill_mount "$M"
+    cd /
+    mount_redis
+    is value cat key
+    [ "$(mounts_below "$T")" = "$M" ]
+}
+
 @test "a mount waits for a server that is down at the start" {
     is_long
     start_redis a

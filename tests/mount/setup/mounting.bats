@@ -188,7 +188,6 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     kill -KILL "$pid"
     wait_until process_ended "$pid"
     wait_until fails cat "$M/cached" # otherwise the kernel would serve the cached file forever
-    exits 1 'whose daemon has exited.*umount' kvfs "$T/data" "$M"
     fusermount3 -u "$M"
     mount_kvfs "$T/data" "$M"
     echo v >"$M/file"
