@@ -70,6 +70,8 @@ void kernel_dispatch_run(struct kernel_request *req, const struct fuse_in_header
 
 /* Returns the opcode, which is then below KERNEL_OPCODES, or 0 if the opcode is unknown. */
 uint32_t kernel_dispatch_index(uint32_t opcode);
+/* Returns whether the request modifies the file system. */
+bool kernel_dispatch_is_write(uint32_t opcode);
 /* Returns the name of an opcode, such as "lookup", or "other". */
 const char *kernel_dispatch_name(uint32_t opcode);
 

@@ -1,0 +1,180 @@
+#include "fsd/keeper/slots.h"
+
+#include "fsd/fuse/kernel_dispatch.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <sys/param.h>
+
+enum { CHUNK_SLOTS = JOURNAL_CHUNK_BYTES / SLOT_BYTES, INTERRUPT_BIT = 1 };
+
+static_assert(sizeof(struct slot) == SLOT_BYTES, "the size is part of the format");
+
+static struct slot *slot_at(const struct journal *journal, uint32_t number)
+{
+    return &journal->slots[(number - 1) / CHUNK_SLOTS][(number - 1) % CHUNK_SLOTS];
+}
+
+static void link_free_slots(struct journal *journal, uint32_t after)
+{
+    journal->first_free = 0;
+    for (uint32_t number = journal->slot_count; number > after; number--) {
+        if (slot_at(journal, number)->is_used)
+            continue;
+        slot_at(journal, number)->next_free = journal->first_free;
+        journal->first_free = number;
+    }
+}
+
+static bool map_next_chunk(struct journal *journal)
+{
+    uint32_t index = journal->slot_count / CHUNK_SLOTS;
+    struct slot *chunk = journal_map_chunk(journal, JOURNAL_SLOT_STREAM, index);
+    if (!chunk)
+        return false;
+    journal->slots[index] = chunk;
+    journal->slot_count += CHUNK_SLOTS;
+    return true;
+}
+
+void slots_load(struct journal *journal)
+{
+    while (journal->slot_count / CHUNK_SLOTS < journal->header->slot_chunks && map_next_chunk(journal))
+        continue;
+    link_free_slots(journal, 0);
+}
+
+struct slot *slots_next(const struct journal *journal, uint32_t *number)
+{
+    while (*number < journal->slot_count)
+        if (slot_at(journal, ++*number)->is_used)
+            return slot_at(journal, *number);
+    return NULL;
+}
+
+static uint32_t fill_slot(struct journal *journal, const struct fuse_in_header *message)
+{
+    if (!journal->first_free) {
+        if (journal_is_broken(journal) || !map_next_chunk(journal))
+            return 0;
+        journal->header->slot_chunks = journal->slot_count / CHUNK_SLOTS;
+        link_free_slots(journal, journal->slot_count - CHUNK_SLOTS);
+    }
+    uint32_t number = journal->first_free;
+    struct slot *slot = slot_at(journal, number);
+    size_t len = kernel_dispatch_is_write(message->opcode) ? 0 : message->len - sizeof *message;
+    len = MIN(len, sizeof slot->body - 1);
+    journal->first_free = slot->next_free;
+    slot->faults = 0;
+    slot->message = *message;
+    *(char *)mempcpy(slot->body, message + 1, len) = '\0';
+    atomic_store_explicit(&slot->is_used, true, memory_order_release);
+    return number;
+}
+
+static void append_forget(struct journal *journal, uint64_t ino, uint64_t lookups)
+{
+    journal_append(journal, (struct journal_record){JOURNAL_FORGET, .ino = ino, .value = lookups}, (struct bytes){0});
+}
+
+static void append_forgets(struct journal *journal, const struct fuse_in_header *message)
+{
+    const struct fuse_forget_in *single = (const void *)(message + 1);
+    const struct fuse_batch_forget_in *batch = (const void *)(message + 1);
+    const struct fuse_forget_one *inodes = (const void *)(batch + 1);
+    if (message->opcode == FUSE_FORGET)
+        append_forget(journal, message->nodeid, single->nlookup);
+    for (uint32_t i = 0; message->opcode == FUSE_BATCH_FORGET && i < batch->count; i++)
+        append_forget(journal, inodes[i].nodeid, inodes[i].nlookup);
+}
+
+/* An interrupt needs no record, because slots_recover makes the kernel repeat it. */
+uint32_t slots_accept(struct journal *journal, const struct fuse_in_header *message)
+{
+    journal_begin(journal, message->unique);
+    append_forgets(journal, message);
+    uint32_t number = kernel_dispatch_needs_reply(message->opcode) ? fill_slot(journal, message) : 0;
+    journal_step(journal);
+    atomic_store_explicit(&journal->header->accepted_unique, message->unique, memory_order_release);
+    journal_end(journal, true);
+    return number;
+}
+
+void slots_free(struct journal *journal, uint32_t number)
+{
+    if (!number)
+        return;
+    struct slot *slot = slot_at(journal, number);
+    atomic_store_explicit(&slot->is_used, false, memory_order_release);
+    slot->next_free = journal->first_free;
+    journal->first_free = number;
+    journal_step(journal);
+}
+
+/* --- without a daemon --- */
+
+/* EAGAIN in reply to an interrupt makes the kernel send that interrupt again, if there was one. It fails with ENOENT
+ * exactly if the request is no longer pending. */
+static bool is_pending(struct kernel_conn *conn, uint64_t unique)
+{
+    struct fuse_out_header probe = {.error = -EAGAIN, .unique = unique | INTERRUPT_BIT};
+    return kernel_conn_send(conn, &(struct iovec){&probe, sizeof probe}, 1) != -ENOENT;
+}
+
+static bool has_slot(const struct journal *journal, uint64_t unique)
+{
+    const struct slot *slot;
+    for (uint32_t number = 0; (slot = slots_next(journal, &number));)
+        if (slot->message.unique == unique)
+            return true;
+    return false;
+}
+
+void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fault)
+{
+    struct journal_header *header = journal->header;
+    uint64_t unique = journal->message->unique, undo_unique = header->undo_unique;
+    bool is_accepted = !unique || unique == header->accepted_unique;
+    struct slot *slot;
+    journal->tail_offset = 0; /* the daemon may have freed that chunk */
+    slots_load(journal);
+    if (undo_unique && has_slot(journal, undo_unique))
+        journal_end(journal, !is_pending(conn, undo_unique));
+    else if (undo_unique)
+        journal_end(journal, is_accepted);
+    if (!is_accepted && !has_slot(journal, unique))
+        slots_accept(journal, journal->message);
+    header->accepted_unique = unique;
+    for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
+        if (!is_pending(conn, slot->message.unique))
+            slots_free(journal, number);
+        else if (is_fault && slot->faults < SLOT_FAULTS_MAX)
+            slot->faults++;
+    }
+}
+
+/* ESTALE makes the kernel repeat a path walk, whereas another error would reach the program. */
+unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn)
+{
+    const struct slot *slot;
+    unsigned count = 0;
+    for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
+        uint32_t opcode = slot->message.opcode;
+        if (opcode == FUSE_SETLK || opcode == FUSE_SETLKW || opcode == FUSE_GETLK || opcode == FUSE_FLUSH ||
+            opcode == FUSE_RELEASE)
+            continue;
+        kernel_conn_reject(conn, slot->message.unique, opcode == FUSE_LOOKUP ? ESTALE : EIO);
+        slots_free(journal, number);
+        count++;
+    }
+    return count;
+}
+
+void slots_fail_all(struct journal *journal, struct kernel_conn *conn, int error)
+{
+    const struct slot *slot;
+    for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
+        kernel_conn_reject(conn, slot->message.unique, error);
+        slots_free(journal, number);
+    }
+}

@@ -1,0 +1,42 @@
+/* Keeps each FUSE request in the journal from its read(2) until its reply, because the kernel delivers it only once.
+ *
+ *   device ──> journal.message ──┬──> a slot ──> the reply's records, the reply ──> the slot is free
+ *                                └──> FORGET records
+ *
+ * A daemon can die between any two of these steps. slots_recover then completes or undoes the step.
+ */
+#ifndef KV_FSD_KEEPER_SLOTS_H
+#define KV_FSD_KEEPER_SLOTS_H
+
+#include "fsd/keeper/journal.h"
+
+enum { SLOT_BYTES = 512, SLOT_FAULTS_MAX = 3 };
+
+struct slot {
+    _Atomic uint16_t is_used;
+    uint16_t faults; /* how many daemons have crashed while the request was pending */
+    uint32_t next_free;
+    struct fuse_in_header message;
+    char body[SLOT_BYTES - 8 - sizeof(struct fuse_in_header)]; /* truncated, with a null byte; none for a write */
+};
+
+/* Records a message that has been read. Returns its slot's number, or 0 if it needs no reply or no slot is left. */
+uint32_t slots_accept(struct journal *journal, const struct fuse_in_header *message);
+/* Call this after the reply. Ignores the number 0. */
+void slots_free(struct journal *journal, uint32_t number);
+
+/* Maps the slots that another process has used. */
+void slots_load(struct journal *journal);
+/* Advances *number, which starts at 0, to the next slot in use. Returns NULL after the last. */
+struct slot *slots_next(const struct journal *journal, uint32_t *number);
+
+/* Call this when the daemon's loop has ended. Afterwards the slots hold exactly the requests without a reply, and the
+ * kernel repeats their interrupts. `is_fault` means that a request may have caused the end. May be repeated. */
+void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fault);
+/* Fails the requests for which a thread of a dead daemon may be waiting, and returns their number. Locks, FLUSH and
+ * RELEASE stay. Call slots_recover first. */
+unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn);
+/* Fails every request with the errno, when the mount ends. */
+void slots_fail_all(struct journal *journal, struct kernel_conn *conn, int error);
+
+#endif
