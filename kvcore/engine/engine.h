@@ -81,6 +81,7 @@ struct engine {
     uint64_t disk_rejections; /* writes rejected because the disk is full or has failed */
     struct disk *disk;        /* NULL if nothing is written to disk */
     bool borrows_disk, rejects_cluster_copy;
+    bool defers_orphans;      /* loading releases no unlinked inode before the loop runs */
     struct aof_writer writer; /* valid if has_writer */
     struct aof *pool_aof;     /* the log while the thread pool opens or closes it */
     struct reservations reservations;

@@ -104,6 +104,7 @@ static void add_mount(json_t *status, const json_t *client, const char *node, do
     json_t *first = row_text(client, "mount")[0] ? row_find(mounts, "client", row_text(client, "mount")) : NULL;
     json_t *row = append_client(status, "mounts", client,
                                 "client address user session state idle_s leases locks recall_ms blocking", node, rate);
+    row_set_integer(row, "restarts", row_number(client, "restarts") > 0 ? row_number(client, "restarts") : NAN);
     if (!first || !row || row_is(first, "node", node))
         return;
     for (size_t i = 0; i < sizeof sums / sizeof sums[0]; i++) {

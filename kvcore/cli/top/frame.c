@@ -58,10 +58,15 @@ static const struct table_column operation_columns[] = {
     {0},
 };
 static const struct table_column mount_columns[] = {
-    {"MOUNT", "client", CELL_TEXT, 0},   {"ADDRESS", "address", CELL_TEXT, 2},
-    {"NODE", "node", CELL_TEXT, 5},      {"STATE", "state", CELL_STATE, 4},
-    {"LEASES", "leases", CELL_COUNT, 3}, {"REQ/S", "requests_per_s", CELL_COUNT, 6},
-    {"RECALL", "recall_ms", CELL_MS, 1}, {0},
+    {"MOUNT", "client", CELL_TEXT, 0},
+    {"ADDRESS", "address", CELL_TEXT, 2},
+    {"NODE", "node", CELL_TEXT, 5},
+    {"STATE", "state", CELL_STATE, 4},
+    {"LEASES", "leases", CELL_COUNT, 3},
+    {"REQ/S", "requests_per_s", CELL_COUNT, 6},
+    {"RECALL", "recall_ms", CELL_MS, 1},
+    {"RESTARTS", "restarts", CELL_COUNT, 3},
+    {0},
 };
 static const struct table_column slowlog_columns[] = {
     {"TIME", "time_ms", CELL_CLOCK, 0},    {"SLOW REQUEST", "operation", CELL_TEXT, 0},

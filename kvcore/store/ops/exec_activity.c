@@ -33,19 +33,19 @@ int exec_PREFIXES(struct exec *exec)
     return fields_finish_rows(&fields, exec->reply);
 }
 
-/* Returns the duration in the feature `cache-lease=MS`, or 0 for another or an invalid feature. */
-static uint32_t parse_cache_lease(struct bytes feature)
+/* Returns the number that follows `name` in a feature, or 0 for another feature or a number out of range. */
+static uint32_t parse_feature(struct bytes feature, const char *name, uint32_t min, uint32_t max)
 {
-    const struct bytes prefix = bytes_of("cache-lease=");
-    uint32_t ms = 0;
+    const struct bytes prefix = bytes_of(name);
+    uint64_t number = 0;
     if (feature.len < prefix.len || memcmp(feature.data, prefix.data, prefix.len) != 0)
         return 0;
     for (size_t i = prefix.len; i < feature.len; i++) {
-        if (feature.data[i] < '0' || feature.data[i] > '9' || ms > LEASE_MS_MAX)
+        if (feature.data[i] < '0' || feature.data[i] > '9' || number > max)
             return 0;
-        ms = 10 * ms + (uint32_t)(feature.data[i] - '0');
+        number = 10 * number + (uint64_t)(feature.data[i] - '0');
     }
-    return ms >= LEASE_MS_MIN && ms <= LEASE_MS_MAX ? ms : 0;
+    return number >= min && number <= max ? (uint32_t)number : 0;
 }
 
 /* A client never lengthens its cache lease, so a new primary that lacks the record only waits longer. */
@@ -65,7 +65,10 @@ static void accept_cache_lease(struct exec *exec, uint32_t ms)
 
 int exec_SUPPORTS(struct exec *exec)
 {
-    accept_cache_lease(exec, parse_cache_lease(exec->request->name));
+    uint32_t restarts = parse_feature(exec->request->name, "restarts=", 1, UINT32_MAX);
+    if (restarts)
+        exec->session->restarts = restarts;
+    accept_cache_lease(exec, parse_feature(exec->request->name, "cache-lease=", LEASE_MS_MIN, LEASE_MS_MAX));
     exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
     exec->session->supports_logged |= bytes_equal(exec->request->name, bytes_of("logged"));
     exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));

@@ -577,6 +577,7 @@ int exec_CLIENTS(struct exec *exec)
         fields_number(&fields, "recall_ms", recall_age_ms(client, now_ms));
         fields_text(&fields, "mount", "%s", session->mount);
         fields_text(&fields, "supports", "%s", session->supports_spread ? "spread" : "");
+        fields_number(&fields, "restarts", session->restarts);
         for (const struct store_info_source *source = exec->store->info_sources; source; source = source->next)
             if (source->describe_session)
                 source->describe_session(session, &fields);

@@ -94,6 +94,7 @@ struct session {
     char mount[MOUNT_LABEL_BYTES]; /* HOST:MOUNTPOINT if the client has sent `mounted`; otherwise "" */
     bool supports_spread;          /* the client has sent `supports "spread"` */
     bool supports_logged;          /* likewise for "logged" */
+    uint32_t restarts;             /* from `supports "restarts=N"` */
     uint64_t requests;             /* requests executed by this node */
     int64_t started_ms, last_recv_ms;
     struct open_report open_report;
