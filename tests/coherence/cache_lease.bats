@@ -26,7 +26,8 @@ stop() {
 
 resume() { [ ${#STOPPED[@]} -eq 0 ] || kill -CONT "${STOPPED[@]}"; }
 
-stop_host() { stop "$(daemon_of "$M")" "$(pgrep -P "$(daemon_of "$M")" -x kvguard)"; }
+# shellcheck disable=SC2046 # one argument for each pid
+stop_host() { stop $(pids_of_mount "$M"); }
 
 start_store() {
     start_node a --lease "${LEASE:-1h}"

@@ -31,9 +31,7 @@ has_files() {
 @test "large writes survive kill -9 of an embedded store" {
     mount_kvfs "$T/data" "$T/mnt"
     write_files
-    daemon=$(daemon_of "$T/mnt")
-    kill -9 "$daemon"
-    wait_until process_ended "$daemon"
+    kill_mount "$T/mnt"
     start_server --dir "$T/data"
     has_files kv
 }

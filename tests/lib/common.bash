@@ -87,22 +87,36 @@ wait_until() {
     done
 }
 
-# daemon_of DIR: prints the pids of the kvfs processes that serve the mount at DIR.
-daemon_of() {
+# kvfs_processes_of DIR: prints the pid and the parent of each kvfs that has DIR as an argument.
+kvfs_processes_of() {
     local pid
     for pid in $(processes_of "$T"); do
-        tr '\0' '\n' <"/proc/$pid/cmdline" | grep -qxF "$1" && echo "$pid"
+        if grep -qszxF -- "$1" "/proc/$pid/cmdline"; then
+            sed -nE 's/ \((mount\.)?kvfs\) . ([0-9]+) .*/ \2/p' "/proc/$pid/stat" 2>/dev/null || true
+        fi
     done
-    return 0
 }
 
-# kill_mount DIR: kills all processes of the mount, as when its host or container dies, and waits until they have exited.
+# daemon_of DIR: prints the pid of the process that serves the mount at DIR. Its keeper restarts it after a kill.
+daemon_of() { kvfs_processes_of "$1" | awk '{ all[$1]; parents[$2] } END { for (p in all) if (!(p in parents)) print p }'; }
+
+# keeper_of DIR: prints the pid of the mount's keeper, or of its daemon if it has none.
+keeper_of() { kvfs_processes_of "$1" | awk '{ parent[$1] = $2 } END { for (p in parent) if (!(parent[p] in parent)) print p }'; }
+
+# pids_of_mount DIR: prints the pids of the keeper and then of its children. Stopping them all simulates a paused host.
+pids_of_mount() {
+    local keeper
+    keeper=$(keeper_of "$1")
+    echo "$keeper"
+    pgrep -P "$keeper" || true
+}
+
+# kill_mount DIR: kills the keeper, which ends the mount, and waits until all its processes have exited.
 kill_mount() {
     local pid pids
-    pid=$(daemon_of "$1")
-    mapfile -t pids < <(pgrep -P "$pid")
-    kill -KILL "${pids[@]}" "$pid"
-    for pid in "${pids[@]}" "$pid"; do wait_until all_threads_ended "$pid" || return; done
+    mapfile -t pids < <(pids_of_mount "$1")
+    kill -KILL "${pids[0]}" || return
+    for pid in "${pids[@]}"; do wait_until all_threads_ended "$pid" || return; done
 }
 
 # The main thread can be a zombie while other threads still keep the descriptors open.

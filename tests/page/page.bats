@@ -137,7 +137,7 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     KV_STORE=kv://$(address_of a)
     export KV_STORE
     mount_with_page mnt "$KV_STORE"
-    browse stopped_mount a "$T/mnt" $!
+    browse stopped_mount a "$T/mnt" "$(daemon_of "$T/mnt")"
 }
 
 @test "the page names a lagging replica" {

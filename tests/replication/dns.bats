@@ -56,7 +56,7 @@ run_sentinel() {
     mkdir "$T/mnt"
     timeout 10 kvfs "kv://$LOST,a.test:${NODE_PORT[a]}" "$T/mnt" 3>&-
     local daemon
-    daemon=$(daemon_of "$T/mnt" | head -n 1)
+    daemon=$(daemon_of "$T/mnt")
     is value inside cat "$T/mnt/key"
     inside fusermount3 -u "$T/mnt"
     WAIT_S=10 wait_until process_ended "$daemon"

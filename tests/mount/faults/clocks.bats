@@ -59,13 +59,13 @@ shows_nothing() { [ -z "$(timeout 0.5 cat "$T/mnt/file")" ]; }
     with_clock mount_kvfs "kv+unix://$T/network" "$T/mnt"
     is old cat "$T/mnt/file"
     KVFS=$(daemon_of "$T/mnt")
-    STOPPED="$KVFS $(pgrep -P "$KVFS" -x kvguard) $NETWORK"
+    STOPPED="$(pids_of_mount "$T/mnt") $NETWORK"
     kill -STOP $STOPPED
     began=$SECONDS
     kv set file new # returns when the lease has expired
     move_clock 0 $((SECONDS - began))
 
-    kill -CONT "$KVFS" # the network and the watchdog stay stopped
+    kill -CONT "$KVFS" # the network and the keeper stay stopped
     WAIT_S=2 wait_until shows_nothing
     kill -CONT $STOPPED
     is new cat "$T/mnt/file"

@@ -27,9 +27,9 @@ mount_both() {
     touch "$B/$DIR/probe"
     mkdir "$A"
     kvfs -f "${@:2}" "$1" "$A" 2>"$T/one.log" </dev/null 3>&- &
-    MOUNT=$!
-    STOP="kill -STOP $MOUNT" CONT="kill -CONT $MOUNT"
     wait_until is_mounted "$A"
+    MOUNT=$(daemon_of "$A")
+    STOP="kill -STOP $MOUNT" CONT="kill -CONT $MOUNT"
 }
 
 single_node() {

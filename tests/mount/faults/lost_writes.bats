@@ -23,8 +23,8 @@ mount_logged() {
     needs_mount
     mkdir "$M"
     "$KV_BIN/kvfs" -f "$@" "$M" 2>>"$T/kvfs.log" </dev/null 3>&- &
-    MOUNT_PID=$!
     wait_until is_mounted "$M"
+    MOUNT_PID=$(daemon_of "$M")
 }
 
 # The shell abandons the other redirections of a command if a close fails.

@@ -173,22 +173,14 @@ expect_exit_status() {
 }
 
 @test "SIGTERM to kvfs unmounts while the server is stopped and programs are blocked" {
-    local daemon
+    local keeper
     mount_and_stop_server
     start_blocked cat "$M/dir/unseen"
-    daemon=$(kvfs_pid)
-    kill -TERM "$daemon"
-    wait_until process_ended "$daemon"
+    keeper=$(keeper_of "$M")
+    kill -TERM "$keeper"
+    wait_until process_ended "$keeper"
     [ -z "$(mounts_below "$M")" ]
     expect_exit_status 1
-}
-
-# kvfs_pid: prints the pid of this test's only kvfs process.
-kvfs_pid() {
-    local pid
-    for pid in $(processes_of "$T"); do
-        [ "$(readlink "/proc/$pid/exe")" != "$(readlink -f "$KV_BIN/kvfs")" ] || echo "$pid"
-    done
 }
 
 @test "after kill -9 of the server, programs wait for its restart" {
@@ -312,8 +304,9 @@ kvfs_pid() {
     start_server
     mkdir "$M"
     "$KV_BIN/kvfs" -f "$KV_STORE" "$M" >"$T/kvfs.out" 2>&1 3>&- &
-    daemon=$!
+    local keeper=$!
     wait_until mountpoint -q "$M"
+    daemon=$(daemon_of "$M")
     for i in 1 2 3; do echo "$i" >"$M/file$i"; done
     exec 5<"$M/file1" 6<"$M/file2" 7<"$M/file3"
     rm "$M"/file*
@@ -325,7 +318,7 @@ kvfs_pid() {
     wait_until has_read_more "$daemon" "$before"
     exec 6<&- 7<&-
     fusermount3 -u "$M"
-    wait "$daemon"
+    wait "$keeper"
     kill -CONT "$SERVER_PID"
 }
 

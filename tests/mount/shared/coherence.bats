@@ -261,7 +261,7 @@ PY
     wait_until leased
     kill -STOP "$daemon"
     timeout 60 bash -c 'echo new >"$1"' _ "$A/file" || { kill -CONT "$daemon" && return 1; }
-    # The watchdog has invalidated B's kernel cache, so readers now block instead of getting stale data.
+    # The keeper has invalidated B's kernel cache, so readers now block instead of getting stale data.
     shown=$(timeout 1 cat "$B/file" || true) size=$(timeout 1 stat -c %s "$B/file" || true)
     kill -CONT "$daemon"
     is new cat "$B/file" # immediately: the daemon has no stale data either
@@ -314,11 +314,11 @@ block_invalidation() {
     kill -STOP "$SERVER_PID"
 }
 
-# expect_exit_on SIGNAL: sends the signal to A's daemon. The daemon and the blocked program must both exit.
+# expect_exit_on SIGNAL: sends the signal to A's keeper. The daemon and the blocked program must both exit.
 expect_exit_on() {
     local daemon status=0
     daemon=$(daemon_of "$A")
-    kill -"$1" "$daemon"
+    kill -"$1" "$(keeper_of "$A")"
     have_exited() { [ ! -e "/proc/$daemon" ] && process_ended "$PROGRAM"; }
     wait_until have_exited || status=1
     kill -CONT "$(daemon_of "$B")" "$SERVER_PID"

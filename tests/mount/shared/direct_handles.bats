@@ -82,10 +82,9 @@ read_mode() {
     mount_kvfs "$KV_STORE" "$T/a" -o direct_io
     mkdir "$T/b"
     "$KV_BIN/kvfs" -f "$KV_STORE" "$T/b" >"$T/b.log" 2>&1 3>&- &
-    local holder=$!
     wait_until is_mounted "$T/b"
     kv set log one
-    timeout 60 /usr/bin/python3 - "$T" $holder <<'PY'
+    timeout 60 /usr/bin/python3 - "$T" "$(daemon_of "$T/b")" <<'PY'
 import os, signal, sys, threading
 os.chdir(sys.argv[1])
 holder = int(sys.argv[2])

@@ -36,8 +36,8 @@ start_mount() {
     needs_mount
     mkdir "$T/$1"
     "$KV_BIN/kvfs" -f "kv://$(address_of a)" "$T/$1" 2>>"$T/kvfs.log" </dev/null 3>&- &
-    MOUNT_PID[$1]=$!
     wait_until is_mounted "$T/$1"
+    MOUNT_PID[$1]=$(daemon_of "$T/$1")
 }
 
 promote() { on b promote && wait_until is_primary b; }
@@ -53,7 +53,7 @@ write_outside_scope() {
     start_node b --min-in-sync 2 --lease 60s --cache-lease 60s
     wait_until in_sync a b c
     kill -STOP "${NODE_PID[a]}"
-    kill -KILL "${MOUNT_PID[near]}"
+    kill_mount "$T/near"
     kill_node a
     promote
     write_outside_scope

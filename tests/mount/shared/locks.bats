@@ -162,7 +162,7 @@ holds_lock() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
         wait_until has_acquired "$holder"
         run flock -n "$B/probe" true
         [ "$status" -eq 1 ]
-        kill -$signal "$(daemon_of "$A")"
+        if [ $signal = KILL ]; then kill_mount "$A"; else kill "$(keeper_of "$A")"; fi
         timeout 20 flock "$B/probe" true
         kill "$holder"
         wait "$holder" || true

@@ -134,7 +134,7 @@ uses_three() {
     start_program "cd $M/d"
     fill "$KV_STORE"
     wait_until reports "$KV_STORE" 1
-    kill -KILL "$(daemon_of "$M")"
+    kill_mount "$M"
     wait_until is_in_use "$KV_STORE" 0
 }
 

@@ -47,7 +47,7 @@ print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
     rm "$A/file"
     wait_until held 1
     is open cat <&5
-    kill -KILL "$(daemon_of "$B")"
+    kill_mount "$B"
     wait_until held 0
     exec 5<&-
     fusermount3 -uz "$B"

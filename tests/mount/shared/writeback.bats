@@ -39,7 +39,7 @@ round_trips() {
 }
 
 check() {
-    M=$M OTHER=$T/other SERVER_PID=$SERVER_PID MOUNT_PID=$MOUNT_PID \
+    M=$M OTHER=$T/other SERVER_PID=$SERVER_PID MOUNT_PID=$(daemon_of "$M") \
         timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/writeback.py" "$@" 3>&-
 }
 
