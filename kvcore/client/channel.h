@@ -7,6 +7,7 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
 #include "kvcore/client/link/primary_conn.h"
+#include "kvcore/client/route/resume_log.h"
 #include "kvcore/client/route/router.h"
 
 struct channel;
@@ -89,5 +90,18 @@ void channel_suspend_if_late(struct channel *channel, const struct channel *othe
 bool channel_is_suspended(const struct channel *channel);
 /* Returns the duration of the cache lease, or 0 while disconnected. */
 int64_t channel_cache_lease_ms(const struct channel *channel);
+
+/* --- resuming in another process (resume.h) --- */
+
+/* Logs every later change under this serial number. Borrows `log`. */
+void channel_set_log(struct channel *channel, struct resume_log *log, uint32_t serial);
+/* Logs the whole state. */
+void channel_save(const struct channel *channel);
+/* Applies one of a predecessor's records about unsynced writes. */
+void channel_replay(struct channel *channel, const struct resume_record *record);
+/* Then restores its last RESUME_SESSION. The channel starts a new session with `new_key` instead if `is_exhausted`, or
+ * if the node lacks the option `round`, because new writes would get the cached replies of old ones. */
+void channel_restore_session(struct channel *channel, const struct resume_record *record, uint64_t new_key,
+                             bool is_exhausted);
 
 #endif

@@ -1,4 +1,4 @@
-/* The state of a channel, shared by channel.c, channel_leases.c and channel_unsynced.c. */
+/* The state of a channel, shared by channel.c and the files channel_*.c. */
 #ifndef KV_CLIENT_CHANNEL_INTERNAL_H
 #define KV_CLIENT_CHANNEL_INTERNAL_H
 
@@ -25,7 +25,8 @@ struct channel {
     struct kv_call probe; /* the ping for `flow`; in flight while is_probing */
     bool is_probing;
     struct unsynced unsynced;
-    struct kv_call sync; /* in flight while is_syncing */
+    struct resume_log *log; /* NULL unless another process may resume the session */
+    struct kv_call sync;    /* in flight while is_syncing */
     bool is_syncing;
     uint64_t verifier_due_ms; /* see channel_awaits_verifier; 0 once `hello` has a reply */
     bool has_lost_writes;     /* the next `sync` fails */
@@ -71,5 +72,12 @@ void channel_on_lease_timer(struct boottime_timer *timer);
 void channel_check_verifier(struct channel *channel, bool is_new);
 /* Starts a background sync if unsynced_needs_sync asks for one. */
 void channel_sync_if_needed(struct channel *channel);
+
+/* --- channel_resume.c --- */
+
+/* Logs the session, once the channel has been connected. Call it before the node can rely on a change. */
+void channel_save_session(const struct channel *channel);
+/* Logs a request's wrap count, if it is the highest so far. */
+void channel_save_round(const struct channel *channel, uint32_t round);
 
 #endif

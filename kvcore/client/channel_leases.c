@@ -50,6 +50,8 @@ static bool choose_cache_lease(struct channel *channel, int64_t sent_ms)
         channel->cache_lease_ms =
             lease_choose_cache_ms(before_ms, channel->link.machine.session.cache_lease_ms, clock_now_ms() - sent_ms);
     channel->flow.cache_lease_ms = channel->cache_lease_ms;
+    if (channel->cache_lease_ms != before_ms)
+        channel_save_session(channel);
     return channel->cache_lease_ms != before_ms;
 }
 

@@ -3,6 +3,7 @@
 #include "kvcore/client/bulk_flow.h"
 #include "kvcore/client/client_internal.h"
 #include "kvcore/client/route/ring.h"
+#include "kvcore/client/route/session_mux.h"
 #include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/clock.h"
 
@@ -78,6 +79,7 @@ void client_set_root(struct client *client, uint64_t id)
         router_set_root(client->router, id);
     else
         channel_set_root(client->seed->channel, id);
+    routing_record_save(client);
 }
 
 /* --- leases --------------------------------------------------------------------------------------------------- */
@@ -296,6 +298,7 @@ int client_start_router(struct client *client)
     }
     router_set_watch_backend(client->router, watch_mux_backend(client->watchers));
     router_set_root(client->router, client->root);
+    session_mux_set_log(client->router, client->log);
     return 0;
 }
 

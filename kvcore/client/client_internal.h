@@ -22,6 +22,7 @@ struct shard_channel {
     struct client *client;
     struct channel *channel;
     struct router_shard *shard; /* NULL while the client is direct */
+    uint32_t serial;            /* identifies the channel in the client's log; 0 if it is not logged */
     bool connected;
     bool has_lease; /* its leases are valid */
     int64_t until_ms, cache_end_ms;
@@ -59,6 +60,8 @@ struct client {
     /* While the client is direct: the last unacknowledged recall and in-use query, or 0. */
     uint64_t open_recall, open_query;
     struct map_search map_search;
+    struct resume_log *log; /* NULL without client_resume */
+    uint32_t last_serial;
     uint64_t loss_count;
     bool reports_inuse;
     struct buf inuse; /* The last client_report_inuse: one struct kv_ref per inode, with the server's id. */
@@ -74,6 +77,13 @@ struct client {
 int client_start_router(struct client *client);
 /* Frees a closing client once the loop has released all its handles. */
 void client_finish_close(struct client *client);
+
+/* --- routing_record.c --- */
+
+enum { ROUTING_ROOT, ROUTING_KEY, ROUTING_BY_PROXY, ROUTING_VERSION, ROUTING_SEED, ROUTING_CHANNELS, ROUTING_NUMBERS };
+
+/* Logs the slot map and the list of channels, and makes new channels log their state. Does nothing without a log. */
+void routing_record_save(struct client *client);
 
 /* --- map_search.c --- */
 

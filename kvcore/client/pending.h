@@ -63,8 +63,9 @@ struct pending_request {
 TAILQ_HEAD(pending_list, pending_request);
 
 struct pending_table {
-    bool supports_round; /* the server supports the option `round` */
-    bool resumable;      /* the server recognizes resent requests; set before the first request */
+    bool supports_round;  /* the server supports the option `round` */
+    bool resumable;       /* the server recognizes resent requests; set before the first request */
+    uint32_t first_round; /* the wrap count of a new reply slot */
     struct pending_request **slots;
     size_t slot_count, slot_capacity;
     struct pending_list free, waiting, sent;
@@ -76,6 +77,9 @@ struct pending_table {
 };
 
 void pending_init(struct pending_table *table);
+
+/* Starts the wrap counts above those of an earlier process with the same session. Call it before the first request. */
+void pending_set_first_round(struct pending_table *table, uint32_t round);
 
 /* Frees the table, which must have no requests left. */
 void pending_close(struct pending_table *table);

@@ -63,6 +63,10 @@ static void on_identity(void *user, const struct identity *identity, bool is_new
     struct client *client = conn->client;
     const struct router_identity node = router_identity_of(identity);
     client->in_cluster = identity->cluster && !identity->is_proxy;
+    if (client->log && !conn->serial) { /* a request has opened the channel since the last map */
+        routing_record_save(client);
+        channel_save(conn->channel);
+    }
     if (is_new) /* the node may have restarted, or may be a new primary */
         shard_channel_report_inuse(conn);
     if (identity->is_proxy && (client->options.resumable || wants_lease(client)))
@@ -254,9 +258,22 @@ static void on_restart(void *user)
     client->restarted = NULL;
 }
 
+/* A node with either capability has the operation `supports`, and ignores features that it does not know. */
+static void report_restarts(const struct shard_channel *conn)
+{
+    const struct resume_log *log = conn->client->log;
+    char feature[32];
+    if (!log || !log->restarts ||
+        !(channel_link(conn->channel)->machine.session.capabilities & (PEER_SPREAD | PEER_FILE_CACHE)))
+        return;
+    snprintf(feature, sizeof feature, "restarts=%u", log->restarts);
+    channel_notify(conn->channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of(feature)});
+}
+
 static void on_connect(void *user)
 {
     const struct client_options *options = &((const struct shard_channel *)user)->client->options;
+    report_restarts(user);
     if (options->on_connect)
         options->on_connect(options->user);
 }
@@ -527,6 +544,7 @@ static void on_map(void *user, bool moved)
         if (moved && router_map(client->router)->cluster && client->options.caller_reports_loss)
             channel_refresh_verifier(conn->channel);
     }
+    routing_record_save(client);
     watch_mux_on_map(client->watchers);
     if (moved && client->until_ms)
         recall_merged_dirs(client);

@@ -7,6 +7,7 @@
 
 enum {
     CAPACITY_FIRST = 64,
+    WRITE_IDS = 3,                 /* the inodes that one write can modify */
     SKIPPED_INDEXES_MIN = 1 << 26, /* an epoch that follows a loss skips at least twice as many (epoch.h) */
 };
 
@@ -115,6 +116,25 @@ struct unsynced_request unsynced_describe(const struct unsynced *unsynced, const
     };
 }
 
+static void add_write(struct unsynced *unsynced, bool is_synced, uint64_t version, uint64_t index,
+                      const uint64_t ids[WRITE_IDS])
+{
+    RESUME_LOG_PUT(unsynced->log, RESUME_WRITE, unsynced->serial, is_synced, version, index, ids[0], ids[1], ids[2]);
+    unsynced->last_number++;
+    unsynced->write_epoch = unsynced->node.epoch;
+    const struct unsynced_write write = {
+        .number = is_synced ? 0 : unsynced->last_number, .version = version, .index = index};
+    /* A write's version is at least its log index. */
+    unsynced->max_version = MAX(unsynced->max_version, version == UINT64_MAX ? index : version);
+    if (!unsynced->tracks_inodes) {
+        merge(unsynced, &unsynced->untracked, &write);
+        return;
+    }
+    for (size_t i = 0; i < WRITE_IDS; i++)
+        if (ids[i])
+            merge(unsynced, get_entry(unsynced, ids[i]), &write);
+}
+
 void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request *request, const struct kv_reply *reply)
 {
     const struct write_verifier *verifier = &unsynced->node.verifier;
@@ -123,26 +143,16 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
     unsynced->reply_index = 0;
     if (reply->error)
         return;
-    if (op == KV_OP_SYNC && !verifier->has_no_log)
-        unsynced->synced_number = MAX(unsynced->synced_number, request->last_number);
+    if (op == KV_OP_SYNC && !verifier->has_no_log && request->last_number > unsynced->synced_number) {
+        unsynced->synced_number = request->last_number;
+        RESUME_LOG_PUT(unsynced->log, RESUME_SYNC, unsynced->serial, unsynced->synced_number);
+    }
     bool is_synced = !verifier->has_no_log && (request->is_synced || verifier->syncs_writes);
     if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE)
         return;
-    unsynced->last_number++;
-    unsynced->write_epoch = unsynced->node.epoch;
-    const struct unsynced_write write = {
-        .number = is_synced ? 0 : unsynced->last_number, .version = version_of(op, reply), .index = index};
-    /* A write's version is at least its log index. */
-    unsynced->max_version = MAX(unsynced->max_version, write.version == UINT64_MAX ? index : write.version);
-    if (!unsynced->tracks_inodes) {
-        merge(unsynced, &unsynced->untracked, &write);
-        return;
-    }
-    const uint64_t ids[] = {request->ids[0], request->ids[1],
-                            reply->kind == KV_REPLY_ATTR && op != KV_OP_LINK ? reply->attr.id : 0};
-    for (size_t i = 0; i < sizeof ids / sizeof *ids; i++)
-        if (ids[i])
-            merge(unsynced, get_entry(unsynced, ids[i]), &write);
+    const uint64_t ids[WRITE_IDS] = {request->ids[0], request->ids[1],
+                                     reply->kind == KV_REPLY_ATTR && op != KV_OP_LINK ? reply->attr.id : 0};
+    add_write(unsynced, is_synced, version_of(op, reply), index, ids);
 }
 
 void unsynced_on_logged(struct unsynced *unsynced, uint64_t index)
@@ -160,8 +170,79 @@ bool unsynced_has_inode(const struct unsynced *unsynced, uint64_t id)
 
 void unsynced_forget_inode(struct unsynced *unsynced, uint64_t id)
 {
-    clear_write(hash_table_find(hash_of(&unsynced->newer), id));
-    clear_write(hash_table_find(hash_of(&unsynced->older), id));
+    struct unsynced_write *newer = hash_table_find(hash_of(&unsynced->newer), id);
+    struct unsynced_write *older = hash_table_find(hash_of(&unsynced->older), id);
+    if (id && (newer || older))
+        RESUME_LOG_PUT(unsynced->log, RESUME_FORGET, unsynced->serial, id);
+    clear_write(newer);
+    clear_write(older);
+}
+
+/* --- resuming in another process --- */
+
+/* The numbers of RESUME_UNSYNCED_STATE, in order. */
+// clang-format off
+#define STATE_FIELDS(X) \
+    X(last_number) X(synced_number) X(older_number) X(max_version) X(write_epoch) X(logged_index) X(start_index) \
+    X(node.in_shard) X(node.is_replica) X(node.shard) X(node.node) X(node.epoch) X(node.cluster) \
+    X(node.verifier.value) X(node.verifier.index) X(node.verifier.run_id) X(node.verifier.has_no_log)
+// clang-format on
+#define SAVE_FIELD(name)    , unsynced->name
+#define RESTORE_FIELD(name) unsynced->name = *numbers++;
+
+enum { TABLE_NEWER, TABLE_OLDER, TABLE_UNTRACKED };
+
+static void save_state(const struct unsynced *unsynced)
+{
+    RESUME_LOG_PUT(unsynced->log, RESUME_UNSYNCED_STATE, unsynced->serial STATE_FIELDS(SAVE_FIELD));
+}
+
+static void save_entries(const struct unsynced *unsynced, unsigned table, const struct unsynced_write *entries,
+                         size_t count)
+{
+    for (size_t i = 0; i < count; i++)
+        if (entries[i].id || entries[i].version)
+            RESUME_LOG_PUT(unsynced->log, RESUME_UNSYNCED_ENTRY, unsynced->serial, table, entries[i].id,
+                           entries[i].number, entries[i].version, entries[i].index);
+}
+
+void unsynced_save(const struct unsynced *unsynced)
+{
+    save_state(unsynced);
+    save_entries(unsynced, TABLE_UNTRACKED, &unsynced->untracked, 1);
+    save_entries(unsynced, TABLE_NEWER, unsynced->newer.entries, unsynced->newer.capacity);
+    save_entries(unsynced, TABLE_OLDER, unsynced->older.entries, unsynced->older.capacity);
+}
+
+static void restore_entry(struct unsynced *unsynced, struct unsynced_table *table, const struct unsynced_write *write)
+{
+    if (!write->id || (2 * table->count >= table->capacity && !grow(table))) {
+        merge(unsynced, &unsynced->untracked, write);
+        return;
+    }
+    struct unsynced_write *entry = hash_table_probe(hash_of(table), write->id);
+    table->count += !entry->id;
+    *entry = *write;
+}
+
+void unsynced_replay(struct unsynced *unsynced, const struct resume_record *record)
+{
+    const uint64_t *numbers = record->numbers + 1;
+    if (record->type == RESUME_UNSYNCED_STATE) {
+        STATE_FIELDS(RESTORE_FIELD)
+    } else if (record->type == RESUME_UNSYNCED_ENTRY) {
+        restore_entry(unsynced, numbers[0] == TABLE_OLDER ? &unsynced->older : &unsynced->newer,
+                      &(struct unsynced_write){numbers[1], numbers[2], numbers[3], numbers[4]});
+    } else if (record->type == RESUME_WRITE) {
+        unsynced->logged_index = MAX(unsynced->logged_index, numbers[2]);
+        add_write(unsynced, numbers[0], numbers[1], numbers[2], numbers + 3);
+    } else if (record->type == RESUME_SYNC) {
+        unsynced->synced_number = numbers[0];
+    } else if (record->type == RESUME_FORGET && numbers[0]) {
+        unsynced_forget_inode(unsynced, numbers[0]);
+    } else if (record->type == RESUME_FORGET) {
+        clear_write(&unsynced->untracked);
+    }
 }
 
 /* --- detecting a loss --- */
@@ -264,8 +345,10 @@ bool unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, b
             if (!lost && !is_missing && !(has_loss && is_unverified(unsynced, write, &now)))
                 continue;
             clear_write(write);
-            on_loss(user, write->id, !lost);
+            on_loss(user, write->id, !lost); /* first, so that a crash repeats the report rather than losing it */
+            RESUME_LOG_PUT(unsynced->log, RESUME_FORGET, unsynced->serial, write->id);
         }
     unsynced->node = *node;
+    save_state(unsynced);
     return has_loss || lost_index;
 }

@@ -12,6 +12,7 @@
 #define KV_CLIENT_UNSYNCED_H
 
 #include "kvcore/client/link/identity_check.h"
+#include "kvcore/client/route/resume_log.h"
 #include "kvcore/rpc/request.h"
 
 enum {
@@ -43,7 +44,9 @@ struct unsynced_table {
 
 /* A zeroed struct is valid. */
 struct unsynced {
-    bool tracks_inodes; /* otherwise all writes are recorded under the id 0 */
+    bool tracks_inodes;           /* otherwise all writes are recorded under the id 0 */
+    const struct resume_log *log; /* receives every change; may be NULL */
+    uint32_t serial;              /* of the channel, for `log` */
     struct identity node;
     uint64_t last_number, synced_number;
     /* The fields below are private. */
@@ -89,5 +92,10 @@ static inline bool unsynced_awaits_lease(const struct unsynced *unsynced) { retu
  * lost writes of any client. */
 bool unsynced_on_hello(struct unsynced *unsynced, const struct identity *node, bool is_new,
                        void (*on_loss)(void *user, uint64_t id, bool is_unverified), void *user);
+
+/* Writes the whole state to `log`. */
+void unsynced_save(const struct unsynced *unsynced);
+/* Applies a record that an earlier process wrote. `log` must be NULL. */
+void unsynced_replay(struct unsynced *unsynced, const struct resume_record *record);
 
 #endif

@@ -105,6 +105,9 @@ enum {
 /* Attaches an existing backend as a shard. Returns NULL if memory runs out. */
 struct router_shard *router_attach(struct router *router, uint32_t number, struct backend *backend);
 
+/* Creates the backend of a shard that has left the map, but may still have unlinked inodes. Requires a map. */
+int router_open_removed(struct router *router, const struct map_shard *entry);
+
 /* Reports that the backend has connected and is about to send its queued requests. Must be called for every
  * connection. */
 void router_shard_up(struct router_shard *shard);

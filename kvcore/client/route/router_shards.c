@@ -60,6 +60,12 @@ int router_open(struct router_shard *shard)
     return router->ops->open(router->user, shard, slot_map_shard(router->map, shard->number), &shard->backend);
 }
 
+int router_open_removed(struct router *router, const struct map_shard *entry)
+{
+    struct router_shard *shard = router_find_or_add_shard(router, entry->number);
+    return shard ? router->ops->open(router->user, shard, entry, &shard->backend) : -ENOMEM;
+}
+
 void router_open_all(struct router *router)
 {
     struct router_shard *shard;

@@ -6,7 +6,7 @@
  *
  * Holds: an unlinked inode is held at the shard that returned it or queried it, and must be released there. The router
  * records that shard for each inode. An inode without a record was held before the router was created, at the origin
- * shard.
+ * shard. After a restart of the caller, it may also be held through a reply that was lost, at any shard.
  *
  * The router replies to `keep` and `release` immediately, and delivers them in the background. Otherwise one shard that
  * is down would prevent the caller from releasing inodes at the others.
@@ -17,7 +17,7 @@
 
 #include <stdlib.h>
 
-enum { RELEASE_RETRY_MS = 100 };
+enum { RELEASE_RETRY_MS = 100, RESUMED_RELEASES_MAX = 256 /* in one request */ };
 
 struct sequence_item {
     uint64_t number;
@@ -29,6 +29,7 @@ struct sequence_item {
 struct bound_id {
     struct router_shard *shard;
     uint64_t id;
+    bool is_for_all; /* the shard is unknown */
 };
 
 static struct sequence_item *items_of(const struct sequence_map *sequence, size_t *ret_count)
@@ -124,12 +125,42 @@ void router_notify(struct router *router, const struct kv_request *request)
 
 /* --- holds ------------------------------------------------------------------------------------------------------ */
 
+/* The caller considers these inodes released, so only the log can make a successor repeat the request. */
+static void begin_release(struct session_mux *mux, const struct kv_request *release)
+{
+    for (size_t i = 0; mux->log && i < release->inode_count; i++) {
+        struct id_shard_entry *entry = id_shard_map_add(&mux->releasing, release->inodes[i].id);
+        if (entry && entry->count++ == 0)
+            RESUME_LOG_PUT(mux->log, RESUME_RELEASE, entry->id, true);
+    }
+}
+
+static void end_release(struct session_mux *mux, const struct kv_request *release)
+{
+    for (size_t i = 0; i < release->inode_count; i++) {
+        struct id_shard_entry *entry = id_shard_map_find(&mux->releasing, release->inodes[i].id);
+        if (!entry || --entry->count)
+            continue;
+        RESUME_LOG_PUT(mux->log, RESUME_RELEASE, entry->id, false);
+        id_shard_map_remove(&mux->releasing, entry);
+    }
+}
+
 static void on_released(struct route *route, const struct kv_reply *reply)
 {
     int error = reply->error;
     if (error == KV_BUSY || error == -ENOMEM || error == -ENOSPC || error == -EIO)
         route_send_internal(route->pinned, &route->request, on_released,
                             router_now_ms(route->router) + RELEASE_RETRY_MS);
+    else
+        end_release(&route->router->sessions, &route->request);
+}
+
+static void send_release(struct router_shard *shard, const struct kv_request *release)
+{
+    begin_release(&shard->router->sessions, release);
+    if (!route_send_internal(shard, release, on_released, 0))
+        end_release(&shard->router->sessions, release);
 }
 
 /* A file that was linked to another shard may be held there before the caller has released it at the first shard. The
@@ -145,7 +176,8 @@ static void hold_add(struct router_shard *shard, uint64_t id)
         return; /* the hold lasts until the session ends */
     struct router_shard *before = router_shard(router, held->shard);
     for (; before && before != shard && held->count; held->count--, held->released++)
-        route_send_internal(before, &release, on_released, 0);
+        send_release(before, &release);
+    RESUME_LOG_PUT(router->sessions.log, RESUME_HOLD, id, shard->number);
     held->shard = shard->number;
     held->count += held->count < UINT16_MAX;
 }
@@ -161,8 +193,10 @@ static struct router_shard *hold_remove(struct router *router, uint64_t id)
         return NULL;
     }
     struct router_shard *shard = router_shard(router, held->shard);
-    if (--held->count == 0)
+    if (--held->count == 0) {
+        RESUME_LOG_PUT(router->sessions.log, RESUME_HOLD, id, 0);
         id_shard_map_remove(&router->sessions.holds, held);
+    }
     return shard ? shard : router->origin;
 }
 
@@ -247,10 +281,14 @@ static void send_bound(struct router *router, enum kv_op op, const struct bound_
         struct kv_request request = {.op = op, .ticket = shard->ack_number, .inodes = refs};
         shard->ack_number = 0;
         for (size_t i = 0; i < count; i++)
-            if (ids[i].shard == shard)
+            if (ids[i].is_for_all ? shard->number != ROUTER_NO_SHARD : ids[i].shard == shard)
                 refs[request.inode_count++] = kv_ref_id(ids[i].id);
-        if (shard->backend && (request.inode_count || request.ticket))
-            route_send_internal(shard, &request, op == KV_OP_RELEASE ? on_released : NULL, 0);
+        if (!shard->backend || (!request.inode_count && !request.ticket))
+            continue;
+        if (op == KV_OP_RELEASE)
+            send_release(shard, &request);
+        else
+            route_send_internal(shard, &request, NULL, 0);
     }
 }
 
@@ -259,13 +297,15 @@ static void keep_or_release(struct route *route)
     struct router *router = route->router;
     const struct kv_request *request = &route->request;
     bool keeps = request->op == KV_OP_KEEP;
+    bool is_resumed = router->sessions.log && router->sessions.log->restarts;
     struct bound_id *ids = calloc(request->inode_count + 1, sizeof *ids);
     struct kv_ref *refs = calloc(request->inode_count + 1, sizeof *refs);
     if (ids && refs) {
         for (size_t i = 0; i < request->inode_count; i++) {
             uint64_t id = request->inodes[i].id;
+            bool is_for_all = !keeps && is_resumed && !id_shard_map_find(&router->sessions.holds, id);
             if (request->inodes[i].kind == KV_REF_ID)
-                ids[i] = (struct bound_id){keeps ? keep_at(router, id) : hold_remove(router, id), id};
+                ids[i] = (struct bound_id){keeps ? keep_at(router, id) : hold_remove(router, id), id, is_for_all};
         }
         if (keeps) {
             sequence_acknowledge(&router->sessions.queries, request->ticket);
@@ -289,4 +329,50 @@ void session_mux_close(struct session_mux *mux)
     buf_close(&mux->queried_order);
     id_shard_map_clear(&mux->queried);
     id_shard_map_clear(&mux->holds);
+    id_shard_map_clear(&mux->releasing);
+}
+
+/* --- resuming in another process --- */
+
+/* An inherited inode counts as held once, like at the caller. Any further release goes to all shards. */
+void session_mux_replay(struct router *router, const struct resume_record *record)
+{
+    struct id_shard_map *map = record->type == RESUME_HOLD ? &router->sessions.holds : &router->sessions.releasing;
+    struct id_shard_entry *entry = id_shard_map_add(map, record->numbers[0]);
+    if (entry && record->numbers[1])
+        *entry = (struct id_shard_entry){.id = entry->id, .shard = (uint32_t)record->numbers[1], .count = 1};
+    else
+        id_shard_map_remove(map, entry);
+}
+
+/* A shard counts the holds of an inode, so a repeated release could end one that is still needed. */
+void session_mux_set_log(struct router *router, const struct resume_log *log)
+{
+    struct session_mux *mux = &router->sessions;
+    struct id_shard_map inherited = mux->releasing;
+    struct bound_id ids[RESUMED_RELEASES_MAX];
+    struct kv_ref refs[RESUMED_RELEASES_MAX];
+    mux->releasing = (struct id_shard_map){0};
+    mux->log = log;
+    for (size_t i = 0, count = 0; i < inherited.capacity; i++) {
+        uint64_t id = inherited.entries[i].id;
+        if (id && !id_shard_map_find(&mux->holds, id))
+            ids[count++] = (struct bound_id){.id = id, .is_for_all = true};
+        if (count == RESUMED_RELEASES_MAX || (count && i + 1 == inherited.capacity)) {
+            send_bound(router, KV_OP_RELEASE, ids, count, refs);
+            count = 0;
+        }
+    }
+    id_shard_map_clear(&inherited);
+}
+
+void session_mux_save(const struct router *router)
+{
+    const struct session_mux *mux = &router->sessions;
+    for (size_t i = 0; i < mux->holds.capacity; i++)
+        if (mux->holds.entries[i].id)
+            RESUME_LOG_PUT(mux->log, RESUME_HOLD, mux->holds.entries[i].id, mux->holds.entries[i].shard);
+    for (size_t i = 0; i < mux->releasing.capacity; i++)
+        if (mux->releasing.entries[i].id)
+            RESUME_LOG_PUT(mux->log, RESUME_RELEASE, mux->releasing.entries[i].id, true);
 }

@@ -1,5 +1,7 @@
 /* Tests the router against scripted shards. */
+#include "kvcore/client/route/session_mux.h"
 #include "tests/unit/client/fake_shards.h"
+#include "tests/unit/client/memory_log.h"
 
 #include "tests/support/rng.h"
 
@@ -459,6 +461,41 @@ static void inode_is_held_and_released_on_the_shard_that_sent_the_inuse_query(vo
     assert_queues(0, 1, 1);
 }
 
+static void release(uint64_t id)
+{
+    const struct kv_ref ref = kv_ref_id(id);
+    expect_result(submit((struct kv_request){.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1}), 0);
+}
+
+static void successor_inherits_holds_and_repeats_unfinished_releases(void **state)
+{
+    static struct buf records;
+    static struct resume_log log;
+    const uint64_t released = id_at(1), unfinished = released + 1, held = released + 2, unknown = released + 3;
+    log = memory_log(&records, 1);
+    start_router(7, true);
+    session_mux_set_log(sim.router, &log);
+    for (uint64_t id = released; id <= held; id++)
+        router_late_reply(sim.fakes[3].shard, KV_OP_TMPFILE, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id});
+    release(released);
+    send_reply(3, KV_OP_RELEASE, OK);
+    release(unfinished);
+    teardown(state);
+
+    start_router(7, true);
+    struct bytes left = buf_bytes(&records);
+    for (struct resume_record record; resume_log_next(&left, &record);)
+        session_mux_replay(sim.router, &record);
+    session_mux_set_log(sim.router, &log);
+    assert_int_equal(next_at(3, KV_OP_RELEASE)->request.inode_count, 1);
+    assert_int_equal(next_at(3, KV_OP_RELEASE)->first_id, unfinished);
+    release(held);
+    assert_queues(1, 1, 2);
+    release(unknown);
+    assert_queues(2, 2, 3);
+    buf_close(&records);
+}
+
 static void inode_is_reclaimed_only_on_the_shard_that_will_release_it(void **state)
 {
     const uint64_t id = id_at(1), unknown = id + 1;
@@ -520,6 +557,7 @@ int main(void)
         TEST(statfs_uses_the_last_values_of_an_unresponsive_shard),
         TEST(recalls_are_acknowledged_with_the_sequence_number_of_each_shard),
         TEST(inode_is_held_and_released_on_the_shard_that_sent_the_inuse_query),
+        TEST(successor_inherits_holds_and_repeats_unfinished_releases),
         TEST(inode_is_reclaimed_only_on_the_shard_that_will_release_it),
         TEST(node_identity_must_match_the_slot_map),
         TEST(free_completes_each_call_once),

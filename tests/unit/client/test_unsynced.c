@@ -1,5 +1,6 @@
 /* Tests which writes a client considers lost after a reconnect. */
 #include "kvcore/client/unsynced.h"
+#include "tests/unit/client/memory_log.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -185,6 +186,44 @@ static void unknown_session_loses_its_writes_only_at_another_process(void **stat
     assert_int_equal(lost_in_session(restarted, false, 0), 1 << 3 << 8 | 1 << 4);
 }
 
+/* Replaces the state by what its log contains. */
+static void restart(void)
+{
+    const struct resume_log *log = unsynced.log;
+    struct bytes records = buf_bytes(log->user);
+    unsynced_close(&unsynced);
+    unsynced = (struct unsynced){.tracks_inodes = true};
+    for (struct resume_record record; resume_log_next(&records, &record);)
+        unsynced_replay(&unsynced, &record);
+    unsynced.log = log;
+}
+
+static void successor_reports_each_loss_that_its_predecessor_has_not(void **state)
+{
+    static struct buf records;
+    static struct resume_log log;
+    (void)state;
+    log = memory_log(&records, 0);
+    unsynced.log = &log;
+    struct unsynced_request sync = unsynced_describe(&unsynced, &(struct kv_request){.op = KV_OP_SYNC});
+    write_inode(3, 103);
+    unsynced_save(&unsynced);
+    write_inode(4, 104);
+    write_inode(5, 105);
+    unsynced_forget_inode(&unsynced, 5);
+    unsynced_on_reply(&unsynced, &sync, &(struct kv_reply){0});
+    unsynced_on_logged(&unsynced, 106);
+    write_inode(6, 106);
+    restart();
+    assert_false(unsynced_has_inode(&unsynced, 1));
+    assert_int_equal(lost_in_session(first, true, 105), 1 << 6);
+    restart();
+    assert_int_equal(lost_at(lossy), 1 << 2 | 1 << 3 | 1 << 4);
+    restart();
+    assert_int_equal(lost_at(first), 0);
+    buf_close(&records);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -198,6 +237,7 @@ int main(void)
         cmocka_unit_test_setup(restart_below_an_acknowledged_version_loses_the_later_writes, setup),
         cmocka_unit_test_setup(resumed_session_loses_the_writes_above_its_logged_index, setup),
         cmocka_unit_test_setup(unknown_session_loses_its_writes_only_at_another_process, setup),
+        cmocka_unit_test_setup(successor_reports_each_loss_that_its_predecessor_has_not, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
