@@ -22,6 +22,7 @@ void fs_reset(struct fs *fs, struct fs_modules *modules)
                       .refresh = &modules->refresh,
                       .lease_wait = &modules->lease_wait,
                       .moved_dirs = &modules->moved_dirs,
+                      .recorder = &modules->recorder,
                       .trace = &modules->trace,
                       .unleased_names = &modules->unleased_names,
                       .meter = &modules->meter,
@@ -52,12 +53,14 @@ int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct b
     fs->calls.awaits_store = lease_wait_awaits_store;
     attr_barrier_init(fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
+    fs->releases.inodes = &fs->inodes;
     return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
 }
 
 void fs_close(struct fs *fs)
 {
     writeback_close(fs);
+    recorder_close(fs);
     while (fs->calls.unused) {
         struct fs_call *call = fs->calls.unused;
         fs->calls.unused = call->next;
@@ -97,6 +100,7 @@ void fs_end_batch(struct fs *fs)
 {
     releases_send_soon(&fs->releases);
     prefetcher_report_soon(&fs->prefetcher);
+    recorder_poll(fs);
 }
 
 void fs_on_lock_loss(void *user, uint64_t id)

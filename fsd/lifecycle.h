@@ -12,6 +12,7 @@
 #include "fsd/control/trace.h"
 #include "fsd/leases/lease_wait.h"
 #include "fsd/request/inode_refresh.h"
+#include "fsd/restart/recorder.h"
 #include "fsd/state/fs.h"
 
 /* The memory of the modules to which a struct fs points. */
@@ -23,6 +24,7 @@ struct fs_modules {
     struct inode_refresh refresh;
     struct lease_wait lease_wait;
     struct moved_dirs moved_dirs;
+    struct recorder recorder;
     struct trace trace;
     struct unleased_names unleased_names;
     struct call_meter meter;

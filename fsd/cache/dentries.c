@@ -1,6 +1,5 @@
 /* Each record is in three chained hash tables that share one array of buckets: by directory and name, by directory,
- * and by inode. A negative record has no inode, and is in the queue `negatives` instead of the third table,
- * unless it is retained. */
+ * and by inode. A negative record has no inode, and is in the queue `negatives` or `retained` instead of the third table. */
 #include "fsd/cache/dentries.h"
 
 #include "kvcore/base/limits.h"
@@ -77,6 +76,7 @@ static void unlink_inode(struct dentries *dentries, struct dentry_record *record
     if (record->id) {
         LIST_REMOVE(record, by_inode);
     } else if (record->is_retained) {
+        TAILQ_REMOVE(&dentries->retained, record, by_age);
         record->is_retained = false;
         dentries->retained_count--;
     } else {
@@ -138,6 +138,7 @@ void dentries_init(struct dentries *dentries, uint64_t seed)
 {
     *dentries = (struct dentries){.seed = seed};
     TAILQ_INIT(&dentries->negatives);
+    TAILQ_INIT(&dentries->retained);
 }
 
 void dentries_close(struct dentries *dentries)
@@ -192,6 +193,7 @@ bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name)
         return false;
     if (!record->is_retained && dentries->retained_count < DENTRIES_RETAINED_MAX) {
         unlink_inode(dentries, record);
+        TAILQ_INSERT_TAIL(&dentries->retained, record, by_age);
         record->is_retained = true;
         dentries->retained_count++;
     }
@@ -252,6 +254,13 @@ size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, de
         count++;
     }
     return count;
+}
+
+void dentries_visit_retained(const struct dentries *dentries, dentries_visitor *visit, void *user)
+{
+    const struct dentry_record *record;
+    TAILQ_FOREACH(record, &dentries->retained, by_age)
+        visit(user, record->dir, name_of(record));
 }
 
 void dentries_start_scan(struct dentries *dentries) { dentries->scan_next = 0; }

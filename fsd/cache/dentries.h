@@ -48,7 +48,7 @@ struct dentries {
     struct dentry_bucket *buckets;
     size_t capacity; /* a power of two, or 0 */
     uint64_t seed;
-    TAILQ_HEAD(, dentry_record) negatives; /* oldest first */
+    TAILQ_HEAD(, dentry_record) negatives, retained; /* oldest first */
     size_t negative_count, retained_count;
     size_t scan_next; /* the next bucket of the scan in progress, or 0 if there is no scan */
 };
@@ -84,6 +84,7 @@ void dentries_forget(struct dentries *dentries, uint64_t id);
 /* Visit the dentries that refer to the inode, or the dentries in the directory. Both return the number visited. */
 size_t dentries_visit_aliases(const struct dentries *dentries, uint64_t id, dentries_visitor *visit, void *user);
 size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, dentries_visitor *visit, void *user);
+void dentries_visit_retained(const struct dentries *dentries, dentries_visitor *visit, void *user);
 
 /* An incremental scan visits, at least once, each dentry that stays recorded for the whole scan. The table may change
  * between steps. A step visits at least `count` dentries and returns true, or completes the scan and returns false. */

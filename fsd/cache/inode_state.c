@@ -330,6 +330,11 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
     case INODE_LISTING_REQUESTED:
         on_listing_requested(state, event);
         break;
+    case INODE_INHERITED:
+        state->perms = state->size = state->contents = PART_STALE;
+        state->reply = REPLY_OVERTAKEN;
+        outdate_listing(state);
+        break;
     case INODE_LISTER_HIDDEN:
         state->has_hidden_lister = true;
         break;

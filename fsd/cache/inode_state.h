@@ -127,6 +127,7 @@ enum inode_event_kind {
     INODE_LISTING_COMPLETED,   /* `thread` gets the empty reply */
     INODE_COMPLETER_RESUMED,
     INODE_NAME_CHANGED, /* `thread` has changed a name in the directory */
+    INODE_INHERITED,    /* an earlier daemon may have sent any reply; only the state of the listing is restored */
 };
 
 struct inode_event {

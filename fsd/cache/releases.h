@@ -21,7 +21,11 @@ enum { RELEASES_DELAY_MS = 10, RELEASES_RETRY_MS = 100, RELEASES_DELAYED_MAX = 6
 struct releases {
     struct kv_call call; /* must be first: the backend passes it to the callback */
     struct backend *backend;
-    struct buf refs; /* the inodes to release, as an array of struct kv_ref */
+    struct buf refs;              /* the inodes to release, as an array of struct kv_ref */
+    struct buf unconfirmed;       /* likewise; see releases_add_unconfirmed */
+    struct buf *source;           /* which of those two the batch is from */
+    struct lookup_counts *inodes; /* borrowed; needed for unconfirmed holds */
+    struct journal *journal;      /* borrowed; may be NULL */
     bool in_flight;
     bool is_backing_off; /* the last batch failed, and the timer runs until the retry */
     struct buf batch;    /* a copy of the batch in flight, as an array of struct kv_ref */
@@ -35,6 +39,13 @@ void releases_close(struct releases *releases);
 
 /* Adds an inode to the next batch. */
 void releases_add(struct releases *releases, uint64_t id);
+/* Adds an inode that the store may hold for an earlier daemon. The store ignores a surplus release, unless the mount
+ * has a newer hold. So if the kernel references the inode by the time of the batch, the release waits for its FORGET. */
+int releases_add_unconfirmed(struct releases *releases, uint64_t id);
+/* Returns the number of releases that have not been sent. */
+size_t releases_count(const struct releases *releases);
+/* Appends the releases without a reply to the journal. */
+void releases_save(const struct releases *releases);
 /* Sends the next batch, unless it is empty, another batch is in flight, or a retry delay is running. */
 void releases_send(struct releases *releases);
 /* Call this when no other request is about to be sent. Sends the batch immediately if the store is embedded or the

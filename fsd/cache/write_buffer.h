@@ -52,6 +52,7 @@ enum {
     WRITE_BUFFER_BUCKETS = 1024,
 };
 
+struct journal_record;
 struct write_buffer_file;
 
 /* One request to the store. */
@@ -71,6 +72,7 @@ struct write_buffer_change {
 
 /* An open file description that may write. */
 struct write_buffer_handle {
+    uint64_t fh;           /* the FUSE handle, by which the journal refers to this one */
     int error;             /* the first error since the file was opened or last synced, or 0 */
     bool fails_next_write; /* `error` is from write_buffer_mark_lost, and no write has returned it */
     uint32_t opener;       /* the thread that opened the file */
@@ -92,7 +94,9 @@ struct write_buffer {
      * an error. May be NULL. */
     int (*on_loss)(void *user, const struct write_buffer_change *change);
     void *user;
+    struct journal *journal; /* borrowed; may be NULL */
     /* The fields below are private. */
+    struct hash_set *failed_ids; /* the files that have errors in the journal */
     LIST_HEAD(, write_buffer_file) buckets[WRITE_BUFFER_BUCKETS];
     TAILQ_HEAD(, write_buffer_file) pending; /* files with pending changes, earliest deadline first */
     TAILQ_HEAD(, write_buffer_file) ready;   /* files whose next change can be sent */
@@ -184,5 +188,14 @@ bool write_buffer_holds_truncation(const struct write_buffer *buffer, uint64_t i
 /* Applies the file's changes to attributes from the store, which may already include some of them. Returns false if the
  * file is not dirty. */
 bool write_buffer_apply(const struct write_buffer *buffer, struct kv_attr *attr);
+
+/* Updates the journal when a program receives one of the file's errors. The buffer records new errors itself. */
+void write_buffer_record_if_failed(struct write_buffer *buffer, uint64_t id);
+/* Appends all files with changes or errors to the journal. */
+void write_buffer_save(struct write_buffer *buffer);
+int write_buffer_restore_file(struct write_buffer *buffer, const struct journal_record *record);
+void write_buffer_restore_handle(struct write_buffer_handle *handle, const struct journal_record *record);
+/* Treats each restored file that had changes as after a failed truncation. */
+void write_buffer_fail_inherited(struct write_buffer *buffer, void (*on_loss)(void *user, uint64_t id), void *user);
 
 #endif

@@ -70,6 +70,7 @@ struct attr_wait {
     uint64_t write_end;            /* the end of a write that may keep its last page locked, or 0 */
     unsigned required;             /* the parts on which the call is known to depend */
     struct kernel_request *req;    /* the request whose signals end the wait, or NULL */
+    bool counts_lookup;            /* the inode's lookup count includes the waiting reply */
     bool may_abort;                /* the caller can do without sending the reply */
     bool only_size;                /* ATTR_WAIT_INODE: the permissions in `attr` may be old, and are not repaired */
     bool is_urgent;                /* ATTR_WAIT_INODE: the wait ends before its worker has left the mount */

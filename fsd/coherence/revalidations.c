@@ -4,6 +4,7 @@
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/host/inode_probe.h"
 #include "fsd/host/proc_syscall.h"
+#include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/error.h"
 
@@ -103,22 +104,36 @@ static bool record_hidden(struct dentries *hidden, uint64_t dir, const struct kv
     return dentries_find(hidden, dir, key) != 0;
 }
 
+static void remove_thread(struct revalidations *state, pid_t thread)
+{
+    struct lookup_reply *replies = (void *)state->replies.data;
+    for (size_t i = state->replies.len / sizeof *replies; i--;)
+        if (replies[i].thread == thread)
+            swap_remove(&state->replies, &replies[i], sizeof *replies);
+}
+
+static int add_reply(struct revalidations *state, struct lookup_reply reply)
+{
+    if (state->replies.len / sizeof reply >= 2 * state->kept_replies + SPARE_REPLIES)
+        remove_applied(state);
+    return buf_append(&state->replies, &reply, sizeof reply);
+}
+
 double revalidations_on_lookup(const struct fs_call *call, const struct kv_attr *attr, double timeout_s)
 {
     struct fs *fs = call->fs;
     struct revalidations *state = state_of(fs);
-    struct lookup_reply reply = {call->req->caller.pid, attr->id}, *replies = (void *)state->replies.data;
-    for (size_t i = state->replies.len / sizeof reply; i--;)
-        if (replies[i].thread == reply.thread)
-            swap_remove(&state->replies, &replies[i], sizeof reply);
+    const struct lookup_reply reply = {call->req->caller.pid, attr->id};
+    remove_thread(state, reply.thread);
     if (timeout_s <= 0 || !fs->lease.is_held || !call->dentry.dir ||
         !dentries_find(&fs->dentries, call->dentry.dir, name_of(&call->dentry)))
         return timeout_s;
-    if (!reply.thread || fs->barrier->doubts_thread_ids)
-        return record_hidden(&state->hidden, call->dentry.dir, attr) ? timeout_s : 0;
-    if (state->replies.len / sizeof reply >= 2 * state->kept_replies + SPARE_REPLIES)
-        remove_applied(state);
-    return buf_append(&state->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
+    bool is_hidden = !reply.thread || fs->barrier->doubts_thread_ids;
+    if (is_hidden ? !record_hidden(&state->hidden, call->dentry.dir, attr) : add_reply(state, reply) < 0)
+        return 0;
+    records_append(fs->journal, is_hidden ? RECORD_HIDDEN_REVALIDATION : RECORD_REVALIDATION, ino_of_id(attr->id),
+                   is_hidden ? call->dentry.dir : (uint64_t)reply.thread);
+    return timeout_s;
 }
 
 bool revalidations_is_pending(const struct fs *fs, uint64_t id)
@@ -289,4 +304,37 @@ void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms)
     for (size_t i = 0; (name = name_at(fs, i)); i++)
         if (name->dentry.dir == dir && since_ms >= name->verified_ms && !name->call && !name->unhash_seq)
             start_lookup(fs, name);
+}
+
+/* --- restarts --- */
+
+void revalidations_save(const struct fs *fs)
+{
+    const struct lookup_reply *replies = (const void *)state_of(fs)->replies.data;
+    for (size_t i = 0; i < state_of(fs)->replies.len / sizeof *replies; i++)
+        records_append(fs->journal, RECORD_REVALIDATION, ino_of_id(replies[i].id), (uint64_t)replies[i].thread);
+}
+
+static void save_hidden(void *user, uint64_t dir, struct bytes key)
+{
+    const struct fs *fs = user;
+    uint64_t id = dentries_find(&state_of(fs)->hidden, dir, key);
+    records_append(fs->journal, RECORD_HIDDEN_REVALIDATION, ino_of_id(id), dir);
+}
+
+void revalidations_save_hidden(struct fs *fs, uint64_t id)
+{
+    dentries_visit_aliases(&state_of(fs)->hidden, id, save_hidden, fs);
+}
+
+int revalidations_restore(struct fs *fs, const struct journal_record *record)
+{
+    struct revalidations *state = state_of(fs);
+    uint64_t id = id_of_ino(record->ino);
+    if (record->kind == RECORD_HIDDEN_REVALIDATION) {
+        dentries_set(&state->hidden, record->value, bytes_make(&id, sizeof id), id);
+        return state->hidden.incomplete ? -ENOMEM : 0;
+    }
+    remove_thread(state, (pid_t)record->value);
+    return add_reply(state, (struct lookup_reply){(pid_t)record->value, id});
 }

@@ -30,6 +30,7 @@ enum {
 
 struct fs;
 struct fs_call;
+struct journal_record;
 struct kv_attr;
 
 /* All fields are private. A zeroed struct is empty. */
@@ -57,5 +58,10 @@ bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir);
 bool revalidations_has_unverified(struct fs *fs, uint64_t dir, int64_t since_ms);
 /* Starts the lookups that such a call waits for, unless they are in flight. */
 void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms);
+
+/* Append the replies to visible threads, or an inode's replies to hidden ones, to the journal. */
+void revalidations_save(const struct fs *fs);
+void revalidations_save_hidden(struct fs *fs, uint64_t id);
+int revalidations_restore(struct fs *fs, const struct journal_record *record);
 
 #endif

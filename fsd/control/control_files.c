@@ -8,6 +8,7 @@
 #include "kvcore/os/clock.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 enum { INO_DIR = 2, INO_STATS = 3, INO_CONFIG = 4, INO_WATCH_DIR = 5, INO_TRACE = 6, INO_SNAPSHOT = 16 };
@@ -28,7 +29,7 @@ static int snapshot_new(struct fs *fs, uint64_t file, uint64_t *ret_ino)
     for (unsigned tries = 0; tries < CONTROL_SNAPSHOTS_MAX; tries++) {
         unsigned at = control->next++ % CONTROL_SNAPSHOTS_MAX;
         struct control_snapshot *snapshot = &control->snapshots[at];
-        if (snapshot->text)
+        if (snapshot->text || control->lookups[INO_SNAPSHOT + at])
             continue;
         struct buf text = {0};
         int rc = file == INO_STATS ? mount_stats_print(fs, &text) : 0;
@@ -228,6 +229,8 @@ bool control_files_forget(struct fs *fs, uint64_t ino, uint64_t lookups)
     if (!control_inodes_has_ino(ino))
         return false;
     struct control_snapshot *snapshot = snapshot_of(fs, ino);
+    if (ino < CONTROL_INOS)
+        fs->control->lookups[ino] -= MIN(lookups, fs->control->lookups[ino]);
     if (ino >= CONTROL_INO_WATCH)
         control_watch_forget(fs, (int)(ino - CONTROL_INO_WATCH), lookups);
     if (!snapshot)

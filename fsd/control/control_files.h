@@ -24,6 +24,7 @@
 enum {
     CONTROL_SNAPSHOTS_MAX = 256, /* snapshots that the kernel references; further lookups fail with ENFILE */
     CONTROL_INO_WATCH = 1024,    /* the first of CONTROL_WATCHES_MAX inode numbers */
+    CONTROL_INOS = CONTROL_INO_WATCH + CONTROL_WATCHES_MAX,
 };
 
 struct control_snapshot {
@@ -39,6 +40,8 @@ struct control_files {
     uint64_t behind_ms; /* the replication lag that the replica last reported */
     bool has_behind_ms;
     unsigned next;
+    /* The lookup counts in the journal, by inode number. They keep the numbers of an earlier daemon from being reused. */
+    uint64_t lookups[CONTROL_INOS];
     struct control_snapshot snapshots[CONTROL_SNAPSHOTS_MAX];
     struct control_watches watches;
 };

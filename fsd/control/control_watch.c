@@ -187,7 +187,8 @@ static int build_full_key(const struct fs *fs, const char *name, struct buf *ret
 int control_watch_new(struct fs *fs, const char *name)
 {
     int number = 0;
-    while (number < CONTROL_WATCHES_MAX && fs->control->watches.files[number])
+    while (number < CONTROL_WATCHES_MAX &&
+           (fs->control->watches.files[number] || fs->control->lookups[CONTROL_INO_WATCH + number]))
         number++;
     if (number == CONTROL_WATCHES_MAX)
         return -ENFILE;

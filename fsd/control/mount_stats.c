@@ -3,6 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/control/control_files.h"
 #include "fsd/control/trace.h"
+#include "fsd/keeper/journal.h"
 #include "fsd/leases/lease_wait.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/state/fs.h"
@@ -59,6 +60,10 @@ static void add_traffic(const struct fs *fs, struct kv_fields *fields)
     fields_counter(fields, "requests.total", fs->calls.requests, "Requests sent to the store for FUSE calls.");
     fields_export_as(fields, "requests");
     fields_gauge(fields, "requests.allocated", fs->calls.count, "The most requests that were in flight at once.");
+    if (!fs->journal)
+        return;
+    fields_gauge(fields, "journal.bytes", journal_bytes(fs->journal), "Records kept for a restart of the daemon.");
+    fields_gauge(fields, "journal.broken", journal_is_broken(fs->journal), "1 if the mount cannot survive a restart.");
 }
 
 /* Only a mount of a primary has leases, and therefore caches of its own. */

@@ -23,7 +23,7 @@ static int send_reply(struct kernel_request *req, int error, const struct bytes 
             parts[used++] = (struct iovec){(void *)(uintptr_t)pieces[i].data, pieces[i].len};
     if (conn->driver->on_reply)
         conn->driver->on_reply(conn->fs, parts, used);
-    int rc = kernel_conn_send(conn, parts, used);
+    int rc = conn->recorder ? conn->recorder->send_reply(req, parts, used) : kernel_conn_send(conn, parts, used);
     log_debug("FUSE reply %" PRIu64 ": error %d, %u bytes", req->unique, error, header.len);
     if (rc == -EINVAL)
         log_error("the kernel has rejected a malformed reply to FUSE opcode %u; this is a bug in kvfs", req->opcode);

@@ -75,3 +75,10 @@ enum pending_page listers_find_pending(struct listers *listers, uint64_t dir, ui
     }
     return oldest;
 }
+
+void listers_visit_replied(struct listers *listers, void (*visit)(void *user, int thread, uint64_t dir), void *user)
+{
+    for (size_t i = count_of(listers); i--;)
+        if (lister_at(listers, i)->has_reply)
+            visit(user, lister_at(listers, i)->thread, lister_at(listers, i)->dir);
+}

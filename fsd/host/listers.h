@@ -23,5 +23,7 @@ void listers_on_reply(struct listers *listers, int thread, bool has_entries);
 
 /* Also removes the threads of this directory that have resumed. */
 enum pending_page listers_find_pending(struct listers *listers, uint64_t dir, uint32_t generation);
+/* Visits the threads whose last reply had entries. */
+void listers_visit_replied(struct listers *listers, void (*visit)(void *user, int thread, uint64_t dir), void *user);
 
 #endif

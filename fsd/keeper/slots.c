@@ -62,7 +62,7 @@ static uint32_t fill_slot(struct journal *journal, const struct fuse_in_header *
     }
     uint32_t number = journal->first_free;
     struct slot *slot = slot_at(journal, number);
-    size_t len = kernel_dispatch_is_write(message->opcode) ? 0 : message->len - sizeof *message;
+    size_t len = message->opcode == FUSE_WRITE ? 0 : message->len - sizeof *message;
     len = MIN(len, sizeof slot->body - 1);
     journal->first_free = slot->next_free;
     slot->faults = 0;
@@ -153,6 +153,11 @@ void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fa
     }
 }
 
+bool slots_must_run(uint32_t opcode)
+{
+    return opcode == FUSE_SETLK || opcode == FUSE_SETLKW || opcode == FUSE_FLUSH || opcode == FUSE_RELEASE;
+}
+
 /* ESTALE makes the kernel repeat a path walk, whereas another error would reach the program. */
 unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn)
 {
@@ -160,8 +165,7 @@ unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn)
     unsigned count = 0;
     for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
         uint32_t opcode = slot->message.opcode;
-        if (opcode == FUSE_SETLK || opcode == FUSE_SETLKW || opcode == FUSE_GETLK || opcode == FUSE_FLUSH ||
-            opcode == FUSE_RELEASE)
+        if (slots_must_run(opcode))
             continue;
         kernel_conn_reject(conn, slot->message.unique, opcode == FUSE_LOOKUP ? ESTALE : EIO);
         slots_free(journal, number);

@@ -17,7 +17,7 @@ struct slot {
     uint16_t faults; /* how many daemons have crashed while the request was pending */
     uint32_t next_free;
     struct fuse_in_header message;
-    char body[SLOT_BYTES - 8 - sizeof(struct fuse_in_header)]; /* truncated, with a null byte; none for a write */
+    char body[SLOT_BYTES - 8 - sizeof(struct fuse_in_header)]; /* truncated, with a null byte; none for a WRITE */
 };
 
 /* Records a message that has been read. Returns its slot's number, or 0 if it needs no reply or no slot is left. */
@@ -33,6 +33,8 @@ struct slot *slots_next(const struct journal *journal, uint32_t *number);
 /* Call this when the daemon's loop has ended. Afterwards the slots hold exactly the requests without a reply, and the
  * kernel repeats their interrupts. `is_fault` means that a request may have caused the end. May be repeated. */
 void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fault);
+/* Returns whether failing such a request could leave a lock or a handle behind. */
+bool slots_must_run(uint32_t opcode);
 /* Fails the requests for which a thread of a dead daemon may be waiting, and returns their number. Locks, FLUSH and
  * RELEASE stay. Call slots_recover first. */
 unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn);

@@ -119,6 +119,8 @@ static enum wait_step advance(struct fs *fs, struct waiting_request *waiting)
     uint64_t id = id_of_ino(waiting->header.nodeid);
     if (!fs->client) /* the mount is stopping, and its requests fail */
         return STEP_DISPATCH;
+    if (id == ROOT_ID && fs_is_taking_over(fs))
+        return STEP_AWAIT_LEASE;
     /* Both checks run, so that their waits overlap. */
     bool is_late = late_timeouts_must_wait(fs, id, waiting->since_ms);
     if (cache_lease_must_wait(&fs->lease, id == ROOT_ID, waiting->since_ms, clock_now_ms()) || is_late)

@@ -3,6 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/coherence/unleased_names.h"
+#include "fsd/keeper/records.h"
 #include "fsd/leases/watchdog.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
@@ -90,6 +91,8 @@ static void end_epochs(void *user)
     struct recalls *recalls = user;
     recalls->uses_epochs = false;
     recalls->notifier->no_epochs = true;
+    if (recalls->fs->journal)
+        recalls->fs->journal->header->flags |= JOURNAL_HAS_OVERLAY;
     log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
 }
 
@@ -104,12 +107,29 @@ void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struc
     overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
 }
 
+/* The probe is an epoch, so a successor uses the first daemon's result. */
+static bool has_epochs(const struct fs *fs)
+{
+    struct journal_header *header = fs->journal ? fs->journal->header : NULL;
+    if (header && header->restarts)
+        return header->flags & JOURNAL_CACHES_NAMES;
+    if (fs->submounts || kernel_notify_epoch(fs->conn) < 0)
+        return false;
+    if (header)
+        header->flags |= JOURNAL_CACHES_NAMES;
+    return true;
+}
+
 void recalls_start(struct recalls *recalls, bool notifies)
 {
     struct fs *fs = recalls->fs;
     recalls->started = notifies;
-    fs->caches_entries = notifies && !fs->submounts && kernel_notify_epoch(fs->conn) == 0;
+    fs->caches_entries = notifies && has_epochs(fs);
     recalls->uses_epochs = recalls->recalls_entries = fs->caches_entries;
+    if (fs->journal && fs->journal->header->flags & JOURNAL_HAS_OVERLAY) {
+        recalls->overlay.state = OVERLAY_READY;
+        recalls->uses_epochs = fs->caches_entries = false;
+    }
     recalls->notifier->no_epochs = !fs->caches_entries;
     fs->lease.is_held = notifies && recalls->has_leases;
     meta_cache_set_enabled(&fs->meta_cache, fs->lease.is_held);
@@ -170,7 +190,7 @@ static void expire_when_created(struct recalls *recalls, uint64_t id)
         uv_timer_start(&recalls->retry_timer, on_retry_timer, RETRY_MS_FIRST, RETRY_MS_FIRST);
 }
 
-static void expire_all(struct recalls *recalls)
+void recalls_expire_all(struct recalls *recalls)
 {
     struct fs *fs = recalls->fs;
     if (!recalls->started)
@@ -185,7 +205,7 @@ static void expire_all(struct recalls *recalls)
             expire_when_created(recalls, fs->inodes.entries[i].id);
 }
 
-static void on_expire_timer(uv_timer_t *timer) { expire_all(timer->data); }
+static void on_expire_timer(uv_timer_t *timer) { recalls_expire_all(timer->data); }
 
 void recalls_expire_soon(struct recalls *recalls)
 {
@@ -201,7 +221,7 @@ void recalls_on_cache_lease(struct recalls *recalls, int64_t end_ms, bool is_sho
     unleased_names_on_renewal(recalls->fs);
     if (!is_shortened || !recalls->started)
         return;
-    expire_all(recalls); /* the kernel has longer timeouts */
+    recalls_expire_all(recalls); /* the kernel has longer timeouts */
     refresh_open_files(recalls);
 }
 
@@ -221,7 +241,7 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
     if (has_leases)
         return;
     recalls->lost++;
-    expire_all(recalls);
+    recalls_expire_all(recalls);
     acknowledge(recalls); /* the session may still be alive, and the kernel now has no stale data */
 }
 

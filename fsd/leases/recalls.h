@@ -102,6 +102,8 @@ void recalls_on_cache_lease(struct recalls *recalls, int64_t end_ms, bool is_sho
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall);
 /* Empties the mount's cache, and invalidates all of the kernel's caches in the next loop iteration. */
 void recalls_expire_soon(struct recalls *recalls);
+/* Expires all attributes and names now. */
+void recalls_expire_all(struct recalls *recalls);
 /* Call this when the notifier has drained its queue. Acknowledges the pending recall. */
 void recalls_on_notified(struct recalls *recalls);
 /* Call this after a successful rename, before replying to the kernel. */

@@ -9,12 +9,15 @@
 #include "kvcore/locks/locks.h"
 #include "kvcore/rpc/request.h"
 
+struct journal_record;
+
 struct held_locks {
     struct locks locks;
     struct locker locker;
     struct locks lost; /* stored as shared locks, because locks lost at different times may overlap */
     struct locker lost_locker;
     const struct dentries *dentries; /* borrowed; provides paths for log messages */
+    struct journal *journal;         /* borrowed; may be NULL */
     bool is_incomplete;              /* a grant could not be recorded */
 };
 
@@ -43,5 +46,10 @@ void held_locks_split(struct held_locks *held, const struct kv_request *lock,
 /* Calls `send_request` with a reclaim request for each lock. */
 void held_locks_reclaim(const struct held_locks *held, void (*send_request)(void *user, const struct kv_request *lock),
                         void *user);
+
+/* Appends both tables to the journal. */
+void held_locks_save(struct held_locks *held);
+/* Returns -EPROTO for a record of another module. */
+int held_locks_restore(struct held_locks *held, const struct journal_record *record);
 
 #endif

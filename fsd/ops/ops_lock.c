@@ -127,7 +127,7 @@ static void note_gap(void *has_gap, const struct kv_request *part, bool is_held)
 /* No other host can have written under a lock that is only converted, and a failure could not undo the conversion. */
 static bool is_conversion(const struct fs_call *call)
 {
-    bool has_gap = false;
+    bool has_gap = call->req->is_repeated; /* the recorded lock may be from this very request */
     held_locks_split(&call->fs->lock_release->held, &call->second, note_gap, &has_gap);
     return !has_gap;
 }

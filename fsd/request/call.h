@@ -110,6 +110,9 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups);
 void fs_hold(struct fs *fs, uint64_t id);
 /* Records that the kernel has this name for inode `id`, or as a negative dentry if `id` is 0. */
 void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id);
+/* Records the name for a later daemon. Call this before the reply. */
+void fs_journal_name(const struct fs *fs, uint64_t dir, struct bytes name, uint64_t id);
+/* Does both. */
 void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id);
 /* Call this when the kernel is about to cache a recorded negative dentry. Returns its timeout in seconds. */
 double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry);

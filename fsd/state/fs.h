@@ -150,6 +150,8 @@ struct fs {
     struct backend *backend;     /* borrowed */
     struct kernel_conn *conn;    /* borrowed; set by store_driver_attach */
     const struct client *client; /* borrowed; NULL unless the mount of a server is running */
+    struct journal *journal;     /* borrowed; NULL if no other daemon can take over */
+    int64_t takeover_end_ms;     /* see fs_is_taking_over */
     char mountpoint[4096];       /* empty if unknown */
     char device_number[32];      /* the file system's device number, such as "0:39"; empty if unknown */
     /* borrowed; if NULL, nothing is invalidated and the kernel may show stale data for a while */
@@ -203,6 +205,7 @@ struct fs {
     struct inode_refresh *refresh;
     struct lease_wait *lease_wait;
     struct moved_dirs *moved_dirs;
+    struct recorder *recorder;
     struct trace *trace;
     struct unleased_names *unleased_names;
     struct call_meter *meter;
@@ -215,6 +218,13 @@ static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->f
 static inline bool fs_has_handles(const struct fs *fs)
 {
     return fs->buffers_writes || fs->forces_direct_io || (fs->lock_release && !fs->from_replica);
+}
+
+/* Returns whether a new daemon is still connecting. That is no outage, so calls wait instead of doing without the
+ * server. */
+static inline bool fs_is_taking_over(const struct fs *fs)
+{
+    return fs->takeover_end_ms && !backend_connected(fs->backend) && clock_now_ms() < fs->takeover_end_ms;
 }
 
 /* Returns whether the leases are valid, so that the mount's cache may be used. Checks the clock, because the leases

@@ -355,6 +355,8 @@ static int take_request_error(struct fs_call *call, const struct kv_request *req
     int error = write_buffer_take_error(buffer, ids[0]);
     if (!error)
         error = write_buffer_take_error(buffer, ids[1]);
+    write_buffer_record_if_failed(buffer, ids[0]); /* after a crash, the request fails too */
+    write_buffer_record_if_failed(buffer, ids[1]);
     return error == -ESTALE ? -EIO : error;
 }
 
@@ -486,9 +488,12 @@ static void on_timer(uv_timer_t *timer) { advance(timer->data, false); }
 
 /* --- open files --- */
 
-uint64_t writeback_open(struct fs *fs, uint64_t id, uint32_t thread)
+uint64_t writeback_open(struct fs *fs, const struct open_file *file, uint32_t thread)
 {
-    return (uintptr_t)write_buffer_open(&fs->writeback->buffer, id, thread);
+    struct write_buffer_handle *handle = write_buffer_open(&fs->writeback->buffer, file->inode->id, thread);
+    if (handle)
+        handle->fh = file->fh;
+    return (uintptr_t)handle;
 }
 
 void writeback_release(struct fs *fs, uint64_t id, uint64_t fh)
@@ -655,6 +660,22 @@ void writeback_on_write_loss(struct fs *fs, uint64_t id, bool is_unverified)
     } else {
         fail_lost_file(fs->writeback, id);
     }
+}
+
+static void log_inherited_loss(void *user, uint64_t id)
+{
+    struct fs *fs = user;
+    struct logged_path path;
+    fs->writeback->lost_files++;
+    log_error("buffered changes of inode %" PRIu64
+              " (%s) may have been lost with the previous daemon; check the file, or write it again",
+              id, logged_path_find(&fs->dentries, id, &path));
+}
+
+void writeback_fail_inherited(struct fs *fs)
+{
+    if (fs->writeback)
+        write_buffer_fail_inherited(&fs->writeback->buffer, log_inherited_loss, fs);
 }
 
 bool writeback_may_be_short(const struct fs *fs, uint64_t id)

@@ -66,7 +66,7 @@ void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void 
 void writeback_close(struct fs *fs);
 
 /* Returns a new handle, or 0 if memory runs out. Requires a server. */
-uint64_t writeback_open(struct fs *fs, uint64_t id, uint32_t thread);
+uint64_t writeback_open(struct fs *fs, const struct open_file *file, uint32_t thread);
 void writeback_release(struct fs *fs, uint64_t id, uint64_t fh);
 /* Serves FLUSH: waits for the file's changes, and replies with the handle's error. `fh` is not 0. */
 void writeback_close_file(struct kernel_request *req, uint64_t id, uint64_t fh);
@@ -94,6 +94,8 @@ int writeback_report_error(struct fs *fs, uint64_t id);
 /* See client_options.on_write_loss. Gives the file the error -EIO, and cancels the requests that depend on its
  * contents. An id of 0 stands for every file that is open for writing. */
 void writeback_on_write_loss(struct fs *fs, uint64_t id, bool is_unverified);
+/* After a takeover, logs the files whose buffered changes were lost, and gives them the error -EIO. */
+void writeback_fail_inherited(struct fs *fs);
 /* Returns whether extending the file could replace lost data with null bytes. */
 bool writeback_may_be_short(const struct fs *fs, uint64_t id);
 /* Makes an unbuffered `write` to such a file fail instead of leaving a hole. */

@@ -1,0 +1,106 @@
+/* The records of JOURNAL_VERSION 1. Any change to this file needs a new version, and takeover.c must keep reading the
+ * older ones. */
+#ifndef KV_FSD_KEEPER_RECORDS_H
+#define KV_FSD_KEEPER_RECORDS_H
+
+#include "fsd/keeper/journal.h"
+
+enum journal_flag {
+    JOURNAL_CLEAN_EXIT = 1,    /* the last daemon has exited for an upgrade */
+    JOURNAL_CACHES_NAMES = 2,  /* the kernel has epochs, and may cache a server's names */
+    JOURNAL_HAS_OVERLAY = 4,   /* that has ended, and no epoch may follow (overlay.h) */
+    JOURNAL_NAMES_MISSING = 8, /* dentries.incomplete */
+};
+
+/* The comments describe `value` and the payload. */
+enum record_kind {
+    /* A compaction saves this state in steps. */
+    RECORD_LOOKUP = 2,          /* an increment of the lookup count; struct record_completer, if any */
+    RECORD_INODE,               /* likewise, but the count itself */
+    RECORD_HOLD,                /* whether the inode is held */
+    RECORD_NAME,                /* the id that the name has in this directory, or 0; the name */
+    RECORD_EVICTION,            /* the inode's names are gone */
+    RECORD_HIDDEN_REVALIDATION, /* the id of the directory */
+
+    /* A compaction saves this state at its start, which supersedes the records in the old log. */
+    RECORD_SNAPSHOT_KINDS = 32,
+    RECORD_RETAINED_NAME = RECORD_SNAPSHOT_KINDS, /* 0; the name of a negative dentry without a timeout */
+    RECORD_NEGATIVES_END,                         /* dentries.negatives_expire_ms */
+    RECORD_REVALIDATION,                          /* the thread */
+    RECORD_LISTER,                                /* the thread; the flags are 1 if it has got entries */
+    RECORD_RELEASE,                               /* the store may have a hold that the mount does not need */
+    RECORD_OPEN,                                  /* the handle; for a writer, the opening thread as a uint32_t */
+    RECORD_CLOSE,                                 /* the handle */
+    RECORD_OWNER,                                 /* the handle; struct record_lock */
+    RECORD_OWNER_END,                             /* likewise */
+    RECORD_LOCK,                                  /* 0; struct record_lock */
+    RECORD_UNLOCK,                                /* likewise */
+    RECORD_CONVERSION,                            /* likewise */
+    RECORD_LOCKS_END,                             /* the store has none of the mount's locks on the file */
+    RECORD_UNLOCK_SENT,                           /* the owner */
+    RECORD_UNLOCKS_DONE,                          /* all those unlocks have had their replies */
+    RECORD_FILE_ERRORS,                           /* 0; struct record_file_errors, if any */
+    RECORD_HANDLE_ERRORS,                         /* the handle; struct record_handle_errors */
+    RECORD_SESSION,                               /* the length of a client's record; its part at the offset `flags` */
+};
+
+enum record_inode_flag {
+    RECORD_IS_FILE = 1,
+    RECORD_IS_DIRECTORY = 2,
+    RECORD_IS_HELD = 4,
+    RECORD_HIDES_SETID = 8,
+    RECORD_OWES_SETID = 16, /* fs.setid_pending_id */
+    RECORD_PARTIAL_LISTING = 32,
+    RECORD_COMPLETED_LISTING = 64,
+    RECORD_HIDDEN_LISTER = 128,
+    RECORD_LATE_COMPLETER = 256,
+};
+
+enum record_open_flag { RECORD_MAY_WRITE = 1, RECORD_MAY_BE_DIRTY = 2, RECORD_IS_DIRECT = 4 };
+enum record_lock_flag { RECORD_IS_POSIX = 1, RECORD_IS_SHARED = 2, RECORD_IS_LOST = 4 };
+enum record_file_flag { RECORD_HAS_CHANGES = 1 };
+
+struct record_completer {
+    uint32_t thread, ticks;
+};
+
+struct record_lock {
+    uint64_t owner, start, last, pid;
+};
+
+/* These two have the fields of write_buffer_file and write_buffer_handle. */
+struct record_file_errors {
+    uint64_t gap_start, gap_end, rejected_offset;
+    int32_t error;
+    uint8_t loss, is_reported, has_unseen_writers, is_rolling_back;
+};
+
+struct record_handle_errors {
+    int32_t error, truncation_error, gap_error;
+    uint16_t fails_next_write, predates_loss;
+};
+
+/* Appends a record without flags or a payload. `journal` may be NULL. */
+static inline void records_append(struct journal *journal, enum record_kind kind, uint64_t ino, uint64_t value)
+{
+    journal_append(journal, (struct journal_record){kind, .ino = ino, .value = value}, (struct bytes){0});
+}
+
+static inline struct bytes records_payload(const struct journal_record *record)
+{
+    return bytes_make(record + 1, record->payload_bytes);
+}
+
+/* Copies the payload, and fills the rest of `out` with null bytes. */
+void records_copy_payload(const struct journal_record *record, void *out, size_t out_bytes);
+
+/* Convert journal_header.features. */
+uint32_t records_encode_features(struct kernel_features features);
+struct kernel_features records_decode_features(uint32_t bits);
+
+/* Appends an opaque record of the store's client. A successor sees all of it or nothing. */
+void records_append_session(struct journal *journal, struct bytes data);
+/* Visits those records in order, from the start of the last compaction. A result other than 0 ends the scan. */
+int records_scan_session(const struct journal *journal, int (*visit)(void *user, struct bytes data), void *user);
+
+#endif

@@ -1,0 +1,334 @@
+#include "fsd/restart/recorder.h"
+
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/revalidations.h"
+#include "fsd/control/control_files.h"
+#include "fsd/fuse/kernel_dispatch.h"
+#include "fsd/keeper/records.h"
+#include "fsd/keeper/slots.h"
+#include "fsd/locks/lock_release.h"
+#include "fsd/request/call.h"
+#include "fsd/state/control_inodes.h"
+
+#include <xxhash.h>
+
+enum { OBJECT_BYTES = 48 }; /* a typical record, with a name */
+
+/* --- records --- */
+
+static uint32_t flags_of(const struct fs *fs, const struct lookup_entry *entry, uint64_t id)
+{
+    const struct inode_state *state = &entry->state;
+    return (state->is_file ? RECORD_IS_FILE : 0) | (entry->flags & LOOKUP_DIRECTORY ? RECORD_IS_DIRECTORY : 0) |
+           (entry->held ? RECORD_IS_HELD : 0) | (entry->flags & LOOKUP_HIDDEN_SETID ? RECORD_HIDES_SETID : 0) |
+           (fs->setid_pending_id == id ? RECORD_OWES_SETID : 0) |
+           (state->has_partial_listing ? RECORD_PARTIAL_LISTING : 0) |
+           (state->has_completed ? RECORD_COMPLETED_LISTING : 0) |
+           (state->has_hidden_lister ? RECORD_HIDDEN_LISTER : 0) |
+           (state->has_late_completer ? RECORD_LATE_COMPLETER : 0);
+}
+
+static void record_inode(struct fs *fs, enum record_kind kind, uint64_t id, uint64_t lookups)
+{
+    const struct lookup_entry *entry = lookup_counts_find(&fs->inodes, id);
+    if (!entry)
+        return;
+    const struct record_completer completer = {entry->state.completer, entry->state.completer_ticks};
+    const struct journal_record record = {kind,
+                                          entry->flags & LOOKUP_DIRECTORY ? JOURNAL_EXPIRE_FIRST : JOURNAL_EXPIRE_LAST,
+                                          .flags = flags_of(fs, entry, id), .ino = ino_of_id(id), .value = lookups};
+    journal_append(fs->journal, record, bytes_make(&completer, entry->state.has_completed ? sizeof completer : 0));
+}
+
+static void record_lookup(struct fs *fs, uint64_t ino)
+{
+    if (control_inodes_has_ino(ino)) {
+        fs->control->lookups[ino]++;
+        records_append(fs->journal, RECORD_LOOKUP, ino, 1);
+    } else if (ino) {
+        record_inode(fs, RECORD_LOOKUP, id_of_ino(ino), 1);
+    }
+}
+
+static void record_handle(struct fs *fs, const struct open_file *file)
+{
+    if (!file)
+        return;
+    const struct write_buffer_handle *handle = (const void *)(uintptr_t)file->writeback;
+    uint32_t flags = (file->writer_link.le_prev ? RECORD_MAY_WRITE : 0) | (file->is_direct ? RECORD_IS_DIRECT : 0) |
+                     (file->inode->may_be_dirty ? RECORD_MAY_BE_DIRTY : 0);
+    const struct journal_record record = {RECORD_OPEN, JOURNAL_EXPIRE_FIRST, .flags = flags,
+                                          .ino = ino_of_id(file->inode->id), .value = file->fh};
+    fs->journal->header->last_fh = fs->open_files.last_fh;
+    journal_append(fs->journal, record, handle ? bytes_make(&handle->opener, sizeof(uint32_t)) : (struct bytes){0});
+}
+
+static void record_lister(struct journal *journal, int thread, uint64_t ino, bool has_entries)
+{
+    const struct journal_record record = {RECORD_LISTER, .flags = has_entries, .ino = ino, .value = (uint64_t)thread};
+    journal_append(journal, record, (struct bytes){0});
+}
+
+/* --- replies --- */
+
+static void record_listing(struct fs *fs, const struct kernel_request *req, struct iovec page)
+{
+    if (control_inodes_has_ino(req->ino))
+        return;
+    record_inode(fs, RECORD_LOOKUP, id_of_ino(req->ino), 0);
+    record_lister(fs->journal, req->caller.pid, req->ino, page.iov_len > FUSE_NAME_OFFSET);
+    for (size_t at = 0; req->opcode == FUSE_READDIRPLUS && at + FUSE_NAME_OFFSET_DIRENTPLUS < page.iov_len;) {
+        const struct fuse_direntplus *entry = (const void *)((const char *)page.iov_base + at);
+        uint64_t ino = entry->entry_out.nodeid;
+        record_lookup(fs, ino);
+        if (ino)
+            fs_journal_name(fs, id_of_ino(req->ino), bytes_make(entry->dirent.name, entry->dirent.namelen),
+                            id_of_ino(ino));
+        at += FUSE_DIRENTPLUS_SIZE(entry);
+    }
+}
+
+static void record_root(const struct fs *fs)
+{
+    fs->journal->header->root_mode = fs->root.mode;
+    fs->journal->header->root_uid = fs->root.uid;
+    fs->journal->header->root_gid = fs->root.gid;
+}
+
+static void record_success(struct fs *fs, const struct kernel_request *req, const struct iovec *parts, int count)
+{
+    const struct fuse_entry_out *entry = parts[count > 1].iov_base;
+    const struct fuse_open_out *opened = parts[count - 1].iov_base;
+    switch (req->opcode) {
+    case FUSE_INIT:
+        fs->journal->header->features = records_encode_features(fs->conn->features);
+        fs->journal->header->init_flags = fs->conn->driver->on_init(fs);
+        break;
+    case FUSE_LOOKUP:
+    case FUSE_MKNOD:
+    case FUSE_MKDIR:
+    case FUSE_SYMLINK:
+    case FUSE_LINK:
+        record_lookup(fs, entry->nodeid);
+        break;
+    case FUSE_CREATE:
+    case FUSE_TMPFILE:
+        record_lookup(fs, entry->nodeid);
+        record_handle(fs, open_files_find(&fs->open_files, opened->fh));
+        break;
+    case FUSE_OPEN:
+        record_handle(fs, open_files_find(&fs->open_files, opened->fh));
+        break;
+    case FUSE_READDIR:
+    case FUSE_READDIRPLUS:
+        record_listing(fs, req, count > 1 ? parts[1] : (struct iovec){0});
+        break;
+    case FUSE_SETATTR:
+        if (fs->setid_pending_id || lookup_counts_has_flag(&fs->inodes, id_of_ino(req->ino), LOOKUP_HIDDEN_SETID))
+            record_inode(fs, RECORD_LOOKUP, id_of_ino(req->ino), 0);
+        break;
+    }
+}
+
+/* An error of a buffered change counts as reported only together with the reply that reports it. */
+static int send_reply(struct kernel_request *req, const struct iovec *parts, int count)
+{
+    struct fs *fs = fs_of(req);
+    const struct fuse_out_header *header = parts[0].iov_base;
+    journal_begin(fs->journal, req->unique);
+    if (!header->error)
+        record_success(fs, req, parts, count);
+    if (req->ino == FUSE_ROOT_ID)
+        record_root(fs);
+    if (fs->writeback)
+        write_buffer_record_if_failed(fs->buffer.changes, id_of_ino(req->ino));
+    int rc = kernel_conn_send(req->conn, parts, count);
+    journal_end(fs->journal, rc == 0);
+    slots_free(fs->journal, req->slot);
+    return rc;
+}
+
+static void on_message(struct kernel_request *req, const struct fuse_in_header *message)
+{
+    struct fs *fs = fs_of(req);
+    req->is_repeated = fs->recorder->repeated_slot;
+    req->slot = req->is_repeated ? fs->recorder->repeated_slot : slots_accept(fs->journal, message);
+}
+
+/* --- compaction --- */
+
+static void save_lister(void *journal, int thread, uint64_t dir)
+{
+    record_lister(journal, thread, ino_of_id(dir), true);
+}
+
+static void save_retained_name(void *journal, uint64_t dir, struct bytes name)
+{
+    journal_append(journal, (struct journal_record){RECORD_RETAINED_NAME, .ino = ino_of_id(dir)}, name);
+}
+
+/* Saves the state whose size does not depend on the number of cached inodes. */
+static void save_snapshot(void *user)
+{
+    struct fs *fs = user;
+    const struct open_file *file;
+    record_inode(fs, RECORD_INODE, ROOT_ID, 0);
+    for (uint64_t ino = 0; ino < CONTROL_INOS; ino++)
+        if (fs->control->lookups[ino])
+            records_append(fs->journal, RECORD_INODE, ino, fs->control->lookups[ino]);
+    if (fs->dentries.incomplete)
+        fs->journal->header->flags |= JOURNAL_NAMES_MISSING;
+    records_append(fs->journal, RECORD_NEGATIVES_END, 0, (uint64_t)fs->dentries.negatives_expire_ms);
+    dentries_visit_retained(&fs->dentries, save_retained_name, fs->journal);
+    revalidations_save(fs);
+    listers_visit_replied(&fs->listers, save_lister, fs->journal);
+    releases_save(&fs->releases);
+    LIST_FOREACH(file, &fs->open_files.all, link)
+        record_handle(fs, file);
+    open_files_save_owners(&fs->open_files);
+    if (fs->lock_release)
+        lock_release_save(fs->lock_release);
+    if (fs->writeback)
+        write_buffer_save(fs->buffer.changes);
+    if (fs->recorder->save_session)
+        fs->recorder->save_session(fs->recorder->user);
+}
+
+struct saved_inode {
+    struct fs *fs;
+    uint64_t id;
+};
+
+static void save_name(void *user, uint64_t dir, struct bytes name)
+{
+    const struct saved_inode *inode = user;
+    fs_journal_name(inode->fs, dir, name, inode->id);
+}
+
+/* The table already counts the replies that wait at the barrier, which the journal counts when they are sent. */
+static void save_inode(struct fs *fs, uint64_t id)
+{
+    const struct attr_wait *wait;
+    uint64_t lookups = lookup_counts_get(&fs->inodes, id);
+    TAILQ_FOREACH(wait, &fs->barrier->waits, link)
+        lookups -= wait->attr.id == id && wait->counts_lookup;
+    record_inode(fs, RECORD_INODE, id, lookups);
+    dentries_visit_aliases(&fs->dentries, id, save_name, &(struct saved_inode){fs, id});
+    revalidations_save_hidden(fs, id);
+}
+
+static uint64_t count_objects(const struct fs *fs)
+{
+    return fs->inodes.count + fs->dentries.count + fs->open_files.count + releases_count(&fs->releases);
+}
+
+/* Copies the ids, because entries move within the table between two steps. A successor repeats the steps of an
+ * unfinished compaction. */
+static bool start_compaction(struct fs *fs)
+{
+    struct buf *ids = &fs->recorder->unsaved_ids;
+    if (buf_reserve(ids, fs->inodes.count * sizeof(uint64_t)) < 0)
+        return false;
+    for (size_t i = 0; i < fs->inodes.capacity; i++)
+        if (fs->inodes.entries[i].id)
+            (void)buf_append(ids, &fs->inodes.entries[i].id, sizeof(uint64_t));
+    fs->recorder->compacted_objects = count_objects(fs);
+    if (!journal_is_compacting(fs->journal))
+        journal_begin_compaction(fs->journal, save_snapshot, fs);
+    return true;
+}
+
+/* Shuffles the ids. In the order of their hashes, filling the successor's growing table would take quadratic time. */
+static uint64_t take_id(struct buf *array)
+{
+    uint64_t *ids = (void *)array->data, count = array->len / sizeof *ids;
+    uint64_t *chosen = &ids[XXH3_64bits(&count, sizeof count) % count], id = *chosen;
+    *chosen = ids[count - 1];
+    array->len -= sizeof id;
+    return id;
+}
+
+void recorder_compact_step(struct fs *fs)
+{
+    struct recorder *recorder = fs->recorder;
+    struct buf *ids = &recorder->unsaved_ids;
+    if (!ids->len && !start_compaction(fs))
+        return;
+    for (size_t i = 0; i < recorder->step_inodes && ids->len; i++)
+        save_inode(fs, take_id(ids));
+    if (ids->len)
+        return;
+    buf_close(ids);
+    journal_end_compaction(fs->journal);
+    recorder->compacted_bytes = journal_bytes(fs->journal);
+}
+
+/* Scales the result of the last compaction, so that the journal also shrinks when the kernel drops its caches. */
+static uint64_t estimate_live_bytes(const struct fs *fs)
+{
+    const struct recorder *recorder = fs->recorder;
+    uint64_t objects = count_objects(fs);
+    if (objects < recorder->compacted_objects)
+        return recorder->compacted_bytes * objects / recorder->compacted_objects;
+    return recorder->compacted_bytes + (objects - recorder->compacted_objects) * OBJECT_BYTES;
+}
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct fs *fs = timer->data;
+    if (fs->conn->state != KERNEL_CONN_READY)
+        return;
+    recorder_compact_step(fs);
+    recorder_poll(fs);
+}
+
+void recorder_poll(struct fs *fs)
+{
+    struct recorder *recorder = fs->recorder;
+    if (!fs->journal || journal_is_broken(fs->journal) || uv_is_active((uv_handle_t *)&recorder->timer))
+        return;
+    if (journal_is_compacting(fs->journal) ||
+        journal_bytes(fs->journal) > recorder->slack_bytes + 2 * estimate_live_bytes(fs))
+        uv_timer_start(&recorder->timer, on_timer, RECORDER_STEP_MS, 0);
+}
+
+/* --- lifecycle --- */
+
+void recorder_start(struct fs *fs, struct journal *journal)
+{
+    static const struct kernel_recorder hooks = {on_message, send_reply};
+    fs->conn->recorder = &hooks;
+    fs->journal = fs->inodes.journal = fs->releases.journal = fs->open_files.journal = journal;
+    if (fs->lock_release)
+        fs->lock_release->held.journal = journal;
+    if (fs->writeback)
+        fs->buffer.changes->journal = journal;
+    fs->recorder->slack_bytes = RECORDER_SLACK_BYTES;
+    fs->recorder->step_inodes = RECORDER_STEP_INODES;
+    uv_timer_init(fs->deadlines.timer.loop, &fs->recorder->timer);
+    fs->recorder->timer.data = fs;
+    record_root(fs);
+}
+
+void recorder_close(struct fs *fs)
+{
+    if (!fs->journal)
+        return;
+    fs->conn->recorder = NULL;
+    fs->journal = NULL;
+    buf_close(&fs->recorder->unsaved_ids);
+    uv_close((uv_handle_t *)&fs->recorder->timer, NULL);
+}
+
+/* An embedded mount records no names, so its successor could replace a pending invalidation only by an epoch. */
+bool recorder_has_pending_write(const struct fs *fs)
+{
+    const struct kernel_request *req;
+    LIST_FOREACH(req, &fs->conn->pending, link)
+        if (kernel_dispatch_is_write(req->opcode))
+            return true;
+    return (fs->writeback && fs->buffer.changes->changes) ||
+           (!fs->recalls && fs->notifier && fs->notifier->unsent_entries);
+}
+
+void recorder_mark_clean(struct fs *fs) { fs->journal->header->flags |= JOURNAL_CLEAN_EXIT; }

@@ -1,0 +1,318 @@
+#include "fsd/restart/takeover.h"
+
+#include "fsd/coherence/revalidations.h"
+#include "fsd/control/control_files.h"
+#include "fsd/fuse/kernel_dispatch.h"
+#include "fsd/keeper/records.h"
+#include "fsd/keeper/slots.h"
+#include "fsd/leases/recalls.h"
+#include "fsd/locks/lock_release.h"
+#include "fsd/request/call.h"
+#include "fsd/restart/recorder.h"
+#include "fsd/state/control_inodes.h"
+#include "fsd/writeback/writeback.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+
+#include <stdlib.h>
+#include <sys/param.h>
+
+/* --- replay --- */
+
+static void inherit_inode(struct lookup_entry *entry, const struct journal_record *record)
+{
+    struct record_completer completer;
+    uint32_t flags = record->flags;
+    records_copy_payload(record, &completer, sizeof completer);
+    entry->flags = LOOKUP_INHERITED | LOOKUP_LONG_NAMES | (flags & RECORD_IS_DIRECTORY ? LOOKUP_DIRECTORY : 0) |
+                   (flags & RECORD_HIDES_SETID ? LOOKUP_HIDDEN_SETID : 0) | LOOKUP_UNCONFIRMED_HOLD;
+    entry->held = (flags & RECORD_IS_HELD) != 0;
+    entry->paged = entry->has_owner = 1;
+    entry->owner = (struct kernel_owner){KERNEL_OWNER_UNKNOWN, KERNEL_OWNER_UNKNOWN};
+    entry->state = (struct inode_state){.completer = completer.thread,
+                                        .completer_ticks = completer.ticks,
+                                        .is_file = flags & RECORD_IS_FILE,
+                                        .has_partial_listing = flags & RECORD_PARTIAL_LISTING,
+                                        .has_completed = flags & RECORD_COMPLETED_LISTING,
+                                        .has_hidden_lister = flags & RECORD_HIDDEN_LISTER,
+                                        .has_late_completer = flags & RECORD_LATE_COMPLETER};
+    inode_state_step(&entry->state, &(struct inode_event){.kind = INODE_INHERITED});
+}
+
+/* In a log that begins with a compaction, a count may be too low until the inode's RECORD_INODE. */
+static uint64_t apply_count(uint64_t lookups, const struct journal_record *record)
+{
+    if (record->kind == JOURNAL_FORGET)
+        return lookups - MIN(lookups, record->value);
+    return record->value + (record->kind == RECORD_LOOKUP ? lookups : 0);
+}
+
+static int replay_count(struct fs *fs, const struct journal_record *record, uint64_t id)
+{
+    if (control_inodes_has_ino(record->ino) && record->ino < CONTROL_INOS) {
+        fs->control->lookups[record->ino] = apply_count(fs->control->lookups[record->ino], record);
+        return 0;
+    }
+    if (!id)
+        return -EPROTO;
+    if (id != ROOT_ID && lookup_counts_add(&fs->inodes, id) < 0)
+        return -ENOMEM;
+    struct lookup_entry *entry = lookup_counts_find(&fs->inodes, id);
+    if (record->kind != JOURNAL_FORGET)
+        inherit_inode(entry, record);
+    if (record->flags & RECORD_OWES_SETID)
+        fs->setid_pending_id = id;
+    if (id == ROOT_ID)
+        return 0;
+    entry->lookups = apply_count(entry->lookups - 1, record);
+    if (entry->lookups)
+        return 0;
+    lookup_counts_forget(&fs->inodes, id, 0);
+    return releases_add_unconfirmed(&fs->releases, id);
+}
+
+static int replay_hold(struct fs *fs, uint64_t id, bool is_held)
+{
+    struct lookup_entry *entry = lookup_counts_find(&fs->inodes, id);
+    if (!entry)
+        return releases_add_unconfirmed(&fs->releases, id); /* the reply to a TMPFILE may never follow */
+    entry->held = is_held;
+    return 0;
+}
+
+static int replay_name(struct fs *fs, const struct journal_record *record, uint64_t dir)
+{
+    struct bytes name = records_payload(record);
+    dentries_set(&fs->dentries, dir, name, record->value);
+    uint64_t *expiry_seq = dentries_expiry_seq(&fs->dentries, dir, name);
+    if (expiry_seq)
+        *expiry_seq = UINT64_MAX;
+    if (record->kind == RECORD_RETAINED_NAME && !dentries_retain(&fs->dentries, dir, name))
+        fs->dentries.incomplete = true;
+    return 0;
+}
+
+static void forget_names(struct fs *fs, uint64_t id)
+{
+    dentries_forget(&fs->dentries, id);
+    revalidations_forget(fs, id);
+}
+
+/* Generation 0 precedes that of every inherited directory. */
+static int replay_lister(struct fs *fs, const struct journal_record *record, uint64_t dir)
+{
+    int rc = listers_on_request(&fs->listers, (int)record->value, dir, 0);
+    listers_on_reply(&fs->listers, (int)record->value, record->flags);
+    return rc;
+}
+
+static int replay_open(struct fs *fs, const struct journal_record *record, uint64_t id)
+{
+    uint32_t opener;
+    records_copy_payload(record, &opener, sizeof opener);
+    fs->open_files.last_fh = record->value - 1;
+    struct open_file *file = open_files_add(&fs->open_files, id);
+    if (!file)
+        return -ENOMEM;
+    file->is_direct = record->flags & RECORD_IS_DIRECT;
+    file->inode->may_be_dirty = record->flags & RECORD_MAY_BE_DIRTY;
+    if (!(record->flags & RECORD_MAY_WRITE))
+        return 0;
+    open_files_add_writer(&fs->open_files, file);
+    return fs->writeback && !(file->writeback = writeback_open(fs, file, opener)) ? -ENOMEM : 0;
+}
+
+static int replay_handle(struct fs *fs, const struct journal_record *record)
+{
+    struct open_file *file = open_files_find(&fs->open_files, record->value);
+    if (file && record->kind == RECORD_CLOSE) {
+        writeback_release(fs, file->inode->id, file->writeback);
+        open_files_remove(&fs->open_files, file);
+    } else if (file && file->writeback) {
+        write_buffer_restore_handle((void *)(uintptr_t)file->writeback, record);
+    }
+    return 0;
+}
+
+static int replay(void *user, const struct journal_record *record, bool is_old)
+{
+    struct fs *fs = user;
+    uint64_t id = id_of_ino(record->ino);
+    if (is_old && record->kind >= RECORD_SNAPSHOT_KINDS)
+        return 0;
+    switch (record->kind) {
+    case JOURNAL_FORGET:
+    case RECORD_LOOKUP:
+    case RECORD_INODE:
+        return replay_count(fs, record, id);
+    case RECORD_HOLD:
+        return replay_hold(fs, id, record->value);
+    case RECORD_RELEASE:
+        return releases_add_unconfirmed(&fs->releases, id);
+    case RECORD_NAME:
+    case RECORD_RETAINED_NAME:
+        return replay_name(fs, record, id);
+    case RECORD_EVICTION:
+        forget_names(fs, id);
+        return 0;
+    case RECORD_NEGATIVES_END:
+        fs->dentries.negatives_expire_ms = fs->dentries.aged_until_ms = (int64_t)record->value;
+        return 0;
+    case RECORD_REVALIDATION:
+    case RECORD_HIDDEN_REVALIDATION:
+        return revalidations_restore(fs, record);
+    case RECORD_LISTER:
+        return replay_lister(fs, record, id);
+    case RECORD_OPEN:
+        return replay_open(fs, record, id);
+    case RECORD_CLOSE:
+    case RECORD_HANDLE_ERRORS:
+        return replay_handle(fs, record);
+    case RECORD_FILE_ERRORS:
+        return fs->writeback ? write_buffer_restore_file(fs->buffer.changes, record) : -EPROTO;
+    case RECORD_OWNER:
+    case RECORD_OWNER_END:
+        return open_files_restore_owner(&fs->open_files, record);
+    case RECORD_SESSION:
+        return 0;
+    default:
+        return fs->lock_release ? lock_release_restore(fs->lock_release, record) : -EPROTO;
+    }
+}
+
+/* No RECORD_EVICTION follows a FORGET that the daemon has not finished. */
+static void finish_forgets(struct fs *fs)
+{
+    const struct kv_ref *refs = (const void *)fs->releases.unconfirmed.data;
+    for (size_t i = 0; i < fs->releases.unconfirmed.len / sizeof *refs; i++)
+        if (!fs_kernel_has_inode(fs, refs[i].id))
+            forget_names(fs, refs[i].id);
+    if (fs->from_replica)
+        buf_close(&fs->releases.unconfirmed);
+}
+
+int takeover_restore(struct fs *fs, struct journal *journal, struct errmsg *errmsg)
+{
+    struct journal_header *header = journal->header;
+    static const struct journal_record root[2];
+    if (header->init_flags != fs->conn->driver->on_init(fs))
+        return errmsg_set(errmsg, -EINVAL, "the mount was started with other FUSE features; use the same options");
+    inherit_inode(&fs->inodes.root, root);
+    slots_load(journal);
+    int rc = journal_is_broken(journal) ? -ENOMEM : journal_scan(journal, replay, fs);
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "cannot restore the mount from its journal: %s", error_text(rc));
+    finish_forgets(fs);
+    fs->conn->features = records_decode_features(header->features);
+    fs->conn->state = KERNEL_CONN_READY;
+    fs->open_files.last_fh = header->last_fh;
+    fs->dentries.incomplete |= (header->flags & JOURNAL_NAMES_MISSING) != 0;
+    fs->root.mode = header->root_mode;
+    fs->root.uid = header->root_uid;
+    fs->root.gid = header->root_gid;
+    header->restarts++;
+    recorder_start(fs, journal);
+    writeback_fail_inherited(fs);
+    return 0;
+}
+
+/* --- pending requests --- */
+
+/* If the store has removed the file, its dentry would pin the inode, and so the store's hold. */
+static void drop_removed_name(struct fs *fs, const struct slot *slot)
+{
+    uint32_t opcode = slot->message.opcode;
+    uint64_t dir = slot->message.nodeid;
+    const char *name = slot->body;
+    if (opcode == FUSE_RENAME) {
+        memcpy(&dir, slot->body, sizeof dir);
+        name += sizeof dir + strlen(name + sizeof dir) + 1;
+    }
+    if ((opcode != FUSE_RENAME && opcode != FUSE_UNLINK) || name >= slot->body + sizeof slot->body || !fs->notifier)
+        return;
+    uint64_t id = dentries_find(&fs->dentries, id_of_ino(dir), bytes_of(name));
+    if (id && !lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY))
+        notifier_entry(fs->notifier, id_of_ino(dir), bytes_of(name));
+}
+
+/* A truncated name is still too long, so its lookup fails as it should. */
+static bool may_repeat(const struct slot *slot)
+{
+    uint32_t opcode = slot->message.opcode;
+    if (slot->faults >= SLOT_FAULTS_MAX && !slots_must_run(opcode)) {
+        log_error("failing a %s request that was pending at %d crashes", kernel_dispatch_name(opcode), SLOT_FAULTS_MAX);
+        return false;
+    }
+    return !kernel_dispatch_is_write(opcode) &&
+           (slot->message.len < sizeof slot->message + sizeof slot->body || opcode == FUSE_LOOKUP);
+}
+
+struct pending_request {
+    const struct slot *slot;
+    uint32_t number;
+};
+
+/* Returns false if the request has failed. */
+static bool resume_request(struct fs *fs, struct pending_request request)
+{
+    if (!may_repeat(request.slot)) {
+        drop_removed_name(fs, request.slot);
+        kernel_conn_reject(fs->conn, request.slot->message.unique, EIO);
+        slots_free(fs->journal, request.number);
+        return false;
+    }
+    struct slot copy;
+    memcpy(&copy, request.slot, sizeof copy);
+    copy.message.len = MIN(copy.message.len, sizeof copy.message + sizeof copy.body);
+    fs->recorder->repeated_slot = request.number;
+    kernel_dispatch(fs->conn, &copy.message);
+    fs->recorder->repeated_slot = 0;
+    return true;
+}
+
+static int compare_requests(const void *one, const void *other)
+{
+    const struct pending_request *first = one, *second = other;
+    return (first->slot->message.unique > second->slot->message.unique) -
+           (first->slot->message.unique < second->slot->message.unique);
+}
+
+/* Keeps the order of the requests, and so of the waiters for a lock, unless memory runs out. */
+static unsigned resume_requests(struct fs *fs)
+{
+    struct buf sorted = {0};
+    struct pending_request request = {0};
+    unsigned failed = 0;
+    while ((request.slot = slots_next(fs->journal, &request.number)))
+        if (buf_append(&sorted, &request, sizeof request) < 0)
+            failed += !resume_request(fs, request);
+    struct pending_request *requests = (void *)sorted.data;
+    size_t count = sorted.len / sizeof request;
+    if (count)
+        qsort(requests, count, sizeof request, compare_requests);
+    for (size_t i = 0; i < count; i++)
+        failed += !resume_request(fs, requests[i]);
+    buf_close(&sorted);
+    return failed;
+}
+
+unsigned takeover_resume(struct fs *fs)
+{
+    struct journal_header *header = fs->journal->header;
+    if (fs->recalls)
+        recalls_expire_all(fs->recalls);
+    else if (fs->notifier && !(header->flags & JOURNAL_CLEAN_EXIT))
+        notifier_begin_epoch(fs->notifier, "the daemon of an embedded store has crashed");
+    header->flags &= ~(uint32_t)JOURNAL_CLEAN_EXIT;
+    for (size_t i = 0; i < fs->inodes.capacity; i++)
+        if (fs->inodes.entries[i].id && fs->inodes.entries[i].held)
+            fs_unpin(fs, fs->inodes.entries[i].id);
+    uv_update_time(fs->deadlines.timer.loop);
+    fs->takeover_end_ms = clock_now_ms() + FS_GRACE_MS;
+    if (fs->lock_release)
+        lock_release_resume(fs->lock_release);
+    unsigned failed = resume_requests(fs);
+    releases_send_soon(&fs->releases);
+    recorder_poll(fs);
+    return failed;
+}
