@@ -29,7 +29,11 @@ struct device {
     char mountpoint[4096];
     char device_number[32]; /* such as "0:39"; empty if unknown */
     uv_signal_t signals[DEVICE_SIGNALS];
-    struct fuse_session *session;   /* NULL if another program has mounted the device */
+    struct fuse_session *session; /* NULL unless this process has mounted the device */
+    int inherited_fd;             /* the device of a predecessor, or 0; set it and device_number before device_mount */
+    void *shared_buffer;          /* borrowed for `message`; NULL to allocate that */
+    bool is_passed;               /* another program has mounted the device */
+    bool is_paused;               /* no requests are read */
     struct fuse_in_header *message; /* the buffer for one request; NULL unless device_mount has succeeded */
     uv_poll_t poll;
     uv_timer_t timer;                 /* limits the time that unmounting may take */
@@ -41,8 +45,8 @@ struct device {
     /* Called before and after each batch of requests. May be NULL. */
     void (*on_batch)(struct device *device);
     void (*on_batch_end)(struct device *device);
-    /* Called before a signal starts the unmount. May be NULL. */
-    void (*on_signal)(struct device *device);
+    /* Returns whether the signal should start the unmount. May be NULL. */
+    bool (*on_signal)(struct device *device, int number);
     /* Called when the mount has ended. `error` is 0 after an unmount, and negative if the device failed. It is also 0
      * if unmounting has timed out, in which case requests are still served until device_close. */
     void (*on_end)(struct device *device, int error);
@@ -52,6 +56,10 @@ struct device {
 /* Mounts and starts to serve. The caller sets conn.driver, conn.fs, on_ready, on_end and user beforehand. On failure,
  * sets `errmsg` and returns a negative errno. */
 int device_mount(struct device *device, uv_loop_t *loop, const struct options *options, struct errmsg *errmsg);
+
+void device_pause(struct device *device, bool is_paused);
+/* Acts as if the process had received the signal. */
+void device_signal(struct device *device, int number);
 
 #define DEVICE_UNMOUNT_NAME "kvunmount" /* the argv[0] by which main recognizes the child */
 

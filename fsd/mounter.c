@@ -12,6 +12,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#define AUTO_UNMOUNT ",auto_unmount"
+
 /* libfuse's last error message. libfuse passes it only to the log function, but the caller of fuse_session_mount needs
  * it. It is a global because the log function has no user data. */
 static char last_error[512];
@@ -46,6 +48,9 @@ static char *join_options(const struct options *options)
                  mounter_uses_default_permissions(options) ? "default_permissions," : "", KERNEL_IO_BYTES,
                  options->mount_options.data ? options->mount_options.data : "", contexts) < 0)
         joined = NULL;
+    /* fusermount3 would watch only the first daemon, so the keeper implements auto_unmount. */
+    for (char *at; joined && !options->is_redis && (at = strstr(joined, AUTO_UNMOUNT));)
+        memmove(at, at + strlen(AUTO_UNMOUNT), strlen(at + strlen(AUTO_UNMOUNT)) + 1);
     bool is_complete = joined && fuse_opt_add_opt_escaped(&joined, source) == 0;
     free(source);
     if (is_complete)
@@ -102,7 +107,11 @@ void mounter_disconnect_fd(int fd)
     close(ends[1]);
 }
 
-void mounter_disconnect(struct fuse_session *session) { mounter_disconnect_fd(fuse_session_fd(session)); }
+void mounter_disconnect(struct fuse_session *session)
+{
+    if (session)
+        mounter_disconnect_fd(fuse_session_fd(session));
+}
 
 void mounter_unmount(struct fuse_session *session)
 {

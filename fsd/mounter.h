@@ -23,7 +23,7 @@ int mounter_mount(const struct options *options, struct errmsg *errmsg, struct f
 void mounter_disconnect_fd(int fd);
 
 /* Closes the session's descriptor in the same way. mounter_unmount then does not touch the mount point, where another
- * file system may be mounted by now. */
+ * file system may be mounted by now. Accepts NULL. */
 void mounter_disconnect(struct fuse_session *session);
 
 /* Unmounts unless the connection has ended, and frees the session. Accepts NULL. */

@@ -1,6 +1,7 @@
 #include "fsd/options.h"
 
 #include "fsd/host/kernel.h"
+#include "fsd/keeper/keeper_process.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/connect_options.h"
 #include "kvcore/os/clock.h"
@@ -44,6 +45,8 @@ static const struct mount_option flag_table[] = {
     {"--help", OPTION_BOOL, OPTION_FIELD(help), .value = true},
     {"-V", OPTION_BOOL, OPTION_FIELD(version), .value = true},
     {"--version", OPTION_BOOL, OPTION_FIELD(version), .value = true},
+    {"--restart", OPTION_BOOL, OPTION_FIELD(restart), .value = true},
+    {"--keeper", OPTION_BOOL, OPTION_FIELD(is_keeper), .value = true},
     /* From mount(8): */
     {"-s", OPTION_BOOL, OPTION_FIELD(sloppy), .value = true},
     {.syntax = "-n"},
@@ -181,6 +184,7 @@ static int parse_value(struct parse *parse, const struct mount_option *row, cons
         return make_absolute(value, field, row->bytes, parse->errmsg);
     case OPTION_SET_FLAG:
         options->mount_flags |= row->value;
+        options->auto_unmount |= strcmp(option, "auto_unmount") == 0;
         return buf_printf(&options->mount_options, ",%s", option);
     case OPTION_CLEAR_FLAG:
         parse->has_rw |= row->value == MS_RDONLY;
@@ -334,9 +338,9 @@ static int resolve_credentials(struct parse *parse, struct address *store)
         rc = connect_options_resolve_user(connect, store, parse->errmsg);
     if (rc == 0 && connect->password_file && !store->login.password[0])
         remember_password_file(connect->password_file, parse->options);
-    if (rc == 0)
+    if (rc == 0 && !parse->options->successor_fd)
         rc = connect_options_resolve_password(connect, store, parse->errmsg);
-    if (rc == 0 && store->is_secure && connect->user && !store->login.password[0])
+    if (rc == 0 && store->is_secure && connect->user && !store->login.password[0] && !parse->options->successor_fd)
         rc = errmsg_set(parse->errmsg, -EINVAL, "option user: a user needs a password: set password-file");
     parse->options->tls = connect->tls;
     parse->options->ignores_user = connect->user && !store->login.user[0];
@@ -408,6 +412,10 @@ static int resolve_store(struct parse *parse)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "options submounts and soft conflict: the kernel unmounts a submount when a request times "
                           "out; omit one of them");
+    if (rc == 0 && parse->options->keeper[0] && parse->options->auto_unmount)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "options keeper and auto_unmount conflict: the keeper holds the mount when kvfs is killed; "
+                          "omit one of them");
     if (rc == 0)
         rc = resolve_credentials(parse, store);
     if (rc < 0 || store->kind == ADDRESS_TCP)
@@ -488,6 +496,16 @@ static int resolve_operands(struct parse *parse)
     return rc == 0 && parse->options->at.kind ? resolve_at(parse) : rc;
 }
 
+static int resolve_command(struct parse *parse)
+{
+    struct options *options = parse->options;
+    if (parse->operand_count != 1 || !parse->operands[0][0] || options->given->next)
+        return errmsg_set(parse->errmsg, -EINVAL, "usage: kvfs %s",
+                          options->restart ? "--restart MOUNTPOINT" : "--keeper SOCKET");
+    return make_absolute(parse->operands[0], options->restart ? options->mountpoint : options->keeper,
+                         sizeof options->keeper, parse->errmsg);
+}
+
 int options_parse(int argc, char **argv, bool is_root, const struct setting_table *store_table,
                   struct options *ret_options, struct errmsg *errmsg)
 {
@@ -508,9 +526,11 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
         if (row->type == OPTION_SIZE)
             memcpy((char *)&options + row->offset, &row->value, sizeof row->value);
     errmsg_set(errmsg, -ENOMEM, "out of memory");
+    if (argc > 2 && sscanf(argv[argc - 1], KEEPER_SUCCESSOR_FLAG "%9d", &options.successor_fd) == 1)
+        argc--;
     int rc = parse_arguments(&parse, argc, argv);
     if (rc == 0 && !options.help && !options.version)
-        rc = resolve_operands(&parse);
+        rc = options.restart || options.is_keeper ? resolve_command(&parse) : resolve_operands(&parse);
     if (rc == 0 && options.allow_other)
         rc = buf_printf(&options.mount_options, ",allow_other");
     /* Added last, because mount(8) passes rw by default. */
@@ -551,6 +571,8 @@ static int format_option(const struct options *options, const struct mount_optio
     if (row->given_offset && *(const bool *)((const char *)options + row->given_offset))
         return buf_printf(text, row->type == OPTION_OCTAL ? "%.*s: %03o\n" : "%.*s: %u\n", len, row->syntax,
                           *(const uint32_t *)field);
+    if (field == options->keeper && options->keeper[0])
+        return buf_printf(text, "keeper: %s\n", options->keeper);
     if (row->type == OPTION_TIMEO && options->timeout_ms)
         return buf_printf(text, "timeo: %u\n", options->timeout_ms / 1000);
     if (row->type == OPTION_USER && options->store.login.user[0])

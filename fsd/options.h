@@ -64,6 +64,11 @@ struct options {
     bool remount;              /* only apply mount_flags to the existing mount */
     unsigned long mount_flags; /* MS_* of mount(2) */
     bool fake;                 /* mount -f: do everything but mount */
+    bool auto_unmount;
+    bool restart;      /* --restart: only `mountpoint` is set */
+    bool is_keeper;    /* --keeper: only `keeper` is set */
+    char keeper[4096]; /* the absolute path of the keeper's socket; empty if the keeper is the parent */
+    int successor_fd;  /* the socket of the keeper that has executed this program, or 0; see inherited.h */
     bool help;
     bool version;
     bool ignores_user;          /* the option user= is given without a password */

@@ -4,7 +4,7 @@
  *   server           leases, recalls (recalls.h), in-use queries, and the reclaiming of held inodes and locks
  *
  * The kernel caches without a timeout, so everything that it caches must be invalidated by this module, or by the
- * watchdog if this process cannot run (watchdog.h).
+ * keeper if this process cannot run (keeper.h).
  */
 #ifndef KV_FSD_STORE_EVENTS_H
 #define KV_FSD_STORE_EVENTS_H
@@ -14,13 +14,11 @@
 #include "fsd/host/open_reporter.h"
 #include "fsd/leases/dir_follower.h"
 #include "fsd/leases/recalls.h"
-#include "fsd/leases/watchdog.h"
 #include "kvcore/client/client.h"
 
 struct store_events {
     struct fs *fs;
     struct notifier notifier;
-    struct watchdog watchdog;
     struct open_reporter reporter;
     struct dir_follower follower;
     /* For an embedded store: */
@@ -62,7 +60,7 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
 
 /* Connects this module to `fs`. Call it after fs_init. */
 void store_events_attach(struct store_events *events);
-/* Starts the notifier, the watchdog and the open-inode reporter. Call it when the kernel starts to use the mount. */
+/* Starts the notifier and the open-inode reporter. Call it when the kernel starts to use the mount. */
 void store_events_start(struct store_events *events, uv_loop_t *loop);
 /* Stops sending notifications, and calls on_stopped either immediately or later from the loop. The loop must keep
  * serving requests until then. */

@@ -221,3 +221,13 @@ bool notifier_stop(struct notifier *notifier, void (*on_stopped)(void *user))
     uv_mutex_unlock(&notifier->mutex);
     return true;
 }
+
+bool notifier_is_busy(struct notifier *notifier)
+{
+    if (!notifier->started)
+        return false;
+    uv_mutex_lock(&notifier->mutex);
+    bool is_busy = notifier->is_sending || notifier->queue.len;
+    uv_mutex_unlock(&notifier->mutex);
+    return is_busy;
+}

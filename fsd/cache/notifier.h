@@ -75,6 +75,9 @@ bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes
 /* Queues the notification that matches `change`. It covers no dentry unless `change` has a name. */
 bool notifier_change(struct notifier *notifier, const struct kv_invalidation *change);
 
+/* Returns whether a notification is queued or being sent. */
+bool notifier_is_busy(struct notifier *notifier);
+
 /* Returns the number of the last dentry notification that was sent. They are numbered by `queued_entries`. */
 static inline uint64_t notifier_sent_seq(const struct notifier *notifier)
 {

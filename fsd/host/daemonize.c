@@ -45,10 +45,8 @@ int daemonize_begin(struct daemonize_state *state)
     return 0;
 }
 
-void daemonize_ready(struct daemonize_state *state)
+void daemonize_detach(void)
 {
-    if (state->ready_fd < 0)
-        return;
     setsid();
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     if (null >= 0) {
@@ -58,10 +56,23 @@ void daemonize_ready(struct daemonize_state *state)
         if (null > STDERR_FILENO)
             close(null);
     }
-    while (write(state->ready_fd, "", 1) < 0 && errno == EINTR)
-        continue;
-    close(state->ready_fd);
-    state->ready_fd = -1;
     log_set_level(LOG_LEVEL_INFO);
     log_to_syslog();
+}
+
+void daemonize_ready(struct daemonize_state *state)
+{
+    if (state->ready_fd < 0)
+        return;
+    daemonize_detach();
+    while (write(state->ready_fd, "", 1) < 0 && errno == EINTR)
+        continue;
+    daemonize_close(state);
+}
+
+void daemonize_close(struct daemonize_state *state)
+{
+    if (state->ready_fd >= 0)
+        close(state->ready_fd);
+    state->ready_fd = -1;
 }

@@ -20,7 +20,12 @@ struct daemonize_state {
  * and the caller then remains in the foreground. */
 int daemonize_begin(struct daemonize_state *state);
 
-/* Starts a new session, detaches from the terminal, switches to syslog, and lets the parent exit with status 0. */
+/* Starts a new session, detaches from the terminal, and switches to syslog. */
+void daemonize_detach(void);
+
+/* Detaches, and lets the parent exit with status 0. Does nothing if no parent waits for this process. */
 void daemonize_ready(struct daemonize_state *state);
+/* After a further fork, leaves daemonize_ready to the other process. */
+void daemonize_close(struct daemonize_state *state);
 
 #endif

@@ -4,7 +4,6 @@
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/keeper/records.h"
-#include "fsd/leases/watchdog.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
 #include "kvcore/base/error.h"
@@ -69,10 +68,10 @@ static void clear_pending(struct recalls *recalls)
     recalls->needs_notifier = false;
 }
 
-static void update_watchdog(const struct recalls *recalls)
+static void share_lease_end(const struct recalls *recalls)
 {
-    if (recalls->watchdog)
-        watchdog_set_deadline(recalls->watchdog, recalls->fs->lease.end_ms);
+    if (recalls->shared_end_ms)
+        *recalls->shared_end_ms = recalls->fs->lease.end_ms;
 }
 
 static void acknowledge(struct recalls *recalls)
@@ -81,7 +80,7 @@ static void acknowledge(struct recalls *recalls)
     recalls->recall_seq = 0;
     clear_pending(recalls);
     cache_lease_on_recalled(&recalls->fs->lease);
-    update_watchdog(recalls);
+    share_lease_end(recalls);
     if (recall_seq)
         recalls->acknowledge(recalls->user, recall_seq);
 }
@@ -217,7 +216,7 @@ void recalls_expire_soon(struct recalls *recalls)
 void recalls_on_cache_lease(struct recalls *recalls, int64_t end_ms, bool is_shortened)
 {
     cache_lease_renew(&recalls->fs->lease, end_ms, recalls->recall_seq);
-    update_watchdog(recalls);
+    share_lease_end(recalls);
     unleased_names_on_renewal(recalls->fs);
     if (!is_shortened || !recalls->started)
         return;

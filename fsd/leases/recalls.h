@@ -57,12 +57,10 @@ enum {
     RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS a stuck recall may wait */
 };
 
-struct watchdog;
-
 struct recalls {
     struct fs *fs;
     struct notifier *notifier;
-    struct watchdog *watchdog; /* borrowed; may be NULL */
+    _Atomic int64_t *shared_end_ms; /* where the keeper reads the end of the cache lease; may be NULL */
     void (*acknowledge)(void *user, uint64_t recall_seq);
     void *user;
     uv_timer_t timer;        /* runs while notifications are pending */

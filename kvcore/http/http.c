@@ -191,6 +191,11 @@ void http_server_add_route(struct http_server *server, const struct http_route *
 
 const char *http_server_url(const struct http_server *server) { return server->url; }
 
+int http_server_port(const struct http_server *server, unsigned index)
+{
+    return socket_address_port(&server->listeners.bound[index]);
+}
+
 void http_server_add_info(const struct http_server *server, struct kv_fields *fields)
 {
     if (!server)

@@ -62,6 +62,8 @@ void http_server_add_route(struct http_server *server, const struct http_route *
 
 /* Returns the URL of the first listener, such as "http://127.0.0.1:9400". */
 const char *http_server_url(const struct http_server *server);
+/* Returns the port that is bound for settings->listen[index]. */
+int http_server_port(const struct http_server *server, unsigned index);
 
 /* Adds the section `http` of `info`. Does nothing if `server` is NULL. */
 void http_server_add_info(const struct http_server *server, struct kv_fields *fields);

@@ -125,6 +125,10 @@ static void __attribute__((noreturn)) end_process(int unused)
     _exit(128 + first_signal); /* the kernel discards the signal for the first process of a container */
 }
 
+static _Atomic unsigned *_Atomic shared_flag;
+
+void crash_set_flag(_Atomic unsigned *flag) { shared_flag = flag; }
+
 static void on_crash(int number, siginfo_t *info, void *context)
 {
     if (is_reporting)
@@ -133,6 +137,8 @@ static void on_crash(int number, siginfo_t *info, void *context)
     while (!atomic_compare_exchange_strong(&first_signal, &(int){0}, number))
         pause();
     is_reporting = true;
+    if (shared_flag)
+        *shared_flag = 1;
     signal(SIGALRM, end_process);
     alarm(REPORT_TIMEOUT_S);
     unblock(SIGALRM);

@@ -12,4 +12,7 @@
  * A signal that already has a handler, such as a sanitizer's, keeps that handler. */
 void crash_init(const char *name);
 
+/* Makes a crash set *flag, for another process that shares the memory. Accepts NULL. */
+void crash_set_flag(_Atomic unsigned *flag);
+
 #endif

@@ -127,7 +127,7 @@ def many_inodes(runner, directories, report):
         walk(f"after the {fault.__name__}")
     report.at_most("FUSE epochs", read_number(f"{mount.path}/.kvfs/stats", "cache.epochs"), 0, digits=0)
     progress("")
-    report.table(f"A mount of {directories * FILES_PER_DIR:,} files; CPU time of kvfs and its watchdog", first)
+    report.table(f"A mount of {directories * FILES_PER_DIR:,} files; CPU time of kvfs and its keeper", first)
 
 
 def run(runner, options, report):

@@ -85,7 +85,7 @@ has_report() {
     has_report "$T/server.log" kvcored SEGV
 }
 
-# crash_background_mount SOCKET-TYPE: crashes the watchdog and then the daemon, and expects both reports in syslog.
+# crash_background_mount SOCKET-TYPE: crashes the daemon and then the keeper, and expects both reports in syslog.
 crash_background_mount() {
     needs_mount
     needs_root "to give the mount a private /dev/log"
@@ -102,26 +102,25 @@ while True:
     threading.Thread(target=lambda peer: print(peer.makefile().read().replace("\0", "\n")), args=log.accept()[:1]).start()
 ' "$T/dev/log" "$1" >"$T/syslog" 3>&- &
     SYSLOG_PID=$!
-    local daemon watchdog
+    local daemon keeper
     wait_until test -S "$T/dev/log"
     unshare --mount sh -ec 'for name in null fuse; do touch "$0/dev/$name" && mount --bind /dev/$name "$0/dev/$name"; done
         mount --rbind "$0/dev" /dev
         kvfs "$KV_STORE" "$0/mnt"' "$T" 3>&-
     daemon=$(daemon_of "$T/mnt")
-    wait_until pgrep --parent "$daemon" kvguard
-    watchdog=$(pgrep --parent "$daemon" kvguard)
-    wait_until pgrep --session "$watchdog"
+    keeper=$(keeper_of "$T/mnt")
 
-    kill -BUS "$watchdog"
-    wait_until has_report "$T/syslog" kvfs BUS
     kill -SEGV "$daemon"
     wait_until process_ended "$daemon"
     wait_until grep -q "kvfs\[$daemon\]: crash: .* __libc_start_main" "$T/syslog"
     grep -F "kvfs[$daemon]" "$T/syslog" >"$T/daemon.log"
     has_report "$T/daemon.log" kvfs SEGV
+    wait_until grep -q 'restarted as' "$T/syslog"
+    kill -BUS "$keeper"
+    wait_until has_report "$T/syslog" kvfs BUS
 }
 
-@test "a background mount and its watchdog report to syslog" {
+@test "a background mount and its keeper report to syslog" {
     crash_background_mount SOCK_DGRAM
 }
 

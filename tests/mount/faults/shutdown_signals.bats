@@ -24,16 +24,16 @@ start_program() {
 }
 
 # The shutdown removes the handler of SIGTERM. A sync that hangs before that may be a periodic one.
-has_closed_handlers() { ! ((0x$(awk '/^SigCgt:/ { print $2 }' "/proc/$PID/status") >> ($(kill -l TERM) - 1) & 1)); }
+has_closed_handlers() { ! ((0x$(awk '/^SigCgt:/ { print $2 }' "/proc/$1/status") >> ($(kill -l TERM) - 1) & 1)); }
 
 # signal_during_shutdown COMMAND...: the command starts the shutdown, which then waits for the disk.
 signal_during_shutdown() {
     kv set key kept
     set_disk a hang
     "$@"
-    wait_until has_closed_handlers
+    wait_until has_closed_handlers "${DAEMON:-$PID}"
     wait_until sync_hangs a
-    for signal in TERM INT HUP TERM; do kill -$signal "$PID"; done
+    for signal in TERM INT HUP TERM; do kill -$signal "$PID" ${DAEMON:+"$DAEMON"}; done
     set_disk a 0
     wait "$PID"
     start_server --dir "$T/data" --persistence "$PERSISTENCE"
@@ -59,6 +59,7 @@ signal_during_shutdown() {
     for PERSISTENCE in snapshots log; do
         with_disk a start_program kvfs -f "$T/data" "$T/mnt" -o persistence=$PERSISTENCE
         wait_until test -e "$T/mnt/.kvfs"
+        DAEMON=$(daemon_of "$T/mnt")
         signal_during_shutdown fusermount3 -uz "$T/mnt"
     done
 }

@@ -31,13 +31,14 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 @test "in the background, kvfs holds neither the terminal nor a directory, and prints nothing" {
     local pid
     mount_kvfs "$T/data" "$M"
-    pid=$(processes_of "$T")
-    is / readlink "/proc/$pid/cwd"
-    for fd in 0 1 2; do
-        is /dev/null readlink "/proc/$pid/fd/$fd"
+    for pid in "$(keeper_of "$M")" "$(daemon_of "$M")"; do
+        is / readlink "/proc/$pid/cwd"
+        for fd in 0 1 2; do
+            is /dev/null readlink "/proc/$pid/fd/$fd"
+        done
+        # Each process runs in its own session.
+        [ "$(ps -o sid= -p "$pid" | tr -d ' ')" != "$(ps -o sid= -p $$ | tr -d ' ')" ]
     done
-    # The daemon runs in its own session.
-    [ "$(ps -o sid= -p "$pid" | tr -d ' ')" != "$(ps -o sid= -p $$ | tr -d ' ')" ]
     # Loading existing data prints nothing either.
     echo v >"$M/file"
     umount_kvfs "$M"
@@ -54,7 +55,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
         "$KV_BIN/kvfs" "$T/data" "$M" >"$T/kvfs.log" 2>&1 </dev/null 3>&- &
     tracer=$!
     wait_until grep -q 'stopped by SIGSTOP' "$T/calls"
-    mapfile -t pids < <(daemon_of "$M")
+    mapfile -t pids < <(kvfs_processes_of "$M" | cut -d' ' -f1)
     for pid in "${pids[@]}"; do is "$(ps -o pgid= -p $$)" ps -o pgid= -p "$pid"; done
     # The first SIGCONT may already let another of these processes exit.
     for pid in "${pids[@]}"; do kill -CONT "$pid" || process_ended "$pid"; done
@@ -127,15 +128,15 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     done
 }
 
-@test "a signal ignored at startup, as by nohup, stays ignored in kvfs and its watchdog" {
+@test "a signal ignored at startup, as by nohup, stays ignored in kvfs and its keeper" {
     local pid
     start_server
     mkdir -p "$M"
     env --default-signal --ignore-signal=HUP "$KV_BIN/kvfs" "$KV_STORE" "$M" >"$T/kvfs.log" 2>&1 </dev/null 3>&-
     echo v >"$M/file"
-    pid=$(daemon_of "$M")
+    pid=$(keeper_of "$M")
     ignores_signal "$pid" HUP
-    ignores_signal "$(pgrep -P "$pid")" HUP
+    ignores_signal "$(daemon_of "$M")" HUP
     kill -HUP "$pid"
     is v cat "$M/file"
     fails ignores_signal "$pid" TERM
@@ -157,13 +158,13 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     mkdir "$T/above" "$T/above/mnt"
     mount_kvfs "$T/data" "$T/above/mnt"
     mv "$T/above" "$T/renamed"
-    pid=$(processes_of "$T")
+    pid=$(keeper_of "$T/above/mnt")
     kill "$pid"
     wait_until process_ended "$pid"
     [ -z "$(mounts_below "$T")" ]
     # Lazily unmount a busy mount, and mount another store in its place.
     mount_kvfs "$T/data" "$M"
-    pid=$(processes_of "$T")
+    pid=$(keeper_of "$M")
     exec 5>"$M/file"
     fusermount3 -u -z "$M"
     mount_kvfs "$T/other" "$M"
@@ -179,12 +180,12 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     is_mounted "$M"
 }
 
-@test "after kill -9 of the daemon the mount point can be unmounted and mounted again" {
+@test "after kill -9 of the keeper the mount point can be unmounted and mounted again" {
     local pid
     mount_kvfs "$T/data" "$M"
     echo old >"$M/cached"
     is old cat "$M/cached"
-    pid=$(processes_of "$T")
+    pid=$(keeper_of "$M")
     kill -KILL "$pid"
     wait_until process_ended "$pid"
     wait_until fails cat "$M/cached" # otherwise the kernel would serve the cached file forever
@@ -215,7 +216,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 @test "a second embedded mount of a data directory is rejected with the pid of the first" {
     local pid
     mount_kvfs "$T/data" "$M"
-    pid=$(processes_of "$T")
+    pid=$(daemon_of "$M")
     mkdir "$T/second"
     exits 1 "in use by process $pid" kvfs "$T/data" "$T/second"
     [ -z "$(mounts_below "$T/second")" ]
@@ -621,7 +622,8 @@ c.recv(1)' >"$T/port" 3>&- &
     kv expire file 1h
     exits 1 'Interrupted system call' stat "$M/file" # at the deadline, because the thread is held
     wait_until test -e "$T/held"
-    for pid in $(processes_of "$T"); do [ "$(cat "/proc/$pid/comm")" != kvfs ] || kill -TERM "$pid"; done
+    pid=$(keeper_of "$M")
+    kill -TERM "$pid"
     wait_until eval '! is_mounted "$M"'
     wait_until no_kvfs_runs
     [ ! -e "$T/freed" ]

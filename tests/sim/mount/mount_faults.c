@@ -6,7 +6,7 @@
 
 enum {
     SKEW_PERCENT_MAX = 8,
-    IDLE_US = 100000, /* no watchdog covers a file that was opened just before a pause */
+    IDLE_US = 100000, /* no keeper covers a file that was opened just before a pause */
     PING_US = 250000,
     FAULT_US_MIN = 500000,
     SHORT_FAULT_US_MAX = 4000000,

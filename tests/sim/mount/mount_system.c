@@ -6,7 +6,8 @@
 #include "fsd/host/proc_stack.h"
 #include "fsd/host/proc_stat.h"
 #include "fsd/host/proc_syscall.h"
-#include "fsd/leases/watchdog.h"
+#include "fsd/keeper/keeper.h"
+#include "fsd/keeper/keeper_link.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/boottime_timer.h"
@@ -202,23 +203,33 @@ bool __wrap_kernel_invalidates_negative(const char *release)
 
 /* --- the process --- */
 
-WRAP(watchdog_start);
+WRAP(keeper_fork);
+WRAP(keeper_link_open);
+WRAP(keeper_link_start);
 WRAP(busy_poll_served);
 WRAP(uv_random);
 WRAP(log_line);
 WRAP(boottime_timer_set);
 WRAP(boottime_timer_stop);
 
-/* A simulated host has no watchdog, as if that were paused together with kvfs. */
-int __wrap_watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint,
-                          const struct lookup_counts *inodes)
+/* A simulated host has no keeper, as if that were paused together with the daemon. */
+int __wrap_keeper_fork(char **argv, int passed_fd, struct daemonize_state *daemonize)
 {
-    (void)watchdog;
-    (void)fuse_fd;
-    (void)mountpoint;
-    (void)inodes;
+    (void)argv;
+    (void)passed_fd;
+    (void)daemonize;
     return 0;
 }
+
+int __wrap_keeper_link_open(struct keeper_link *link, uint32_t timeout_ms, struct errmsg *errmsg)
+{
+    (void)timeout_ms;
+    (void)errmsg;
+    link->fd = -1;
+    return 0;
+}
+
+void __wrap_keeper_link_start(struct keeper_link *link, uv_loop_t *loop) { uv_timer_init(loop, &link->timer); }
 
 void __wrap_busy_poll_served(struct busy_poll *poll) { (void)poll; }
 

@@ -1,0 +1,60 @@
+#include "fsd/handover.h"
+
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/restart/recorder.h"
+#include "fsd/store_events.h"
+#include "fsd/writeback/writeback.h"
+
+#include <sys/param.h>
+
+enum { CHECK_MS = 1, PAUSE_MIN_MS = 8, PAUSE_MAX_MS = 250, PAUSE_PER_SERVICE = 4 };
+
+void handover_init(struct handover *handover, uv_loop_t *loop)
+{
+    uv_timer_init(loop, &handover->timer);
+    handover->timer.data = handover;
+}
+
+void handover_close(struct handover *handover) { uv_close((uv_handle_t *)&handover->timer, NULL); }
+
+static bool has_busy_thread(struct store_events *events)
+{
+    return events->fs->barrier->busy || events->follower.state > DIR_FOLLOWER_IDLE || events->is_notifying ||
+           notifier_is_busy(&events->notifier);
+}
+
+static void on_check(uv_timer_t *timer)
+{
+    struct handover *handover = timer->data;
+    struct device *device = handover->device;
+    uint64_t now_ms = uv_now(timer->loop);
+    writeback_send_all(handover->events->fs);
+    bool has_write = recorder_has_pending_write(handover->events->fs);
+    if (!has_write && !(handover->awaits_threads && has_busy_thread(handover->events))) {
+        handover->on_done(handover, true);
+    } else if (now_ms >= handover->deadline_ms) {
+        handover_cancel(handover);
+        handover->on_done(handover, false);
+    } else if (now_ms >= handover->switch_ms) {
+        if (device->is_paused && has_write)
+            handover->pause_ms = MIN(2 * handover->pause_ms, PAUSE_MAX_MS);
+        device_pause(device, !device->is_paused);
+        handover->switch_ms = now_ms + handover->pause_ms / (device->is_paused ? 1 : PAUSE_PER_SERVICE);
+    }
+}
+
+void handover_begin(struct handover *handover, uint32_t timeout_ms)
+{
+    if (uv_is_active((uv_handle_t *)&handover->timer))
+        return;
+    handover->pause_ms = PAUSE_MIN_MS;
+    handover->switch_ms = 0;
+    handover->deadline_ms = uv_now(handover->timer.loop) + timeout_ms;
+    uv_timer_start(&handover->timer, on_check, 0, CHECK_MS);
+}
+
+void handover_cancel(struct handover *handover)
+{
+    uv_timer_stop(&handover->timer);
+    device_pause(handover->device, false);
+}

@@ -1,0 +1,436 @@
+#include "fsd/keeper/keeper.h"
+
+#include "fsd/keeper/keeper_mount.h"
+#include "fsd/keeper/keeper_policy.h"
+#include "fsd/keeper/keeper_process.h"
+#include "fsd/keeper/keeper_socket.h"
+#include "fsd/keeper/liveness.h"
+#include "fsd/keeper/slots.h"
+#include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/os/signal_state.h"
+
+#include <poll.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/signalfd.h>
+#include <sys/timerfd.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+enum {
+    STEP_MS = 30000,  /* for a step of a peer that waits for no other process */
+    EXIT_MS = 200,    /* after which a dead daemon is taken to wait for a request */
+    REPLY_MS = 2000,  /* added to the daemon's own timeout for a handover */
+    BACKOFF_MS = 100, /* for each failed start after the first */
+    SPAWN_MS = 20,    /* limits the rate at which a daemon that keeps crashing is started */
+};
+
+struct keeper {
+    struct keeper_policy policy;
+    struct keeper_mount mount;
+    struct keeper_process process;
+    struct daemonize_state daemonize;
+    int listener, signals, timer;
+    bool is_signalled;
+    pid_t status_pid; /* the daemon whose status of wait(2) becomes the keeper's */
+    int status;
+    struct errmsg peer_error;    /* from the successor that is starting */
+    struct errmsg restart_error; /* for the `kvfs --restart` in progress */
+};
+
+static struct keeper_peer *find(struct keeper *keeper, unsigned states)
+{
+    return keeper_policy_find(&keeper->policy, states);
+}
+
+static void set_state(struct keeper_peer *peer, enum keeper_peer_state state, int64_t timeout_ms)
+{
+    peer->state = state;
+    peer->deadline_ms = timeout_ms ? clock_now_ms() + timeout_ms : 0;
+}
+
+static void notify(const struct keeper_peer *peer, enum keeper_message_type type, const char *text)
+{
+    if (peer)
+        keeper_message_send_text(peer->fd, type, text);
+}
+
+static void add_peer(struct keeper *keeper, int fd, pid_t child)
+{
+    struct keeper_peer *peer = find(keeper, PEER_FREE);
+    fcntl(fd, F_SETFL, O_NONBLOCK);
+    *peer = (struct keeper_peer){.fd = fd, .pid = child, .is_child = child};
+    set_state(peer, PEER_CONNECTED, keeper->policy.has_mount || !child ? STEP_MS : 0);
+}
+
+/* A child stays EXITING until it has been reaped. */
+static void close_peer(struct keeper_peer *peer)
+{
+    if (peer->fd >= 0) {
+        shutdown(peer->fd, SHUT_RDWR); /* liveness.h has a second descriptor */
+        close(peer->fd);
+    }
+    peer->fd = -1;
+    set_state(peer, peer->pid ? PEER_EXITING : PEER_FREE, 0);
+}
+
+static void finish_restart(struct keeper *keeper)
+{
+    struct keeper_peer *command = find(keeper, PEER_REQUESTING);
+    if (!command)
+        return;
+    notify(command, keeper->restart_error.text[0] ? KEEPER_ERROR : KEEPER_READY, keeper->restart_error.text);
+    close_peer(command);
+}
+
+static void on_failed_start(struct keeper *keeper, const char *reason)
+{
+    struct keeper_policy *policy = &keeper->policy;
+    log_warning("a new daemon cannot take over: %s", reason);
+    if (!keeper->restart_error.text[0])
+        errmsg_set(&keeper->restart_error, 0, "%s; the old program keeps serving", reason);
+    if (find(keeper, PEER_SERVING)) {
+        notify(find(keeper, PEER_SERVING), KEEPER_CANCEL, NULL);
+        finish_restart(keeper);
+    } else if (!policy->is_outside) {
+        policy->next_start_ms = clock_now_ms() + (int64_t)policy->failed_starts++ * BACKOFF_MS;
+        policy->is_ending = policy->failed_starts == KEEPER_STARTS_MAX;
+        if (policy->is_ending)
+            log_error("the mount ends after %d failed starts of its daemon", KEEPER_STARTS_MAX);
+    }
+}
+
+static void on_daemon_end(struct keeper *keeper, struct keeper_peer *daemon)
+{
+    struct keeper_policy *policy = &keeper->policy;
+    struct keeper_mount *mount = &keeper->mount;
+    struct keeper_peer *successor = find(keeper, PEER_ACCEPTED);
+    set_state(daemon, PEER_EXITING, daemon->exits_unaided ? STEP_MS : EXIT_MS);
+    if (successor)
+        successor->deadline_ms = 0;
+    if (!policy->has_mount) {
+        policy->is_ending |= !policy->is_outside;
+        return;
+    }
+    slots_recover(&mount->journal, &mount->conn, atomic_exchange(&mount->journal.header->has_faulted, 0));
+    journal_expire(&mount->journal, &mount->conn, NULL, NULL);
+    policy->is_ending |= journal_is_broken(&mount->journal) || !keeper_mount_is_connected(mount);
+}
+
+/* A daemon may be dropped only once its loop's thread has ended. */
+static void drop_peer(struct keeper *keeper, struct keeper_peer *peer, const char *reason)
+{
+    bool is_successor =
+        peer->state & (PEER_CANDIDATE | PEER_STARTING) || (peer->is_child && peer->state != PEER_SERVING);
+    if (peer->state & PEER_DAEMON) {
+        on_daemon_end(keeper, peer);
+    } else {
+        if (peer->pid && peer->pid != keeper->status_pid)
+            kill(peer->pid, SIGKILL);
+        if (peer->state & ~PEER_QUEUED & ~PEER_CONNECTED)
+            notify(peer, KEEPER_ERROR, reason);
+        keeper->policy.is_ending |= peer->is_child && !keeper->policy.has_mount;
+        close_peer(peer);
+    }
+    if (is_successor && keeper->policy.has_mount && !keeper->policy.is_ending)
+        on_failed_start(keeper, keeper->peer_error.text[0] ? keeper->peer_error.text : reason);
+    if (is_successor)
+        keeper->peer_error.text[0] = '\0';
+}
+
+static void on_mounted(struct keeper *keeper, struct keeper_peer *daemon, struct keeper_message *message)
+{
+    struct errmsg errmsg;
+    if (keeper_mount_open(&keeper->mount, message, &errmsg) < 0) {
+        notify(daemon, KEEPER_ERROR, errmsg.text);
+        return;
+    }
+    keeper->policy.has_mount = true;
+    if (keeper->policy.is_outside)
+        return;
+    (void)keeper_message_send(keeper->process.guard_fd, &keeper->mount.offer);
+    keeper->listener = keeper_socket_listen_abstract(keeper_message_field(message, "device"));
+    if (keeper->listener < 0)
+        log_warning("cannot listen for kvfs --restart: %s", strerror(-keeper->listener));
+}
+
+static void on_ready(struct keeper *keeper, struct keeper_peer *daemon, struct keeper_message *message)
+{
+    set_state(daemon, PEER_SERVING, 0);
+    keeper->policy.failed_starts = 0;
+    if (daemon->pid)
+        keeper->status_pid = daemon->pid;
+    if (daemon->is_child && message->fd_count)
+        dup3(message->fds[0], keeper->process.executable, O_CLOEXEC);
+    daemonize_ready(&keeper->daemonize);
+    finish_restart(keeper);
+}
+
+static void release_mount(struct keeper *keeper)
+{
+    keeper_process_stop_guard(&keeper->process);
+    keeper_mount_close(&keeper->mount);
+    keeper->policy.has_mount = false;
+    keeper->policy.is_ending = true;
+}
+
+static void on_message(struct keeper *keeper, struct keeper_peer *peer, struct keeper_message *message)
+{
+    uint32_t type = message->header.type;
+    if (type == KEEPER_HELLO && peer->state == PEER_CONNECTED) {
+        set_state(peer, PEER_WAITING, 0);
+        if (!message->fd_count || liveness_watch(message->fds[0], peer->fd) < 0)
+            drop_peer(keeper, peer, "the keeper cannot monitor the daemon");
+    } else if (type == KEEPER_RESTART && peer->state == PEER_CONNECTED) {
+        set_state(peer, PEER_QUEUED, 0);
+        if (!keeper_mount_is_connected(&keeper->mount))
+            close_peer(peer);
+    } else if (type == KEEPER_ACCEPT && peer->state == PEER_CHECKING) {
+        struct keeper_peer *daemon = find(keeper, PEER_SERVING);
+        peer->needs_exit = message->header.flags & KEEPER_NEEDS_EXIT;
+        set_state(peer, PEER_ACCEPTED, daemon ? (int64_t)message->header.timeout_ms + REPLY_MS : 0);
+        notify(daemon, KEEPER_HAND_OVER, NULL);
+    } else if (type == KEEPER_MOUNTED && peer->state == PEER_STARTING) {
+        on_mounted(keeper, peer, message);
+    } else if (type == KEEPER_READY && peer->state == PEER_STARTING) {
+        on_ready(keeper, peer, message);
+    } else if (type == KEEPER_EXITING) {
+        peer->exits_unaided = true;
+    } else if (type == KEEPER_END && peer->state & PEER_DAEMON) {
+        release_mount(keeper);
+    } else if (type == KEEPER_ERROR && peer->state != PEER_SERVING) {
+        errmsg_set(&keeper->peer_error, 0, "%s", message->text);
+    } else if (type == KEEPER_ERROR && find(keeper, PEER_ACCEPTED)) {
+        drop_peer(keeper, find(keeper, PEER_ACCEPTED), message->text);
+    }
+}
+
+static void on_readable(struct keeper *keeper, struct keeper_peer *peer)
+{
+    struct keeper_message message;
+    int rc;
+    while (peer->fd >= 0 && (rc = keeper_message_receive(peer->fd, &message)) != -EAGAIN) {
+        if (rc < 0) {
+            if (rc == -ECONNRESET || !(peer->state & PEER_DAEMON))
+                drop_peer(keeper, peer, "the new program has exited");
+            return;
+        }
+        on_message(keeper, peer, &message);
+        keeper_message_close_fds(&message);
+    }
+}
+
+/* A container's first process also reaps orphans. */
+static void reap_children(struct keeper *keeper)
+{
+    int status;
+    for (pid_t pid; (pid = waitpid(-1, &status, WNOHANG)) > 0;) {
+        for (struct keeper_peer *peer = keeper->policy.peers; peer < keeper->policy.peers + KEEPER_PEERS_MAX; peer++) {
+            if (peer->pid != pid)
+                continue;
+            peer->pid = 0;
+            if (peer->state == PEER_EXITING)
+                close_peer(peer);
+        }
+        if (pid == keeper->process.guard)
+            keeper->process.guard = 0;
+        if (pid == keeper->status_pid)
+            keeper->status = status;
+        if (pid == keeper->status_pid && WIFSIGNALED(status) && !keeper->is_signalled)
+            log_warning("the daemon (process %d) was terminated: %s", pid, strsignal(WTERMSIG(status)));
+    }
+}
+
+/* A stopped keeper cannot enforce the lease, so it expires the caches first. */
+static void suspend(struct keeper *keeper, pid_t daemon)
+{
+    if (daemon && kill(daemon, SIGSTOP) == 0)
+        poll(&(struct pollfd){keeper->signals, POLLIN, 0}, 1, EXIT_MS); /* for SIGCHLD */
+    if (keeper->policy.has_mount)
+        journal_expire(&keeper->mount.journal, &keeper->mount.conn, NULL, NULL);
+    raise(SIGSTOP);
+    if (daemon)
+        kill(daemon, SIGCONT);
+}
+
+static void on_signal(struct keeper *keeper, int number)
+{
+    struct keeper_peer *daemon = find(keeper, PEER_DAEMON);
+    pid_t pid = daemon ? daemon->pid : keeper->policy.has_mount ? 0 : keeper->policy.peers[0].pid;
+    if (number == SIGTSTP)
+        suspend(keeper, pid);
+    if (number == SIGTSTP || number == SIGCHLD) {
+        reap_children(keeper);
+        return;
+    }
+    if (keeper->policy.has_mount && !keeper->policy.is_ending && pid != keeper->status_pid)
+        keeper->status = keeper->status_pid = 0; /* between two daemons, the keeper unmounts */
+    if (pid)
+        kill(pid, number);
+    else if (keeper->policy.has_mount)
+        notify(daemon, KEEPER_UNMOUNT, NULL);
+    else if (daemon && !keeper->policy.is_ending)
+        close_peer(daemon);
+    keeper->is_signalled = keeper->policy.is_ending = true;
+}
+
+static void spawn(struct keeper *keeper, struct keeper_peer *command)
+{
+    int fd;
+    if (command) {
+        set_state(command, PEER_REQUESTING, 0);
+        keeper->restart_error.text[0] = '\0';
+    }
+    keeper->policy.next_start_ms = clock_now_ms() + SPAWN_MS;
+    pid_t child = keeper_process_fork(&keeper->process, &fd);
+    if (child == 0)
+        keeper_process_exec(&keeper->process, fd, keeper->policy.failed_starts);
+    if (child < 0)
+        on_failed_start(keeper, strerror(-child));
+    else
+        add_peer(keeper, fd, child);
+}
+
+/* Uses a timerfd, because the timeout of poll(2) does not count time in suspend. Polls the device only while no daemon
+ * does, because each request would wake the keeper. */
+static void await_event(struct keeper *keeper, int64_t now_ms, short device_events)
+{
+    enum { SIGNALS = KEEPER_PEERS_MAX, LISTENER, DEVICE, TIMER, COUNT };
+    struct keeper_policy *policy = &keeper->policy;
+    int64_t at_ms = keeper_policy_deadline_ms(policy, now_ms);
+    bool is_served = policy->has_mount && find(keeper, PEER_DAEMON);
+    int64_t check_ms = is_served ? keeper_mount_enforce_lease(&keeper->mount, now_ms) : now_ms + STEP_MS;
+    at_ms = MIN(at_ms, check_ms);
+    timerfd_settime(keeper->timer, TFD_TIMER_ABSTIME,
+                    &(struct itimerspec){.it_value = {at_ms / 1000, at_ms % 1000 * 1000000}}, NULL);
+    const struct keeper_peer *unused = find(keeper, PEER_FREE);
+    bool has_room = unused && unused - policy->peers < KEEPER_PEERS_MAX / 2; /* the other half is for children */
+    struct pollfd fds[COUNT] = {
+        [SIGNALS] = {keeper->signals, POLLIN, 0},
+        [LISTENER] = {has_room ? keeper->listener : -1, POLLIN, 0},
+        [DEVICE] = {policy->has_mount && !is_served ? keeper->mount.conn.fd : -1, device_events, 0},
+        [TIMER] = {keeper->timer, POLLIN, 0},
+    };
+    for (int i = 0; i < KEEPER_PEERS_MAX; i++)
+        fds[i] = (struct pollfd){policy->peers[i].fd, policy->peers[i].state == PEER_EXITING ? 0 : POLLIN, 0};
+    poll(fds, COUNT, -1);
+    for (int i = 0; i < KEEPER_PEERS_MAX; i++) {
+        if (fds[i].revents && policy->peers[i].state == PEER_EXITING)
+            close_peer(&policy->peers[i]);
+        else if (fds[i].revents)
+            on_readable(keeper, &policy->peers[i]);
+    }
+    struct signalfd_siginfo signal;
+    if (fds[SIGNALS].revents && read(keeper->signals, &signal, sizeof signal) > 0)
+        on_signal(keeper, (int)signal.ssi_signo);
+    if (fds[DEVICE].revents & POLLERR)
+        release_mount(keeper);
+    int fd = fds[LISTENER].revents ? keeper_socket_accept(keeper->listener) : -1;
+    if (fd >= 0)
+        add_peer(keeper, fd, 0);
+}
+
+static void on_timeout(struct keeper *keeper, struct keeper_peer *peer)
+{
+    peer->deadline_ms = 0;
+    if (peer->state == PEER_STARTING && peer->pid)
+        kill(peer->pid, SIGKILL);
+    else if (peer->state != PEER_STARTING)
+        drop_peer(keeper, peer,
+                  keeper->policy.is_ending       ? "the mount is ending"
+                  : peer->state == PEER_ACCEPTED ? "the daemon does not respond"
+                                                 : "the new program does not respond");
+}
+
+/* Returns whether the mount has died, rather than being unmounted. */
+static bool run(struct keeper *keeper)
+{
+    struct keeper_policy *policy = &keeper->policy;
+    for (;;) {
+        struct keeper_peer *peer;
+        int64_t now_ms = clock_now_ms();
+        switch (keeper_policy_next(policy, now_ms, &peer)) {
+        case KEEPER_DO_WAIT:
+            await_event(keeper, now_ms, 0);
+            break;
+        case KEEPER_DO_FAIL_REQUESTS:
+            keeper_mount_fail_requests(&keeper->mount, policy->is_ending);
+            await_event(keeper, now_ms, POLLIN);
+            break;
+        case KEEPER_DO_DROP:
+            on_timeout(keeper, peer);
+            break;
+        case KEEPER_DO_OFFER:
+            set_state(peer, policy->has_mount ? PEER_CHECKING : PEER_STARTING, policy->has_mount ? STEP_MS : 0);
+            keeper->mount.offer.header.type = KEEPER_OFFER;
+            (void)keeper_message_send(peer->fd, &keeper->mount.offer);
+            break;
+        case KEEPER_DO_START:
+            set_state(peer, PEER_STARTING, peer->needs_exit ? 0 : STEP_MS); /* loading a store takes any time */
+            notify(peer, KEEPER_START, NULL);
+            break;
+        case KEEPER_DO_SPAWN:
+            spawn(keeper, peer);
+            break;
+        case KEEPER_DO_EXIT: {
+            bool has_died = keeper_mount_is_connected(&keeper->mount) && !keeper->is_signalled;
+            keeper_process_stop_guard(&keeper->process);
+            keeper_mount_end(&keeper->mount, keeper->is_signalled);
+            return has_died;
+        }
+        }
+    }
+}
+
+static int init(struct keeper *keeper)
+{
+    static const int numbers[] = {SIGTERM, SIGINT, SIGHUP, SIGTSTP, SIGCHLD};
+    sigset_t set;
+    signal(SIGCHLD, SIG_DFL);
+    sigemptyset(&set);
+    for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++)
+        if (!signal_is_ignored(numbers[i]))
+            sigaddset(&set, numbers[i]);
+    sigprocmask(SIG_BLOCK, &set, &keeper->process.mask);
+    for (int i = 0; i < KEEPER_PEERS_MAX; i++)
+        keeper->policy.peers[i] = (struct keeper_peer){.state = PEER_FREE, .fd = -1};
+    keeper->signals = signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
+    keeper->timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC);
+    return keeper->signals < 0 || keeper->timer < 0 ? -errno : 0;
+}
+
+int keeper_fork(char **argv, int passed_fd, struct daemonize_state *daemonize)
+{
+    struct keeper keeper = {.daemonize = *daemonize, .listener = -1};
+    int fd, rc = init(&keeper);
+    if (rc < 0)
+        return rc;
+    keeper_process_init(&keeper.process, argv);
+    keeper.status_pid = keeper_process_fork(&keeper.process, &fd);
+    if (keeper.status_pid <= 0) {
+        close(keeper.signals);
+        close(keeper.timer);
+        close(keeper.process.executable);
+        daemonize_close(daemonize);
+        return keeper.status_pid < 0 ? keeper.status_pid : fd;
+    }
+    if (passed_fd)
+        close(passed_fd);
+    add_peer(&keeper, fd, keeper.status_pid);
+    keeper_process_exit(run(&keeper) && !keeper.status ? W_EXITCODE(1, 0) : keeper.status);
+}
+
+int keeper_serve(const char *path, struct errmsg *errmsg)
+{
+    struct keeper keeper = {.policy.is_outside = true, .daemonize.ready_fd = -1};
+    int rc = init(&keeper);
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "cannot start the keeper: %s", strerror(-rc));
+    if ((keeper.listener = keeper_socket_listen(path, errmsg)) < 0)
+        return keeper.listener;
+    log_info("the keeper is listening on %s", path);
+    bool has_died = run(&keeper);
+    unlink(path);
+    return has_died ? errmsg_set(errmsg, -EIO, "the mount has ended, because no daemon can take it over") : 0;
+}

@@ -1,0 +1,92 @@
+#include "fsd/keeper/keeper_mount.h"
+
+#include "fsd/fuse/kernel_dispatch.h"
+#include "fsd/fuse/kernel_notify.h"
+#include "fsd/host/mountinfo.h"
+#include "fsd/host/mountpoint.h"
+#include "fsd/keeper/slots.h"
+#include "kvcore/os/clock.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <poll.h>
+#include <stdio.h>
+#include <unistd.h>
+
+enum {
+    LEASE_DELAY_MS = 50,  /* lets the daemon act first */
+    LEASE_CHECK_MS = 250, /* a change of the lease does not wake the keeper */
+    READS_MAX = 1024,     /* a program may repeat its call indefinitely */
+};
+
+int keeper_mount_open(struct keeper_mount *mount, struct keeper_message *mounted, struct errmsg *errmsg)
+{
+    if (mount->offer.fd_count || mounted->fd_count != 2)
+        return errmsg_set(errmsg, -EPROTO, "a keeper holds one device and one journal");
+    int rc = journal_open(&mount->journal, mounted->fds[1], JOURNAL_KEEPER, errmsg);
+    if (rc < 0)
+        return rc;
+    mount->conn = (struct kernel_conn){.send = kernel_conn_write, .fd = mounted->fds[0]};
+    mount->offer = *mounted;
+    mounted->fd_count = 0;
+    return 0;
+}
+
+void keeper_mount_close(struct keeper_mount *mount)
+{
+    if (!mount->offer.fd_count)
+        return;
+    mount->offer.fd_count = 0;
+    close(mount->conn.fd);
+    journal_close(&mount->journal);
+}
+
+bool keeper_mount_is_connected(const struct keeper_mount *mount)
+{
+    return mount->offer.fd_count && poll(&(struct pollfd){.fd = mount->conn.fd}, 1, 0) != 1;
+}
+
+static int64_t lease_end_ms(const struct keeper_mount *mount) { return mount->journal.header->lease_end_ms; }
+
+static bool is_renewed(void *user) { return lease_end_ms(user) > clock_now_ms(); }
+
+int64_t keeper_mount_enforce_lease(struct keeper_mount *mount, int64_t now_ms)
+{
+    int64_t end_ms = lease_end_ms(mount), next_ms = now_ms + LEASE_CHECK_MS;
+    if (!end_ms || end_ms == mount->expired_ms || end_ms > next_ms - LEASE_DELAY_MS)
+        return next_ms;
+    if (now_ms < end_ms + LEASE_DELAY_MS)
+        return end_ms + LEASE_DELAY_MS;
+    journal_expire(&mount->journal, &mount->conn, is_renewed, mount);
+    mount->expired_ms = end_ms;
+    return next_ms;
+}
+
+void keeper_mount_fail_requests(struct keeper_mount *mount, bool is_final)
+{
+    struct journal *journal = &mount->journal;
+    for (int i = 0; i < READS_MAX && read(mount->conn.fd, journal->message, KERNEL_MESSAGE_BYTES) > 0; i++)
+        if ((is_final || !slots_accept(journal, journal->message)) &&
+            kernel_dispatch_needs_reply(journal->message->opcode))
+            kernel_conn_reject(&mount->conn, journal->message->unique, is_final ? ENOTCONN : EIO);
+    if (is_final)
+        slots_fail_all(journal, &mount->conn, ENOTCONN);
+    else
+        slots_fail_blocking(journal, &mount->conn);
+}
+
+void keeper_mount_end(struct keeper_mount *mount, bool unmounts)
+{
+    char path[PATH_MAX];
+    uint32_t flags = mount->offer.header.flags;
+    unmounts = unmounts && mount->offer.fd_count && !(flags & KEEPER_PASSED);
+    if (mount->offer.fd_count) {
+        kernel_notify_epoch(&mount->conn);
+        keeper_mount_fail_requests(mount, true); /* the program that has passed a device may keep it open */
+    }
+    keeper_mount_close(mount);
+    snprintf(path, sizeof path, "%s", keeper_message_field(&mount->offer, "mountpoint"));
+    if ((unmounts || flags & KEEPER_AUTO_UNMOUNT) &&
+        mountinfo_current_path(keeper_message_field(&mount->offer, "device"), path, sizeof path))
+        mountpoint_detach_dead(path);
+}

@@ -1,0 +1,108 @@
+#include "fsd/preflight.h"
+
+#include "fsd/host/kernel.h"
+#include "fsd/host/mountinfo.h"
+#include "fsd/host/mountpoint.h"
+#include "fsd/host/passed_device.h"
+#include "kvcore/base/log.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+
+/* Resolves one component at a time, because a mount that already exists would wait for this process. */
+bool preflight_is_below_mountpoint(const struct options *options, const char *path)
+{
+    char part[PATH_MAX], real[PATH_MAX];
+    size_t len = strlen(options->mountpoint);
+    for (const char *end = path; len && *end;) {
+        end = strchrnul(end + 1, '/');
+        snprintf(part, sizeof part, "%.*s", (int)(end - path), path);
+        if (realpath(part, real) && strncmp(real, options->mountpoint, len) == 0 && (!real[len] || real[len] == '/'))
+            return true;
+    }
+    return false;
+}
+
+/* Returns whether the mount point is the embedded store's own data directory. A passed device is already mounted, and
+ * stat(2) would wait for this process. */
+static bool hides_data_directory(const struct options *options)
+{
+    struct stat dir, mountpoint;
+    if (options->is_redis || options->store.kind != ADDRESS_DIRECTORY)
+        return false;
+    if (options->passed_fd)
+        return preflight_is_below_mountpoint(options, options->store.path);
+    return stat(options->store.path, &dir) == 0 && stat(options->mountpoint, &mountpoint) == 0 &&
+           dir.st_dev == mountpoint.st_dev && dir.st_ino == mountpoint.st_ino;
+}
+
+/* Programs see two mounts of one store as two file systems, and cannot detect that two paths are the same file. */
+static void warn_of_another_mount(const struct options *options)
+{
+    const char *store = options->store.text;
+    char path[PATH_MAX];
+    if (options->is_redis || options->store.kind == ADDRESS_DIRECTORY || !options->mountpoint[0] ||
+        !mountinfo_current_store(store, path, sizeof path) || strcmp(path, options->mountpoint) == 0)
+        return;
+    if (options->store.login.user[0])
+        log_warning("%s is already mounted at %s, wholly or in part: cp and mv of a file that both show can lose it",
+                    store, path);
+    else if (mountinfo_current_root(store, path, sizeof path))
+        log_warning("%s is already mounted at %s: cp and mv between the two can lose files; unmount this one and run "
+                    "instead: mount --bind %s %s",
+                    store, path, path, options->mountpoint);
+    else
+        log_warning(
+            "a directory of %s is already mounted at %s: cp and mv between the two can lose files; use only one mount",
+            store, path);
+}
+
+/* With a request timeout, the kernel aborts a mount that is only waiting for its server or for a lock. */
+static void warn_of_request_timeout(const struct options *options)
+{
+    unsigned limit_s = kernel_request_timeout("max_request_timeout");
+    if (limit_s && (options->is_redis || options->store.kind != ADDRESS_DIRECTORY))
+        log_warning("the kernel aborts this mount if a request takes longer than %u s, for example while the server is "
+                    "down or a program waits for a lock; to prevent that, run: sysctl fs.fuse.max_request_timeout=0",
+                    limit_s);
+}
+
+static void warn_of_unknown_mountpoint(const struct options *options)
+{
+    if (!options->mountpoint[0] && !options->is_redis)
+        log_warning("cannot find the mount point of /dev/fd/%d, so a full store may evict open files; make the mount "
+                    "visible to kvfs, and name it with -o mountpoint=DIR",
+                    options->passed_fd);
+}
+
+static int check_mountpoint(struct options *options, struct errmsg *errmsg)
+{
+    char *path = options->mountpoint;
+    if (options->passed_fd) {
+        int rc = passed_device_accept(options->passed_fd, errmsg);
+        return rc < 0 ? rc : passed_device_locate(options->passed_fd, path, sizeof options->mountpoint, errmsg);
+    }
+    if (!options->fake && mountpoint_detach_dead(path))
+        log_warning("%s: unmounted a dead kvfs mount; restart the programs that still use it", path);
+    return mountpoint_check(path, options->nonempty, path, sizeof options->mountpoint, errmsg);
+}
+
+int preflight_check(struct options *options, struct errmsg *errmsg)
+{
+    int rc = check_mountpoint(options, errmsg);
+    if (rc < 0 || !hides_data_directory(options))
+        return rc;
+    return errmsg_set(errmsg, -EINVAL,
+                      "%s is the data directory, or contains it: the mount would hide the store's own files; choose "
+                      "another mount point",
+                      options->mountpoint);
+}
+
+void preflight_warn(const struct options *options)
+{
+    warn_of_another_mount(options);
+    warn_of_request_timeout(options);
+    warn_of_unknown_mountpoint(options);
+}

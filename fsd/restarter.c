@@ -1,0 +1,173 @@
+#include "fsd/restarter.h"
+
+#include "fsd/host/mountinfo.h"
+#include "fsd/host/passed_device.h"
+#include "fsd/inherited.h"
+#include "fsd/restart/recorder.h"
+#include "fsd/restart/takeover.h"
+#include "fsd/store_events.h"
+#include "kvcore/base/container_of.h"
+#include "kvcore/base/log.h"
+#include "kvcore/os/crash.h"
+
+#include <unistd.h>
+
+static int begin_handover(struct restarter *restarter, struct errmsg *errmsg)
+{
+    const struct device *device = restarter->handover.device;
+    if (device->ending || device->unmounter || !device->ready)
+        return errmsg_set(errmsg, -EBUSY, "the mount is starting or ending");
+    if (journal_is_broken(&restarter->journal))
+        return errmsg_set(errmsg, -EIO, "the mount's journal is incomplete; unmount and mount again");
+    int rc = restarter->check_handover ? restarter->check_handover(restarter, errmsg) : 0;
+    if (rc == 0)
+        handover_begin(&restarter->handover, restarter->options->timeo_ms);
+    return rc;
+}
+
+static void on_handover_done(struct handover *handover, bool is_idle)
+{
+    static const char timeout[] = "writes are still pending after timeo seconds";
+    struct restarter *restarter = container_of(handover, struct restarter, handover);
+    if (is_idle) {
+        log_info("%s: handing the mount over to the next daemon", restarter->options->mountpoint);
+        recorder_mark_clean(handover->events->fs);
+        if (handover->awaits_threads)
+            keeper_link_send(&restarter->link, KEEPER_EXITING, NULL);
+        keeper_link_exit(0);
+    }
+    if (restarter->is_terminating) {
+        log_error("%s; they will fail", timeout);
+        keeper_link_exit(1);
+    }
+    keeper_link_send(&restarter->link, KEEPER_ERROR, timeout);
+}
+
+static void on_message(struct keeper_link *link, enum keeper_message_type type)
+{
+    struct restarter *restarter = container_of(link, struct restarter, link);
+    struct errmsg errmsg;
+    if (type == KEEPER_HAND_OVER && begin_handover(restarter, &errmsg) < 0)
+        keeper_link_send(link, KEEPER_ERROR, errmsg.text);
+    else if (type == KEEPER_CANCEL && !restarter->is_terminating)
+        handover_cancel(&restarter->handover);
+    else if (type == KEEPER_UNMOUNT || (type == KEEPER_CANCEL && link->fd < 0))
+        device_signal(restarter->handover.device, SIGINT);
+}
+
+bool restarter_on_signal(struct restarter *restarter, int number)
+{
+    struct errmsg errmsg;
+    restarter->is_terminating =
+        number == SIGTERM && restarter->link.path && restarter->link.fd >= 0 && begin_handover(restarter, &errmsg) == 0;
+    if (!restarter->is_terminating)
+        handover_cancel(&restarter->handover);
+    return restarter->is_terminating;
+}
+
+/* A daemon in a new container may see the mount at another path. Sends no request, which no daemon might serve. */
+static int locate_mount(const struct keeper_message *offer, struct options *options, struct errmsg *errmsg)
+{
+    char device[32], *path = options->mountpoint;
+    if (passed_device_locate(offer->fds[0], path, sizeof options->mountpoint, errmsg) == 0 &&
+        (!path[0] || (mountinfo_current_fuse_device(path, device, sizeof device) &&
+                      strcmp(device, keeper_message_field(offer, "device")) == 0)))
+        return 0;
+    return errmsg_set(errmsg, -EINVAL, "the keeper holds a mount that is not at %s; give each mount its own keeper",
+                      path);
+}
+
+int restarter_open(struct restarter *restarter, int fd, struct options *options, struct errmsg *errmsg)
+{
+    struct keeper_link *link = &restarter->link;
+    restarter->options = options;
+    link->fd = fd;
+    link->path = options->keeper[0] ? options->keeper : NULL;
+    link->on_message = on_message;
+    if (readlink("/proc/self/ns/pid", restarter->pid_namespace, sizeof restarter->pid_namespace - 1) < 0)
+        restarter->pid_namespace[0] = '\0';
+    int rc = keeper_link_open(link, options->timeo_ms, errmsg);
+    if (rc < 0 || !link->mount.fd_count)
+        return rc;
+    restarter->is_successor = true;
+    if (!link->path)
+        inherited_restore(&link->mount, options);
+    rc = inherited_check(&link->mount, options, restarter->pid_namespace, errmsg);
+    if (rc == 0 && link->path)
+        rc = locate_mount(&link->mount, options, errmsg);
+    return rc < 0 ? rc : journal_open(&restarter->journal, link->mount.fds[1], JOURNAL_DAEMON, errmsg);
+}
+
+int restarter_prepare(struct restarter *restarter, struct device *device, struct errmsg *errmsg)
+{
+    const struct options *options = restarter->options;
+    struct keeper_link *link = &restarter->link;
+    bool needs_exit = options->store.kind == ADDRESS_DIRECTORY || options->http.listen_count;
+    int rc;
+    restarter->handover =
+        (struct handover){.device = device, .awaits_threads = needs_exit || link->path, .on_done = on_handover_done};
+    if (restarter->is_successor) {
+        device->inherited_fd = link->mount.fds[0];
+        snprintf(device->device_number, sizeof device->device_number, "%s",
+                 keeper_message_field(&link->mount, "device"));
+        rc = keeper_link_accept(link, needs_exit ? KEEPER_NEEDS_EXIT : 0, options->timeo_ms, errmsg);
+    } else if ((rc = journal_create(&restarter->journal, errmsg)) < 0 && !link->path) {
+        log_warning("%s; the mount will end with its daemon, and may show stale data if that is stopped", errmsg->text);
+        return 0;
+    }
+    device->shared_buffer = restarter->journal.message;
+    return rc;
+}
+
+void restarter_start(struct restarter *restarter, uv_loop_t *loop, struct store_events *events)
+{
+    struct keeper_link *link = &restarter->link;
+    struct device *device = restarter->handover.device;
+    struct journal_header *header = restarter->journal.header;
+    struct errmsg errmsg;
+    restarter->handover.events = events;
+    handover_init(&restarter->handover, loop);
+    keeper_link_start(link, loop);
+    if (!header)
+        return;
+    events->recalls.shared_end_ms = &header->lease_end_ms;
+    header->lease_end_ms = events->fs->lease.end_ms;
+    crash_set_flag(&header->has_faulted);
+    if (restarter->is_successor) {
+        if (takeover_restore(events->fs, &restarter->journal, &errmsg) < 0)
+            restarter_fail(restarter, errmsg.text);
+        device->ready = true;
+        device->on_ready(device);
+        unsigned failed = takeover_resume(events->fs);
+        log_info("%s: restarted as process %d; %u pending requests have failed", device->mountpoint, getpid(), failed);
+        return;
+    }
+    recorder_start(events->fs, &restarter->journal);
+    inherited_save(restarter->options, device->device_number, restarter->pid_namespace, &link->mount);
+    link->mount.fds[0] = device->conn.fd;
+    link->mount.fds[1] = restarter->journal.fd;
+    link->mount.fd_count = 2;
+    keeper_link_send(link, KEEPER_MOUNTED, NULL);
+}
+
+void restarter_fail(struct restarter *restarter, const char *text)
+{
+    log_print(STDERR_FILENO, "kvfs: %s\n", text);
+    if (!restarter->is_successor)
+        return;
+    keeper_link_send(&restarter->link, KEEPER_ERROR, text);
+    keeper_link_exit(1);
+}
+
+void restarter_stop(struct restarter *restarter)
+{
+    keeper_link_send(&restarter->link, KEEPER_END, NULL);
+    keeper_link_close(&restarter->link);
+    handover_close(&restarter->handover);
+}
+
+void restarter_close(struct restarter *restarter)
+{
+    crash_set_flag(NULL);
+    journal_close(&restarter->journal);
+}

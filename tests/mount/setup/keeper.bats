@@ -1,0 +1,329 @@
+#!/usr/bin/env bats
+# The keeper's processes: signals, failed upgrades, the configuration of a successor, and `kvfs --keeper`.
+
+load ../../lib/common
+load ../../lib/expect
+
+setup() {
+    setup_kvfs
+    needs_mount
+    skip_in sidecar "the tests start and replace kvfs themselves"
+    M=$T/mnt PROGRAM=$T/bin/kvfs
+    mkdir "$M" "$T/bin"
+    ln -s "$KV_BIN/kvfs" "$PROGRAM"
+    start_server --dir "$T/data"
+    kv set file value
+}
+
+# A forced unmount aborts the connection, so that a failed test leaves no process in state D.
+teardown() {
+    exec 5<&-
+    [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
+    [ ! -d "$T/bound" ] || umount -cfl "$T/bound"
+    teardown_kvfs
+}
+
+# start_kvfs ARGUMENT...: sets PID.
+start_kvfs() {
+    env --default-signal "$PROGRAM" "$@" >>"$T/kvfs.log" 2>&1 </dev/null 3>&- 5<&- &
+    PID=$!
+}
+
+serving_pid() { sed -n 's/^pid: //p' "$M/.kvfs/stats"; }
+
+start_mount() {
+    start_kvfs -f "$KV_STORE" "$M" "$@"
+    wait_until test -e "$M/file"
+}
+
+start_keeper() {
+    start_kvfs --keeper "$T/k.sock"
+    KEEPER=$PID
+}
+
+start_outside() {
+    start_keeper
+    start_mount -o "keeper=$T/k.sock" "$@"
+}
+
+# ends_with STATUS PID
+ends_with() {
+    local status=0
+    wait_until all_threads_ended "$2"
+    wait "$2" || status=$?
+    is "$1" echo $status
+}
+
+# install_script COMMAND: replaces the program.
+install_script() {
+    rm -f "$PROGRAM"
+    printf '#!/bin/bash\n%s\n' "$1" >"$PROGRAM"
+    chmod +x "$PROGRAM"
+}
+
+is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
+
+@test "SIGTERM unmounts after a crash and an upgrade, and leaves no process" {
+    start_mount
+    kill -KILL "$(serving_pid)"
+    wait_until grep -q 'restarted as' "$T/kvfs.log"
+    kvfs --restart "$M/"
+    children=$(pgrep -P "$PID")
+    kill "$PID"
+    ends_with 0 "$PID"
+    fails is_mounted "$M"
+    for child in $children; do [ ! -e "/proc/$child" ]; done
+}
+
+@test "SIGTSTP and SIGCONT reach the daemon" {
+    start_mount
+    daemon=$(serving_pid)
+    kill -TSTP "$PID"
+    wait_until is_stopped "$PID"
+    wait_until is_stopped "$daemon"
+    kill -CONT "$PID"
+    [ "$(serving_pid)" = "$daemon" ]
+}
+
+@test "auto_unmount waits for the end of the keeper, which also ends a stopped daemon" {
+    start_mount -o auto_unmount
+    kvfs --restart "$M"
+    daemon=$(serving_pid)
+    kill -STOP "$daemon"
+    kill -KILL "$PID"
+    ends_with 137 "$PID"
+    wait_until process_ended "$daemon"
+    wait_until fails is_mounted "$M"
+}
+
+@test "as a container's first process, kvfs restarts its daemon and obeys SIGTERM" {
+    needs_root "for a PID namespace"
+    unshare --pid --fork true || skip "cannot create a PID namespace"
+    install_script 'exec unshare --pid --fork "$KV_BIN/kvfs" "$@"'
+    start_mount
+    kill -KILL "$(daemon_of "$M")"
+    wait_until grep -q 'restarted as' "$T/kvfs.log"
+    is value cat "$M/file"
+    kill "$(keeper_of "$M")"
+    ends_with 0 "$PID"
+    fails is_mounted "$M"
+}
+
+@test "--restart and --keeper reject invalid arguments" {
+    exits 2 'usage: kvfs --restart MOUNTPOINT' kvfs --restart
+    exits 2 'usage: kvfs --restart MOUNTPOINT' kvfs --restart "$M" -o ro
+    exits 2 'usage: kvfs --keeper SOCKET' kvfs --keeper a b
+    exits 1 'no kvfs is mounted' kvfs --restart "$M"
+    exits 1 'not a socket' kvfs --keeper "$M"
+    exits 1 'another process is listening' kvfs --keeper "$T/s.sock"
+    exits 2 'conflict' kvfs "$M" -o "keeper=$T/k.sock,auto_unmount"
+    exits 2 'ends with its daemon' kvfs "redis+unix://$T/none" "$M" -o "keeper=$T/k.sock"
+}
+
+@test "a missing or broken program leaves the old one serving, also after a crash" {
+    start_mount
+    daemon=$(serving_pid)
+    rm "$PROGRAM"
+    exits 1 'cannot execute.*old program keeps serving' kvfs --restart "$M"
+    install_script 'exit 3'
+    exits 1 'has exited.*old program keeps serving' kvfs --restart "$M"
+    [ "$(serving_pid)" = "$daemon" ]
+    kill -KILL "$daemon"
+    wait_until process_ended "$daemon"
+    is kvfs cat "/proc/$(serving_pid)/comm"
+}
+
+@test "the old program returns if the new one fails after the handover" {
+    stop_server
+    KV_STORE=$T/data
+    start_mount
+    exec 5>>"$M/file"
+    daemon=$(serving_pid)
+    install_script 'exec "$KV_BIN/kvfs" -o maxmemory=invalid "$@"'
+    exits 1 'maxmemory.*old program keeps serving' kvfs --restart "$M"
+    [ "$(serving_pid)" != "$daemon" ]
+    echo 2 >&5
+    is value2 kv get file
+}
+
+@test "after five failed starts, the keeper ends with the daemon's status" {
+    is_long
+    stop_server
+    KV_STORE=$T/data
+    start_mount
+    daemon=$(serving_pid)
+    mv "$T/data" "$T/moved"
+    touch "$T/data"
+    kill -KILL "$daemon"
+    ends_with 137 "$PID"
+    is 5 grep -c 'cannot take over' "$T/kvfs.log"
+    exits 1 'not connected' stat -f "$M"
+}
+
+@test "--restart fails after timeo while a write is pending, and the write succeeds" {
+    is_long
+    start_mount -o timeo=1,writeback
+    daemon=$(serving_pid)
+    mkfifo "$T/go"
+    { echo 1 && read -r <"$T/go" && echo 2; } >>"$M/file" 3>&- &
+    writer=$!
+    wait_until is value1 kv get file
+    kill -STOP "$SERVER_PID"
+    wait_until is_stopped "$SERVER_PID"
+    echo >"$T/go"
+    wait_until waits_for_mount $writer
+    exits 1 'still pending' kvfs --restart "$M"
+    kill -CONT "$SERVER_PID"
+    wait $writer
+    [ "$(serving_pid)" = "$daemon" ]
+    is $'value1\n2' kv get file
+}
+
+@test "a successor inherits relative paths, a password from a pipe and the HTTP port of a moved mount" {
+    stop_server
+    (umask 077 && echo a-long-secret-password >"$T/password")
+    start_server --dir "$T/data" --password-file "$T/password"
+    mkdir -p "$T/old/mnt"
+    cd "$T"
+    echo a-long-secret-password | kvfs kv+unix://s.sock old/mnt -o password-file=/dev/stdin,http=127.0.0.1:0 3>&-
+    config=$(cat old/mnt/.kvfs/config)
+    mv old new
+    kvfs --restart new/mnt
+    is "$config" cat new/mnt/.kvfs/config
+    is value cat new/mnt/file
+    kill "$(keeper_of old/mnt)"
+    wait_until fails is_mounted "$T/new/mnt"
+}
+
+@test "with an outside keeper, SIGTERM and a new daemon keep open files and buffered writes" {
+    start_outside -o writeback
+    mkfifo "$T/go"
+    { echo 1 && : >"$T/written" && read -r <"$T/go" && echo 2; } >>"$M/file" 3>&- &
+    writer=$!
+    wait_until test -e "$T/written"
+    kill "$PID"
+    ends_with 0 "$PID"
+    echo >"$T/go"
+    wait_until waits_for_mount $writer
+    start_mount -o "keeper=$T/k.sock,writeback"
+    wait $writer
+    is $'value1\n2' kv get file
+}
+
+@test "an unmount, SIGINT to the daemon or SIGTERM to an outside keeper ends both" {
+    for command in 'fusermount3 -uz "$M"' 'kill -INT $PID' 'kill $KEEPER'; do
+        start_outside
+        eval "$command"
+        ends_with 0 "$PID"
+        ends_with 0 "$KEEPER"
+        fails is_mounted "$M"
+        [ ! -e "$T/k.sock" ]
+    done
+}
+
+@test "an outside keeper without a daemon unmounts on SIGTERM" {
+    start_outside
+    kill "$PID"
+    ends_with 0 "$PID"
+    kill "$KEEPER"
+    ends_with 0 "$KEEPER"
+    fails is_mounted "$M"
+}
+
+@test "a daemon gives its mount to the next outside keeper, and a second daemon replaces it" {
+    start_outside
+    first=$PID
+    exec 5<"$M/file"
+    kill -KILL "$KEEPER"
+    ends_with 137 "$KEEPER"
+    start_keeper
+    wait_until grep -q 'a new keeper holds' "$T/kvfs.log"
+    kvfs "$M" -o "keeper=$T/k.sock" 3>&- 5<&-
+    ends_with 0 "$first"
+    is value cat <&5
+}
+
+@test "a successor with another store, mount point, option or password is rejected" {
+    stop_server
+    (umask 077 && echo a-long-secret-password >"$T/password")
+    start_server --dir "$T/data" --password-file "$T/password"
+    export KV_PASSWORD=a-long-secret-password
+    start_outside
+    exits 1 'another store' kvfs "$T/other" "$M" -o "keeper=$T/k.sock"
+    exits 1 'not at' kvfs "$T/bin" -o "keeper=$T/k.sock"
+    exits 1 'option nolock differs' kvfs "$M" -o "keeper=$T/k.sock,nolock"
+    KV_PASSWORD=wrong exits 1 'password' kvfs "$M" -o "keeper=$T/k.sock"
+    exits 1 'start a second daemon' kvfs --restart "$M"
+    [ "$(serving_pid)" = "$PID" ]
+}
+
+@test "a successor in another PID namespace is rejected" {
+    needs_root "for a PID namespace"
+    unshare --pid --fork true || skip "cannot create a PID namespace"
+    start_outside
+    exits 1 'another PID namespace' unshare --pid --fork kvfs -f "$M" -o "keeper=$T/k.sock"
+    [ "$(serving_pid)" = "$PID" ]
+}
+
+@test "keepers reject other users" {
+    needs_root "to switch users"
+    as_nobody=(setpriv --reuid=65534 --inh-caps=+dac_override --ambient-caps=+dac_override)
+    "${as_nobody[@]}" true || skip "cannot switch users"
+    start_outside
+    exits 1 'only its own user and root' "${as_nobody[@]}" kvfs -f "$M" -o "keeper=$T/k.sock"
+    mount_kvfs "$KV_STORE" "$T/second"
+    exits 1 'only its own user and root' "${as_nobody[@]}" kvfs --restart "$T/second"
+}
+
+has_blocked_thread() { grep -qs 'fuse\|request_wait' "/proc/$DAEMON"/task/*/wchan; }
+
+# block_thread COMMAND...: mounts by the command, and makes a thread of the daemon wait for a request. Sets DAEMON.
+block_thread() {
+    is_long
+    needs_root "to abort the connection"
+    [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
+    "${KV_TEST_CC:-cc}" -shared -fPIC -pthread -o "$T/blocked.so" "$KV_TOP/tests/mount/setup/blocked_thread.c"
+    BLOCKED_THREAD_PATH=$M/missing LD_PRELOAD=$T/blocked.so "$@"
+    mkdir "$T/bound"
+    mount --bind "$M" "$T/bound"
+    DAEMON=$(serving_pid)
+    kill -STOP "$SERVER_PID"
+    wait_until is_stopped "$SERVER_PID"
+    kill -USR2 "$DAEMON"
+    wait_until has_blocked_thread
+    serving_pid # the daemon reads requests in order
+}
+
+@test "a daemon with a blocked thread exits when it is killed with its keeper, after a lazy unmount" {
+    block_thread start_mount
+    umount -cl "$M"
+    kill -STOP "$PID"
+    kill -KILL "$DAEMON" "$PID"
+    wait_until all_threads_ended "$DAEMON"
+    exits 1 'not connected|connection abort' stat -f "$T/bound"
+}
+
+@test "a successor serves the blocked thread of a killed daemon" {
+    block_thread start_mount
+    kill -KILL "$DAEMON"
+    wait_until grep -q 'restarted as' "$T/kvfs.log"
+    wait_until all_threads_ended "$DAEMON"
+}
+
+@test "the keeper fails the request of a blocked thread if the successor needs the HTTP port" {
+    block_thread start_mount -o http=127.0.0.1:0
+    kill -KILL "$DAEMON"
+    wait_until all_threads_ended "$DAEMON"
+    kill -CONT "$SERVER_PID"
+    wait_until grep -q 'restarted as' "$T/kvfs.log"
+    is value cat "$M/file"
+}
+
+@test "an outside keeper lets a killed daemon with a blocked thread exit" {
+    block_thread start_outside
+    kill -KILL "$DAEMON"
+    ends_with 137 "$DAEMON"
+    kill -CONT "$SERVER_PID"
+    start_mount -o "keeper=$T/k.sock"
+    is value cat "$T/bound/file"
+}
