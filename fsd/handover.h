@@ -15,7 +15,7 @@ struct handover {
     struct device *device;
     struct store_events *events;
     bool awaits_threads; /* also wait until no thread is in a call that could delay the exit */
-    /* With `is_idle`, the callback must exit. Otherwise the handover has timed out, and the daemon serves again. */
+    /* With `is_idle`, the callback must exit or cancel. Otherwise the handover has timed out, and is cancelled. */
     void (*on_done)(struct handover *handover, bool is_idle);
 
     uv_timer_t timer;

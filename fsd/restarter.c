@@ -19,7 +19,7 @@ static int begin_handover(struct restarter *restarter, struct errmsg *errmsg)
         return errmsg_set(errmsg, -EBUSY, "the mount is starting or ending");
     if (journal_is_broken(&restarter->journal))
         return errmsg_set(errmsg, -EIO, "the mount's journal is incomplete; unmount and mount again");
-    int rc = restarter->check_handover ? restarter->check_handover(restarter, errmsg) : 0;
+    int rc = store_resume_hand_over(&restarter->store, false, errmsg);
     if (rc == 0)
         handover_begin(&restarter->handover, restarter->options->timeo_ms);
     return rc;
@@ -27,9 +27,9 @@ static int begin_handover(struct restarter *restarter, struct errmsg *errmsg)
 
 static void on_handover_done(struct handover *handover, bool is_idle)
 {
-    static const char timeout[] = "writes are still pending after timeo seconds";
+    struct errmsg errmsg = {.text = "writes are still pending after timeo seconds"};
     struct restarter *restarter = container_of(handover, struct restarter, handover);
-    if (is_idle) {
+    if (is_idle && store_resume_hand_over(&restarter->store, true, &errmsg) == 0) {
         log_info("%s: handing the mount over to the next daemon", restarter->options->mountpoint);
         recorder_mark_clean(handover->events->fs);
         if (handover->awaits_threads)
@@ -37,10 +37,11 @@ static void on_handover_done(struct handover *handover, bool is_idle)
         keeper_link_exit(0);
     }
     if (restarter->is_terminating) {
-        log_error("%s; they will fail", timeout);
+        log_error("%s; pending writes will fail", errmsg.text);
         keeper_link_exit(1);
     }
-    keeper_link_send(&restarter->link, KEEPER_ERROR, timeout);
+    handover_cancel(handover);
+    keeper_link_send(&restarter->link, KEEPER_ERROR, errmsg.text);
 }
 
 static void on_message(struct keeper_link *link, enum keeper_message_type type)
@@ -116,7 +117,7 @@ int restarter_prepare(struct restarter *restarter, struct device *device, struct
         return 0;
     }
     device->shared_buffer = restarter->journal.message;
-    return rc;
+    return rc < 0 ? rc : store_resume_read(&restarter->store, &restarter->journal, &restarter->options->at, errmsg);
 }
 
 void restarter_start(struct restarter *restarter, uv_loop_t *loop, struct store_events *events)
@@ -133,11 +134,14 @@ void restarter_start(struct restarter *restarter, uv_loop_t *loop, struct store_
     events->recalls.shared_end_ms = &header->lease_end_ms;
     header->lease_end_ms = events->fs->lease.end_ms;
     crash_set_flag(&header->has_faulted);
+    if (store_resume_start(&restarter->store, events, &errmsg) < 0)
+        restarter_fail(restarter, errmsg.text);
     if (restarter->is_successor) {
         if (takeover_restore(events->fs, &restarter->journal, &errmsg) < 0)
             restarter_fail(restarter, errmsg.text);
         device->ready = true;
         device->on_ready(device);
+        store_resume_inodes(&restarter->store);
         unsigned failed = takeover_resume(events->fs);
         log_info("%s: restarted as process %d; %u pending requests have failed", device->mountpoint, getpid(), failed);
         return;

@@ -10,14 +10,14 @@
 #include "fsd/handover.h"
 #include "fsd/keeper/journal.h"
 #include "fsd/keeper/keeper_link.h"
+#include "fsd/store_resume.h"
 
 struct restarter {
     struct options *options;
     struct keeper_link link;
     struct journal journal; /* not open if it could not be created; the mount then ends with the daemon */
     struct handover handover;
-    /* Returns an error if the store cannot be handed over. May be NULL. */
-    int (*check_handover)(struct restarter *restarter, struct errmsg *errmsg);
+    struct store_resume store;
     char pid_namespace[32];
     bool is_successor;
     bool is_terminating; /* SIGTERM has requested the handover */

@@ -106,6 +106,8 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
     fields_identity(fields, "store", fs->backend->shared ? "server" : "embedded", "The kind of store that is mounted.");
     fields_gauge(fields, CONNECTED, is_connected, "1 if the mount is connected to its store, otherwise 0.");
     fields_number(fields, "pid", (uint64_t)getpid());
+    fields_counter(fields, "restarts", fs->journal ? fs->journal->header->restarts : 0,
+                   "Times that the mount's daemon was replaced, after a crash or for an upgrade.");
     add_calls(fs->meter, fields);
     add_traffic(fs, fields);
     /* Not a metric, because it is only as recent as the last read of .kvfs/stats. The replica exports its own lag. */

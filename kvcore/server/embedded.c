@@ -9,6 +9,7 @@
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/server/server.h"
 #include "kvcore/store/exec/activity.h"
+#include "kvcore/store/exec/exec.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 
@@ -352,8 +353,8 @@ static void open_backend(struct embedded *embedded, uv_loop_t *loop)
     embedded->engine.store.holder = &embedded->holder;
 }
 
-int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
-                  struct errmsg *errmsg)
+static int open_directory(uv_loop_t *loop, const char *dir, const struct store_config *config, bool defers_orphans,
+                          struct embedded **ret_embedded, struct errmsg *errmsg)
 {
     struct engine_options options = {.dir = dir,
                                      .mode = "embedded",
@@ -373,6 +374,7 @@ int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *c
     int rc = engine_open(&embedded->engine, loop, &options, errmsg);
     if (rc < 0)
         goto err_local;
+    embedded->engine.defers_orphans = defers_orphans;
     rc = engine_load_now(&embedded->engine, errmsg);
     if (rc < 0)
         goto err_engine;
@@ -407,6 +409,47 @@ err_engine:
     return rc;
 err_local:
     free(embedded);
+    return rc;
+}
+
+int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
+                  struct errmsg *errmsg)
+{
+    return open_directory(loop, dir, config, false, ret_embedded, errmsg);
+}
+
+int embedded_reopen(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
+                    struct errmsg *errmsg)
+{
+    return open_directory(loop, dir, config, true, ret_embedded, errmsg);
+}
+
+bool embedded_hold_orphan(struct embedded *embedded, uint64_t id)
+{
+    struct exec exec = exec_begin(&embedded->engine.store, &embedded->session, NULL, NULL);
+    const struct inode *inode = tree_find(exec.tree, id);
+    if (!inode || !exec_is_orphan(&exec, inode))
+        return false;
+    exec_set_time(&exec);
+    int rc = exec_hold(&exec, &embedded->session, id);
+    exec_end(&exec);
+    return rc == 0;
+}
+
+struct embedded_recovery embedded_recovery(const struct embedded *embedded)
+{
+    const struct engine *engine = &embedded->engine;
+    return (struct embedded_recovery){engine->loading.recovery.index, engine->has_writer && engine_is_complete(engine)};
+}
+
+int embedded_flush(struct embedded *embedded, uint64_t *ret_index)
+{
+    struct aof_writer *writer = engine_aof_writer(&embedded->engine);
+    int rc = writer ? aof_writer_flush(writer) : -ENOTSUP;
+    if (rc == 0)
+        rc = aof_writer_error(writer);
+    if (rc == 0)
+        *ret_index = aof_written(writer->aof);
     return rc;
 }
 

@@ -28,6 +28,23 @@ int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *c
 int embedded_open_past(uv_loop_t *loop, const char *dir, const struct moment *moment, struct embedded **ret_embedded,
                        struct errmsg *errmsg);
 
+/* Like embedded_open, for the successor of a mount's daemon. The unlinked inodes that were in use stay until the loop
+ * runs, so that the caller can hold them. */
+int embedded_reopen(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
+                    struct errmsg *errmsg);
+/* Holds such an inode for the backend's session. Returns false for any other inode. */
+bool embedded_hold_orphan(struct embedded *embedded, uint64_t id);
+
+struct embedded_recovery {
+    uint64_t index;   /* of the last write that was loaded */
+    bool is_complete; /* the log is known to contain every write that the previous process acknowledged */
+};
+struct embedded_recovery embedded_recovery(const struct embedded *embedded);
+
+/* Writes all records to the log, so that they survive the process, and gets the index of the last one. Returns -ENOTSUP
+ * without a log, or the log's error. */
+int embedded_flush(struct embedded *embedded, uint64_t *ret_index);
+
 /* Returns the store's backend interface, which is valid until embedded_close. */
 struct backend *embedded_backend(struct embedded *embedded);
 
