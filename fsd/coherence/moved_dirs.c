@@ -1,6 +1,7 @@
 #include "fsd/coherence/moved_dirs.h"
 
 #include "fsd/host/mountinfo.h"
+#include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
 
 #include <unistd.h>
@@ -45,8 +46,11 @@ void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t
     struct moved_dirs *moved = fs->moved_dirs;
     struct lookup lookup = {moved, thread, dir, 0};
     dentries_visit_aliases(&fs->dentries, id, add_old_name, &lookup);
-    for (unsigned i = 0; i < lookup.old_names; i++, moved->next = (moved->next + 1) % MOVED_DIRS_MAX)
-        dentries_set(&fs->dentries, moved->names[moved->next].dir, name_of(&moved->names[moved->next]), 0);
+    for (unsigned i = 0; i < lookup.old_names; i++, moved->next = (moved->next + 1) % MOVED_DIRS_MAX) {
+        const struct old_name *old = &moved->names[moved->next];
+        dentries_set(&fs->dentries, old->dir, name_of(old), 0);
+        journal_append(fs->journal, (struct journal_record){RECORD_NAME, .ino = ino_of_id(old->dir)}, name_of(old));
+    }
     if (lookup.old_names)
         invalidate_attrs(fs, dir);
 }
