@@ -1,5 +1,6 @@
 /* Each record is in three chained hash tables that share one array of buckets: by directory and name, by directory,
- * and by inode. A negative record has no inode, and is in the queue `negatives` or `retained` instead of the third table. */
+ * and by inode. A negative record has no inode, and is in the queue `negatives` or `retained` instead of the
+ * third table. */
 #include "fsd/cache/dentries.h"
 
 #include "kvcore/base/limits.h"

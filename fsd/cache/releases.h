@@ -40,7 +40,7 @@ void releases_close(struct releases *releases);
 /* Adds an inode to the next batch. */
 void releases_add(struct releases *releases, uint64_t id);
 /* Adds an inode that the store may hold for an earlier daemon. The store ignores a surplus release, unless the mount
- * has a newer hold. So if the kernel references the inode by the time of the batch, the release waits for its FORGET. */
+ * has a newer hold. So if the kernel references the inode again, the release waits for its next FORGET. */
 int releases_add_unconfirmed(struct releases *releases, uint64_t id);
 /* Returns the number of releases that have not been sent. */
 size_t releases_count(const struct releases *releases);

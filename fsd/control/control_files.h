@@ -40,7 +40,7 @@ struct control_files {
     uint64_t behind_ms; /* the replication lag that the replica last reported */
     bool has_behind_ms;
     unsigned next;
-    /* The lookup counts in the journal, by inode number. They keep the numbers of an earlier daemon from being reused. */
+    /* The lookup counts in the journal, by inode number. They reserve an earlier daemon's numbers. */
     uint64_t lookups[CONTROL_INOS];
     struct control_snapshot snapshots[CONTROL_SNAPSHOTS_MAX];
     struct control_watches watches;
