@@ -144,7 +144,7 @@ help:
 	@echo
 	@echo 'make differ          compare random system calls on a mount and on tmpfs (SECONDS=, SEED=, OPTIONS=)'
 	@echo 'make coherence       check the cache coherence of several mounts and clients (SECONDS=, SEED=, OPTIONS=)'
-	@echo '                     FAULTS="stop cut link server mount" injects faults; USERS=yes adds users'
+	@echo '                     FAULTS="stop cut link server mount crash upgrade" injects faults; USERS=yes adds users'
 	@echo '                     SHARDS=3 REPLICAS=1 LEASE=5 FAULTS="spread move primary": in spread directories'
 	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
 	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
@@ -233,7 +233,7 @@ coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
 		--seed '$(RUN_SEED)' $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
-		$(if $(EMBEDDED),--embedded) \
+		$(if $(EMBEDDED),--embedded) $(if $(SUBDIR),--subdir) \
 		$(if $(USERS),--users) $(if $(OPTIONS),--mount-options '$(OPTIONS)') $(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" selects mounts and tools.

@@ -385,9 +385,9 @@ def cost_of(runner: Runner, cluster: Cluster, subject: harness.Subject, action: 
     """Returns the requests that the action causes, and the mount's CPU time in us, which includes its lease renewals."""
     reads_before = count_reads(runner, cluster)
     runner.wait_until_idle()
-    before_ns = harness.cpu_ns(subject.pid)
+    before_ns = harness.cpu_ns(subject.started_pid)
     action()
-    used_ns = harness.cpu_ns(subject.pid) - before_ns
+    used_ns = harness.cpu_ns(subject.started_pid) - before_ns
     return count_reads(runner, cluster) - reads_before, used_ns / 1000
 
 

@@ -9,6 +9,9 @@ import sys
 import tempfile
 import time
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
+import mount_processes  # pylint: disable=wrong-import-position
+
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BUILD = os.path.join(TOP, os.environ.get("KV_BUILD", "build"))
 BIN = os.environ.get("KV_BIN", os.path.join(BUILD, "bin"))
@@ -36,10 +39,14 @@ def peer_version() -> str:
 
 
 class Subject:
-    """A directory in which to run a load, and the daemon that serves it."""
+    """A directory in which to run a load, and the daemon that serves it. With kvfs, `started_pid` is the keeper."""
 
     def __init__(self, path, pid=None, scale=1.0):
-        self.path, self.pid, self.scale = path, pid, scale
+        self.path, self.started_pid, self.scale = path, pid, scale
+        self.pid = pid and mount_processes.find_daemon(pid)
+
+    def kill(self) -> None:
+        mount_processes.kill_all(self.started_pid)
 
     def counts(self):
         """Returns the daemon's (write calls, waits) so far.
@@ -130,7 +137,7 @@ class Runner:
         """Unmounts one mount and stops its daemon."""
         subprocess.run(["umount", "-l", subject.path], check=False)
         self.mounts.remove(subject.path)
-        process = next(process for process in self.processes if process.pid == subject.pid)
+        process = next(process for process in self.processes if process.pid == subject.started_pid)
         self.processes.remove(process)
         end(process)
 

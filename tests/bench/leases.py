@@ -92,7 +92,7 @@ def many_inodes(runner, directories, report):
     server_bytes, slab_kib = resident_bytes(server.pid), read_number("/proc/meminfo", "Slab")
 
     def walk(what):
-        with cpu_row(report, f"stat of all files, {what}", mount.pid):
+        with cpu_row(report, f"stat of all files, {what}", mount.started_pid):
             runner.run("find", mount.path, "-type", "f", "-size", "+1")
 
     def pause():
@@ -113,10 +113,10 @@ def many_inodes(runner, directories, report):
                              ("growth of the server", resident_bytes(server.pid) - server_bytes)):
         report.at_most(f"{what}, MiB", size_bytes / MIB, None, digits=0)
     walk("second time")
-    with cpu_row(report, "an idle second", mount.pid, IDLE_S):
+    with cpu_row(report, "an idle second", mount.started_pid, IDLE_S):
         time.sleep(IDLE_S)
     for fault in (pause, reconnect):
-        with cpu_row(report, f"a {fault.__name__}", mount.pid):
+        with cpu_row(report, f"a {fault.__name__}", mount.started_pid):
             fault()
             start_s = time.monotonic()
             runner.run("cat", f"{mount.path}/d0/f0")

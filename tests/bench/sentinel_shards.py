@@ -113,7 +113,7 @@ class Shard(abc.ABC):
 
     def close(self) -> None:
         for subject in self.mounts:
-            os.kill(subject.pid, signal.SIGKILL)  # otherwise the mount would wait for its server
+            subject.kill()  # otherwise the mount would wait for its server
             self.runner.unmount(subject)
         self.runner.kill(self.processes)
         shutil.rmtree(self.workdir)

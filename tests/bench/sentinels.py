@@ -200,8 +200,9 @@ def dead_host(network: Network, disk: Disk, with_cached: bool) -> Optional[list[
             return None
         fault_s, fault_time = time.monotonic(), time.time()
         network.unplug("a")  # unplug first, since a crashed host closes no connection
-        for pid in (shard.nodes["a"].pid, shard.sentinels["a"].pid, doomed.pid):
+        for pid in (shard.nodes["a"].pid, shard.sentinels["a"].pid):
             os.kill(pid, signal.SIGKILL)
+        doomed.kill()
         returned = [writer.start_write() for writer in writers]
         waited = [writer.waited_s(future, fault_s) for writer, future in zip(writers, returned)]
         if any(seconds > bar for seconds, bar in zip(waited, (DEFAULT_BAR_S, CACHED_BAR_S))):

@@ -66,6 +66,11 @@ run_checker() {
     run_checker --seconds 6 --lease 5 --replicas 2 --sentinels --faults primary pause
 }
 
+@test "the history is consistent and locks stay exclusive while daemons are killed and upgraded during failovers" {
+    is_long
+    run_checker --seconds 4 --lease 10 --replicas 2 --sentinels --subdir --faults crash upgrade primary
+}
+
 @test "the history is consistent on a cluster while slots migrate and primaries are killed" {
     is_long
     run_checker --seconds 4 --lease 5 --shards 3 --replicas 1 --faults move move primary

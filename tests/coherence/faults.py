@@ -5,7 +5,9 @@
     cut       a mount's connection is reset (ss -K)
     link      a mount's network link goes down for a while; the mount runs in its own network namespace
     server    the server is killed and restarts from its data directory
-    mount     a mount is killed and mounted again
+    mount     a mount is killed with its keeper, and mounted again
+    crash     the daemons of some mounts are killed, and their keepers restart them; only their changes may fail
+    upgrade   the daemons of some mounts are replaced with kvfs --restart; no call may fail
     proxy     kvproxy is killed and restarted
 
 With replicas, where killed nodes are restarted and all nodes are in sync afterwards:
@@ -24,20 +26,27 @@ On a cluster:
 
 Half of the other faults then overlap one of these two.
 
+If crash or upgrade is selected, one of them also overlaps each handover, primary, pause, replica and move.
+
 With sentinels, the sentinels promote the replica instead of this module.
 """
+import collections
 import random
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import wait_until
 
 KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica", "host", "frozen", "move",
-         "spread", "proxy")
+         "spread", "proxy", "crash", "upgrade")
 MIGRATIONS = ("move", "spread")
-KEEP_LOCKS = ("handover", "primary", "pause", "replica", *MIGRATIONS)  # every mount can still reach the current primary
+RESTARTS = ("crash", "upgrade")
+OVERLAP_RESTARTS = ("handover", "primary", "pause", "replica", "move")
+KEEP_LOCKS = (*OVERLAP_RESTARTS, "spread", *RESTARTS)  # every mount can still reach the current primary
 STOP_DAEMON = ("stop", "daemon", "frozen")  # a stopped daemon misses its deadlines
 NEED_ROOT = ("cut", "link")
+FAILOVER_S = 0.8
 LONG_LEASE_S = 5
 PAUSES_S = (0.5, 0.7, 0.9, 1.2, 2, 4, 9.5, 12)  # around the default cache lease and the default lease
 
@@ -46,6 +55,7 @@ class Faults:
     def __init__(self, harness, kinds, seed):
         self.harness, self.kinds, self.rng = harness, kinds, random.Random(f"{seed} faults")
         self.unused, self.unused_pauses_s, self.pauses_s = set(kinds), [], []
+        self.restarts = collections.Counter()
 
     def inject(self, prefers_unused):
         """Injects a random fault and returns its description."""
@@ -60,10 +70,34 @@ class Faults:
             migration = self.rng.choice(migrations)
             finish = self.harness.start_migration(getattr(self.harness, migration), random.Random(self.rng.random()))
         time.sleep(self.rng.uniform(0, 0.1))
-        output = getattr(self, kind)(self.rng.choice(mounts)) or ""
+        restarts = [each for each in self.kinds if each in RESTARTS]
+        if restarts and kind in OVERLAP_RESTARTS:
+            output = self.overlap_restart(kind, self.rng.choice(restarts))
+        else:
+            output = getattr(self, kind)(self.rng.choice(mounts)) or ""
         if finish:
             finish()
         return f"{kind} {output}" + (f" during a {migration}" if finish else "")
+
+    def overlap_restart(self, kind, restart):
+        with ThreadPoolExecutor(1) as pool:
+            names = pool.submit(self.restart, restart, random.Random(self.rng.random()), FAILOVER_S)
+            return f"{getattr(self, kind)(None) or ''} with {restart} {names.result()}"
+
+    def restart(self, kind, rng, within_s=0.1):
+        """Restarts no daemon twice, because a mount fails a request that has outlived several daemons."""
+        mounts = rng.sample(self.harness.mounts, rng.choice((1, len(self.harness.mounts), len(self.harness.mounts))))
+        for mount in mounts:
+            time.sleep(rng.uniform(0, within_s / len(mounts)))
+            getattr(mount, kind)()
+            self.restarts[kind] += 1
+        return "".join(mount.name for mount in mounts)
+
+    def crash(self, _):
+        return self.restart("crash", self.rng)
+
+    def upgrade(self, _):
+        return self.restart("upgrade", self.rng)
 
     def move(self, _):
         return ", ".join(self.harness.move(self.rng) for _ in range(self.rng.randint(1, 3)))

@@ -15,6 +15,9 @@ import time
 import users
 from model import HELD, is_prefix, key_in
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
+import mount_processes  # pylint: disable=wrong-import-position
+
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
 START_S = 30
@@ -48,7 +51,7 @@ class Mount:
         self.harness, self.name, self.path, self.namespace = harness, name, f"{harness.workdir}/{name}", namespace
         # 1: the mount's workers must not start calls. -1: they may, and the mount has been killed before.
         self.suspension = multiprocessing.Value("b", 0, lock=False)
-        self.was_killed = False
+        self.was_killed, self.earlier_unverified = False, 0
         self.user = users.user_of(len(harness.mounts)) if harness.has_users else ""
         self.busy = []  # one flag per worker: a call is in progress
         os.mkdir(self.path)
@@ -65,10 +68,7 @@ class Mount:
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log,
                                         env={**os.environ, "TMPDIR": self.harness.workdir})
         wait_until(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
-        self.pid = self.process.pid
-        with open(f"/proc/{self.pid}/comm", encoding="ascii") as name:
-            if name.read() == "unshare\n":  # only its child is in the other PID namespace
-                self.pid = int(subprocess.check_output(["pgrep", "-P", str(self.pid)]))
+        self.pid = mount_processes.find_daemon(self.process.pid)
 
     def send_signal(self, number):
         if self.process.poll() is None:
@@ -77,9 +77,28 @@ class Mount:
 
     def kill(self):
         self.was_killed = True
-        self.send_signal(signal.SIGKILL)
+        mount_processes.kill_all(self.process.pid)
         self.process.wait()
         subprocess.run(["fusermount3", "-u", "-z", self.path], check=True)
+
+    def crash(self):
+        with self.restarting():
+            os.kill(self.pid, signal.SIGKILL)
+
+    def upgrade(self):
+        with self.restarting():
+            subprocess.run([*os.environ.get("KV_MOUNT_PREFIX", "").split(), f"{BIN}/kvfs", "--restart", self.path], check=True)
+
+    @contextlib.contextmanager
+    def restarting(self):
+        """Waits after the block until another daemon serves the mount."""
+        keeper = mount_processes.find_all(self.process.pid)[0]
+        self.earlier_unverified = self.count_unverified()
+        yield
+        wait_until(lambda: mount_processes.find_daemon(self.process.pid) not in (keeper, self.pid),
+                   f"the keeper of {self.name} starts no daemon")
+        self.wait_for_daemon()
+        self.pid = mount_processes.find_daemon(self.process.pid)
 
     @contextlib.contextmanager
     def suspended(self):
@@ -97,8 +116,8 @@ class Mount:
             return stats.read()
 
     def count_unverified(self):
-        """Returns the number of calls since the daemon's start that may have used a stale inode."""
-        return int(re.search(r"^cache\.unverified\W+(\d+)", self.read_stats(), re.MULTILINE)[1])
+        """Returns the number of calls that may have used a stale inode."""
+        return self.earlier_unverified + int(re.search(r"^cache\.unverified\W+(\d+)", self.read_stats(), re.MULTILINE)[1])
 
     def cut(self):
         shown = subprocess.run(["ss", "-Htnp", "state", "established"], check=True, text=True, stdout=subprocess.PIPE).stdout
@@ -175,6 +194,7 @@ class Harness:
     shards = ()  # see shards.py
     has_users = False  # see users.py
     mount_options = ""
+    subdir = ""  # the directory that the mounts show, if not the root
     allows_unverified = False
 
     def __init__(self, mounts, lease_s, link=False, replicas=0, has_sentinels=False):
@@ -190,6 +210,8 @@ class Harness:
             self.start_nodes()
             if self.has_sentinels:
                 self.start_sentinels()
+            if self.subdir:
+                self.run_kv("mkdir", self.subdir)
             for name in "ABCDEFGH"[: self.wanted]:
                 self.mounts.append(Mount(self, name, self.namespace if name == "A" else None))
         except BaseException:
@@ -258,7 +280,7 @@ class Harness:
         return f"kv://:{PASSWORD}@" + ",".join(addresses)
 
     def address_as(self, user, namespace):
-        return self.address_for(namespace).replace("://:", f"://{user}:")
+        return self.address_for(namespace).replace("://:", f"://{user}:") + (self.subdir and f"/{self.subdir}")
 
     def all_nodes(self):
         return self.nodes
@@ -311,7 +333,7 @@ class Harness:
         for mount in self.mounts:
             subprocess.run(["fusermount3", "-u", "-z", mount.path], check=False)
             mount.send_signal(signal.SIGTERM)
-            await_exit(mount.process, mount.send_signal)
+            await_exit(mount.process, lambda _: mount_processes.kill_all(mount.process.pid))
         for process in self.processes():
             process.terminate()
             await_exit(process, process.send_signal)

@@ -23,6 +23,7 @@ import contextlib
 import multiprocessing
 import os
 import random
+import re
 import shlex
 import signal
 import sys
@@ -37,6 +38,7 @@ import search
 import syscalls
 import users
 from harness import CAN_MAP_DIRECT, PASSWORD, EmbeddedHarness, Harness
+from model import UNKNOWN
 from shards import ClusterHarness
 from spread import SpreadHarness
 from users import TOPS
@@ -64,7 +66,7 @@ class Workers:
         self.until = multiprocessing.Value("d", 0, lock=False)
         never = multiprocessing.Value("b", 0, lock=False)
         by_mount = ByWritebackMount if harness.has_option("writeback") else ByMount
-        clients = [(f"{mount.name}.{i + 1}", by_mount(mount.path, f"{mount.name}{i}"), mount, mount.user)
+        clients = [(f"{mount.name}.{i + 1}", by_mount(mount.path, f"{mount.name}{i}", harness.subdir), mount, mount.user)
                    for mount in harness.mounts for i in range(options.workers)]
         by_key = ByShard if options.shards and not options.proxy else ByKey
         for i in range(options.keys):
@@ -136,10 +138,18 @@ def repeat_command(options):
     variables = {"SECONDS": f"{options.seconds:g}", "SEED": str(options.seed), "FAULTS": " ".join(options.faults),
                  "REPLICAS": options.replicas, "SENTINELS": "yes" * options.sentinels, "SHARDS": options.shards,
                  "PROXY": "yes" * options.proxy, "USERS": "yes" * options.users, "EMBEDDED": "yes" * options.embedded,
-                 "OPTIONS": options.mount_options, "LEASE": f"{options.lease:g}"}
+                 "SUBDIR": "yes" * options.subdir, "OPTIONS": options.mount_options, "LEASE": f"{options.lease:g}"}
     setting = os.environ.get("KV_SETTING")
     return f"sudo tests/in-setting {setting} " * bool(setting) + "make coherence " + " ".join(
         f"{name}={shlex.quote(str(value))}" for name, value in variables.items() if value)
+
+
+def failed_by_restart(fault, calls):
+    """Returns the calls on mounts that failed in a round with a restart, except for the changes of a crashed mount."""
+    restart = re.search(r"\b(crash|upgrade) ([A-H]+)", fault)
+    return [call._replace(error="EIO or a lost connection") for call in calls
+            if restart and call.error == UNKNOWN and search.host_of(call) != "kv" and not (
+                restart[1] == "crash" and search.host_of(call) in restart[2] and call.is_mutation())]
 
 
 def check(name, fault, calls, options):
@@ -148,7 +158,7 @@ def check(name, fault, calls, options):
     A mount that is disconnected for longer than a lease loses its locks silently. Locks are therefore checked only in
     rounds without a fault, or with a fault in faults.KEEP_LOCKS.
     """
-    if failed := [call for call in calls if call.error in ("EINTR", "EIO", SHORT_WRITE)]:
+    if failed := [call for call in calls if call.error in ("EINTR", "EIO", SHORT_WRITE)] + failed_by_restart(fault, calls):
         print(f"\nround {name}{fault and f' ({fault})'}: {failed[0].what} by {failed[0].who} ended with {failed[0].error}")
         print(f"\nAll calls of the round are in {save_history(exclusion.split(calls)[0])}")
         raise SystemExit(1)
@@ -196,6 +206,7 @@ def parse_options():
     parser.add_argument("--shards", type=int, default=0, help="use a cluster of this many shards, each with --replicas")
     parser.add_argument("--proxy", action="store_true", help="mounts and key clients reach the cluster through kvproxy")
     parser.add_argument("--users", action="store_true", help="mounts and key clients are users with different permissions")
+    parser.add_argument("--subdir", action="store_true", help="mount a subdirectory; omits the rounds on records")
     parser.add_argument("--mount-options", help="as for kvfs -o (direct_io with --embedded, since Linux 6.9)")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
@@ -213,11 +224,13 @@ def parse_options():
     if options.embedded and record_rounds.DEAD_HOST in options.variants:
         parser.error("the variant dead-host needs a server, which --embedded does not have")
     if options.records is None:
-        options.records = () if options.faults else record_rounds.KINDS
+        options.records = () if options.faults or options.subdir else record_rounds.KINDS
     if options.workers is None:
         options.workers = 4 if options.embedded else 2
     if options.embedded and (options.replicas or options.shards or options.users or options.faults):
         parser.error("--replicas, --shards, --users and --faults need a server, which --embedded does not have")
+    if options.subdir and (options.embedded or options.users or options.records or "spread" in options.faults):
+        parser.error("--subdir cannot be combined with --embedded, --users, --records or the fault spread")
     if options.sentinels and not options.replicas:
         parser.error("--sentinels needs --replicas")
     if options.shards < 2 and (options.shards or options.proxy or set(options.faults) & set(faults.MIGRATIONS)):
@@ -236,7 +249,9 @@ def rounds(harness, workers, options, seconds, has_result):
     fault has been injected and has_result() is true."""
     injector = faults.Faults(harness, options.faults, options.seed)
     for top in range(0 if "spread" in options.faults else TOPS):
-        harness.create_round(f"top{top}")
+        harness.create_round(os.path.join(harness.subdir, f"top{top}"))
+    if "crash" in options.faults:  # a lock call that creates the file would be a change, which may fail
+        os.close(os.open(f"{harness.mounts[0].path}/{exclusion.FILE}", os.O_CREAT, 0o644))
     deadline, number, last = time.monotonic() + seconds, 0, None
     while time.monotonic() < deadline or injector.unused or not has_result():
         if number == UNDECIDED_MAX and not has_result():
@@ -248,6 +263,7 @@ def rounds(harness, workers, options, seconds, has_result):
             name = harness.choose_round(number)
         elif (options.shards or options.users) and number % 3:
             name = f"r{number}-"
+        name = os.path.join(harness.subdir, name)
         harness.create_round(name)
         if options.users:
             users.check_listings(harness.mounts, name)
@@ -258,6 +274,8 @@ def rounds(harness, workers, options, seconds, has_result):
             yield last
         last = name, fault, workers.calls()
     yield last
+    if restarts := injector.restarts:
+        print(f"{restarts['crash']} kills and {restarts['upgrade']} upgrades of a mount's daemon")
     if pauses_s := injector.pauses_s:
         print(f"{len(pauses_s)} pauses of {min(pauses_s):.1f} to {max(pauses_s):.1f} s")
 
@@ -265,7 +283,8 @@ def rounds(harness, workers, options, seconds, has_result):
 def describe_caller(call, fault):
     """Separates the mount that had the fault, whose calls may wait until it ends, from the healthy ones."""
     host = call.who.partition(".")[0]
-    return "by key" if host == "kv" else "on the faulty mount" if fault.split()[1:2] == [host] else "on a mount"
+    is_faulty = re.match(rf"\w+ [A-H]*{host}[A-H]*\b", fault)
+    return "by key" if host == "kv" else "on the faulty mount" if is_faulty else "on a mount"
 
 
 def create_harness(options):
@@ -302,6 +321,7 @@ def main():
     count, longest, undecided, done = 0, {}, 0, 0
     across = collections.Counter()
     Harness.has_users, Harness.mount_options = options.users, options.mount_options
+    Harness.subdir = "subdir" * options.subdir
     with create_harness(options) as harness:
         syscalls.retries_io = harness.caches_changing_files()
         harness.allows_unverified = syscalls.retries_io or bool(set(options.faults) & set(faults.STOP_DAEMON))

@@ -91,12 +91,12 @@ def open_with_retry(path, flags):
 class ByMount:
     """Implements the calls of model.py as system calls."""
 
-    def __init__(self, mountpoint, who):
+    def __init__(self, mountpoint, who, subdir):
         self.top, self.spare, self.locked = mountpoint, f"{mountpoint}/spare-{who}", None
-        self.records = None
+        self.records, self.subdir = None, subdir
 
     def begin(self, round_name):
-        self.round = round_name
+        self.round = round_name.removeprefix(f"{self.subdir}/")
         self.held = {(name,): open_with_retry(self.path((name,)), os.O_RDWR) for name in HELD}
         self.held[()] = open_with_retry(self.path(()), os.O_PATH)  # another user may be unable to traverse the path
 

@@ -25,6 +25,9 @@ import time
 
 import msgpack
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
+import mount_processes  # pylint: disable=wrong-import-position
+
 BIN = os.environ["KV_BIN"]
 WORKERS, PIPELINE, NAMES = 4, 8, 12
 LOAD_S = (0.02, 0.15)
@@ -279,10 +282,12 @@ class Store:
             time.sleep(0.005)
 
     def kill(self):
-        self.process.kill()
-        self.process.wait()
         if self.kind == "embedded":
+            mount_processes.kill_all(self.process.pid)
             subprocess.run(["fusermount3", "-u", "-z", self.mount], check=True)
+        else:
+            self.process.kill()
+        self.process.wait()
 
     def stop(self):
         if self.kvfs:

@@ -75,10 +75,7 @@ class CacheCluster(ClusterHarness):
         """Returns the pid of every daemon, under a name that survives a restart."""
         pids = {f"node {node.number}": node.process.pid for node in self.all_nodes()}
         for mount in self.mounts:
-            pid = pids[f"mount {mount.name}"] = mount.process.pid
-            with contextlib.suppress(OSError):
-                for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-                    pids[f"watchdog {mount.name}"] = int(child)
+            pids[f"mount {mount.name}"], pids[f"keeper {mount.name}"] = mount.pid, mount.process.pid
         return {**pids, "proxy": self.proxy.pid} if self.proxy else pids
 
     def measure_resources(self):
