@@ -16,6 +16,8 @@ load demo
     page=$(sed -n 's/^Status page: //p' "$T/last.out")
     exits 0 '<title>kvfs status' curl -sSf --noproxy '*' "$page"
     is "$(seq 30)" kv -s "$(cat cluster/store)" get count
+    # The README's commands for a restart of the mount.
+    exits 0 '^30$' bash -ec "$(sed -n '/exec 5< mnt/,/make stop/ { s,build/bin/,,; s/; make stop.*//; p }' "$KV_TOP/README.md")"
     exits 0 'Three nodes' scripts/cluster 3>&-
     exits 0 'Stopped 6' scripts/stop
     [ ! -e mnt ]
