@@ -15,8 +15,7 @@
 #include <unistd.h>
 
 enum {
-    KEEPER_OFFSET = 4096,
-    MESSAGE_OFFSET = KEEPER_OFFSET + JOURNAL_KEEPER_BYTES,
+    MESSAGE_OFFSET = 32 << 10,
     CHUNKS_OFFSET = 17 << 16, /* a multiple of every page size */
     STREAMS = 3,
     EXPIRE_RECENT = 1021, /* a prime */
@@ -60,7 +59,7 @@ static int map_header(struct journal *journal, int fd)
         return -ENOMEM;
     *journal = (struct journal){.fd = fd,
                                 .header = (void *)memory,
-                                .keeper_area = memory + KEEPER_OFFSET,
+
                                 .message = (void *)(memory + MESSAGE_OFFSET)};
     return 0;
 }

@@ -1,7 +1,7 @@
 /* The memory file in which a mount's daemon keeps what its successor needs (docs/internals/restarts.md). Every
  * instruction of the daemon may be its last, so it appends a record, publishes the new end, and only then acts.
  *
- *   header | keeper's area | request buffer | chunk 0 of log 0, of log 1, of the slots | chunk 1 ...
+ *   header | request buffer | chunk 0 of log 0, of log 1, of the slots | chunk 1 ...
  *
  * Only one chunk of a log is mapped, so the address space in use does not grow with the state. No mapping is part of a
  * core dump. Numbers are in the host's byte order, and the layout is the same for 32-bit and 64-bit programs.
@@ -21,7 +21,6 @@
 enum {
     JOURNAL_LAYOUT_VERSION = 1,
     JOURNAL_VERSION = 1, /* of records.h, and of all else that only daemons read */
-    JOURNAL_KEEPER_BYTES = 28 << 10,
     JOURNAL_CHUNK_BYTES = 128 << 10,
     JOURNAL_LOG_CHUNKS_MAX = 1 << 16,
     JOURNAL_SLOT_CHUNKS_MAX = 1 << 10,
@@ -74,7 +73,6 @@ struct journal_record {
 struct journal {
     int fd;
     struct journal_header *header;  /* NULL unless the journal is open */
-    void *keeper_area;              /* JOURNAL_KEEPER_BYTES, zeroed at first */
     struct fuse_in_header *message; /* KERNEL_MESSAGE_BYTES, into which the device is read */
     /* Called before and after each step that changes what a successor sees, so that a test can stop there. May be
      * NULL. */

@@ -128,7 +128,7 @@ static void drop_peer(struct keeper *keeper, struct keeper_peer *peer, const cha
     } else {
         if (peer->pid && peer->pid != keeper->status_pid)
             kill(peer->pid, SIGKILL);
-        if (peer->state & ~PEER_QUEUED & ~PEER_CONNECTED)
+        if (!(peer->state & (PEER_QUEUED | PEER_CONNECTED))) /* the command may be meant for a later mount */
             notify(peer, KEEPER_ERROR, reason);
         keeper->policy.is_ending |= peer->is_child && !keeper->policy.has_mount;
         close_peer(peer);
@@ -275,6 +275,16 @@ static void on_signal(struct keeper *keeper, int number)
     keeper->is_signalled = keeper->policy.is_ending = true;
 }
 
+static void send_offer(struct keeper *keeper, struct keeper_peer *peer)
+{
+    struct keeper_message offer = keeper->mount.offer;
+    offer.header.type = KEEPER_OFFER;
+    offer.header.flags &= ~(uint32_t)KEEPER_IS_SERVED;
+    offer.header.flags |= find(keeper, PEER_SERVING) ? KEEPER_IS_SERVED : 0;
+    set_state(peer, offer.fd_count ? PEER_CHECKING : PEER_STARTING, offer.fd_count ? STEP_MS : 0);
+    (void)keeper_message_send(peer->fd, &offer);
+}
+
 static void spawn(struct keeper *keeper, struct keeper_peer *command)
 {
     int fd;
@@ -362,9 +372,7 @@ static bool run(struct keeper *keeper)
             on_timeout(keeper, peer);
             break;
         case KEEPER_DO_OFFER:
-            set_state(peer, policy->has_mount ? PEER_CHECKING : PEER_STARTING, policy->has_mount ? STEP_MS : 0);
-            keeper->mount.offer.header.type = KEEPER_OFFER;
-            (void)keeper_message_send(peer->fd, &keeper->mount.offer);
+            send_offer(keeper, peer);
             break;
         case KEEPER_DO_START:
             set_state(peer, PEER_STARTING, peer->needs_exit ? 0 : STEP_MS); /* loading a store takes any time */

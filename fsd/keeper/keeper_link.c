@@ -76,19 +76,18 @@ static void disconnect(struct keeper_link *link, const char *reason, bool retrie
     if (!link->path)
         return;
     log_warning("%s: %s; without a keeper, the mount ends with this process", link->path, reason);
-    link->on_message(link, KEEPER_CANCEL);
     if (retries)
         uv_timer_start(&link->timer, on_retry, RETRY_MS, RETRY_MS);
+    link->on_message(link, KEEPER_CANCEL);
 }
 
-static void on_readable(uv_poll_t *poll, int status, int events)
+/* Returns whether another message may follow. */
+static bool receive(struct keeper_link *link, int status)
 {
-    struct keeper_link *link = poll->data;
     struct keeper_message message;
-    (void)events;
     int rc = keeper_message_receive(link->fd, &message);
     if (rc == -EAGAIN && status == 0)
-        return;
+        return false;
     if (rc == 0 && (message.header.type == KEEPER_ERROR || message.fd_count)) {
         disconnect(link, message.fd_count ? "the keeper holds another mount" : message.text, false);
     } else if (rc < 0 || status < 0) {
@@ -101,6 +100,15 @@ static void on_readable(uv_poll_t *poll, int status, int events)
         link->on_message(link, message.header.type);
     }
     keeper_message_close_fds(&message);
+    return !uv_is_closing((uv_handle_t *)&link->poll);
+}
+
+/* Reads all messages, so that a daemon that was stopped does not act on a KEEPER_HAND_OVER that has been withdrawn. */
+static void on_readable(uv_poll_t *poll, int status, int events)
+{
+    (void)events;
+    while (receive(poll->data, status))
+        continue;
 }
 
 static void start_polling(struct keeper_link *link)

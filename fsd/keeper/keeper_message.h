@@ -2,7 +2,7 @@
  *
  *   first daemon   HELLO ->  <- OFFER (empty)                        MOUNTED ->  READY ->  ...  END ->
  *   successor      HELLO ->  <- OFFER  ACCEPT ->                     <- START    READY ->  ...
- *   its predecessor                               <- HAND_OVER  exits
+ *   its predecessor                               <- HAND_OVER, exits
  *   kvfs --restart RESTART ->                                                    <- READY
  *
  * A keeper outlives upgrades, so the numbers and the layout are fixed. Unknown types, flags and fields are ignored.
@@ -33,6 +33,7 @@ enum {
     KEEPER_NEEDS_EXIT = 1,   /* ACCEPT: the predecessor must release a data directory or a port first */
     KEEPER_AUTO_UNMOUNT = 2, /* MOUNTED */
     KEEPER_PASSED = 4,       /* MOUNTED: another program has mounted the device */
+    KEEPER_IS_SERVED = 8,    /* OFFER: a daemon still serves, so checks delay no program */
 };
 
 enum { KEEPER_FDS_MAX = 2, KEEPER_TEXT_BYTES = 48 << 10 };

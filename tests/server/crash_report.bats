@@ -115,9 +115,10 @@ while True:
     wait_until grep -q "kvfs\[$daemon\]: crash: .* __libc_start_main" "$T/syslog"
     grep -F "kvfs[$daemon]" "$T/syslog" >"$T/daemon.log"
     has_report "$T/daemon.log" kvfs SEGV
-    wait_until grep -q 'restarted as' "$T/syslog"
+    nsenter --mount --target "$keeper" stat -f "$T/mnt" # waits for the next daemon
     kill -BUS "$keeper"
     wait_until has_report "$T/syslog" kvfs BUS
+    wait_until grep -q 'restarted as' "$T/syslog"
 }
 
 @test "a background mount and its keeper report to syslog" {

@@ -61,6 +61,12 @@ install_script() {
     chmod +x "$PROGRAM"
 }
 
+require_password() {
+    stop_server
+    (umask 077 && echo a-long-secret-password >"$T/password")
+    start_server --dir "$T/data" --password-file "$T/password"
+}
+
 is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
 
 @test "SIGTERM unmounts after a crash and an upgrade, and leaves no process" {
@@ -179,10 +185,31 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     is $'value1\n2' kv get file
 }
 
+@test "--restart fails if the daemon is stopped, which later resumes serving" {
+    is_long
+    start_mount -o timeo=1
+    kvfs --restart "$M"
+    daemon=$(serving_pid)
+    kill -STOP "$daemon"
+    exits 1 'daemon does not respond' kvfs --restart "$M"
+    kill -CONT "$daemon"
+    echo new >"$M/file"
+    [ "$(serving_pid)" = "$daemon" ]
+}
+
+@test "--restart fails if the new daemon cannot log in" {
+    require_password
+    cp -p "$T/password" "$T/copy"
+    start_mount -o "password-file=$T/copy"
+    kvfs --restart "$M"
+    echo new >"$M/file"
+    echo wrong >"$T/copy"
+    exits 1 'password is wrong.*old program keeps serving' kvfs --restart "$M"
+    echo newer >"$M/file"
+}
+
 @test "a successor inherits relative paths, a password from a pipe and the HTTP port of a moved mount" {
-    stop_server
-    (umask 077 && echo a-long-secret-password >"$T/password")
-    start_server --dir "$T/data" --password-file "$T/password"
+    require_password
     mkdir -p "$T/old/mnt"
     cd "$T"
     echo a-long-secret-password | kvfs kv+unix://s.sock old/mnt -o password-file=/dev/stdin,http=127.0.0.1:0 3>&-
@@ -244,9 +271,7 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
 }
 
 @test "a successor with another store, mount point, option or password is rejected" {
-    stop_server
-    (umask 077 && echo a-long-secret-password >"$T/password")
-    start_server --dir "$T/data" --password-file "$T/password"
+    require_password
     export KV_PASSWORD=a-long-secret-password
     start_outside
     exits 1 'another store' kvfs "$T/other" "$M" -o "keeper=$T/k.sock"
