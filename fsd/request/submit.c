@@ -146,7 +146,9 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
     if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
         releases_send(&fs->releases); /* this write may need the memory of released inodes */
     fs->request = *request;
-    if (fs->lease.is_held && request->op != KV_OP_READDIR)
+    /* Only with this option does the reply show which inode a rename has moved, which saves an epoch (recalls.c). */
+    bool is_early_rename = request->op == KV_OP_RENAME && clock_now_ms() < fs->takeover_end_ms;
+    if ((fs->lease.is_held && request->op != KV_OP_READDIR) || is_early_rename)
         fs->request.options |= info->options & KV_OPT_LEASE;
     const struct kv_reply *reply = fence_prepare(call, request, &fs->request.options);
     if (reply)

@@ -264,6 +264,19 @@ static void pending_write_fails_without_a_request(void **state)
     assert_int_equal(store.count, 0);
 }
 
+static void rename_before_the_first_lease_requests_the_changed_inodes(void **state)
+{
+    const struct {
+        struct fuse_rename_in in;
+        char names[8];
+    } body = {{FUSE_ROOT_ID}, "f\0g"};
+    (void)state;
+    restart();
+    fs.takeover_end_ms += 3600000;
+    request(FUSE_RENAME, ROOT_ID, &body, sizeof body);
+    assert_true(store.requests[0].op == KV_OP_RENAME && store.requests[0].options & KV_OPT_LEASE);
+}
+
 static void request_fails_after_three_faults(void **state)
 {
     (void)state;
@@ -423,6 +436,7 @@ int main(void)
         TEST(journal_does_not_grow_with_the_age_of_the_mount),
         TEST(inherited_inode_is_released_unless_it_is_in_use_again),
         TEST(pending_write_fails_without_a_request),
+        TEST(rename_before_the_first_lease_requests_the_changed_inodes),
         TEST(request_fails_after_three_faults),
         TEST(flush_unlocks_after_any_crash),
         TEST(release_unlocks_after_any_crash),
