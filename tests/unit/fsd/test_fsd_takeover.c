@@ -385,7 +385,7 @@ static void write_version_1(void)
     static const uint64_t header[] = {
         0x6c6e726a7366766b, 0x100000001, /* the magic and the versions */
         0x200000000, 0, sizeof log,      /* the phase, and the ends of the logs */
-        0, 0, 0, 0, 1,                   /* one chunk of slots */
+        0, 0, 0, 0, 1, 0,                /* one chunk of slots */
         0x100094f453, 8,                 /* the INIT flags and the last handle */
         0x400000011, 0x5000041e8, 6,     /* features, 4 restarts, and the root's mode, owner and group */
     };
