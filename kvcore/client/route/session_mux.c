@@ -343,6 +343,9 @@ void session_mux_replay(struct router *router, const struct resume_record *recor
         *entry = (struct id_shard_entry){.id = entry->id, .shard = (uint32_t)record->numbers[1], .count = 1};
     else
         id_shard_map_remove(map, entry);
+    const struct router_shard *shard = router_shard(router, (uint32_t)record->numbers[1]);
+    if (record->type == RESUME_HOLD && shard)
+        route_record_location(shard, record->numbers[0]); /* a search may not find it at a removed shard */
 }
 
 /* A shard counts the holds of an inode, so a repeated release could end one that is still needed. */
