@@ -11,8 +11,10 @@
 
 #include <stdio.h>
 
-static void append(void *journal, struct bytes header, struct bytes data)
+static void append(void *user, struct bytes header, struct bytes data)
 {
+    const struct store_resume *resume = user;
+    struct journal *journal = resume->journal;
     struct buf record = {0};
     if (!data.len)
         records_append_session(journal, header);
@@ -21,6 +23,7 @@ static void append(void *journal, struct bytes header, struct bytes data)
     else
         journal_mark_broken(journal, -ENOMEM);
     buf_close(&record);
+    recorder_poll(resume->events->fs); /* the client of an idle mount also appends, when it polls its nodes */
 }
 
 static void save(void *user)
@@ -48,7 +51,7 @@ static int read_record(void *user, struct bytes data)
 
 int store_resume_read(struct store_resume *resume, struct journal *journal, struct moment *at, struct errmsg *errmsg)
 {
-    *resume = (struct store_resume){.journal = journal, .log = {.append = append, .user = journal}, .at = *at};
+    *resume = (struct store_resume){.journal = journal, .log = {.append = append, .user = resume}, .at = *at};
     int rc = records_scan_session(journal, read_record, resume);
     if (rc < 0)
         return errmsg_set(errmsg, rc, "cannot read the mount's journal: %s", error_text(rc));

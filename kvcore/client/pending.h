@@ -78,7 +78,7 @@ struct pending_table {
 
 void pending_init(struct pending_table *table);
 
-/* Starts the wrap counts above those of an earlier process with the same session. Call it before the first request. */
+/* Starts the wrap counts of new reply slots above those of an earlier process with the same session. */
 void pending_set_first_round(struct pending_table *table, uint32_t round);
 
 /* Frees the table, which must have no requests left. */

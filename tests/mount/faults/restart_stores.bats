@@ -45,7 +45,12 @@ crash() {
     wait_until all_threads_ended "$pid"
 }
 
-upgrade() { "$KV_BIN/kvfs" --restart "$M"; }
+has_one_daemon() { [ "$(daemon_of "$M" | wc -l)" = 1 ]; }
+
+upgrade() {
+    "$KV_BIN/kvfs" --restart "$M"
+    wait_until has_one_daemon
+}
 
 restart_node() { start_node "$@" 5>&- 6>&-; }
 
@@ -119,6 +124,22 @@ check_restarts() {
     upgrade
     check_files "$M/$key"
     session_has n1a locks 1
+}
+
+@test "a successor follows its node into a cluster" {
+    start_node n1a
+    start_node n2a
+    mount_logged "kv://$(address_of n1a)"
+    open_files "$M/dir"
+    crash
+    kv cluster create --quiet --empty "$(address_of n1a)" "$(address_of n2a)"
+    KV_STORE=kv://$(address_of n1a) move_key dir 2
+    check_files "$M/dir"
+    crash
+    check_files "$M/dir"
+    session_has n2a locks 1
+    close_files
+    wait_until session_has n1a held 0
 }
 
 @test "independent nodes keep their sessions" {
@@ -210,7 +231,7 @@ check_restarts() {
     # Not a descriptor of this shell, whose children would wait for the stopped daemon when they close it.
     exec 6<"$M/file"
     sleep infinity 3>&- &
-    NODE_PID[holder]=$!
+    NODE_PID['holder']=$!
     close_files
     kill -STOP "$(daemon_of "$M")"
     on a --timeout 60s del file 3>&- &
@@ -220,7 +241,7 @@ check_restarts() {
     wait "$writer"
     fails test -e "$M/file"
     wait_until session_has a held 1
-    is contents cat "/proc/${NODE_PID[holder]}/fd/6"
+    is contents cat "/proc/${NODE_PID['holder']}/fd/6"
     kill_node holder
     wait_until session_has a held 0
 }
@@ -232,6 +253,7 @@ check_restarts() {
     sync "$M/kept"
     cp -r "$T/a" "$T/saved"
     echo new | tee -a "$M/lost" "$M/later"
+    dd if=/dev/zero of="$M/many" bs=1 count=20000 status=none # enough writes for a compaction
     upgrade
     kill_node a
     cp "$T"/saved/log-*.aof "$T/a"
