@@ -252,8 +252,9 @@ check_restarts() {
     echo old | tee "$M/kept" "$M/lost" "$M/later"
     sync "$M/kept"
     cp -r "$T/a" "$T/saved"
-    echo new | tee -a "$M/lost" "$M/later"
+    echo new >>"$M/lost"
     dd if=/dev/zero of="$M/many" bs=1 count=20000 status=none # enough writes for a compaction
+    echo new >>"$M/later"
     upgrade
     kill_node a
     cp "$T"/saved/log-*.aof "$T/a"
