@@ -35,6 +35,21 @@ umount_all
 SCRIPT
 }
 
+@test "a stopped keeper does not block an upgrade of the package" {
+    mkdir "$T/bin"
+    printf '#!/bin/sh\nshift\nexec %s 1 "$@"\n' "$(type -P timeout)" >"$T/bin/timeout"
+    chmod +x "$T/bin/timeout"
+    in_namespaces <<'SCRIPT'
+mount_kvfs "$KV_STORE" "$T/mnt"
+keeper=$(keeper_of "$T/mnt")
+kill -STOP "$keeper"
+timeout 30 env PATH="$T/bin:$PATH" "$KV_TOP/debian/kvfs.postinst" configure 0.3.0 2>"$T/warnings"
+kill -CONT "$keeper"
+grep "$T/mnt still runs" "$T/warnings"
+umount_all
+SCRIPT
+}
+
 # The container's root has only this machine's /usr, so no image is needed. It runs the commands from a FIFO.
 @test "a running Podman container keeps its volume through a crash and an upgrade" {
     type podman runc || skip "podman or runc is not installed"
