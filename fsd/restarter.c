@@ -3,6 +3,7 @@
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/passed_device.h"
 #include "fsd/inherited.h"
+#include "fsd/preflight.h"
 #include "fsd/restart/recorder.h"
 #include "fsd/restart/takeover.h"
 #include "fsd/store_events.h"
@@ -10,6 +11,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/os/crash.h"
 
+#include <sys/stat.h>
 #include <unistd.h>
 
 static int begin_handover(struct restarter *restarter, struct errmsg *errmsg)
@@ -78,6 +80,26 @@ static int locate_mount(const struct keeper_message *offer, struct options *opti
                       path);
 }
 
+void restarter_identify_datadir(struct restarter *restarter)
+{
+    struct stat dir;
+    if (stat(restarter->options->store.path, &dir) == 0)
+        snprintf(restarter->datadir_id, sizeof restarter->datadir_id, "%ju:%ju", (uintmax_t)dir.st_dev,
+                 (uintmax_t)dir.st_ino);
+}
+
+/* A successor opens the data directory by its path, and only after its predecessor has exited. */
+static int check_datadir(struct restarter *restarter, struct errmsg *errmsg)
+{
+    const char *path = restarter->options->store.path;
+    if (preflight_is_below_mountpoint(restarter->options, path))
+        return errmsg_set(errmsg, -EINVAL, "the mount hides the data directory %s; unmount and mount again", path);
+    restarter_identify_datadir(restarter);
+    if (strcmp(restarter->datadir_id, keeper_message_field(&restarter->link.mount, "datadir-id")) != 0)
+        return errmsg_set(errmsg, -EINVAL, "the data directory %s was moved or replaced; move it back", path);
+    return 0;
+}
+
 int restarter_open(struct restarter *restarter, int fd, struct options *options, struct errmsg *errmsg)
 {
     struct keeper_link *link = &restarter->link;
@@ -96,6 +118,8 @@ int restarter_open(struct restarter *restarter, int fd, struct options *options,
     rc = inherited_check(&link->mount, options, restarter->pid_namespace, errmsg);
     if (rc == 0 && link->path)
         rc = locate_mount(&link->mount, options, errmsg);
+    if (rc == 0 && options->store.kind == ADDRESS_DIRECTORY)
+        rc = check_datadir(restarter, errmsg);
     return rc < 0 ? rc : journal_open(&restarter->journal, link->mount.fds[1], JOURNAL_DAEMON, errmsg);
 }
 
@@ -148,6 +172,7 @@ void restarter_start(struct restarter *restarter, uv_loop_t *loop, struct store_
     }
     recorder_start(events->fs, &restarter->journal);
     inherited_save(restarter->options, device->device_number, restarter->pid_namespace, &link->mount);
+    keeper_message_add_field(&link->mount, "datadir-id", restarter->datadir_id);
     link->mount.fds[0] = device->conn.fd;
     link->mount.fds[1] = restarter->journal.fd;
     link->mount.fd_count = 2;

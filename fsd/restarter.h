@@ -19,6 +19,7 @@ struct restarter {
     struct handover handover;
     struct store_resume store;
     char pid_namespace[32];
+    char datadir_id[48]; /* device and inode number; empty with a server */
     bool is_successor;
     bool is_terminating; /* SIGTERM has requested the handover */
 };
@@ -28,6 +29,8 @@ struct restarter {
 int restarter_open(struct restarter *restarter, int fd, struct options *options, struct errmsg *errmsg);
 /* Creates the journal, or waits until the predecessor has stopped. Prepares the device for device_mount. */
 int restarter_prepare(struct restarter *restarter, struct device *device, struct errmsg *errmsg);
+/* Call this after opening an embedded store, and before the mount can hide its directory. */
+void restarter_identify_datadir(struct restarter *restarter);
 /* Call this after device_mount. A successor restores the file system, and calls device.on_ready. */
 void restarter_start(struct restarter *restarter, uv_loop_t *loop, struct store_events *events);
 /* Prints the error. A successor also sends it to the keeper, and exits. */

@@ -152,6 +152,28 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     is value2 kv get file
 }
 
+@test "--restart fails while the data directory is moved or replaced" {
+    stop_server
+    KV_STORE=$T/data
+    start_mount
+    mv "$T/data" "$T/moved"
+    exits 1 'moved or replaced' kvfs --restart "$M"
+    mkdir "$T/data"
+    exits 1 'moved or replaced' kvfs --restart "$M"
+    mv -T "$T/moved" "$T/data"
+    kvfs --restart "$M"
+    is value cat "$M/file"
+}
+
+@test "--restart fails if the mount hides the data directory" {
+    stop_server
+    KV_STORE=$M/data
+    mv "$T/data" "$M"
+    start_mount -o nonempty
+    exits 1 'hides the data directory' timeout 20 kvfs --restart "$M"
+    is value cat "$M/file"
+}
+
 @test "after five failed starts, the keeper ends with the daemon's status" {
     is_long
     stop_server
@@ -279,6 +301,13 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     exits 1 'option nolock differs' kvfs "$M" -o "keeper=$T/k.sock,nolock"
     KV_PASSWORD=wrong exits 1 'password' kvfs "$M" -o "keeper=$T/k.sock"
     exits 1 'start a second daemon' kvfs --restart "$M"
+    [ "$(serving_pid)" = "$PID" ]
+}
+
+@test "a successor with unsafe HTTP options is rejected before the handover" {
+    start_outside
+    exits 1 'password' kvfs "$M" -o "keeper=$T/k.sock,http=0.0.0.0:0"
+    fails grep -q 'handing the mount over' "$T/kvfs.log"
     [ "$(serving_pid)" = "$PID" ]
 }
 
