@@ -192,6 +192,8 @@ void journal_append(struct journal *journal, struct journal_record record, struc
 void journal_begin(struct journal *journal, uint64_t unique)
 {
     struct journal_header *header = journal->header;
+    if (header->undo_unique == unique)
+        return;
     publish(&header->undo_end, header->ends[log_of(header->phase)]);
     publish(&header->undo_unique, unique);
     journal_step(journal);

@@ -103,7 +103,8 @@ uint64_t journal_bytes(const struct journal *journal);
 
 /* Does nothing if `journal` is NULL. Marks the journal as broken if it cannot grow. */
 void journal_append(struct journal *journal, struct journal_record record, struct bytes payload);
-/* The records between these two calls count only if the message `unique` takes effect. */
+/* The records between these two calls count only if the message `unique` takes effect. A second journal_begin
+ * for the same message does nothing. */
 void journal_begin(struct journal *journal, uint64_t unique);
 void journal_end(struct journal *journal, bool commits);
 
