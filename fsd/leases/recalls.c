@@ -11,9 +11,11 @@
 
 #include <stdio.h>
 #include <sys/param.h>
+#include <unistd.h>
 #include <xxhash.h>
 
 enum { RETRY_MS_FIRST = 1, RETRY_MS_MAX = 100 }; /* the retries end when the kernel creates or forgets the inode */
+enum { AWAIT_POLL_US = 1000, AWAIT_POLLS_MAX = 50 };
 
 struct pending_dir {
     uint64_t id;
@@ -202,6 +204,22 @@ void recalls_expire_all(struct recalls *recalls)
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.entries[i].id && !expire_attrs(fs, fs->inodes.entries[i].id))
             expire_when_created(recalls, fs->inodes.entries[i].id);
+}
+
+/* The wait is short, because an inode whose FORGET has not been read is missing too, and is never created. */
+void recalls_await_expiry(struct recalls *recalls)
+{
+    struct buf *unexpired = &recalls->unexpired;
+    const uint64_t *ids = (const void *)unexpired->data;
+    for (unsigned polls = 0; unexpired->len && polls < AWAIT_POLLS_MAX;) {
+        if (expire_attrs(recalls->fs, ids[unexpired->len / sizeof *ids - 1])) {
+            unexpired->len -= sizeof *ids;
+        } else {
+            usleep(AWAIT_POLL_US);
+            polls++;
+        }
+    }
+    on_retry_timer(&recalls->retry_timer);
 }
 
 static void on_expire_timer(uv_timer_t *timer) { recalls_expire_all(timer->data); }

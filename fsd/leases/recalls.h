@@ -102,6 +102,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall);
 void recalls_expire_soon(struct recalls *recalls);
 /* Expires all attributes and names now. */
 void recalls_expire_all(struct recalls *recalls);
+/* Blocks for about 50 ms at most, until that has also reached the inodes that the kernel was still creating. */
+void recalls_await_expiry(struct recalls *recalls);
 /* Call this when the notifier has drained its queue. Acknowledges the pending recall. */
 void recalls_on_notified(struct recalls *recalls);
 /* Call this after a successful rename, before replying to the kernel. */

@@ -299,10 +299,12 @@ static unsigned resume_requests(struct fs *fs)
 unsigned takeover_resume(struct fs *fs)
 {
     struct journal_header *header = fs->journal->header;
-    if (fs->recalls)
+    if (fs->recalls) {
         recalls_expire_all(fs->recalls);
-    else if (fs->notifier && !(header->flags & JOURNAL_CLEAN_EXIT))
+        recalls_await_expiry(fs->recalls); /* `hello` ends the leases of the previous daemon's replies */
+    } else if (fs->notifier && !(header->flags & JOURNAL_CLEAN_EXIT)) {
         notifier_begin_epoch(fs->notifier, "the daemon of an embedded store has crashed");
+    }
     header->flags &= ~(uint32_t)JOURNAL_CLEAN_EXIT;
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.entries[i].id && fs->inodes.entries[i].held)
