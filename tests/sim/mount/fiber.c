@@ -8,7 +8,7 @@
 #include <xxhash.h>
 
 enum {
-    FIBERS_MAX = 64,
+    FIBERS_MAX = 512,
     STACK_BYTES = 1 << 20,
     FIRST_TID = 5000000, /* above PID_MAX_LIMIT, so /proc has no such thread */
     STEP_US_MAX = 10,
@@ -26,6 +26,7 @@ void __tsan_switch_to_fiber(void *fiber, unsigned flags) __attribute__((weak));
 struct coroutine {
     struct fiber fiber;
     uint64_t due_us;
+    bool has_ended;
     unsigned stalls;      /* since fiber_set_stalls */
     unsigned events_left; /* until a stall ends early */
     const struct fiber_lock *last_lock;
@@ -128,6 +129,46 @@ struct fiber *fiber_start(struct host *host, const char *name, void (*run)(void 
 
 struct fiber *fiber_self(void) { return &fibers.current->fiber; }
 
+static void mark_ended(struct coroutine *ended)
+{
+    ended->has_ended = true;
+    ended->due_us = FIBER_FOREVER;
+    ended->awaited = NULL;
+    ended->events_left = 0;
+}
+
+void fiber_kill_daemon(const struct host *host)
+{
+    for (struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++) {
+        at->fiber.is_killed |= at->fiber.host == host && at->fiber.is_daemon;
+        if (at->fiber.is_killed && !at->fiber.is_in_kernel)
+            mark_ended(at);
+    }
+}
+
+bool fiber_has_killed(const struct host *host)
+{
+    for (const struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++)
+        if (at->fiber.host == host && at->fiber.is_killed && !at->has_ended)
+            return true;
+    return false;
+}
+
+void fiber_exit(void)
+{
+    mark_ended(fibers.current);
+    fiber_sleep(FIBER_FOREVER);
+    abort();
+}
+
+int fiber_leave_kernel(int rc)
+{
+    fiber_self()->is_in_kernel = false;
+    if (fiber_self()->is_killed)
+        fiber_exit();
+    return rc;
+}
+
 void fiber_set_stalls(uint64_t stall_us_max, const char *slow_point)
 {
     for (unsigned i = 0; i < fibers.count; i++)
@@ -224,7 +265,7 @@ void fiber_unlock(struct fiber_lock *lock)
 char fiber_state(uint32_t tid)
 {
     for (const struct coroutine *at = fibers.all; at < fibers.all + fibers.count; at++)
-        if (at->fiber.tid == tid)
+        if (at->fiber.tid == tid && !at->has_ended)
             return !at->awaited ? 'R' : at->awaited == at->last_lock ? 'D' : 'S';
     return 'X';
 }

@@ -20,6 +20,9 @@ struct fiber {
     struct host *host;
     uint32_t tid, uid;
     bool is_program;
+    bool is_daemon;    /* a thread of kvfs */
+    bool is_in_kernel; /* such a thread is in a system call on its mount */
+    bool is_killed;
     bool is_in_path_walk;
     bool is_listing; /* it has not applied a READDIR reply yet, so its CPU time does not advance */
     bool is_hidden;  /* its requests have no thread id, as from another PID namespace */
@@ -40,6 +43,15 @@ void fiber_init(void (*on_step)(void));
 struct fiber *fiber_start(struct host *host, const char *name, void (*run)(void *user), void *user);
 struct fiber *fiber_self(void);
 const struct fiber *fiber_find(uint32_t tid);
+
+/* Kills the threads of the host's kvfs. Each ends when it leaves the kernel. A caller among them must call fiber_exit. */
+void fiber_kill_daemon(const struct host *host);
+/* Returns whether a killed thread of the host is still in the kernel. */
+bool fiber_has_killed(const struct host *host);
+_Noreturn void fiber_exit(void);
+/* Evaluates a system call of kvfs on its mount, which returns an int. */
+#define FIBER_SYSCALL(call) (fiber_self()->is_in_kernel = true, fiber_leave_kernel(call))
+int fiber_leave_kernel(int rc);
 
 /* Chooses new slow points, including `slow_point` unless that is NULL. With a `stall_us_max` of 0, nothing stalls. */
 void fiber_set_stalls(uint64_t stall_us_max, const char *slow_point);

@@ -49,7 +49,8 @@ void __wrap_writeback_add_condition(const struct fs *fs, struct kv_request *requ
 
 static bool is_ignored(const struct inode_event *event)
 {
-    return run_has_bug(BUG_OLD_DIR_REPLY) && event->kind == INODE_NAME_CHANGED;
+    return (run_has_bug(BUG_OLD_DIR_REPLY) && event->kind == INODE_NAME_CHANGED) ||
+           (run_has_bug(BUG_TRUSTED_INODES) && event->kind == INODE_INHERITED);
 }
 
 /* Returns whether the bug leaves contents alone that this event has marked as stale. */

@@ -2,6 +2,7 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "tests/sim/mount/mount_network.h"
+#include "tests/sim/mount/mount_restarts.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_text.h"
 
@@ -40,10 +41,15 @@ static bool end_call(const struct observer *observer, int rc, bool is_expected)
 {
     TRACE("%s returns: %s", observer->call, text_of_error(rc));
     mount_run.result->calls++;
-    if (rc < 0 && !is_expected)
+    if (rc < 0 && !is_expected && !restarts_explain_error(observer, rc, false))
         run_fail(rc == -ESTALE ? VIOLATION_ESTALE : VIOLATION_ERROR, "%s on %c fails: %s", observer->call,
                  observer->host->name, text_of_error(rc));
     return rc == 0;
+}
+
+static bool end_change(const struct observer *observer, int rc, bool is_expected)
+{
+    return end_call(observer, rc, is_expected || restarts_explain_error(observer, rc, true));
 }
 
 /* --- opening --- */
@@ -53,22 +59,22 @@ static struct vfs_file *open_name(struct program *program, unsigned name, int fl
     struct observer call = begin_call(program, flags & O_CREAT ? "create" : "open", past_paths[name]);
     struct vfs_file *file = NULL;
     int rc = vfs_open(&program->host->vfs, past_paths[name], flags, &file);
-    if (end_call(&call, rc, rc == -ENOENT && !(flags & O_CREAT)) || rc == -ENOENT)
+    if ((flags & O_CREAT ? end_change(&call, rc, false) : end_call(&call, rc, rc == -ENOENT)) || rc == -ENOENT)
         past_check_name(&call, name, file ? id_of(file) : 0);
     if (file && file->is_created)
         past_acknowledge_name(&call, name);
     return file;
 }
 
-static void close_file(struct program *program, struct vfs_file **slot)
+static bool close_file(struct program *program, struct vfs_file **slot)
 {
     struct vfs_file *file = *slot;
     if (!file)
-        return;
+        return true;
     struct observer call = begin_file_call(program, "close", file);
     *slot = NULL;
     program->valid_tick = 0;
-    end_call(&call, vfs_close(file), false);
+    return (program->host->buffers_writes ? end_change : end_call)(&call, vfs_close(file), false);
 }
 
 /* Returns the open file for a call, or NULL if the chosen name is missing. */
@@ -87,12 +93,12 @@ static struct vfs_file *get_file(struct program *program, enum call call)
     return *slot;
 }
 
-void calls_close_files(struct program *program)
+bool calls_close_files(struct program *program)
 {
-    close_file(program, &program->file);
-    close_file(program, &program->written);
-    close_file(program, &program->appended);
-    close_file(program, &program->dir);
+    bool succeeded = close_file(program, &program->file);
+    succeeded &= close_file(program, &program->written);
+    succeeded &= close_file(program, &program->appended);
+    return close_file(program, &program->dir) && succeeded;
 }
 
 /* --- reading --- */
@@ -349,9 +355,14 @@ static void change_inode(struct program *program, struct vfs_file *file, enum ca
         change.call = CALL_TRUNCATE;
     struct observer call = begin_file_call(program, names[change.call] ? names[change.call] : "pwrite", file);
     struct local_change *local = past_begin_change(&call, id, change.value);
-    bool succeeded = end_handle_io(&call, file, apply_change(file, &change));
+    int rc = apply_change(file, &change);
+    bool succeeded = rc == -EIO ? end_change(&call, rc, false) : end_handle_io(&call, file, rc);
     if (program->host->buffers_writes)
-        calls_close_files(program);
+        succeeded &= calls_close_files(program);
+    if (restarts_are_enabled() && change.call == CALL_APPEND)
+        past_check_single_append(&call, id, change.value, change.count);
+    if (restarts_are_enabled() && succeeded && change.call <= CALL_APPEND)
+        past_check_stored(&call, id, change.value);
     if (succeeded)
         past_acknowledge_inode(&call, id);
     if (succeeded && change.call == CALL_APPEND)
@@ -365,7 +376,7 @@ static void run_link(struct program *program, struct vfs_file *file)
     struct observer call = begin_call(program, "link", past_paths[name]);
     struct local_change *local = past_begin_change(&call, id_of(file), 0);
     int rc = vfs_link(file->inode, past_paths[name]);
-    if (end_call(&call, rc, rc == -EEXIST || rc == -ENOENT))
+    if (end_change(&call, rc, rc == -EEXIST || rc == -ENOENT))
         past_acknowledge_name(&call, name);
     local->end = past_tick();
 }
@@ -378,7 +389,7 @@ static void remove_name(struct program *program, struct change change)
     int rc = change.call == CALL_RENAME ? vfs_rename(vfs, path, past_paths[change.target]) : vfs_unlink(vfs, path);
     if (rc == 0 && change.call == CALL_RENAME)
         past_record_rename(&call, change.target);
-    if (end_call(&call, rc, rc == -ENOENT))
+    if (end_change(&call, rc, rc == -ENOENT))
         past_acknowledge_name(&call, change.name);
     else if (rc == -ENOENT)
         past_check_name(&call, change.name, 0);

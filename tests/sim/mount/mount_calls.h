@@ -49,7 +49,8 @@ struct program {
 /* Creates the directories, and a file in each, through a key client. */
 void calls_populate(struct program *program);
 void calls_run(struct program *program, enum call call);
-void calls_close_files(struct program *program);
+/* Returns whether every close has succeeded. */
+bool calls_close_files(struct program *program);
 /* Checks what the program's next call would get from the kernel's caches alone. */
 void calls_check_caches(struct program *program);
 

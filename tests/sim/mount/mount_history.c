@@ -141,9 +141,11 @@ static void on_end(struct store_sink *sink, uint64_t index)
 
 void past_attach(struct store *store)
 {
+    past.writer = past.names[0] ? 'S' : 0;
     past.store = store;
     past.sink = (struct store_sink){.on_effect = on_effect, .on_end = on_end};
     store_add_sink(store, &past.sink);
+    on_end(&past.sink, 0); /* a restart may have undone writes that had no reply */
 }
 
 const char *past_label(uint64_t id) { return find_inode(id) ? find_inode(id)->label : ".kvfs"; }
@@ -192,6 +194,15 @@ void past_record_rename(const struct observer *writer, unsigned target)
 void past_acknowledge_last(const struct observer *writer)
 {
     acknowledge(writer, past.last_writes[(int)writer->host->name]);
+}
+
+void past_acknowledge_all(void)
+{
+    const struct observer any = {0};
+    for (unsigned name = 0; name < NAMES; name++)
+        acknowledge(&any, past.names[name]->write);
+    for (const struct inode_history *inode = past.inodes; inode; inode = inode->next)
+        acknowledge(&any, inode->newest->write);
 }
 
 /* --- checking --- */
@@ -416,4 +427,24 @@ void past_check_append(const struct observer *observer, uint64_t id, char value,
         if (memmem(state->cells, size_of(state), appended, count))
             return;
     run_fail(VIOLATION_SPLIT, "the append of %s on %c was split", text_of_cells(appended, count), observer->host->name);
+}
+
+void past_check_single_append(const struct observer *observer, uint64_t id, char value, unsigned count)
+{
+    unsigned added = 0;
+    for (const struct state *state = find_inode(id)->newest; state->write->executed > observer->start;
+         state = state->older)
+        for (unsigned at = size_of(state->older); at < size_of(state); at++)
+            added += state->write->host == observer->host->name && state->cells[at] == value;
+    if (added > count)
+        run_fail(VIOLATION_DOUBLED, "an append of %u cells on %c has added %u", count, observer->host->name, added);
+}
+
+void past_check_stored(const struct observer *observer, uint64_t id, char value)
+{
+    for (const struct state *state = find_inode(id)->newest; state->write->executed > observer->start;
+         state = state->older)
+        if (memchr(state->cells, value, size_of(state)))
+            return;
+    run_fail(VIOLATION_LOST, "the write of %c on %c has succeeded, but was not made", value, observer->host->name);
 }

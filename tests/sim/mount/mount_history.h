@@ -49,6 +49,8 @@ struct local_change *past_begin_change(const struct observer *writer, uint64_t i
 void past_acknowledge_inode(const struct observer *writer, uint64_t id);
 void past_acknowledge_name(const struct observer *writer, unsigned name);
 void past_acknowledge_last(const struct observer *writer);
+/* Records that all writes so far have returned, including those that a crash has failed. */
+void past_acknowledge_all(void);
 /* Call this when a rename has succeeded, even if the store had nothing to change. */
 void past_record_rename(const struct observer *writer, unsigned target);
 
@@ -64,5 +66,9 @@ void past_check_executable(const struct observer *observer, uint64_t id, bool is
 void past_check_cells(const struct observer *observer, uint64_t id, const struct cells *cells);
 /* Checks that the cells of an append were adjacent in the store. */
 void past_check_append(const struct observer *observer, uint64_t id, char value, unsigned count);
+/* Checks that the store has executed an append at most once. */
+void past_check_single_append(const struct observer *observer, uint64_t id, char value, unsigned count);
+/* Checks that the store has executed a write. */
+void past_check_stored(const struct observer *observer, uint64_t id, char value);
 
 #endif

@@ -9,21 +9,38 @@
 #include "tests/sim/mount/mount_faults.h"
 #include "tests/sim/mount/mount_history.h"
 #include "tests/sim/mount/mount_network.h"
+#include "tests/sim/mount/mount_restarts.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_threads.h"
+#include "tests/support/disk_sim.h"
 
 #include <poll.h>
+#include <unistd.h>
 
-enum { LEASE_MS = 10000, LONG_LEASE_MS = 60000, START_US = 2000 };
+enum { LEASE_MS = 10000, LONG_LEASE_MS = 60000, START_US = 2000, CLOSE_POLL_US = 1000, LAST_MESSAGE_US_MAX = 3000 };
 
 WRAP(uv_run);
 WRAP(device_mount);
+WRAP(device_pause);
 WRAP(engine_open);
 WRAP(quiet_time_left_ms);
 
 /* --- the event loops --- */
 
-static bool has_requests(const struct host *host) { return host->device && !TAILQ_EMPTY(&host->vfs.unread); }
+static bool has_requests(const struct host *host)
+{
+    return host->device && !host->device->is_paused && !TAILQ_EMPTY(&host->vfs.unread);
+}
+
+bool host_read_device(struct host *host, struct fuse_in_header *buffer)
+{
+    struct fuse_in_header *message = vfs_read_device(&host->vfs);
+    if (!message)
+        return false;
+    memcpy(buffer, message, message->len);
+    free(message);
+    return true;
+}
 
 /* Takes the place of on_poll in device.c. */
 static void serve_device(struct host *host)
@@ -32,9 +49,8 @@ static void serve_device(struct host *host)
     if (device->on_batch)
         device->on_batch(device);
     do {
-        struct fuse_in_header *message = vfs_read_device(&host->vfs);
-        kernel_dispatch(&device->conn, message);
-        free(message);
+        CHECK(host_read_device(host, device->shared_buffer));
+        kernel_dispatch(&device->conn, device->shared_buffer);
     } while (has_requests(host) && run_one_in(2));
     device->on_batch_end(device);
     if (!device->ready) {
@@ -80,7 +96,9 @@ static struct host *new_host(char name, void (*run)(void *user), void *user)
 {
     struct host *host = run_alloc(sizeof *host);
     host->name = name;
-    host->has_cache_lease = faults_are_enabled() ? !run_one_in(8) : mount_run.options.workload != WORKLOAD_UNRESPONSIVE;
+    host->has_cache_lease = faults_are_enabled() || restarts_are_enabled()
+                                ? !run_one_in(8)
+                                : mount_run.options.workload != WORKLOAD_UNRESPONSIVE;
     host->loop = fiber_start(host, run_format("%c.loop", name), run, user);
     return host;
 }
@@ -96,19 +114,28 @@ static uv_loop_t *new_loop(void)
 
 static const char *socket_of(const struct host *server)
 {
-    return run_format("%s/%s%s", mount_run.dir, server->device ? "data/" : "", DATADIR_SOCKET);
+    return run_format("%s/%s%s", mount_run.dir, server->server_loop ? "" : "data/", DATADIR_SOCKET);
 }
 
+/* An embedded store that restarts has a log on a simulated disk. */
 int __wrap_engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_options *options,
                        struct errmsg *errmsg)
 {
-    CHECK(__real_engine_open(engine, loop, options, errmsg) == 0);
-    if (!options->disk)
+    struct host *host = fiber_self()->host;
+    struct engine_options altered = *options;
+    if (options->dir && restarts_are_enabled()) {
+        CHECK(host->engine || mkdir(options->dir, 0700) == 0);
+        altered.dir = NULL;
+        altered.disk = host->engine ? host->engine->disk : disk_sim_new(mount_run.options.seed);
+    }
+    host->engine = engine;
+    CHECK(__real_engine_open(engine, loop, &altered, errmsg) == 0);
+    if (!altered.disk)
         past_attach(&engine->store);
     return 0;
 }
 
-void host_open_store(struct host *host, struct disk *disk)
+static void open_store(struct host *host, struct disk *disk)
 {
     const struct server_options limits = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     /* An expired session loses its unlinked files, which the programs of these workloads may have open. */
@@ -118,7 +145,7 @@ void host_open_store(struct host *host, struct disk *disk)
                                      .mode = "server",
                                      .cache_lease_ms = host->has_cache_lease ? CACHE_LEASE_MS_DEFAULT : 0,
                                      .lease_ms = keeps_sessions ? LONG_LEASE_MS : LEASE_MS};
-    struct engine *engine = host->engine = run_alloc(sizeof *engine);
+    struct engine *engine = run_alloc(sizeof *engine);
     struct errmsg errmsg;
     uv_loop_t *loop = host->server_loop;
     fiber_self()->host = host;
@@ -138,8 +165,36 @@ struct host *host_start_server(struct disk *disk)
     uv_loop_t *loop = new_loop();
     struct host *host = new_host('S', run_loop, loop);
     host->server_loop = loop;
-    host_open_store(host, disk);
+    open_store(host, disk);
     return host;
+}
+
+static void on_closed(void *user) { *(bool *)user = true; }
+
+static void await_close(struct host *host, bool *is_closed)
+{
+    while (!*is_closed) {
+        host_wake(host);
+        fiber_sleep(CLOSE_POLL_US);
+    }
+    *is_closed = false;
+}
+
+/* The shutdown reaches neither the disk nor the clients. */
+void host_crash_server(struct host *host, struct disk *disk, bool cuts_power)
+{
+    bool is_closed = false;
+    TRACE("--- the server %s ---", cuts_power ? "loses power" : "is killed");
+    fiber_self()->host = host;
+    network_set_down(true);
+    disk_sim_power_off(disk, 0);
+    server_free(host->server, on_closed, &is_closed);
+    await_close(host, &is_closed);
+    engine_close(host->engine, on_closed, &is_closed);
+    await_close(host, &is_closed);
+    (cuts_power ? disk_sim_power_on : disk_sim_restart)(disk);
+    open_store(host, disk);
+    network_set_down(false);
 }
 
 /* --- mounts --- */
@@ -150,14 +205,22 @@ static int on_send(struct kernel_conn *conn, const struct iovec *parts, int coun
     const struct fuse_out_header *header = parts[0].iov_base;
     if (!header->unique && header->error == FUSE_NOTIFY_INVAL_ENTRY && fiber_self()->host->notify_us)
         fiber_sleep(fiber_self()->host->notify_us);
-    return vfs_write_device(&fiber_self()->host->vfs, parts, count);
+    fiber_self()->is_in_kernel = fiber_self() != fiber_self()->host->loop; /* the loop's messages never block */
+    return fiber_leave_kernel(vfs_write_device(&fiber_self()->host->vfs, parts, count));
 }
+
+void __wrap_device_pause(struct device *device, bool is_paused) { device->is_paused = is_paused; }
 
 int __wrap_device_mount(struct device *device, uv_loop_t *loop, const struct options *options, struct errmsg *errmsg)
 {
     (void)loop;
     (void)errmsg;
-    fiber_self()->host->device = device;
+    struct host *host = fiber_self()->host;
+    if (host->engine && host->engine->disk) {
+        past_attach(&host->engine->store);
+        network_set_down(false);
+    }
+    host->device = device;
     device->conn.fd = -1;
     device->conn.send = on_send;
     device->conn.settings.page_bytes = VFS_PAGE_BYTES;
@@ -172,22 +235,33 @@ uint32_t __wrap_quiet_time_left_ms(const struct kv_attr *attr, int64_t store_tim
     return run_one_in(4) ? __real_quiet_time_left_ms(attr, store_time_ms) : 0;
 }
 
-static void run_kvfs(void *server)
+static void run_daemon(void *server)
 {
     struct host *host = fiber_self()->host;
     char *store =
         strdup(server ? network_connect(host, server, socket_of(server)) : run_format("%s/data", mount_run.dir));
-    const char *mode = !server ? "persistence=none" : host->buffers_writes ? "writeback" : "rw";
+    char *argv[] = {"kvfs", store, strdup(run_format("/nonexistent/%c", host->name)),
+                    "-f",   "-o",  strdup(host->mount_options),
+                    NULL};
+    host->loop->uid = host->is_privileged ? 0 : PROGRAM_UID;
+    host->loop->is_daemon = true;
+    kvfs_main(6, argv);
+    abort();
+}
+
+static void run_kvfs(void *server)
+{
+    struct host *host = fiber_self()->host;
+    const char *persistence = restarts_are_enabled() ? "persistence=log" : "persistence=none";
+    const char *mode = !server ? persistence : host->buffers_writes ? "writeback" : "rw";
     if (mount_run.options.workload == WORKLOAD_LAZY_TIMES)
         mode = "lazydirtimes";
     bool is_old = run_one_in(4) || mount_run.options.workload == WORKLOAD_SCRIPTED;
-    char *options = strdup(run_format("%s%s%s", mode, server && !host->has_cache_lease ? ",longlease" : "",
-                                      !is_old && run_one_in(5) ? ",direct_io" : ""));
-    char *argv[] = {"kvfs", store, strdup(run_format("/nonexistent/%c", host->name)), "-f", "-o", options, NULL};
+    host->mount_options = strdup(run_format("%s%s%s", mode, server && !host->has_cache_lease ? ",longlease" : "",
+                                            !is_old && run_one_in(5) ? ",direct_io" : ""));
     vfs_init(&host->vfs, is_old, host);
-    TRACE("mounts on Linux %s with -o %s", host->vfs.is_old ? "6.1" : "6.18", options);
-    kvfs_main(6, argv);
-    abort();
+    TRACE("mounts on Linux %s with -o %s", host->vfs.is_old ? "6.1" : "6.18", host->mount_options);
+    run_daemon(server);
 }
 
 struct host *host_start_mount(char name, struct host *server, bool is_privileged, bool buffers_writes)
@@ -195,10 +269,29 @@ struct host *host_start_mount(char name, struct host *server, bool is_privileged
     struct host *host = new_host(name, run_kvfs, server);
     host->is_privileged = is_privileged;
     host->buffers_writes = buffers_writes && server;
-    host->loop->uid = is_privileged ? 0 : PROGRAM_UID;
+    host->store_host = server;
     fiber_sleep(START_US);
     CHECK(host->device && host->device->ready);
     return host;
+}
+
+void host_kill_daemon(struct host *host)
+{
+    fiber_kill_daemon(host);
+    if (!host->store_host)
+        network_set_down(true);
+    else if (run_one_in(3))
+        network_cut(host);
+    network_orphan(host, run_one_in(2) ? 0 : run_below(LAST_MESSAGE_US_MAX));
+}
+
+void host_start_successor(struct host *host)
+{
+    if (!host->store_host)
+        unlink(socket_of(host));
+    host->pool = NULL;
+    host->lease_timer = (uv_timer_t){0};
+    host->loop = fiber_start(host, run_format("%c.loop", host->name), run_daemon, host->store_host);
 }
 
 /* --- key clients --- */
@@ -206,7 +299,8 @@ struct host *host_start_mount(char name, struct host *server, bool is_privileged
 struct host *host_start_client(char name, struct host *server)
 {
     const struct client_options options = {.name = strdup(run_format("%c", name)),
-                                           .resumable = mount_run.options.workload == WORKLOAD_POWER};
+                                           .resumable =
+                                               mount_run.options.workload == WORKLOAD_POWER || restarts_are_enabled()};
     struct address address;
     struct errmsg errmsg;
     uv_loop_t *loop = new_loop();

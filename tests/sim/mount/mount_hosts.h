@@ -17,7 +17,7 @@ struct host {
     bool has_cache_lease; /* otherwise the host negotiates as an earlier release does */
     uint64_t paused_until_us;
     unsigned notify_us; /* how long each notification of a dentry takes */
-    /* for a server: */
+    /* for a server, and the engine also for an embedded store: */
     uv_loop_t *server_loop;
     struct engine *engine;
     struct server *server;
@@ -26,6 +26,10 @@ struct host {
     struct vfs vfs;
     bool is_privileged, buffers_writes;
     struct thread_pool *pool;
+    struct host *store_host; /* NULL if the store is embedded */
+    const char *mount_options;
+    struct sim_keeper *keeper;   /* NULL unless the daemon restarts (mount_restarts.h) */
+    void (*on_daemon_end)(void); /* may be NULL */
     /* for a key client: */
     struct client *client;
 };
@@ -34,10 +38,15 @@ struct disk;
 
 /* `disk` may be NULL. Only a store without one records its history (mount_history.h). */
 struct host *host_start_server(struct disk *disk);
-/* Opens the engine and the server, at the start or after both were closed. The calling fiber moves to this host. */
-void host_open_store(struct host *host, struct disk *disk);
+/* Kills the server or cuts its power, and starts it again. The calling fiber moves to this host. */
+void host_crash_server(struct host *host, struct disk *disk, bool cuts_power);
 /* Returns when the mount is ready. With a `server` of NULL, the store is embedded. */
 struct host *host_start_mount(char name, struct host *server, bool is_privileged, bool buffers_writes);
+/* Kills the mount's daemon, and breaks its connections. If the caller is one of its threads, it must call fiber_exit. */
+void host_kill_daemon(struct host *host);
+void host_start_successor(struct host *host);
+/* Moves the next request into the buffer, as read(2) does. Returns false if there is none. */
+bool host_read_device(struct host *host, struct fuse_in_header *buffer);
 struct host *host_start_client(char name, struct host *server);
 /* Sends a key client's request, and waits for the reply. Returns its error. */
 int host_call(struct host *host, const struct kv_request *request);

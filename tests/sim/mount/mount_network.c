@@ -9,12 +9,12 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-enum { RELAYS_MAX = 4, READ_BYTES = 1 << 16, LATENCY_US = 10 };
+enum { RELAYS_MAX = 64, READ_BYTES = 1 << 16, LATENCY_US = 10 };
 
 struct relay_end {
-    struct host *host;
-    int fd;          /* -1 while disconnected */
-    struct buf sent; /* by the host, and not yet delivered */
+    struct host *host; /* NULL for a client that has died */
+    int fd;            /* -1 while disconnected */
+    struct buf sent;   /* by the host, and not yet delivered */
     uint64_t paused_until_us, delay_us;
     struct relay_end *peer;
 };
@@ -50,9 +50,23 @@ static void deliver(struct relay_end *from, struct decoder *decoder)
     TRACE("    %s", text_of_message(&message));
     network.requests +=
         message.type == MESSAGE_REQUEST && message.request.op != KV_OP_PING && message.request.op != KV_OP_HELLO;
-    CHECK(send(from->peer->fd, from->sent.data, len, MSG_NOSIGNAL) == (ssize_t)len || errno == EPIPE);
+    CHECK(!from->peer->host || send(from->peer->fd, from->sent.data, len, MSG_NOSIGNAL) == (ssize_t)len ||
+          errno == EPIPE);
     buf_consume(&from->sent, len);
-    host_wake(from->peer->host);
+    if (from->peer->host)
+        host_wake(from->peer->host);
+}
+
+static void disconnect(struct relay_end *end)
+{
+    if (end->fd < 0)
+        return;
+    close(end->fd);
+    end->fd = -1;
+    end->sent.len = 0;
+    if (end->host)
+        host_wake(end->host);
+    disconnect(end->peer);
 }
 
 static void run_direction(void *user)
@@ -69,6 +83,8 @@ static void run_direction(void *user)
         if (fiber_now_us() < from->paused_until_us)
             fiber_sleep(MIN(from->paused_until_us - fiber_now_us(), from->delay_us));
         deliver(from, decoder);
+        if (!from->host && !measure_message(&from->sent))
+            disconnect(from);
     }
 }
 
@@ -83,21 +99,11 @@ const char *network_connect(struct host *client, struct host *server, const char
                             .server_address = address};
     snprintf(relay->server_address.sun_path, sizeof address.sun_path, "%s", path);
     snprintf(address.sun_path, sizeof address.sun_path, "%s/%c", mount_run.dir, client->name);
+    unlink(address.sun_path);
     CHECK(bind(relay->listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(relay->listener, 4) == 0);
     fiber_start(NULL, run_format("%c>%c", client->name, server->name), run_direction, &relay->client);
     fiber_start(NULL, run_format("%c>%c", server->name, client->name), run_direction, &relay->server);
     return run_format("kv+unix://%s", address.sun_path);
-}
-
-static void disconnect(struct relay_end *end)
-{
-    if (end->fd < 0)
-        return;
-    close(end->fd);
-    end->fd = -1;
-    end->sent.len = 0;
-    host_wake(end->host);
-    disconnect(end->peer);
 }
 
 static void accept_client(struct relay *relay)
@@ -147,6 +153,19 @@ void network_cut(const struct host *client)
             disconnect(&relay->client);
 }
 
+void network_orphan(const struct host *client, uint64_t delay_us)
+{
+    for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++) {
+        if (relay->client.host != client)
+            continue;
+        receive(&relay->client);
+        close(relay->listener);
+        relay->client.host = NULL;
+        relay->client.paused_until_us = fiber_now_us() + delay_us;
+        fiber_wake(&relay->client);
+    }
+}
+
 void network_pause(const struct host *client, uint64_t until_us)
 {
     TRACE("pauses the messages of %c", client->name);
@@ -169,7 +188,8 @@ void network_delay_replies(const struct host *client, uint64_t delay_us, uint64_
 bool network_is_paused(uint64_t min_us)
 {
     for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++)
-        if (fiber_now_us() < relay->client.paused_until_us && fiber_now_us() - network.paused_us >= min_us)
+        if (relay->client.host && fiber_now_us() < relay->client.paused_until_us &&
+            fiber_now_us() - network.paused_us >= min_us)
             return true;
     return false;
 }
@@ -179,7 +199,8 @@ void network_set_down(bool is_down)
     network.is_down = is_down;
     for (struct relay *relay = network.relays; relay < network.relays + network.count; relay++) {
         disconnect(&relay->client);
-        host_wake(relay->client.host);
+        if (relay->client.host)
+            host_wake(relay->client.host);
     }
 }
 

@@ -13,6 +13,9 @@ const char *network_connect(struct host *client, struct host *server, const char
 void network_collect(const struct host *host);
 /* Breaks the client's connection, if any, and loses the messages in flight. */
 void network_cut(const struct host *client);
+/* Detaches the connection from a client that has died. Its last messages arrive after `delay_us`, so those of its
+ * successor may overtake them. */
+void network_orphan(const struct host *client, uint64_t delay_us);
 /* Delivers none of the client's messages before this time. */
 void network_pause(const struct host *client, uint64_t until_us);
 /* Delays each message to the client by `delay_us`, but not beyond `until_us`. */

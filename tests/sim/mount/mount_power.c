@@ -1,9 +1,6 @@
 #include "tests/sim/mount/mount_power.h"
 
-#include "kvcore/engine/engine.h"
-#include "kvcore/server/server.h"
 #include "tests/sim/mount/mount_hosts.h"
-#include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/support/disk_sim.h"
 
@@ -24,36 +21,6 @@ static struct {
     bool has_restarted;
     unsigned running;
 } sim;
-
-/* --- the server --- */
-
-static void on_closed(void *user) { *(bool *)user = true; }
-
-static void await_close(bool *is_closed)
-{
-    while (!*is_closed) {
-        host_wake(sim.host);
-        fiber_sleep(PAUSE_US_MAX);
-    }
-    *is_closed = false;
-}
-
-/* The shutdown reaches neither the disk nor the clients. */
-static void crash_server(void)
-{
-    bool is_closed = false;
-    TRACE("--- the server %s ---", sim.cuts_power ? "loses power" : "is killed");
-    network_set_down(true);
-    disk_sim_power_off(sim.disk, 0);
-    server_free(sim.host->server, on_closed, &is_closed);
-    await_close(&is_closed);
-    engine_close(sim.host->engine, on_closed, &is_closed);
-    await_close(&is_closed);
-    (sim.cuts_power ? disk_sim_power_on : disk_sim_restart)(sim.disk);
-    host_open_store(sim.host, sim.disk);
-    sim.has_restarted = true;
-    network_set_down(false);
-}
 
 /* --- the programs --- */
 
@@ -152,7 +119,8 @@ static void run_round(unsigned round)
         fiber_wake(writer);
     }
     fiber_sleep(run_below(WRITES * PAUSE_US_MAX));
-    crash_server();
+    host_crash_server(sim.host, sim.disk, sim.cuts_power);
+    sim.has_restarted = true;
     if (sim.running)
         fiber_wait(&sim.running, "the programs", ROUND_US_MAX);
     if (sim.running)

@@ -4,7 +4,9 @@
 #include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_calls.h"
 #include "tests/sim/mount/mount_faults.h"
+#include "tests/sim/mount/mount_leaks.h"
 #include "tests/sim/mount/mount_network.h"
+#include "tests/sim/mount/mount_restarts.h"
 #include "tests/sim/mount/mount_run.h"
 
 enum {
@@ -22,6 +24,7 @@ enum {
     FULL_TABLE_LEASES = 8,
     UNTHROTTLED_US = LEASE_THROTTLE_MS * 1000 + IDLE_US, /* after this pause, the server leases contended names again */
     NO_PROGRESS_US = 450000,                             /* two such periods fit into FS_GRACE_MS */
+    ROUND_STEPS = 150,                                   /* roughly the steps of a journal in one round */
     RECOVERY_US = 3000000,
     DEADLOCK_US = 30000000,
 };
@@ -161,7 +164,8 @@ static void await_tasks(void)
         if (!sim.busy || calls != mount_run.result->calls || fiber_now_us() - NO_PROGRESS_US < sim.paused_until_us)
             continue;
         fiber_trace_blocked();
-        if (!(sim.round_calls & BIT(CUT))) /* a client waits before it reconnects */
+        if (!(sim.round_calls & BIT(CUT)) &&
+            !restarts_explain_stall(fiber_now_us() - NO_PROGRESS_US)) /* a client waits before it reconnects */
             run_fail(VIOLATION_STALL, "no call has returned for %d ms", NO_PROGRESS_US / 1000);
         if (fiber_now_us() - start_us > DEADLOCK_US) {
             run_fail(VIOLATION_DEADLOCK, "a round has not ended within %d s", DEADLOCK_US / 1000000);
@@ -214,8 +218,11 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
     sim.key_calls_max = run_one_in(2) ? 1 : ROUND_CALLS_MAX; /* a further recall often repairs a stale cache */
     sim.pause_us_max = stall_us_max >> (1 + run_below(4));
     fiber_set_stalls(stall_us_max, workload->slow_point);
-    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++) {
+        if (actor->is_first && actor->program.host->keeper && run_one_in(2))
+            restarts_schedule(actor->program.host, 1 + run_below(ROUND_STEPS), run_one_in(3));
         start_task(actor, make_calls);
+    }
     await_tasks();
     if (sim.round_calls & BIT(CUT) || (workload->names_max > 1 && run_one_in(2)))
         fiber_sleep(UNTHROTTLED_US);
@@ -224,6 +231,8 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
 static void read_after(uint64_t idle_us)
 {
     fiber_set_stalls(0, NULL);
+    if (restarts_finish())
+        past_acknowledge_all();
     fiber_sleep(idle_us);
     TRACE("--- the mounts are idle ---");
     for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
@@ -287,6 +296,14 @@ static void run_outage(const struct workload *workload)
     host->notify_us = 0;
 }
 
+static void check_leaks(void)
+{
+    drop_caches();
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        if (actor->is_first && actor->program.host->device)
+            leaks_check_mount(actor->program.host);
+}
+
 void programs_run(void)
 {
     const struct workload *workload = &workloads[mount_run.options.workload];
@@ -314,4 +331,6 @@ void programs_run(void)
         drop_caches();
     }
     check_caching(VIOLATION_UNCACHED);
+    if (restarts_are_enabled())
+        check_leaks();
 }

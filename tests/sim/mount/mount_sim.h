@@ -37,7 +37,8 @@
     X(LAZY_TIMES, "lazy-times")   /* see mount_lazy_times.h; always has a server */                                    \
     X(POWER, "power")             /* see mount_power.h; always has a server */                                         \
     X(MIXED, "mixed")             /* most of the above, with broken connections */                                     \
-    X(SCRIPTED, "scripted")       /* see mount_scripted.h; always has a server */
+    X(SCRIPTED, "scripted")       /* see mount_scripted.h; always has a server */                                      \
+    X(TAKEOVER, "takeover")       /* see mount_takeover.h; always has a server */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
@@ -61,6 +62,8 @@
     X(TORN, "torn")           /* a read of one page mixes two values */                                                \
     X(ZEROED, "zeroed-write")                                                                                          \
     X(LOST, "lost-write")                                                                                              \
+    X(DOUBLED, "doubled-write")                                                                                        \
+    X(LEAK, "leak") /* a lock, hold, handle or lookup count does not match the kernel's references */                  \
     X(SPLIT, "split-append")                                                                                           \
     X(LOCK, "lock")             /* a lock has two holders, or its holder has stale data */                             \
     X(DETACHED, "detached-dir") /* changes of a file drop the dentry of its directory, so getcwd(3) fails */           \
@@ -85,43 +88,53 @@
     X(UNLEASED_PAGES, "unleased-pages") /* the kernel is trusted to drop pages at a new mtime */                       \
     X(HIDDEN_CHANGE, "hidden-change")   /* contents are trusted if the mtime is the same */                            \
     X(OLD_DIR_REPLY, "old-dir-reply")   /* a local create or unlink lets older attributes of its directory apply */    \
-    X(OVERTAKEN_LISTING, "overtaken-listing") /* a change during a listing is ignored */                               \
-    X(SECOND_LISTING, "second-listing")       /* the start of a listing clears the mark of a stale one */              \
-    X(SECOND_END, "second-end")               /* every listing ends with an empty reply */                             \
-    X(EARLY_DROP, "early-drop")               /* the drop of a listing does not wait for stalled threads */            \
-    X(HIDDEN_LISTER, "hidden-lister")         /* a hidden thread is assumed to have applied its replies */             \
-    X(STUCK_NOTIFIER, "stuck-notifier")       /* a direct write waits for the notifier until its deadline */           \
-    X(RESIZING_SETATTR, "resizing-setattr")   /* the reply to a setattr or link does not wait for the size */          \
-    X(PREEMPTED_SETATTR, "preempted-setattr") /* a worker stores a size before such a reply is applied */              \
-    X(FAILED_READ, "failed-read")             /* a READ with a slow worker fails, as in a deadlock with a write */     \
-    X(RUNNING_TIMER, "running-timer")         /* deadlock timers run while requests are at the store */                \
-    X(UNVERIFIED_READ, "unverified-read")     /* likewise, and the deadline sends the reply */                         \
-    X(NO_MARGIN, "no-margin")                 /* the mount uses the whole cache lease, whatever its clock */           \
-    X(ASSUMED_PROMISE, "assumed-promise")     /* the server applies the cache lease to every mount */                  \
-    X(EARLY_RENEWAL, "early-renewal")         /* a ping renews the cache lease before recalls are applied */           \
-    X(UNTIMED_DIR, "untimed-dir")             /* the attributes of a directory outlast the cache lease */              \
-    X(UNTIMED_FILE, "untimed-file")           /* likewise those of an open file */                                     \
-    X(UNTIMED_OPEN, "untimed-open")           /* likewise those from before the open */                                \
-    X(UNTIMED_TOP, "untimed-top")             /* likewise a name in the root */                                        \
-    X(UNTIMED_MOVE, "untimed-move")           /* likewise a name that was renamed into the root */                     \
-    X(NO_LEASE_WAIT, "no-lease-wait")         /* a getattr does not wait for the cache lease */                        \
-    X(SUSPENDED_CACHE, "suspended-cache")     /* the mount's cache is used without the cache lease */                  \
-    X(ROOT_LISTING, "root-listing")           /* the root keeps its listing during an outage */                        \
-    X(UNLEASED_NAMES, "unleased-names")       /* names stay valid after a reconnect */                                 \
-    X(LATE_TIMEOUT, "late-timeout")           /* a timeout is assumed to start when the reply is sent */               \
-    X(LATE_LOOKUP, "late-lookup")             /* an expired name is trusted although a thread is revalidating it */    \
-    X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
-    X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
-    X(LAZY_LISTING, "lazy-listing")           /* with lazydirtimes, the times still lag after a listing */             \
-    X(NO_REFRESH, "no-refresh")               /* an open file is not fetched again after a recall */                   \
-    X(STALE_LOCK, "stale-lock")               /* a lock is granted without a refresh */                                \
-    X(CACHED_APPEND, "cached-append")         /* an append goes through the page cache */                              \
-    X(ZEROED_WRITE, "zeroed-write")           /* a write neither waits for a resize nor is checked after one */        \
-    X(OLD_DATA_VERSION, "old-data-version")   /* any data version keeps the pages */                                   \
-    X(RETAINED_BLOCKS, "retained-blocks")     /* retained blocks return whatever the data version is */                \
-    X(NO_SUBSCRIPTION, "no-subscription")     /* a refresh without a lease learns of no further change */              \
-    X(STALE_BLOCKS, "stale-blocks")           /* the mount's own write leaves its cached blocks unchanged */           \
-    X(SHORT_READ, "short-read")               /* a READ does not wait for the kernel's size */
+    X(OVERTAKEN_LISTING, "overtaken-listing")   /* a change during a listing is ignored */                             \
+    X(SECOND_LISTING, "second-listing")         /* the start of a listing clears the mark of a stale one */            \
+    X(SECOND_END, "second-end")                 /* every listing ends with an empty reply */                           \
+    X(EARLY_DROP, "early-drop")                 /* the drop of a listing does not wait for stalled threads */          \
+    X(HIDDEN_LISTER, "hidden-lister")           /* a hidden thread is assumed to have applied its replies */           \
+    X(STUCK_NOTIFIER, "stuck-notifier")         /* a direct write waits for the notifier until its deadline */         \
+    X(RESIZING_SETATTR, "resizing-setattr")     /* the reply to a setattr or link does not wait for the size */        \
+    X(PREEMPTED_SETATTR, "preempted-setattr")   /* a worker stores a size before such a reply is applied */            \
+    X(FAILED_READ, "failed-read")               /* a READ with a slow worker fails, as in a deadlock with a write */   \
+    X(RUNNING_TIMER, "running-timer")           /* deadlock timers run while requests are at the store */              \
+    X(UNVERIFIED_READ, "unverified-read")       /* likewise, and the deadline sends the reply */                       \
+    X(NO_MARGIN, "no-margin")                   /* the mount uses the whole cache lease, whatever its clock */         \
+    X(ASSUMED_PROMISE, "assumed-promise")       /* the server applies the cache lease to every mount */                \
+    X(EARLY_RENEWAL, "early-renewal")           /* a ping renews the cache lease before recalls are applied */         \
+    X(UNTIMED_DIR, "untimed-dir")               /* the attributes of a directory outlast the cache lease */            \
+    X(UNTIMED_FILE, "untimed-file")             /* likewise those of an open file */                                   \
+    X(UNTIMED_OPEN, "untimed-open")             /* likewise those from before the open */                              \
+    X(UNTIMED_TOP, "untimed-top")               /* likewise a name in the root */                                      \
+    X(UNTIMED_MOVE, "untimed-move")             /* likewise a name that was renamed into the root */                   \
+    X(NO_LEASE_WAIT, "no-lease-wait")           /* a getattr does not wait for the cache lease */                      \
+    X(SUSPENDED_CACHE, "suspended-cache")       /* the mount's cache is used without the cache lease */                \
+    X(ROOT_LISTING, "root-listing")             /* the root keeps its listing during an outage */                      \
+    X(UNLEASED_NAMES, "unleased-names")         /* names stay valid after a reconnect */                               \
+    X(LATE_TIMEOUT, "late-timeout")             /* a timeout is assumed to start when the reply is sent */             \
+    X(LATE_LOOKUP, "late-lookup")               /* an expired name is trusted although a thread is revalidating it */  \
+    X(NO_BARRIER, "no-barrier")                 /* no worker enters the mount */                                       \
+    X(HANDLES_ONLY, "handles-only")             /* a worker opens no inode by path */                                  \
+    X(LAZY_LISTING, "lazy-listing")             /* with lazydirtimes, the times still lag after a listing */           \
+    X(NO_REFRESH, "no-refresh")                 /* an open file is not fetched again after a recall */                 \
+    X(STALE_LOCK, "stale-lock")                 /* a lock is granted without a refresh */                              \
+    X(CACHED_APPEND, "cached-append")           /* an append goes through the page cache */                            \
+    X(ZEROED_WRITE, "zeroed-write")             /* a write neither waits for a resize nor is checked after one */      \
+    X(OLD_DATA_VERSION, "old-data-version")     /* any data version keeps the pages */                                 \
+    X(RETAINED_BLOCKS, "retained-blocks")       /* retained blocks return whatever the data version is */              \
+    X(NO_SUBSCRIPTION, "no-subscription")       /* a refresh without a lease learns of no further change */            \
+    X(STALE_BLOCKS, "stale-blocks")             /* the mount's own write leaves its cached blocks unchanged */         \
+    X(OTHER_NAMESPACE, "other-namespace")       /* a successor from another PID namespace is accepted */               \
+    X(UNRECORDED_NAMES, "unrecorded-names")     /* the journal lacks the kernel's dentries */                          \
+    X(NO_EXPIRY, "no-expiry")                   /* the keeper leaves the attributes valid when the daemon dies */      \
+    X(TRUSTED_INODES, "trusted-inodes")         /* a successor takes inherited inodes to be current */                 \
+    X(EARLY_HELLO, "early-hello")               /* a successor connects before it has restored its locks */            \
+    X(SAME_ROUND, "same-round")                 /* a successor reuses the request numbers of its predecessor */        \
+    X(UNRECORDED_UNLOCKS, "unrecorded-unlocks") /* the journal lacks the unlocks in flight */                          \
+    X(UNRECORDED_BUFFERS, "unrecorded-buffers") /* likewise the files with buffered changes */                         \
+    X(BLOCKED_EXIT, "blocked-exit")             /* the keeper fails no request for which a killed daemon waits */      \
+    X(LATE_INODE, "late-inode")                 /* a successor connects while the kernel is still creating an inode */ \
+    X(SHORT_READ, "short-read")                 /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,
 enum mount_workload { MOUNT_WORKLOAD_LIST(X) MOUNT_WORKLOADS };
@@ -153,13 +166,15 @@ struct mount_options {
     enum mount_bug bug;
     /* If set, only this kind ends the run. Otherwise all do, except for MOUNT_EXCEPTIONS. */
     enum mount_violation wanted;
+    bool has_restarts;  /* daemons are killed and upgraded at random (mount_restarts.h) */
+    unsigned kill_step; /* if set, the workload `takeover` kills its daemon once, at this step */
 };
 
 struct mount_result {
     enum mount_violation violation;
     char text[512];
     unsigned tolerated; /* a mask of the kinds of violations that did not end the run */
-    uint64_t calls, lines;
+    uint64_t calls, lines, restarts;
 };
 
 /* Runs one simulation in a child process. Prints its trace from `first_line`, or not at all with UINT64_MAX. */

@@ -1,4 +1,5 @@
-/* Replaces the functions through which kvfs uses its host. Its calls on its own mount go to the kernel model. */
+#include "tests/sim/mount/mount_system.h"
+
 #include "fsd/host/inode_probe.h"
 #include "fsd/host/kernel.h"
 #include "fsd/host/mountinfo.h"
@@ -6,8 +7,6 @@
 #include "fsd/host/proc_stack.h"
 #include "fsd/host/proc_stat.h"
 #include "fsd/host/proc_syscall.h"
-#include "fsd/keeper/keeper.h"
-#include "fsd/keeper/keeper_link.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/boottime_timer.h"
@@ -21,6 +20,7 @@
 enum { DESCRIPTORS_MAX = 64 };
 
 static struct vfs_file *descriptors[DESCRIPTORS_MAX];
+static uint32_t openers[DESCRIPTORS_MAX]; /* thread ids */
 
 static struct vfs *own_vfs(void) { return &fiber_self()->host->vfs; }
 
@@ -72,25 +72,33 @@ static int add_descriptor(struct vfs_file *file)
     while (descriptors[fd])
         CHECK(++fd < DESCRIPTORS_MAX);
     descriptors[fd] = file;
+    openers[fd] = fiber_self()->tid;
     return fd;
+}
+
+void system_close_orphaned_files(void)
+{
+    for (int fd = 0; fd < DESCRIPTORS_MAX; fd++)
+        if (descriptors[fd] && fiber_state(openers[fd]) == 'X')
+            __wrap_inode_probe_close(fd);
 }
 
 int __wrap_inode_probe_enter(const char *mountpoint, const char *device)
 {
     (void)mountpoint;
     (void)device;
-    return run_has_bug(BUG_NO_BARRIER) ? -ENODEV : vfs_access(own_vfs()->root, S_IXUSR);
+    return run_has_bug(BUG_NO_BARRIER) ? -ENODEV : FIBER_SYSCALL(vfs_access(own_vfs()->root, S_IXUSR));
 }
 
 void __wrap_inode_probe_leave(void) {}
 
 void __wrap_inode_probe_announce(void)
 {
-    if (vfs_access(own_vfs()->root, S_IXUSR) == 0)
-        vfs_statfs(own_vfs());
+    if (FIBER_SYSCALL(vfs_access(own_vfs()->root, S_IXUSR)) == 0)
+        FIBER_SYSCALL(vfs_statfs(own_vfs()));
 }
 
-int __wrap_inode_probe_open_handle(uint64_t ino)
+static int open_handle(uint64_t ino)
 {
     struct vfs_file *file = NULL;
     int rc = fiber_self()->host->is_privileged ? vfs_open_handle(own_vfs(), ino, &file) : -EPERM;
@@ -98,7 +106,9 @@ int __wrap_inode_probe_open_handle(uint64_t ino)
     return rc < 0 ? rc : add_descriptor(file);
 }
 
-int __wrap_inode_probe_open_path(const char *path, uint64_t id)
+int __wrap_inode_probe_open_handle(uint64_t ino) { return FIBER_SYSCALL(open_handle(ino)); }
+
+static int open_path(const char *path, uint64_t id)
 {
     struct vfs_file *file;
     int rc = run_has_bug(BUG_HANDLES_ONLY) ? -EPERM : vfs_open(own_vfs(), path, O_PATH, &file);
@@ -110,6 +120,8 @@ int __wrap_inode_probe_open_path(const char *path, uint64_t id)
     return rc < 0 ? rc : add_descriptor(file);
 }
 
+int __wrap_inode_probe_open_path(const char *path, uint64_t id) { return FIBER_SYSCALL(open_path(path, id)); }
+
 void __wrap_inode_probe_close(int fd)
 {
     vfs_close(descriptors[fd]);
@@ -119,7 +131,7 @@ void __wrap_inode_probe_close(int fd)
 int __wrap_inode_probe_fetch(int fd)
 {
     fiber_yield("probe");
-    return vfs_stat(descriptors[fd]->inode, true, NULL);
+    return FIBER_SYSCALL(vfs_stat(descriptors[fd]->inode, true, NULL));
 }
 
 int __wrap_inode_probe_peek(int fd, struct stat *ret_attr)
@@ -144,7 +156,7 @@ int __wrap_inode_probe_peek(int fd, struct stat *ret_attr)
 int __wrap_inode_probe_await_lock(int fd)
 {
     fiber_yield("probe");
-    CHECK(vfs_removexattr(descriptors[fd]->inode, "system.kvfs") < 0);
+    CHECK(FIBER_SYSCALL(vfs_removexattr(descriptors[fd]->inode, "system.kvfs")) < 0);
     return 0;
 }
 
@@ -168,17 +180,23 @@ int __wrap_mountpoint_check(const char *path, bool nonempty, char *ret_path, siz
     return 0;
 }
 
-void __wrap_mountpoint_open(const char *path, const char *name)
+static int open_and_close(const char *name)
 {
     struct vfs_file *file;
+    int rc = vfs_open(own_vfs(), name, O_RDONLY, &file);
+    return rc < 0 ? rc : vfs_close(file);
+}
+
+void __wrap_mountpoint_open(const char *path, const char *name)
+{
     (void)path;
-    CHECK(vfs_open(own_vfs(), name, O_RDONLY, &file) == 0 && vfs_close(file) == 0);
+    CHECK(FIBER_SYSCALL(open_and_close(name)) == 0);
 }
 
 bool __wrap_mountpoint_denies_write(const char *path)
 {
     (void)path;
-    return vfs_access(own_vfs()->root, S_IWUSR | S_IXUSR) == -EACCES;
+    return FIBER_SYSCALL(vfs_access(own_vfs()->root, S_IWUSR | S_IXUSR)) == -EACCES;
 }
 
 bool __wrap_mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes)
@@ -203,33 +221,11 @@ bool __wrap_kernel_invalidates_negative(const char *release)
 
 /* --- the process --- */
 
-WRAP(keeper_fork);
-WRAP(keeper_link_open);
-WRAP(keeper_link_start);
 WRAP(busy_poll_served);
 WRAP(uv_random);
 WRAP(log_line);
 WRAP(boottime_timer_set);
 WRAP(boottime_timer_stop);
-
-/* A simulated host has no keeper, as if that were paused together with the daemon. */
-int __wrap_keeper_fork(char **argv, int passed_fd, struct daemonize_state *daemonize)
-{
-    (void)argv;
-    (void)passed_fd;
-    (void)daemonize;
-    return 0;
-}
-
-int __wrap_keeper_link_open(struct keeper_link *link, uint32_t timeout_ms, struct errmsg *errmsg)
-{
-    (void)timeout_ms;
-    (void)errmsg;
-    link->fd = -1;
-    return 0;
-}
-
-void __wrap_keeper_link_start(struct keeper_link *link, uv_loop_t *loop) { uv_timer_init(loop, &link->timer); }
 
 void __wrap_busy_poll_served(struct busy_poll *poll) { (void)poll; }
 

@@ -31,7 +31,10 @@ struct thread_pool {
 static void start_thread(const char *name, void (*run)(void *user), void *user)
 {
     const struct fiber *parent = fiber_self();
-    fiber_start(parent->host, run_format("%c.%s", parent->host->name, name), run, user)->uid = parent->uid;
+    struct fiber *thread = fiber_start(parent->host, run_format("%c.%s", parent->host->name, name), run, user);
+    thread->uid = parent->uid;
+    thread->is_hidden = parent->is_hidden;
+    thread->is_daemon = parent->is_daemon;
 }
 
 static void run_jobs(void *user)

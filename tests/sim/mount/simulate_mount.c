@@ -15,6 +15,8 @@ static const char usage[] =
     "  --workload NAME, --setting NAME   by default, the seeds cycle through all\n"
     "  --find VIOLATION                  report only this kind, even if it is a documented exception\n"
     "  --bug NAME                        omit one rule of the protocol\n"
+    "  --restarts                        kill and upgrade the daemons at random\n"
+    "  --kill-step N                     in the workload takeover, kill the daemon only at this step\n"
     "  --jobs N                          by default, one for each core\n";
 
 struct plan {
@@ -25,7 +27,7 @@ struct plan {
 
 /* Shared by all processes. */
 struct sums {
-    _Atomic uint64_t calls, failures;
+    _Atomic uint64_t calls, restarts, failures;
     _Atomic unsigned runs[MOUNT_WORKLOADS][MOUNT_SETTINGS];
     _Atomic unsigned violations[MOUNT_WORKLOADS][MOUNT_SETTINGS][MOUNT_VIOLATIONS];
 };
@@ -55,10 +57,11 @@ static uint64_t parse_number(const char *text)
 static struct plan parse_plan(int argc, char **argv)
 {
     static const struct option known[] = {
-        {"workload", required_argument, NULL, 'w'}, {"setting", required_argument, NULL, 's'},
-        {"find", required_argument, NULL, 'f'},     {"bug", required_argument, NULL, 'b'},
-        {"jobs", required_argument, NULL, 'j'},     {"seconds", required_argument, NULL, 't'},
-        {"seed", required_argument, NULL, 'r'},     {0}};
+        {"workload", required_argument, NULL, 'w'},  {"setting", required_argument, NULL, 's'},
+        {"find", required_argument, NULL, 'f'},      {"bug", required_argument, NULL, 'b'},
+        {"jobs", required_argument, NULL, 'j'},      {"seconds", required_argument, NULL, 't'},
+        {"seed", required_argument, NULL, 'r'},      {"restarts", no_argument, NULL, 'R'},
+        {"kill-step", required_argument, NULL, 'k'}, {0}};
     struct plan plan = {.options = {.workload = MOUNT_WORKLOADS, .setting = MOUNT_SETTINGS},
                         .jobs = (uint64_t)sysconf(_SC_NPROCESSORS_ONLN)};
     for (int letter; (letter = getopt_long(argc, argv, "", known, NULL)) != -1;) {
@@ -70,6 +73,10 @@ static struct plan parse_plan(int argc, char **argv)
             plan.options.wanted = parse_name(mount_violation_names, optarg);
         } else if (letter == 'b') {
             plan.options.bug = parse_name(mount_bug_names, optarg);
+        } else if (letter == 'R') {
+            plan.options.has_restarts = true;
+        } else if (letter == 'k') {
+            plan.options.kill_step = (unsigned)parse_number(optarg);
         } else if (letter == 'j') {
             plan.jobs = parse_number(optarg);
         } else if (letter == 't') {
@@ -104,6 +111,7 @@ static void run_job(const struct plan *plan, uint64_t job, struct sums *sums)
         struct mount_result result;
         mount_sim_run(&options, UINT64_MAX, &result);
         sums->calls += result.calls;
+        sums->restarts += result.restarts;
         sums->failures += result.violation != VIOLATION_NONE;
         sums->runs[options.workload][options.setting]++;
         for (unsigned kind = 1; kind < MOUNT_VIOLATIONS; kind++)
@@ -150,7 +158,8 @@ int main(int argc, char **argv)
         for (unsigned setting = 0; setting < MOUNT_SETTINGS; setting++)
             if (sums->runs[workload][setting])
                 print_row(sums, workload, setting);
-    printf("%" PRIu64 " calls, %" PRIu64 " failed runs; * marks a documented exception, which --find reports\n",
-           (uint64_t)sums->calls, (uint64_t)sums->failures);
+    printf("%" PRIu64 " calls, %" PRIu64 " restarts, %" PRIu64
+           " failed runs; * marks a documented exception, which --find reports\n",
+           (uint64_t)sums->calls, (uint64_t)sums->restarts, (uint64_t)sums->failures);
     return sums->failures != 0;
 }

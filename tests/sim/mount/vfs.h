@@ -103,7 +103,7 @@ struct vfs {
     bool is_old;    /* Linux 6.1 instead of 6.18 */
     uint64_t flags; /* from the reply to FUSE_INIT */
     bool skips_open, skips_opendir, skips_flush;
-    uint64_t unique, attr_version, epoch, evictions;
+    uint64_t unique, lock_owners, attr_version, epoch, evictions;
     struct vfs_inode *root;
     LIST_HEAD(, vfs_inode) inodes;
     LIST_HEAD(, vfs_dentry) dentries; /* the hashed ones */

@@ -4,6 +4,8 @@
 #include "fsd/fuse/kernel_dispatch.h"
 #include "kvcore/base/buf.h"
 
+enum { INTERRUPT_BIT = 1, UNIQUE_STEP = 2 };
+
 struct vfs_request {
     struct vfs_args args;
     struct fuse_in_header *message; /* until the daemon reads it */
@@ -19,7 +21,7 @@ static struct vfs_request *queue_request(struct vfs *vfs, const struct vfs_args 
     struct vfs_request *request = run_alloc(sizeof *request);
     const struct fiber *caller = fiber_self();
     struct fuse_in_header header = {.opcode = args->opcode,
-                                    .unique = ++vfs->unique,
+                                    .unique = vfs->unique += UNIQUE_STEP,
                                     .nodeid = args->nodeid,
                                     .uid = caller->uid,
                                     .gid = caller->uid,
@@ -109,8 +111,10 @@ static int accept_reply(struct vfs *vfs, const struct fuse_out_header *header)
 {
     struct vfs_request *request = TAILQ_FIRST(&vfs->unreplied);
     size_t len = header->len - sizeof *header;
-    while (request && request->unique != header->unique)
+    while (request && request->unique != (header->unique & ~(uint64_t)INTERRUPT_BIT))
         request = TAILQ_NEXT(request, link);
+    if (header->unique & INTERRUPT_BIT) /* queue_interrupt rejects a request whose caller has had no signal */
+        return request ? -EINVAL : -ENOENT;
     CHECK(request && len <= request->args.out_bytes);
     TAILQ_REMOVE(&vfs->unreplied, request, link);
     TRACE("  #%" PRIu64 " to %s: %s", header->unique, request->caller->name,

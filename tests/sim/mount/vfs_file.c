@@ -114,7 +114,7 @@ int vfs_flock(struct vfs_file *file, int type)
 {
     struct vfs *vfs = file->inode->vfs;
     if (!file->flock_owner)
-        file->flock_owner = ++vfs->unique;
+        file->flock_owner = ++vfs->lock_owners;
     struct fuse_lk_in in = {file->opened.fh,
                             file->flock_owner,
                             {0, INT64_MAX, (uint32_t)type, type == F_UNLCK ? 0 : fiber_self()->tid},

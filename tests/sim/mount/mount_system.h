@@ -1,0 +1,8 @@
+/* Replaces the functions through which kvfs uses its host. Its calls on its own mount go to the kernel model. */
+#ifndef KV_TESTS_SIM_MOUNT_MOUNT_SYSTEM_H
+#define KV_TESTS_SIM_MOUNT_MOUNT_SYSTEM_H
+
+/* Closes the files that killed threads have left open on their mounts. */
+void system_close_orphaned_files(void);
+
+#endif
