@@ -83,7 +83,8 @@ static int start_embedded(struct store_resume *resume, struct errmsg *errmsg)
     }
     header->flags = (header->flags & ~(uint32_t)JOURNAL_CLEAN_EXIT) | (is_unchanged ? JOURNAL_CLEAN_EXIT : 0);
     resume->end_index = resume->at.kind ? resume->embedded.loaded_index + 1 : 0;
-    save(resume);
+    if (!resume->log.restarts)
+        save(resume);
     return 0;
 }
 
@@ -114,6 +115,7 @@ void store_resume_inodes(struct store_resume *resume)
     struct fs *fs = resume->events->fs;
     if (!resume->embedded.store)
         return;
+    save(resume); /* only now, so that a failure of takeover_restore does not count as a crash of the store */
     for (size_t i = 0; i < fs->inodes.capacity; i++) {
         struct lookup_entry *entry = &fs->inodes.entries[i];
         if (!entry->id)

@@ -21,6 +21,9 @@ void direct_io_record_version(struct fs *fs, const struct kv_attr *attr)
 static bool is_quiet(struct fs *fs, const struct open_inode *inode)
 {
     uint64_t id = inode->id;
+    if (fs->direct_io->client && !lookup_counts_quiet_ms(&fs->inodes, id) &&
+        lookup_counts_has_flag(&fs->inodes, id, LOOKUP_INHERITED))
+        return false; /* only an earlier daemon has seen the file's attributes */
     if (inode->writer_count && attr_barrier_state(fs->barrier, id)->bytes <= INODE_SMALL_BYTES)
         return false;
     return uv_now(fs->deadlines.timer.loop) >= lookup_counts_quiet_ms(&fs->inodes, id) &&

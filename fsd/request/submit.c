@@ -379,7 +379,8 @@ static void on_interrupt(void *user)
 {
     struct fs_call *call = user;
     call->interrupted_ms = uv_now(call->fs->deadlines.timer.loop);
-    if ((call->waits && call->waiter) || (!backend_connected(call->fs->backend) && should_abort(call))) {
+    bool is_outage = !backend_connected(call->fs->backend) && (call->waits || !fs_is_taking_over(call->fs));
+    if ((call->waits && call->waiter) || (is_outage && should_abort(call))) {
         abort_call(call, -EINTR);
         return;
     }

@@ -1,6 +1,7 @@
 #include "fsd/restart/recorder.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/revalidations.h"
 #include "fsd/control/control_files.h"
 #include "fsd/fuse/kernel_dispatch.h"
@@ -327,6 +328,8 @@ bool recorder_has_pending_write(const struct fs *fs)
     LIST_FOREACH(req, &fs->conn->pending, link)
         if (kernel_dispatch_is_write(req->opcode))
             return true;
+    if (fs->direct_io->pending.oldest || (fs->lock_release && fs->lock_release->deferred.len))
+        return true; /* both wait for the notifier after their replies, and are not recorded */
     return (fs->writeback && fs->buffer.changes->changes) ||
            (!fs->recalls && fs->notifier && fs->notifier->unsent_entries);
 }

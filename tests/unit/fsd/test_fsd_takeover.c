@@ -3,6 +3,8 @@
 #include "fsd/keeper/slots.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/restart/takeover.h"
+#include "fsd/store_events.h"
+#include "fsd/store_resume.h"
 #include "fsd/writeback/writeback.h"
 #include "tests/support/fsd_fixture.h"
 
@@ -291,6 +293,82 @@ static void request_fails_after_three_faults(void **state)
     assert_int_equal(kernel.error, EIO);
 }
 
+static void open_is_direct_until_the_age_of_the_file_is_known(void **state)
+{
+    const struct open_inode inode = {.id = ID};
+    (void)state;
+    look_up(ID);
+    restart();
+    conn.features.can_map_direct = true;
+    fs.direct_io->client = (void *)&store; /* only compared with NULL */
+    assert_true(direct_io_is_needed(&fs, &inode, O_RDONLY));
+    lookup_counts_set_quiet_ms(&fs.inodes, ID, uv_now(&loop));
+    assert_false(direct_io_is_needed(&fs, &inode, O_RDONLY));
+}
+
+static void signal_does_not_abort_a_call_while_the_successor_connects(void **state)
+{
+    (void)state;
+    restart();
+    fs.takeover_end_ms += 3600000;
+    fs.calls.signal_timeout_ms = 0;
+    store.defer_replies = store.disconnected = true;
+    request(FUSE_UNLINK, ROOT_ID, "f", 2);
+    const struct fuse_interrupt_in in = {unique};
+    send_message(FUSE_INTERRUPT, 0, &in, sizeof in, NULL);
+    assert_int_equal(store.cancelled, 0);
+}
+
+/* --- upgrades --- */
+
+static void upgrade_waits_until_the_pages_of_a_direct_write_are_dropped(void **state)
+{
+    (void)state;
+    assert_int_equal(pending_writes_add(&fs.direct_io->pending, &fs, ID, 0, bytes_of("data")), 0);
+    pending_writes_end(&fs.direct_io->pending, &fs, true);
+    assert_true(recorder_has_pending_write(&fs));
+    fs_on_notified(&fs);
+    assert_false(recorder_has_pending_write(&fs));
+}
+
+static void upgrade_waits_for_a_deferred_unlock(void **state)
+{
+    const struct kv_request unlock = lock_release_make_posix_unlock(ID, OWNER);
+    (void)state;
+    lock_release_defer(&release, &unlock);
+    assert_true(recorder_has_pending_write(&fs));
+    lock_release_on_notified(&release);
+    assert_false(recorder_has_pending_write(&fs));
+}
+
+static int flush_log(void *embedded, uint64_t *ret_index)
+{
+    (void)embedded;
+    *ret_index = 0;
+    return 0;
+}
+
+/* This store cannot continue after a crash, because its log may be incomplete. */
+static int start_embedded(struct store_resume *resume)
+{
+    static struct store_events events = {.fs = &fs};
+    assert_int_equal(store_resume_read(resume, &journal, &(struct moment){0}, &errmsg), 0);
+    resume->embedded = (struct store_resume_embedded){&store, .flush = flush_log};
+    return store_resume_start(resume, &events, &errmsg);
+}
+
+static void successor_that_fails_early_leaves_an_embedded_store_clean(void **state)
+{
+    static struct store_resume resume;
+    (void)state;
+    assert_int_equal(start_embedded(&resume), 0);
+    assert_int_equal(store_resume_hand_over(&resume, true, &errmsg), 0);
+    assert_int_equal(start_embedded(&resume), 0);
+    assert_int_equal(start_embedded(&resume), 0);
+    store_resume_inodes(&resume);
+    assert_int_equal(start_embedded(&resume), -EIO);
+}
+
 /* --- locks and errors --- */
 
 static void lock_file(void)
@@ -438,6 +516,11 @@ int main(void)
         TEST(pending_write_fails_without_a_request),
         TEST(rename_before_the_first_lease_requests_the_changed_inodes),
         TEST(request_fails_after_three_faults),
+        TEST(open_is_direct_until_the_age_of_the_file_is_known),
+        TEST(signal_does_not_abort_a_call_while_the_successor_connects),
+        TEST(upgrade_waits_until_the_pages_of_a_direct_write_are_dropped),
+        TEST(upgrade_waits_for_a_deferred_unlock),
+        TEST(successor_that_fails_early_leaves_an_embedded_store_clean),
         TEST(flush_unlocks_after_any_crash),
         TEST(release_unlocks_after_any_crash),
         TEST(fsync_reports_a_lost_write_once_after_any_crash),
