@@ -222,7 +222,10 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
     call->retry_end_ms = retry_end_ms;
     bool needs_lease = (fs->lease.is_held || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
                        !attr_barrier_state(fs->barrier, id)->is_leased;
-    fs_submit(call, needs_lease ? request_attr(call) : request_data(call));
+    /* The journal has no sizes, and an empty reply does not show one. */
+    bool needs_size =
+        !attr_barrier_state(fs->barrier, id)->version && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_INHERITED);
+    fs_submit(call, needs_lease || needs_size ? request_attr(call) : request_data(call));
 }
 
 void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)

@@ -253,6 +253,18 @@ static void inherited_inode_is_released_unless_it_is_in_use_again(void **state)
     assert_int_equal(store.released[1], ID);
 }
 
+static void read_of_inherited_file_fetches_its_size_first(void **state)
+{
+    (void)state;
+    const struct fuse_read_in read = {.fh = 1, .offset = 4096, .size = 4096};
+    open_file();
+    restart();
+    store.defer_replies = true;
+    request(FUSE_READ, ID, &read, sizeof read);
+    assert_int_equal(store.count, 1);
+    assert_int_equal(store.requests[0].op, KV_OP_STAT);
+}
+
 /* --- pending requests --- */
 
 static void pending_write_fails_without_a_request(void **state)
@@ -513,6 +525,7 @@ int main(void)
         TEST(counts_and_handles_match_the_kernel_after_any_crash),
         TEST(journal_does_not_grow_with_the_age_of_the_mount),
         TEST(inherited_inode_is_released_unless_it_is_in_use_again),
+        TEST(read_of_inherited_file_fetches_its_size_first),
         TEST(pending_write_fails_without_a_request),
         TEST(rename_before_the_first_lease_requests_the_changed_inodes),
         TEST(request_fails_after_three_faults),
