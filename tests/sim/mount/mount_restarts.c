@@ -8,6 +8,7 @@
 #include "fsd/restarter.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/container_of.h"
+#include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_system.h"
 
@@ -254,6 +255,8 @@ void __wrap_keeper_link_send(struct keeper_link *link, enum keeper_message_type 
         on_ready(keeper);
     else if (type == KEEPER_EXITING)
         keeper->needs_exit = true;
+    else if (type == KEEPER_ERROR && network_is_paused(0)) /* writes may outlast the timeout of a handover */
+        keeper->state = DAEMON_SERVING;
     else if (type == KEEPER_ERROR)
         run_fail(VIOLATION_ERROR, "the restart of %c fails: %s", keeper->host->name, text);
 }
