@@ -21,6 +21,7 @@ enum record_kind {
     RECORD_NAME,                /* the id that the name has in this directory, or 0; the name */
     RECORD_EVICTION,            /* the inode's names are gone */
     RECORD_HIDDEN_REVALIDATION, /* the id of the directory */
+    RECORD_KERNEL_OWNER,        /* the uid of struct kernel_owner; the flags are its gid */
 
     /* A compaction saves this state at its start, which supersedes the records in the old log. */
     RECORD_SNAPSHOT_KINDS = 32,

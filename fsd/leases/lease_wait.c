@@ -263,7 +263,6 @@ static void on_open_timer(uv_timer_t *timer)
             uv_timer_start(timer, on_open_timer, opens[done].due_ms - uv_now(timer->loop), 0);
             break;
         }
-        lookup_counts_set_flag(&fs->inodes, file->inode->id, LOOKUP_KEPT_OPEN);
         kernel_notify_attrs(fs->conn, ino_of_id(file->inode->id));
     }
     buf_consume(&fs->lease_wait->opens, done * sizeof *opens);

@@ -29,6 +29,18 @@ static uint32_t flags_of(const struct fs *fs, const struct lookup_entry *entry, 
            (state->has_late_completer ? RECORD_LATE_COMPLETER : 0);
 }
 
+static void record_owner(struct fs *fs, uint64_t id, bool even_if_saved)
+{
+    struct lookup_entry *entry = id ? lookup_counts_find(&fs->inodes, id) : NULL;
+    if (!entry || !entry->has_owner || !(even_if_saved || entry->flags & LOOKUP_UNSAVED_OWNER))
+        return;
+    const struct journal_record record = {RECORD_KERNEL_OWNER, .flags = entry->owner.gid, .ino = ino_of_id(id),
+                                          .value = entry->owner.uid};
+    journal_append(fs->journal, record, (struct bytes){0});
+    if (!even_if_saved)
+        entry->flags &= ~LOOKUP_UNSAVED_OWNER;
+}
+
 static void record_inode(struct fs *fs, enum record_kind kind, uint64_t id, uint64_t lookups)
 {
     const struct lookup_entry *entry = lookup_counts_find(&fs->inodes, id);
@@ -39,6 +51,7 @@ static void record_inode(struct fs *fs, enum record_kind kind, uint64_t id, uint
                                           entry->flags & LOOKUP_DIRECTORY ? JOURNAL_EXPIRE_FIRST : JOURNAL_EXPIRE_LAST,
                                           .flags = flags_of(fs, entry, id), .ino = ino_of_id(id), .value = lookups};
     journal_append(fs->journal, record, bytes_make(&completer, entry->state.has_completed ? sizeof completer : 0));
+    record_owner(fs, id, kind == RECORD_INODE);
 }
 
 static void record_lookup(struct fs *fs, uint64_t ino)
@@ -124,7 +137,12 @@ static void record_success(struct fs *fs, const struct kernel_request *req, cons
     case FUSE_READDIRPLUS:
         record_listing(fs, req, count > 1 ? parts[1] : (struct iovec){0});
         break;
+    case FUSE_GETATTR:
+    case FUSE_STATX:
+        record_owner(fs, id_of_ino(req->ino), false);
+        break;
     case FUSE_SETATTR:
+        record_owner(fs, id_of_ino(req->ino), false);
         if (fs->setid_pending_id || lookup_counts_has_flag(&fs->inodes, id_of_ino(req->ino), LOOKUP_HIDDEN_SETID))
             record_inode(fs, RECORD_LOOKUP, id_of_ino(req->ino), 0);
         break;

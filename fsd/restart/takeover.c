@@ -27,8 +27,9 @@ static void inherit_inode(struct lookup_entry *entry, const struct journal_recor
     entry->flags = LOOKUP_INHERITED | LOOKUP_LONG_NAMES | (flags & RECORD_IS_DIRECTORY ? LOOKUP_DIRECTORY : 0) |
                    (flags & RECORD_HIDES_SETID ? LOOKUP_HIDDEN_SETID : 0) | LOOKUP_UNCONFIRMED_HOLD;
     entry->held = (flags & RECORD_IS_HELD) != 0;
+    if (!entry->has_owner)
+        entry->owner = (struct kernel_owner){KERNEL_OWNER_UNKNOWN, KERNEL_OWNER_UNKNOWN};
     entry->paged = entry->has_owner = 1;
-    entry->owner = (struct kernel_owner){KERNEL_OWNER_UNKNOWN, KERNEL_OWNER_UNKNOWN};
     entry->state = (struct inode_state){.completer = completer.thread,
                                         .completer_ticks = completer.ticks,
                                         .is_file = flags & RECORD_IS_FILE,
@@ -145,6 +146,10 @@ static int replay(void *user, const struct journal_record *record, bool is_old)
     case RECORD_LOOKUP:
     case RECORD_INODE:
         return replay_count(fs, record, id);
+    case RECORD_KERNEL_OWNER:
+        lookup_counts_record_owner(&fs->inodes, id, (struct kernel_owner){(uint32_t)record->value, record->flags},
+                                   true);
+        return 0;
     case RECORD_HOLD:
         return replay_hold(fs, id, record->value);
     case RECORD_RELEASE:

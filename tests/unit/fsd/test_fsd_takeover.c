@@ -265,6 +265,23 @@ static void read_of_inherited_file_fetches_its_size_first(void **state)
     assert_int_equal(store.requests[0].op, KV_OP_STAT);
 }
 
+static void owner_is_inherited_until_replies_differ(void **state)
+{
+    (void)state;
+    store.replies[0] = attr_of(ID, S_IFREG | 0644);
+    store.replies[0].attr.gid = 7;
+    request(FUSE_LOOKUP, ROOT_ID, "f", 2);
+    restart();
+    recorder_compact_step(&fs);
+    restart();
+    assert_int_equal(lookup_counts_owner(&fs.inodes, ID).gid, 7);
+    store.replies[0] = attr_of(ID, S_IFREG | 0644);
+    request(FUSE_GETATTR, ID, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in));
+    restart();
+    assert_int_equal(lookup_counts_owner(&fs.inodes, ID).uid, 0);
+    assert_int_equal(lookup_counts_owner(&fs.inodes, ID).gid, KERNEL_OWNER_UNKNOWN);
+}
+
 /* --- pending requests --- */
 
 static void pending_write_fails_without_a_request(void **state)
@@ -459,6 +476,7 @@ static void write_version_1(void)
     /* clang-format off */
     static const uint64_t log[] = {
         0x0000000500000203, 0xa8000, 3,                  /* inode 42, a held file with three lookups */
+        0x0000000600000008, 0xa8000, 5,                  /* its owner and group */
         0x0000000000000001, 0xa8000, 1,                  /* a FORGET */
         0x0000014200080102, 0xac000, 1, 77,              /* a lookup of directory 43, which thread 77 has listed */
         0x0000000000010005, 1, 42, 'f',                  /* a name */
@@ -502,6 +520,7 @@ static void version_1_is_restored(void **state)
     assert_true(fs.root.mode == (S_IFDIR | 0750) && fs.root.uid == 5 && fs.root.gid == 6);
     assert_int_equal(lookup_counts_get(&fs.inodes, ID), 2);
     assert_true(lookup_counts_is_held(&fs.inodes, ID));
+    assert_true(lookup_counts_owner(&fs.inodes, ID).uid == 5 && lookup_counts_owner(&fs.inodes, ID).gid == 6);
     assert_int_equal(inode_state_stale(attr_barrier_state(fs.barrier, ID)),
                      INODE_PERMS | INODE_SIZE | INODE_CONTENTS | INODE_REPLY);
     assert_true(attr_barrier_state(fs.barrier, OTHER_ID)->has_late_completer);
@@ -526,6 +545,7 @@ int main(void)
         TEST(journal_does_not_grow_with_the_age_of_the_mount),
         TEST(inherited_inode_is_released_unless_it_is_in_use_again),
         TEST(read_of_inherited_file_fetches_its_size_first),
+        TEST(owner_is_inherited_until_replies_differ),
         TEST(pending_write_fails_without_a_request),
         TEST(rename_before_the_first_lease_requests_the_changed_inodes),
         TEST(request_fails_after_three_faults),
