@@ -11,7 +11,7 @@ teardown() {
     cd / && teardown_kvfs
 }
 
-# mount_writeback [ARGUMENT...]: mounts KV_STORE at $M, and logs to $T/mount.log. Sets MOUNT_PID.
+# mount_writeback [ARGUMENT...]: mounts KV_STORE at $M, and logs to $T/mount.log. Sets MOUNT_PID and DAEMON_PID.
 mount_writeback() {
     M=$T/mnt
     KV_MOUNT_OPTIONS='' mount_kvfs "$KV_STORE" "$T/other"
@@ -19,6 +19,7 @@ mount_writeback() {
     TMPDIR=${RECOVERY_DIR:-$T} kvfs -f -o writeback "$@" "${RELAY:-$KV_STORE}" "$M" 2>"$T/mount.log" </dev/null 3>&- &
     MOUNT_PID=$!
     wait_until grep -qs '^cache.timeout: leased' "$M/.kvfs/stats"
+    DAEMON_PID=$(daemon_of "$M")
 }
 
 # mount_small_store [SETTING...]: starts a small store, and mounts it so that writes are buffered even if it is full.
@@ -39,7 +40,7 @@ round_trips() {
 }
 
 check() {
-    M=$M OTHER=$T/other SERVER_PID=$SERVER_PID MOUNT_PID=$(daemon_of "$M") \
+    M=$M OTHER=$T/other SERVER_PID=$SERVER_PID MOUNT_PID=$DAEMON_PID \
         timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/writeback.py" "$@" 3>&-
 }
 
