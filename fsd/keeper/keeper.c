@@ -23,7 +23,7 @@ enum {
     EXIT_MS = 200,    /* after which a dead daemon is taken to wait for a request */
     REPLY_MS = 2000,  /* added to the daemon's own timeout for a handover */
     BACKOFF_MS = 100, /* for each failed start after the first */
-    SPAWN_MS = 20,    /* limits the rate at which a daemon that keeps crashing is started */
+    SPAWN_MS = 20,    /* limits the rate at which a daemon that keeps being killed is started */
 };
 
 struct keeper {
@@ -113,7 +113,10 @@ static void on_daemon_end(struct keeper *keeper, struct keeper_peer *daemon)
         policy->is_ending |= !policy->is_outside;
         return;
     }
-    slots_recover(&mount->journal, &mount->conn, atomic_exchange(&mount->journal.header->has_faulted, 0));
+    bool has_faulted = atomic_exchange(&mount->journal.header->has_faulted, 0);
+    if (has_faulted)
+        keeper_policy_on_fault(policy, clock_now_ms());
+    slots_recover(&mount->journal, &mount->conn, has_faulted);
     journal_expire(&mount->journal, &mount->conn, NULL, NULL);
     policy->is_ending |= journal_is_broken(&mount->journal) || !keeper_mount_is_connected(mount);
 }
@@ -186,6 +189,8 @@ static void on_message(struct keeper *keeper, struct keeper_peer *peer, struct k
         set_state(peer, PEER_QUEUED, 0);
         if (!keeper_mount_is_connected(&keeper->mount))
             close_peer(peer);
+        else
+            notify(peer, KEEPER_ACCEPT, NULL);
     } else if (type == KEEPER_ACCEPT && peer->state == PEER_CHECKING) {
         struct keeper_peer *daemon = find(keeper, PEER_SERVING);
         peer->needs_exit = message->header.flags & KEEPER_NEEDS_EXIT;

@@ -3,7 +3,7 @@
  *   first daemon   HELLO ->  <- OFFER (empty)                        MOUNTED ->  READY ->  ...  END ->
  *   successor      HELLO ->  <- OFFER  ACCEPT ->                     <- START    READY ->  ...
  *   its predecessor                               <- HAND_OVER, exits
- *   kvfs --restart RESTART ->                                                    <- READY
+ *   kvfs --restart RESTART ->  <- ACCEPT                                         <- READY
  *
  * A keeper outlives upgrades, so the numbers and the layout are fixed. Unknown types, flags and fields are ignored.
  */

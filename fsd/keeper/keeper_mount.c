@@ -79,14 +79,17 @@ void keeper_mount_end(struct keeper_mount *mount, bool unmounts)
 {
     char path[PATH_MAX];
     uint32_t flags = mount->offer.header.flags;
-    unmounts = unmounts && mount->offer.fd_count && !(flags & KEEPER_PASSED);
+    bool is_connected = keeper_mount_is_connected(mount); /* otherwise another mount may have the device number */
+    const char *mountpoint = keeper_message_field(&mount->offer, "mountpoint");
+    unmounts = unmounts && is_connected && !(flags & KEEPER_PASSED);
     if (mount->offer.fd_count) {
         kernel_notify_epoch(&mount->conn);
         keeper_mount_fail_requests(mount, true); /* the program that has passed a device may keep it open */
     }
     keeper_mount_close(mount);
-    snprintf(path, sizeof path, "%s", keeper_message_field(&mount->offer, "mountpoint"));
+    snprintf(path, sizeof path, "%s", mountpoint);
     if ((unmounts || flags & KEEPER_AUTO_UNMOUNT) &&
-        mountinfo_current_path(keeper_message_field(&mount->offer, "device"), path, sizeof path))
+        mountinfo_current_path(keeper_message_field(&mount->offer, "device"), path, sizeof path) &&
+        (is_connected || strcmp(path, mountpoint) == 0))
         mountpoint_detach_dead(path);
 }

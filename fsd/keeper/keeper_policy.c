@@ -10,6 +10,18 @@ struct keeper_peer *keeper_policy_find(struct keeper_policy *policy, unsigned st
     return NULL;
 }
 
+/* The delay stays well below the default lease duration, so that the mount keeps its locks. */
+void keeper_policy_on_fault(struct keeper_policy *policy, int64_t now_ms)
+{
+    enum { DELAY_STEP_MS = 100, DELAY_MAX_MS = 2000, STABLE_MS = 10000 };
+    if (!policy->last_fault_ms || now_ms - policy->last_fault_ms > STABLE_MS)
+        policy->fault_delay_ms = 0;
+    else if (policy->fault_delay_ms < DELAY_MAX_MS)
+        policy->fault_delay_ms += DELAY_STEP_MS;
+    policy->last_fault_ms = now_ms;
+    policy->next_start_ms = now_ms + policy->fault_delay_ms;
+}
+
 enum keeper_action keeper_policy_next(struct keeper_policy *policy, int64_t now_ms, struct keeper_peer **ret_peer)
 {
     bool is_stuck = false, has_new_child = false;

@@ -45,6 +45,7 @@ struct keeper_policy {
     bool is_outside; /* kvfs --keeper, which starts no daemons */
     bool has_mount;
     bool is_ending; /* no further daemon may start */
+    int64_t last_fault_ms, fault_delay_ms;
     unsigned failed_starts;
     int64_t next_start_ms;
 };
@@ -63,6 +64,9 @@ enum keeper_action {
 struct keeper_peer *keeper_policy_find(struct keeper_policy *policy, unsigned states);
 
 enum keeper_action keeper_policy_next(struct keeper_policy *policy, int64_t now_ms, struct keeper_peer **ret_peer);
+
+/* Call this after a crash. Delays the next start if crashes follow each other closely. */
+void keeper_policy_on_fault(struct keeper_policy *policy, int64_t now_ms);
 
 /* Returns the earliest deadline after now_ms, or INT64_MAX. */
 int64_t keeper_policy_deadline_ms(const struct keeper_policy *policy, int64_t now_ms);

@@ -11,6 +11,7 @@
 #include <libgen.h>
 #include <limits.h>
 #include <mntent.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,6 +19,8 @@
 #include <unistd.h>
 
 #define ABSTRACT_PREFIX "@kvfs-keeper/%s/"
+
+enum { ACCEPT_MS = 10000 };
 
 static int open_socket(const char *name, bool is_abstract, bool listens)
 {
@@ -38,11 +41,30 @@ static int open_socket(const char *name, bool is_abstract, bool listens)
     return rc < 0 ? rc : fd;
 }
 
+static unsigned read_number(const char *path, int position, unsigned fallback)
+{
+    unsigned number = fallback;
+    FILE *file = fopen(path, "re");
+    for (int i = 0; file && i <= position; i++)
+        if (fscanf(file, "%u", &number) != 1)
+            number = fallback;
+    if (file)
+        fclose(file);
+    return number;
+}
+
+/* A user namespace shows all users that it does not map as the overflow uid. */
+static bool is_ambiguous(uid_t uid)
+{
+    return uid == read_number("/proc/sys/kernel/overflowuid", 0, 65534) && access("/proc/self/uid_map", F_OK) == 0 &&
+           read_number("/proc/self/uid_map", 2, 0) != UINT32_MAX;
+}
+
 static bool is_trusted(int fd, uid_t owner)
 {
     struct ucred peer;
     return getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}) == 0 &&
-           (peer.uid == 0 || peer.uid == geteuid() || peer.uid == owner);
+           (peer.uid == 0 || peer.uid == geteuid() || peer.uid == owner) && !is_ambiguous(peer.uid);
 }
 
 static int connect_trusted(const char *name, bool is_abstract, uid_t owner)
@@ -112,8 +134,12 @@ static int request_restart(const char *name, uid_t owner, struct errmsg *errmsg)
     if (fd < 0)
         return -ESRCH;
     keeper_message_send_text(fd, KEEPER_RESTART, NULL);
-    int rc = keeper_message_receive(fd, &reply);
+    int rc = poll(&(struct pollfd){fd, POLLIN, 0}, 1, ACCEPT_MS) ? keeper_message_receive(fd, &reply) : -ETIMEDOUT;
+    if (rc == 0 && reply.header.type == KEEPER_ACCEPT) /* the keeper has timeouts for the further steps */
+        rc = keeper_message_receive(fd, &reply);
     close(fd);
+    if (rc == -ETIMEDOUT)
+        return errmsg_set(errmsg, rc, "the keeper does not respond; if it is stopped, send it SIGCONT");
     if (rc < 0)
         return -ESRCH;
     return reply.header.type == KEEPER_READY ? 0 : errmsg_set(errmsg, -EIO, "%s", reply.text);

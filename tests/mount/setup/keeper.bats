@@ -19,7 +19,7 @@ setup() {
 teardown() {
     exec 5<&-
     [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
-    [ ! -d "$T/bound" ] || umount -cfl "$T/bound"
+    if is_mounted "$T/bound"; then umount -cfl "$T/bound"; fi
     teardown_kvfs
 }
 
@@ -327,6 +327,25 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     exits 1 'only its own user and root' "${as_nobody[@]}" kvfs -f "$M" -o "keeper=$T/k.sock"
     mount_kvfs "$KV_STORE" "$T/second"
     exits 1 'only its own user and root' "${as_nobody[@]}" kvfs --restart "$T/second"
+}
+
+@test "a keeper in a user namespace rejects unmapped users" {
+    unshare --user true || skip "cannot create a user namespace"
+    install_script 'exec unshare --user "$KV_BIN/kvfs" "$@"'
+    start_keeper
+    exits 1 'only its own user and root' kvfs -f "$M" -o "keeper=$T/k.sock"
+    kill "$KEEPER"
+    ends_with 0 "$KEEPER"
+}
+
+@test "--restart fails if the keeper is stopped" {
+    is_long
+    start_mount
+    kvfs --restart "$M"
+    kill -STOP "$PID"
+    exits 1 'keeper does not respond' kvfs --restart "$M"
+    kill -CONT "$PID"
+    is value cat "$M/file"
 }
 
 has_blocked_thread() { grep -qs 'fuse\|request_wait' "/proc/$DAEMON"/task/*/wchan; }
