@@ -36,12 +36,12 @@ void keeper_message_send_text(int socket, enum keeper_message_type type, const c
 
 int keeper_message_receive(int socket, struct keeper_message *ret_message)
 {
+    ret_message->fd_count = 0;
     union control control;
-    struct iovec data = {ret_message, sizeof ret_message->header + KEEPER_TEXT_BYTES - 1};
+    struct iovec data = {.iov_base = ret_message, .iov_len = sizeof ret_message->header + KEEPER_TEXT_BYTES - 1};
     struct msghdr packet = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
     ssize_t len;
-    ret_message->fd_count = 0;
     /* If the peer has closed with unread messages, ECONNRESET occurs once, before the peer's last messages. */
     while ((len = recvmsg(socket, &packet, MSG_CMSG_CLOEXEC)) < 0)
         if (errno != EINTR && errno != ECONNRESET)

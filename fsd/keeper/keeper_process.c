@@ -95,11 +95,12 @@ void keeper_process_exec(const struct keeper_process *process, int fd, bool fall
     size_t count = 0;
     while (process->argv[count])
         count++;
-    char flag[32], **argv = alloca((count + 2) * sizeof *argv);
+    char flag[32], **argv = calloc(count + 2, sizeof *argv);
+    if (!argv)
+        _exit(1);
     snprintf(flag, sizeof flag, KEEPER_SUCCESSOR_FLAG "%d", fd);
     memcpy(argv, process->argv, count * sizeof *argv);
     argv[count] = flag;
-    argv[count + 1] = NULL;
     fcntl(fd, F_SETFD, 0);
     if (falls_back)
         fexecve(process->executable, argv, environ);
