@@ -11,7 +11,8 @@
 #include "kvcore/base/errmsg.h"
 
 /* Makes this process a keeper, and returns in the first daemon with its socket, or fails with -errno. The keeper closes
- * `passed_fd` unless it is 0, and calls daemonize_ready. Call this before creating a loop or threads. */
+ * `passed_fd` unless it is 0, and calls daemonize_ready. Call this before creating a loop or threads, and before
+ * changing the working directory. */
 int keeper_fork(char **argv, int passed_fd, struct daemonize_state *daemonize);
 
 /* Runs `kvfs --keeper` until the mount ends or a signal arrives. */

@@ -17,10 +17,26 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* Resolves only the leading "../", because the working directory may be removed later, or be the mount point. */
+static bool make_absolute(const char *path, char ret_path[PATH_MAX])
+{
+    char parents[PATH_MAX];
+    const char *rest = path;
+    while (strncmp(rest, "../", 3) == 0 || strncmp(rest, "./", 2) == 0)
+        rest = strchr(rest, '/') + 1;
+    snprintf(parents, sizeof parents, "%.*s", (int)(rest - path), path);
+    char *base = strstr(parents, "..") ? realpath(parents, NULL) : get_current_dir_name();
+    bool fits = base && snprintf(ret_path, PATH_MAX, "%s/%s", base, rest) < PATH_MAX;
+    free(base);
+    return fits;
+}
+
 /* Prefers the path by which kvfs was started, because an upgrade may repoint a symlink in it. */
 static void find_program(char ret_path[PATH_MAX])
 {
     const char *given = (const char *)getauxval(AT_EXECFN);
+    if (given && given[0] != '/' && make_absolute(given, ret_path))
+        return;
     if (given && given[0] == '/' && strncmp(given, "/proc/", 6) != 0 && strncmp(given, "/dev/fd/", 8) != 0)
         snprintf(ret_path, PATH_MAX, "%s", given);
     else if (!realpath("/proc/self/exe", ret_path))
@@ -49,6 +65,8 @@ void keeper_process_init(struct keeper_process *process, char **argv)
     process->argv = argv;
     process->executable = open("/proc/self/exe", O_PATH | O_CLOEXEC);
     find_program(process->path);
+    if (chdir("/") != 0)
+        log_warning("the keeper cannot change directory to /: %s", strerror(errno));
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, sockets) == 0 && pipe2(ends, O_CLOEXEC) == 0)
         guard = fork();
     if (guard == 0)
