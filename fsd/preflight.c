@@ -77,6 +77,20 @@ static void warn_of_unknown_mountpoint(const struct options *options)
                     options->passed_fd);
 }
 
+/* The checks of the mount point wait for such a mount. */
+static void warn_of_unresponsive_mount(const char *path)
+{
+    char given[PATH_MAX], real[PATH_MAX], device[32];
+    snprintf(given, sizeof given, "%s", path);
+    for (size_t len = strlen(given); len > 1 && given[len - 1] == '/'; len--)
+        given[len - 1] = '\0'; /* realpath(3) would wait for the daemon */
+    if (realpath(given, real) && mountinfo_current_device(real, device, sizeof device) &&
+        mountpoint_probe(real) == -ETIMEDOUT)
+        log_warning("%s: waiting for the existing mount, which does not respond; if kvfs --keeper holds it, mount with "
+                    "-o keeper=SOCKET",
+                    real);
+}
+
 static int check_mountpoint(struct options *options, struct errmsg *errmsg)
 {
     char *path = options->mountpoint;
@@ -84,6 +98,7 @@ static int check_mountpoint(struct options *options, struct errmsg *errmsg)
         int rc = passed_device_accept(options->passed_fd, errmsg);
         return rc < 0 ? rc : passed_device_locate(options->passed_fd, path, sizeof options->mountpoint, errmsg);
     }
+    warn_of_unresponsive_mount(path);
     if (!options->fake && mountpoint_detach_dead(path))
         log_warning("%s: unmounted a dead kvfs mount; restart the programs that still use it", path);
     return mountpoint_check(path, options->nonempty, path, sizeof options->mountpoint, errmsg);

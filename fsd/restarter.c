@@ -72,12 +72,14 @@ bool restarter_on_signal(struct restarter *restarter, int number)
 static int locate_mount(const struct keeper_message *offer, struct options *options, struct errmsg *errmsg)
 {
     char device[32], *path = options->mountpoint;
+    const char *origin = keeper_message_field(offer, "mountpoint");
     if (passed_device_locate(offer->fds[0], path, sizeof options->mountpoint, errmsg) == 0 &&
         (!path[0] || (mountinfo_current_fuse_device(path, device, sizeof device) &&
                       strcmp(device, keeper_message_field(offer, "device")) == 0)))
         return 0;
-    return errmsg_set(errmsg, -EINVAL, "the keeper holds a mount that is not at %s; give each mount its own keeper",
-                      path);
+    return errmsg_set(errmsg, -EINVAL,
+                      "the keeper holds a mount that was made at %s and is not at %s; give each mount its own keeper",
+                      origin[0] ? origin : "an unknown path", path);
 }
 
 void restarter_identify_datadir(struct restarter *restarter)

@@ -38,6 +38,7 @@ void unapplied_warn(const struct options *options)
         const char *reason = options_find_reason(options, row->warning);
         bool is_in_effect =
             row->type == OPTION_IGNORED && row->value && strtoull(strchr(given->text, '=') + 1, NULL, 10) == row->value;
+        is_in_effect |= row->type == OPTION_TIMEO && options->keeper[0];
         if (reason && !given->is_skipped && !is_in_effect)
             warn(given->text, reason);
     }

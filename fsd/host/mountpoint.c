@@ -6,6 +6,7 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <poll.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -60,6 +61,32 @@ static bool is_alive(const char *path)
 {
     struct statvfs info;
     return statvfs(path, &info) == 0 || (errno != ENOTCONN && errno != ECONNABORTED);
+}
+
+/* Uses a child process, because no signal ends a call that a hung daemon has already received. */
+int mountpoint_probe(const char *path)
+{
+    enum { TIMEOUT_MS = 1000 };
+    int ends[2], status = 0;
+    if (pipe2(ends, O_CLOEXEC) < 0)
+        return 0;
+    pid_t child = fork();
+    if (child == 0) {
+        close(STDOUT_FILENO);
+        close(STDERR_FILENO);
+        _exit(!is_alive(path));
+    }
+    close(ends[1]);
+    bool has_exited = poll(&(struct pollfd){.fd = ends[0]}, 1, TIMEOUT_MS) > 0;
+    close(ends[0]);
+    if (child < 0)
+        return 0;
+    if (!has_exited) {
+        kill(child, SIGKILL);
+        return -ETIMEDOUT;
+    }
+    waitpid(child, &status, 0);
+    return status ? -ENOTCONN : 0;
 }
 
 /* Returns whether `link` leads to a kvfs that is mounted at `real`, and not to a file system that covers it. */

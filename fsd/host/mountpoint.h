@@ -25,4 +25,7 @@ bool mountpoint_denies_write(const char *path);
 /* Sets the readahead of the mount with this device number. The default is 128 KiB, and only root can change it. */
 void mountpoint_set_readahead(const char *device, unsigned kib);
 
+/* Returns -ENOTCONN for a dead mount, -ETIMEDOUT if the mount does not reply within a second, and otherwise 0. */
+int mountpoint_probe(const char *path);
+
 #endif

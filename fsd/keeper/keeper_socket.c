@@ -1,6 +1,7 @@
 #include "fsd/keeper/keeper_socket.h"
 
 #include "fsd/host/mountinfo.h"
+#include "fsd/host/mountpoint.h"
 #include "fsd/keeper/keeper_message.h"
 #include "kvcore/net/endpoint.h"
 #include "kvcore/os/random.h"
@@ -156,9 +157,7 @@ int keeper_socket_restart(const char *mountpoint, struct errmsg *errmsg)
     if (!mountinfo_current_fuse_device(path, device, sizeof device))
         return errmsg_set(errmsg, -EINVAL, "no kvfs is mounted there");
     snprintf(prefix, sizeof prefix, ABSTRACT_PREFIX, device);
-    int rc = errmsg_set(errmsg, -ESRCH,
-                        "the mount has no keeper in this network namespace. With -o keeper, start a second daemon; a "
-                        "mount that is dead, of Redis or of an earlier release must be mounted again");
+    int rc = -ESRCH;
     FILE *sockets = fopen("/proc/net/unix", "re");
     while (rc == -ESRCH && sockets && fgets(line, sizeof line, sockets)) {
         line[strcspn(line, "\n")] = '\0';
@@ -167,5 +166,11 @@ int keeper_socket_restart(const char *mountpoint, struct errmsg *errmsg)
     }
     if (sockets)
         fclose(sockets);
-    return rc;
+    if (rc != -ESRCH)
+        return rc;
+    if (mountpoint_probe(path) == -ENOTCONN)
+        return errmsg_set(errmsg, rc, "the mount is dead, and must be mounted again");
+    return errmsg_set(errmsg, rc,
+                      "if the mount has -o keeper, start a second daemon instead. Otherwise run --restart in the "
+                      "mount's network namespace; a mount of Redis or of an earlier release must be mounted again");
 }
