@@ -34,11 +34,44 @@ static const char *flag_text(const struct options *options, const struct field *
     return *(const bool *)((const char *)options + field->offset) ? "yes" : "";
 }
 
+enum { CONTEXTS_BYTES = 2048 };
+
+static void format_contexts(const struct options *options, char ret_text[CONTEXTS_BYTES])
+{
+    const struct buf *contexts = &options->selinux_options;
+    snprintf(ret_text, CONTEXTS_BYTES, "%.*s", (int)contexts->len, contexts->len ? contexts->data : "");
+}
+
+static void save_kernel_options(const struct options *options, struct keeper_message *message)
+{
+    char text[CONTEXTS_BYTES];
+    snprintf(text, sizeof text, "%lu", options->mount_flags);
+    keeper_message_add_field(message, "mount-flags", text);
+    format_contexts(options, text);
+    keeper_message_add_field(message, "contexts", text);
+    keeper_message_add_field(message, "allow_other", options->allow_other ? "yes" : "");
+}
+
+/* A successor does not call mount(2), so it cannot apply these options. Returns NULL if all are unchanged. */
+static const char *find_changed_kernel_option(const struct keeper_message *message, const struct options *options)
+{
+    char contexts[CONTEXTS_BYTES];
+    unsigned long changed = options->mount_flags ^ strtoul(keeper_message_field(message, "mount-flags"), NULL, 10);
+    for (const struct mount_option *row = option_table; row->syntax; row++)
+        if (row->type == OPTION_SET_FLAG && row->value & changed)
+            return row->syntax;
+    if (!options->passed_fd && options->allow_other == !keeper_message_field(message, "allow_other")[0])
+        return "allow_other";
+    format_contexts(options, contexts);
+    return strcmp(contexts, keeper_message_field(message, "contexts")) != 0 ? "context" : NULL;
+}
+
 void inherited_save(const struct options *options, const char *device, const char *pid_namespace,
                     struct keeper_message *message)
 {
     char time[24], ports[HTTP_LISTEN_MAX * sizeof " 65535"] = "";
     message->text_len = 0;
+    message->header.timeout_ms = options->timeo_ms;
     message->header.flags =
         (options->auto_unmount ? KEEPER_AUTO_UNMOUNT : 0) | (options->passed_fd ? KEEPER_PASSED : 0);
     for (const struct field *field = texts; field->name; field++)
@@ -48,6 +81,8 @@ void inherited_save(const struct options *options, const char *device, const cha
     for (unsigned i = 0; i < options->http.listen_count; i++)
         sprintf(ports + strlen(ports), " %u", (uint16_t)options->http.listen[i].port);
     snprintf(time, sizeof time, "%lld", (long long)options->at.time_ns);
+    save_kernel_options(options, message);
+    keeper_message_add_field(message, "soft", options->soft && options->store.kind != ADDRESS_DIRECTORY ? "yes" : "");
     keeper_message_add_field(message, "http-ports", ports);
     keeper_message_add_field(message, "at", time);
     keeper_message_add_field(message, "device", device);
@@ -81,6 +116,8 @@ int inherited_check(const struct keeper_message *message, const struct options *
             changed = field->name;
     if (strcmp(keeper_message_field(message, "user"), options->store.login.user) != 0)
         changed = "user";
+    if (!changed && options->keeper[0])
+        changed = find_changed_kernel_option(message, options);
     if (changed)
         return errmsg_set(errmsg, -EINVAL, "option %s differs from the running mount; unmount to change it", changed);
     /* The kernel reports callers by their ids in the first namespace, and attr_barrier.h must recognize its threads. */

@@ -16,7 +16,7 @@
 enum keeper_message_type {
     KEEPER_HELLO = 1, /* with a memfd that contains a robust mutex, which the loop's thread holds */
     KEEPER_OFFER,     /* a copy of MOUNTED, or empty if the daemon must mount */
-    KEEPER_MOUNTED,   /* with the device, the journal, and the fields of fsd/inherited.h */
+    KEEPER_MOUNTED,   /* with the device, the journal, timeo, and the fields of fsd/inherited.h */
     KEEPER_ACCEPT,    /* the successor can take over; with the timeout for the handover */
     KEEPER_HAND_OVER,
     KEEPER_CANCEL,  /* withdraws HAND_OVER */
