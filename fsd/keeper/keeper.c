@@ -33,7 +33,8 @@ struct keeper {
     struct daemonize_state daemonize;
     int listener, signals, timer;
     bool is_signalled;
-    pid_t status_pid; /* the daemon whose status of wait(2) becomes the keeper's */
+    bool is_unblocking; /* KEEPER_DO_UNBLOCK has occurred since a daemon last served */
+    pid_t status_pid;   /* the daemon whose status of wait(2) becomes the keeper's */
     int status;
     struct errmsg peer_error;    /* from the successor that is starting */
     struct errmsg restart_error; /* for the `kvfs --restart` in progress */
@@ -117,6 +118,8 @@ static void on_daemon_end(struct keeper *keeper, struct keeper_peer *daemon)
     if (has_faulted)
         keeper_policy_on_fault(policy, clock_now_ms());
     slots_recover(&mount->journal, &mount->conn, has_faulted);
+    if (policy->is_outside && !policy->unblock_ms)
+        policy->unblock_ms = clock_now_ms() + mount->offer.header.timeout_ms;
     journal_expire(&mount->journal, &mount->conn, NULL, NULL);
     policy->is_ending |= journal_is_broken(&mount->journal) || !keeper_mount_is_connected(mount);
 }
@@ -162,6 +165,8 @@ static void on_ready(struct keeper *keeper, struct keeper_peer *daemon, struct k
 {
     set_state(daemon, PEER_SERVING, 0);
     keeper->policy.failed_starts = 0;
+    keeper->policy.unblock_ms = 0;
+    keeper->is_unblocking = false;
     if (daemon->pid)
         keeper->status_pid = daemon->pid;
     if (daemon->is_child && message->fd_count)
@@ -211,6 +216,23 @@ static void on_message(struct keeper *keeper, struct keeper_peer *peer, struct k
     }
 }
 
+/* A child's connection ends shortly before its status is available. */
+static void on_disconnect(struct keeper *keeper, struct keeper_peer *peer)
+{
+    struct errmsg reason;
+    siginfo_t child = {0};
+    bool needs_status = peer->pid && peer->state != PEER_SERVING && keeper->policy.has_mount;
+    for (int waited_ms = 0; needs_status && !child.si_pid && waited_ms < EXIT_MS; waited_ms++) {
+        poll(NULL, 0, 1);
+        waitid(P_PID, (id_t)peer->pid, &child, WEXITED | WNOHANG | WNOWAIT);
+    }
+    errmsg_set(&reason, 0, "%s has exited",
+               peer->is_child && !keeper->policy.failed_starts ? keeper->process.path : "the program");
+    if (child.si_pid)
+        errmsg_append(&reason, " with %s %d", child.si_code == CLD_EXITED ? "status" : "signal", child.si_status);
+    drop_peer(keeper, peer, reason.text);
+}
+
 static void on_readable(struct keeper *keeper, struct keeper_peer *peer)
 {
     struct keeper_message message;
@@ -218,7 +240,7 @@ static void on_readable(struct keeper *keeper, struct keeper_peer *peer)
     while (peer->fd >= 0 && (rc = keeper_message_receive(peer->fd, &message)) != -EAGAIN) {
         if (rc < 0) {
             if (rc == -ECONNRESET || !(peer->state & PEER_DAEMON))
-                drop_peer(keeper, peer, "the new program has exited");
+                on_disconnect(keeper, peer);
             return;
         }
         on_message(keeper, peer, &message);
@@ -358,6 +380,16 @@ static void on_timeout(struct keeper *keeper, struct keeper_peer *peer)
                                                  : "the new program does not respond");
 }
 
+static void unblock_callers(struct keeper *keeper)
+{
+    if (!keeper->is_unblocking) {
+        log_warning("the mount has had no daemon for timeo seconds; calls can fail until one starts");
+        slots_recover(&keeper->mount.journal, &keeper->mount.conn, false); /* repeats discarded interrupts */
+    }
+    keeper->is_unblocking = true;
+    keeper_mount_unblock_callers(&keeper->mount);
+}
+
 /* Returns whether the mount has died, rather than being unmounted. */
 static bool run(struct keeper *keeper)
 {
@@ -371,6 +403,10 @@ static bool run(struct keeper *keeper)
             break;
         case KEEPER_DO_FAIL_REQUESTS:
             keeper_mount_fail_requests(&keeper->mount, policy->is_ending);
+            await_event(keeper, now_ms, POLLIN);
+            break;
+        case KEEPER_DO_UNBLOCK:
+            unblock_callers(keeper);
             await_event(keeper, now_ms, POLLIN);
             break;
         case KEEPER_DO_DROP:

@@ -25,6 +25,10 @@ int64_t keeper_mount_enforce_lease(struct keeper_mount *mount, int64_t now_ms);
 /* Fails the requests for which a thread of a dead daemon may be waiting. With `is_final`, fails all requests. */
 void keeper_mount_fail_requests(struct keeper_mount *mount, bool is_final);
 
+/* For a mount that has had no daemon for timeo. Completes closes and unlocks, and fails interrupted requests, or all
+ * requests of a soft mount. Not even SIGKILL ends the wait for a FLUSH, or for a request that has been read. */
+void keeper_mount_unblock_callers(struct keeper_mount *mount);
+
 /* Drops the cached names and closes the mount. Then unmounts it if it has auto_unmount, or if `unmounts` is set and
  * kvfs has mounted it. Accepts a closed mount. */
 void keeper_mount_end(struct keeper_mount *mount, bool unmounts);

@@ -51,12 +51,17 @@ enum keeper_action keeper_policy_next(struct keeper_policy *policy, int64_t now_
         return KEEPER_DO_SPAWN;
     /* A container runtime starts the next daemon only after the last one has exited. */
     bool needs_exit = successor || policy->is_ending || (policy->is_outside && !(states & PEER_CHECKING));
-    return is_stuck && needs_exit && policy->has_mount ? KEEPER_DO_FAIL_REQUESTS : KEEPER_DO_WAIT;
+    if (is_stuck && needs_exit && policy->has_mount)
+        return KEEPER_DO_FAIL_REQUESTS;
+    bool is_overdue = policy->unblock_ms && policy->unblock_ms <= now_ms && !(states & PEER_CANDIDATE);
+    return is_overdue && policy->has_mount ? KEEPER_DO_UNBLOCK : KEEPER_DO_WAIT;
 }
 
 int64_t keeper_policy_deadline_ms(const struct keeper_policy *policy, int64_t now_ms)
 {
     int64_t first_ms = policy->next_start_ms > now_ms ? policy->next_start_ms : INT64_MAX;
+    if (policy->unblock_ms > now_ms && policy->unblock_ms < first_ms)
+        first_ms = policy->unblock_ms;
     for (const struct keeper_peer *peer = policy->peers; peer < policy->peers + KEEPER_PEERS_MAX; peer++)
         if (peer->deadline_ms > now_ms && peer->deadline_ms < first_ms)
             first_ms = peer->deadline_ms;

@@ -48,11 +48,13 @@ struct keeper_policy {
     int64_t last_fault_ms, fault_delay_ms;
     unsigned failed_starts;
     int64_t next_start_ms;
+    int64_t unblock_ms; /* for an outside keeper, timeo after the last daemon has stopped serving; otherwise 0 */
 };
 
 enum keeper_action {
     KEEPER_DO_WAIT,
     KEEPER_DO_FAIL_REQUESTS, /* and wait */
+    KEEPER_DO_UNBLOCK,       /* see keeper_mount_unblock_callers; then wait */
     KEEPER_DO_DROP,          /* the peer has timed out, or the mount ends */
     KEEPER_DO_OFFER,
     KEEPER_DO_START,

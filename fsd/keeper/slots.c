@@ -4,6 +4,7 @@
 
 #include <assert.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <sys/param.h>
 
 enum { CHUNK_SLOTS = JOURNAL_CHUNK_BYTES / SLOT_BYTES, INTERRUPT_BIT = 1 };
@@ -146,7 +147,7 @@ void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fa
         slots_accept(journal, journal->message);
     header->accepted_unique = unique;
     for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
-        if (!is_pending(conn, slot->message.unique))
+        if (slot->is_used != SLOT_REPLIED && !is_pending(conn, slot->message.unique))
             slots_free(journal, number);
         else if (is_fault && slot->faults < SLOT_FAULTS_MAX)
             slot->faults++;
@@ -172,6 +173,53 @@ unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn)
         count++;
     }
     return count;
+}
+
+static bool is_unlock(const struct slot *slot)
+{
+    struct fuse_lk_in lock;
+    uint32_t opcode = slot->message.opcode;
+    memcpy(&lock, slot->body, sizeof lock);
+    return opcode == FUSE_FLUSH || ((opcode == FUSE_SETLK || opcode == FUSE_SETLKW) && lock.lk.type == F_UNLCK);
+}
+
+bool slots_is_failed_lock(const struct slot *slot) { return slot->is_used == SLOT_REPLIED && !is_unlock(slot); }
+
+/* Frees an earlier slot with the same request, so that a program that retries cannot fill the journal. */
+static void mark_replied(struct journal *journal, struct slot *slot)
+{
+    size_t len = MIN(slot->message.len - sizeof slot->message, sizeof slot->body);
+    const struct slot *other;
+    for (uint32_t number = 0; (other = slots_next(journal, &number));)
+        if (other->is_used == SLOT_REPLIED && other->message.opcode == slot->message.opcode &&
+            other->message.nodeid == slot->message.nodeid && memcmp(other->body, slot->body, len) == 0)
+            slots_free(journal, number);
+    slot->is_used = SLOT_REPLIED;
+}
+
+/* A program would repeat a write after EINTR, although the last daemon may have executed it. */
+void slots_abort(struct journal *journal, struct kernel_conn *conn, uint32_t number, int error)
+{
+    struct slot *slot = slot_at(journal, number);
+    uint32_t opcode = slot->message.opcode;
+    if (opcode == FUSE_RELEASE || slot->is_used == SLOT_REPLIED || is_unlock(slot))
+        return;
+    kernel_conn_reject(conn, slot->message.unique, error == EINTR && kernel_dispatch_is_write(opcode) ? EIO : error);
+    if (slots_must_run(opcode))
+        mark_replied(journal, slot);
+    else
+        slots_free(journal, number);
+}
+
+void slots_complete_unlocks(struct journal *journal, struct kernel_conn *conn, int flush_error)
+{
+    struct slot *slot;
+    for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
+        if (slot->is_used == SLOT_REPLIED || !is_unlock(slot))
+            continue;
+        mark_replied(journal, slot);
+        kernel_conn_reject(conn, slot->message.unique, slot->message.opcode == FUSE_FLUSH ? flush_error : 0);
+    }
 }
 
 void slots_fail_all(struct journal *journal, struct kernel_conn *conn, int error)

@@ -10,11 +10,11 @@
 
 #include "fsd/keeper/journal.h"
 
-enum { SLOT_BYTES = 512, SLOT_FAULTS_MAX = 3 };
+enum { SLOT_BYTES = 512, SLOT_FAULTS_MAX = 3, SLOT_REPLIED = 2 };
 
 struct slot {
-    _Atomic uint16_t is_used;
-    uint16_t faults; /* how many daemons have crashed while the request was pending */
+    _Atomic uint16_t is_used; /* SLOT_REPLIED if the keeper has replied, but a daemon must still release locks */
+    uint16_t faults;          /* how many daemons have crashed while the request was pending */
     uint32_t next_free;
     struct fuse_in_header message;
     char body[SLOT_BYTES - 8 - sizeof(struct fuse_in_header)]; /* truncated, with a null byte; none for a WRITE */
@@ -30,7 +30,7 @@ void slots_load(struct journal *journal);
 /* Advances *number, which starts at 0, to the next slot in use. Returns NULL after the last. */
 struct slot *slots_next(const struct journal *journal, uint32_t *number);
 
-/* Call this when the daemon's loop has ended. Afterwards the slots hold exactly the requests without a reply, and the
+/* Call this when the daemon's loop has ended. Afterwards the slots hold exactly the unfinished requests, and the
  * kernel repeats their interrupts. `is_fault` means that a request may have caused the end. May be repeated. */
 void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fault);
 /* Returns whether failing such a request could leave a lock or a handle behind. */
@@ -38,6 +38,12 @@ bool slots_must_run(uint32_t opcode);
 /* Fails the requests for which a thread of a dead daemon may be waiting, and returns their number. Locks, FLUSH and
  * RELEASE stay. Call slots_recover first. */
 unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn);
+/* Fails a request that cannot wait for a daemon, unless it is a RELEASE or slots_complete_unlocks handles it. */
+void slots_abort(struct journal *journal, struct kernel_conn *conn, uint32_t number, int error);
+/* Returns whether slots_abort has failed this lock request, which the store may have granted. */
+bool slots_is_failed_lock(const struct slot *slot);
+/* Replies to each FLUSH and unlock, and keeps its slot so that the next daemon releases the locks. */
+void slots_complete_unlocks(struct journal *journal, struct kernel_conn *conn, int flush_error);
 /* Fails every request with the errno, when the mount ends. */
 void slots_fail_all(struct journal *journal, struct kernel_conn *conn, int error);
 

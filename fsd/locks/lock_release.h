@@ -73,6 +73,8 @@ void lock_release_save(struct lock_release *release);
 int lock_release_restore(struct lock_release *release, const struct journal_record *record);
 /* After a takeover, repeats the unlocks that had no reply, and ends the locks of closed files. */
 void lock_release_resume(struct lock_release *release);
+/* Makes lock_release_resume unlock the ranges that the owner is not known to hold. */
+void lock_release_inherit_owner(struct lock_release *release, uint64_t id, uint64_t owner, bool is_record);
 /* Returns the unlock of all POSIX locks that the owner has on the file. */
 struct kv_request lock_release_make_posix_unlock(uint64_t id, uint64_t owner);
 

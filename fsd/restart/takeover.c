@@ -244,6 +244,8 @@ static void drop_removed_name(struct fs *fs, const struct slot *slot)
 static bool may_repeat(const struct slot *slot)
 {
     uint32_t opcode = slot->message.opcode;
+    if (slots_is_failed_lock(slot))
+        return false;
     if (slot->faults >= SLOT_FAULTS_MAX && !slots_must_run(opcode)) {
         log_error("failing a %s request that was pending at %d crashes", kernel_dispatch_name(opcode), SLOT_FAULTS_MAX);
         return false;
@@ -301,6 +303,21 @@ static unsigned resume_requests(struct fs *fs)
     return failed;
 }
 
+static void resume_locks(struct fs *fs)
+{
+    const struct slot *slot;
+    struct fuse_lk_in lock;
+    for (uint32_t number = 0; (slot = slots_next(fs->journal, &number));) {
+        if (!slots_is_failed_lock(slot))
+            continue;
+        memcpy(&lock, slot->body, sizeof lock);
+        bool is_record = !(lock.lk_flags & FUSE_LK_FLOCK);
+        lock_release_inherit_owner(fs->lock_release, id_of_ino(slot->message.nodeid), is_record ? lock.owner : lock.fh,
+                                   is_record);
+    }
+    lock_release_resume(fs->lock_release);
+}
+
 unsigned takeover_resume(struct fs *fs)
 {
     struct journal_header *header = fs->journal->header;
@@ -317,7 +334,7 @@ unsigned takeover_resume(struct fs *fs)
     uv_update_time(fs->deadlines.timer.loop);
     fs->takeover_end_ms = clock_now_ms() + FS_GRACE_MS;
     if (fs->lock_release)
-        lock_release_resume(fs->lock_release);
+        resume_locks(fs);
     unsigned failed = resume_requests(fs);
     releases_send_soon(&fs->releases);
     recorder_poll(fs);

@@ -132,7 +132,7 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     rm "$PROGRAM"
     exits 1 'cannot execute.*old program keeps serving' kvfs --restart "$M"
     install_script 'exit 3'
-    exits 1 'has exited.*old program keeps serving' kvfs --restart "$M"
+    exits 1 'bin/kvfs has exited.*old program keeps serving' kvfs --restart "$M"
     [ "$(serving_pid)" = "$daemon" ]
     kill -KILL "$daemon"
     wait_until process_ended "$daemon"
@@ -297,8 +297,10 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     export KV_PASSWORD=a-long-secret-password
     start_outside
     exits 1 'another store' kvfs "$T/other" "$M" -o "keeper=$T/k.sock"
-    exits 1 'not at' kvfs "$T/bin" -o "keeper=$T/k.sock"
+    exits 1 'made at .*/mnt and is not at' kvfs "$T/bin" -o "keeper=$T/k.sock"
     exits 1 'option nolock differs' kvfs "$M" -o "keeper=$T/k.sock,nolock"
+    exits 1 'option ro differs' kvfs "$M" -o "keeper=$T/k.sock,ro"
+    exits 1 'option noexec differs' kvfs "$M" -o "keeper=$T/k.sock,noexec"
     KV_PASSWORD=wrong exits 1 'password' kvfs "$M" -o "keeper=$T/k.sock"
     exits 1 'start a second daemon' kvfs --restart "$M"
     [ "$(serving_pid)" = "$PID" ]
@@ -317,6 +319,111 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     start_outside
     exits 1 'another PID namespace' unshare --pid --fork kvfs -f "$M" -o "keeper=$T/k.sock"
     [ "$(serving_pid)" = "$PID" ]
+}
+
+@test "--restart follows a repointed symlink in a relative path" {
+    cd "$T"
+    mkdir new
+    ln -s bin current
+    PROGRAM=current/kvfs start_mount
+    PROGRAM=new/kvfs install_script ": >'$T/upgraded'; exec '$KV_BIN/kvfs' \"\$@\""
+    ln -sfn new current
+    kvfs --restart "$M"
+    [ -e upgraded ]
+    is / readlink "/proc/$PID/cwd"
+}
+
+@test "timeo causes no warning for an embedded store with an outside keeper" {
+    stop_server
+    KV_STORE=$T/data
+    start_outside -o timeo=30
+    fails grep 'not applied' "$T/kvfs.log"
+}
+
+has_lock_waiter() { kv info locks | grep '\bwaiting\W*1$'; }
+
+# start_locker FUNCTION: locks the file with that function of Python's fcntl, and waits for a signal.
+start_locker() {
+    python3 -c "import fcntl, signal, sys
+file = open(sys.argv[1], 'r+')
+fcntl.$1(file, fcntl.LOCK_EX)
+print('locked', flush=True)
+signal.pause()" "$M/file" >>"$T/$1" 3>&- &
+}
+
+@test "without a daemon, killed programs exit after timeo, and the next daemon releases their locks" {
+    is_long
+    start_keeper
+    wait_until test -S "$T/k.sock"
+    start_mount -o "keeper=$T/k.sock,timeo=1"
+    lockers=()
+    for function in flock lockf; do
+        start_locker $function
+        lockers+=($!)
+        wait_until test -s "$T/$function"
+        start_locker $function
+        lockers+=($!)
+        wait_until waits_for_mount $!
+    done
+    kill -KILL "$(serving_pid)"
+    ends_with 137 "$PID"
+    kill -KILL "${lockers[@]}"
+    for locker in "${lockers[@]}"; do wait_until all_threads_ended "$locker"; done
+    cat "$M/file" >"$T/read" 3>&- &
+    reader=$!
+    wait_until waits_for_mount $reader
+    start_mount -o "keeper=$T/k.sock"
+    ends_with 0 $reader
+    for function in flock lockf; do
+        start_locker $function
+        wait_until is 2 grep -c locked "$T/$function"
+        kill $!
+        ends_with 143 $!
+    done
+}
+
+@test "a lock that the server has granted to a dead daemon ends with the killed program" {
+    is_long
+    start_keeper
+    wait_until test -S "$T/k.sock"
+    start_mount -o "keeper=$T/k.sock,timeo=1"
+    mount_kvfs "$KV_STORE" "$T/second"
+    exec 5<"$T/second/file"
+    flock 5
+    start_locker flock
+    locker=$!
+    wait_until has_lock_waiter
+    kill -STOP "$PID"
+    wait_until is_stopped "$PID"
+    flock -u 5
+    kill -KILL "$PID" $locker
+    wait_until all_threads_ended $locker
+    start_mount -o "keeper=$T/k.sock"
+    wait_until flock -n 5
+}
+
+@test "without a daemon, calls to a soft mount fail after timeo" {
+    is_long
+    start_keeper
+    wait_until test -S "$T/k.sock"
+    start_mount -o "keeper=$T/k.sock,soft,timeo=2"
+    kill -KILL "$PID"
+    ends_with 137 "$PID"
+    exits 1 'timed out' timeout 30 stat -f "$M"
+    start_mount -o "keeper=$T/k.sock"
+    is value cat "$M/file"
+}
+
+@test "mounting again without the option keeper warns that it waits for a daemon" {
+    is_long
+    start_outside
+    kill "$PID"
+    ends_with 0 "$PID"
+    start_kvfs -f "$KV_STORE" "$M"
+    second=$PID
+    wait_until grep -q 'waiting for the existing mount' "$T/kvfs.log"
+    start_mount -o "keeper=$T/k.sock"
+    ends_with 1 "$second"
 }
 
 @test "keepers reject other users" {
