@@ -44,7 +44,7 @@ struct fiber *fiber_start(struct host *host, const char *name, void (*run)(void 
 struct fiber *fiber_self(void);
 const struct fiber *fiber_find(uint32_t tid);
 
-/* Kills the threads of the host's kvfs. Each ends when it leaves the kernel. A caller among them must call fiber_exit. */
+/* Kills the threads of the host's kvfs. Each ends when it leaves the kernel. A killed caller must call fiber_exit. */
 void fiber_kill_daemon(const struct host *host);
 /* Returns whether a killed thread of the host is still in the kernel. */
 bool fiber_has_killed(const struct host *host);

@@ -42,7 +42,7 @@ struct host *host_start_server(struct disk *disk);
 void host_crash_server(struct host *host, struct disk *disk, bool cuts_power);
 /* Returns when the mount is ready. With a `server` of NULL, the store is embedded. */
 struct host *host_start_mount(char name, struct host *server, bool is_privileged, bool buffers_writes);
-/* Kills the mount's daemon, and breaks its connections. If the caller is one of its threads, it must call fiber_exit. */
+/* Kills the mount's daemon, and breaks its connections. A killed caller must call fiber_exit. */
 void host_kill_daemon(struct host *host);
 void host_start_successor(struct host *host);
 /* Moves the next request into the buffer, as read(2) does. Returns false if there is none. */

@@ -1,7 +1,7 @@
 /* Kills and upgrades the daemons of simulated mounts.
  *
  * A fiber replaces the keeper's process and socket. It runs the real keeper's policy and steps on the real journal, and
- * each successor starts from main(). It enforces no lease, as if the keeper were always paused together with its daemon.
+ * each successor starts from main(). It enforces no lease, as if the keeper were always paused with its daemon.
  *
  * A step is a call of journal.on_step: there is one at each append, each change of a slot and each reply.
  */

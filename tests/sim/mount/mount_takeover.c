@@ -7,7 +7,14 @@
 #include "tests/sim/mount/mount_text.h"
 #include "tests/support/disk_sim.h"
 
-enum { PART_STEPS = 80, IDLE_US = 5000, PREEMPTION_US = 20000, LOCK_US_MAX = 20000000, RUN_US_MAX = 120000000 };
+enum {
+    PART_STEPS = 80,
+    IDLE_US = 5000,
+    PREEMPTION_US = 20000,
+    GRACE_US = 200000, /* until all clients have reconnected, and the server has deleted the unclaimed files */
+    LOCK_US_MAX = 20000000,
+    RUN_US_MAX = 120000000
+};
 
 /* Make a call on the mount that restarts, and return whether it has succeeded. A crash may fail only a CHANGE. */
 #define CALL(call)   (begin_call(#call), end_call(call, false))
@@ -26,8 +33,9 @@ static struct {
     struct observer call;
     struct vfs_file *locked, *cached, *unlinked, *removed;
     struct waiter local_waiter, remote_waiter;
-    bool has_late_write; /* see stall_lookup */
-    bool may_pin_files;  /* see check_removed_files */
+    bool has_late_write;       /* see stall_lookup */
+    void (*on_next_end)(void); /* runs once, while the mount has no daemon */
+    bool may_pin_files;        /* see check_removed_files */
 } sim;
 
 static void begin_call(const char *call)
@@ -163,6 +171,47 @@ static void repeat_message_id(void)
     CALL(vfs_close(file));
 }
 
+static void crash_server(void)
+{
+    sim.may_pin_files = true;
+    host_crash_server(sim.server, sim.disk, false);
+}
+
+/* The server crashes before it has queried the mounts whether the file is in use. */
+static void lose_inuse_query(void)
+{
+    set_key("d/lost", "o");
+    struct vfs_file *file = open_file("d/lost", O_RDONLY);
+    change_key("d/lost", (struct kv_request){.op = KV_OP_UNLINK});
+    set_key("d/final", "o"); /* replaces the cached reply, for which the server would reserve the file */
+    sim.on_next_end = crash_server;
+    restarts_kill(sim.mount);
+    restarts_finish();
+    fiber_sleep(GRACE_US);
+    if (!tree_find(sim.server->engine->store.state.tree, file->inode->attr.ino))
+        run_fail(VIOLATION_ESTALE, "the server has deleted an open file");
+    expect_cells(file, "o");
+    CALL(vfs_close(file));
+}
+
+static void change_without_daemon(void)
+{
+    set_key("d/absent", "nn");
+    if (vfs_peek_attrs(sim.cached->inode) & STATX_SIZE)
+        run_fail(VIOLATION_ATTRS, "a mount without a daemon shows an old size");
+}
+
+/* The attributes of a file that is not open outlast the cache lease, so only the keeper can end them. */
+static void outlast_lease(void)
+{
+    set_key("d/absent", "o");
+    sim.cached = open_file("d/absent", O_PATH);
+    sim.on_next_end = change_without_daemon;
+    restarts_kill(sim.mount);
+    restarts_finish();
+    CALL(vfs_close(sim.cached));
+}
+
 static void take_lock(void)
 {
     sim.locked = open_file("d/lock", O_RDONLY);
@@ -266,12 +315,13 @@ static void check_removed_files(void)
 
 static void run_script(void *user)
 {
+    static void (*const races[])(void) = {stall_lookup, lose_inuse_query, repeat_message_id, outlast_lease};
     static void (*const parts[])(void) = {take_lock,     fill_caches,          unlink_open_files,
                                           append,        replace_file,         read_remote_change,
                                           release_locks, close_unlinked_files, remove_unused_file};
     (void)user;
-    if (!mount_run.options.kill_step && run_one_in(2))
-        (run_one_in(2) ? stall_lookup : repeat_message_id)();
+    if (!mount_run.options.kill_step)
+        races[mount_run.options.seed / 2 % (sizeof races / sizeof *races)]();
     restarts_schedule(sim.mount, mount_run.options.kill_step, false);
     for (size_t i = 0; i < sizeof parts / sizeof *parts; i++) {
         if (!mount_run.options.kill_step)
@@ -292,10 +342,12 @@ static void run_script(void *user)
 
 static void on_daemon_end(void)
 {
-    bool crashes_server = run_one_in(4);
-    sim.may_pin_files |= crashes_server || mount_run.result->restarts > 1;
-    if (crashes_server)
-        host_crash_server(sim.server, sim.disk, false);
+    sim.may_pin_files |= mount_run.result->restarts > 1;
+    if (sim.on_next_end)
+        sim.on_next_end();
+    else if (run_one_in(4))
+        crash_server();
+    sim.on_next_end = NULL;
 }
 
 static void on_step(void) {}
