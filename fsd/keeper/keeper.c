@@ -120,7 +120,7 @@ static void on_daemon_end(struct keeper *keeper, struct keeper_peer *daemon)
     slots_recover(&mount->journal, &mount->conn, has_faulted);
     if (policy->is_outside && !policy->unblock_ms)
         policy->unblock_ms = clock_now_ms() + mount->offer.header.timeout_ms;
-    journal_expire(&mount->journal, &mount->conn, NULL, NULL);
+    keeper_mount_expire(mount);
     policy->is_ending |= journal_is_broken(&mount->journal) || !keeper_mount_is_connected(mount);
 }
 

@@ -17,6 +17,7 @@ enum {
     LEASE_DELAY_MS = 50,  /* lets the daemon act first */
     LEASE_CHECK_MS = 250, /* a change of the lease does not wake the keeper */
     READS_MAX = 1024,     /* a program may repeat its call indefinitely */
+    REPEATS_MAX = 4096,   /* the inodes that are expired again after the end of a daemon */
 };
 
 int keeper_mount_open(struct keeper_mount *mount, struct keeper_message *mounted, struct errmsg *errmsg)
@@ -50,6 +51,16 @@ static int64_t lease_end_ms(const struct keeper_mount *mount) { return mount->jo
 
 static bool is_renewed(void *user) { return lease_end_ms(user) > clock_now_ms(); }
 
+void keeper_mount_expire(struct keeper_mount *mount)
+{
+    mount->inherited_ms = lease_end_ms(mount);
+    journal_expire(&mount->journal, &mount->conn, NULL, NULL);
+}
+
+static bool count_repeat(void *count) { return ++*(unsigned *)count >= REPEATS_MAX; }
+
+/* After keeper_mount_expire, a second pass finds only replies that the kernel has applied late. That pass is limited,
+ * because it delays the successor, which also expires every inode. */
 int64_t keeper_mount_enforce_lease(struct keeper_mount *mount, int64_t now_ms)
 {
     int64_t end_ms = lease_end_ms(mount), next_ms = now_ms + LEASE_CHECK_MS;
@@ -57,7 +68,10 @@ int64_t keeper_mount_enforce_lease(struct keeper_mount *mount, int64_t now_ms)
         return next_ms;
     if (now_ms < end_ms + LEASE_DELAY_MS)
         return end_ms + LEASE_DELAY_MS;
-    journal_expire(&mount->journal, &mount->conn, is_renewed, mount);
+    if (end_ms == mount->inherited_ms)
+        journal_expire(&mount->journal, &mount->conn, count_repeat, &(unsigned){0});
+    else
+        journal_expire(&mount->journal, &mount->conn, is_renewed, mount);
     mount->expired_ms = end_ms;
     return next_ms;
 }

@@ -9,7 +9,8 @@ struct keeper_mount {
     struct keeper_message offer; /* has descriptors while the mount is open */
     struct journal journal;
     struct kernel_conn conn;
-    int64_t expired_ms; /* the last end of a lease that has been enforced */
+    int64_t expired_ms;   /* the last end of a lease that has been enforced */
+    int64_t inherited_ms; /* the end of the cache lease of the last daemon that has ended */
 };
 
 /* Takes the descriptors of a KEEPER_MOUNTED if it succeeds. */
@@ -32,5 +33,7 @@ void keeper_mount_unblock_callers(struct keeper_mount *mount);
 /* Drops the cached names and closes the mount. Then unmounts it if it has auto_unmount, or if `unmounts` is set and
  * kvfs has mounted it. Accepts a closed mount. */
 void keeper_mount_end(struct keeper_mount *mount, bool unmounts);
+/* Expires all attributes. Call this when a daemon has ended. */
+void keeper_mount_expire(struct keeper_mount *mount);
 
 #endif
