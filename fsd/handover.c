@@ -23,6 +23,15 @@ static bool has_busy_thread(struct store_events *events)
            notifier_is_busy(&events->notifier);
 }
 
+/* Returns true once the recovery file is on disk. The exit for an upgrade does not wait for the thread pool. */
+static bool sync_recovery_file(struct writeback *writeback)
+{
+    if (!writeback)
+        return true;
+    recovery_file_close(&writeback->recovery, writeback->timer.loop);
+    return !writeback->recovery.sync_count;
+}
+
 static void on_check(uv_timer_t *timer)
 {
     struct handover *handover = timer->data;
@@ -30,7 +39,8 @@ static void on_check(uv_timer_t *timer)
     uint64_t now_ms = uv_now(timer->loop);
     writeback_send_all(handover->events->fs);
     bool has_write = recorder_has_pending_write(handover->events->fs);
-    if (!has_write && !(handover->awaits_threads && has_busy_thread(handover->events))) {
+    if (!has_write && sync_recovery_file(handover->events->fs->writeback) &&
+        !(handover->awaits_threads && has_busy_thread(handover->events))) {
         handover->on_done(handover, true);
     } else if (now_ms >= handover->deadline_ms) {
         handover_cancel(handover);

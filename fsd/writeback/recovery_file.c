@@ -31,7 +31,8 @@ static int create_in(const char *directory, char ret_path[PATH_MAX])
 int recovery_file_create(char ret_path[PATH_MAX]) { return create_in(find_directory(), ret_path); }
 
 struct sync_job {
-    uv_work_t work; /* must be first */
+    uv_work_t work;             /* must be first */
+    struct recovery_file *file; /* may be NULL */
     char path[PATH_MAX];
 };
 
@@ -47,12 +48,15 @@ static void work_sync(uv_work_t *work)
 
 static void on_synced(uv_work_t *work, int status)
 {
+    struct recovery_file *file = ((struct sync_job *)work)->file;
     (void)status;
+    if (file)
+        file->sync_count--;
     free(work);
 }
 
 /* Takes a path, because jobs that wait for a slow disk could otherwise use up the descriptors. */
-void recovery_file_sync(uv_loop_t *loop, const char *path)
+static void start_sync(uv_loop_t *loop, const char *path, struct recovery_file *file)
 {
     struct sync_job *job = malloc(sizeof *job);
     if (!job) {
@@ -60,8 +64,13 @@ void recovery_file_sync(uv_loop_t *loop, const char *path)
         return;
     }
     snprintf(job->path, sizeof job->path, "%s", path);
+    job->file = file;
+    if (file)
+        file->sync_count++;
     CHECK(uv_queue_work(loop, &job->work, work_sync, on_synced) == 0);
 }
+
+void recovery_file_sync(uv_loop_t *loop, const char *path) { start_sync(loop, path, NULL); }
 
 /* Resolves one component at a time and stops at the mount point, because realpath(3) would enter the mount. A path that
  * is too long to check counts as being on the mount. */
@@ -108,7 +117,7 @@ static int create(struct recovery_file *file)
 static void close_descriptor(struct recovery_file *file)
 {
     close(file->fd);
-    *file = (struct recovery_file){.mountpoint = file->mountpoint};
+    *file = (struct recovery_file){.mountpoint = file->mountpoint, .sync_count = file->sync_count};
 }
 
 static void close_if_removed(struct recovery_file *file)
@@ -160,6 +169,6 @@ void recovery_file_close(struct recovery_file *file, uv_loop_t *loop)
 {
     if (!file->is_open)
         return;
-    recovery_file_sync(loop, file->path);
+    start_sync(loop, file->path, file);
     close_descriptor(file);
 }

@@ -15,6 +15,7 @@ enum { RECOVERY_FILE_FULL_BYTES = 1 << 30 };
 /* A zeroed struct is valid. A request creates a file if there is none, or if the operator has removed it. */
 struct recovery_file {
     const char *mountpoint; /* borrowed; NULL or empty if unknown */
+    unsigned sync_count;    /* the closed files that are still being synced */
     bool is_open;
     int fd;
     off_t size;
@@ -30,7 +31,7 @@ void recovery_file_sync(uv_loop_t *loop, const char *path);
 int recovery_file_append(struct recovery_file *file, uint32_t number, const struct kv_request *request);
 /* Returns whether the caller must stop buffering changes. A full file still accepts those that are already buffered. */
 bool recovery_file_is_full(struct recovery_file *file);
-/* Closes the file and starts syncing it, if there is one. */
+/* Closes the file and starts syncing it, if there is one. `file` must stay valid until the sync ends. */
 void recovery_file_close(struct recovery_file *file, uv_loop_t *loop);
 
 #endif
