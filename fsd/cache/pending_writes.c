@@ -1,5 +1,8 @@
 #include "fsd/cache/pending_writes.h"
 
+#include "fsd/cache/lookup_counts.h"
+#include "fsd/keeper/records.h"
+
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,8 +14,9 @@ struct pending_write {
     struct pending_write *next;
     const void *call; /* NULL once the drop is queued */
     uint64_t id, start, end;
-    size_t bytes;     /* of the allocation */
-    char *data;       /* follows is_filled */
+    size_t bytes; /* of the allocation */
+    char *data;   /* follows is_filled; NULL if lost in a crash */
+    bool is_saved;
     bool is_filled[]; /* for each page of the range */
 };
 
@@ -26,7 +30,7 @@ int pending_writes_add(struct pending_writes *writes, const void *call, uint64_t
         return -ENOMEM;
     *write = (struct pending_write){.call = call, .id = id, .start = offset, .end = offset + data.len, .bytes = bytes};
     memset(write->is_filled, 0, pages);
-    write->data = memcpy(write->is_filled + pages, data.data, data.len);
+    write->data = data.data ? memcpy(write->is_filled + pages, data.data, data.len) : NULL;
     while (*link)
         link = &(*link)->next;
     *link = write;
@@ -71,6 +75,8 @@ int pending_writes_apply(const struct pending_writes *writes, uint64_t id, uint6
             len = MIN(end - at, PAGE_BYTES - at % PAGE_BYTES);
             if (write->is_filled[at / PAGE_BYTES - write->start / PAGE_BYTES])
                 continue;
+            if (!write->data)
+                return -EIO;
             if (!copy->len && buf_append(copy, data->data, data->len) < 0)
                 return -ENOMEM;
             memcpy(copy->data + (at - offset), write->data + (at - write->start), len);
@@ -78,4 +84,22 @@ int pending_writes_apply(const struct pending_writes *writes, uint64_t id, uint6
         }
     }
     return 0;
+}
+
+void pending_writes_save(struct pending_writes *writes, struct journal *journal, bool even_if_saved)
+{
+    for (struct pending_write *write = writes->oldest; write; write = write->next) {
+        if (write->call || ((write->is_saved || !write->data) && !even_if_saved))
+            continue;
+        const struct journal_record record = {RECORD_STALE_RANGE, .flags = (uint32_t)(write->end - write->start),
+                                              .ino = ino_of_id(write->id), .value = write->start};
+        journal_append(journal, record, (struct bytes){0});
+        write->is_saved = writes->has_records = true;
+    }
+}
+
+void pending_writes_visit(const struct pending_writes *writes, void (*visit)(void *user, uint64_t id), void *user)
+{
+    for (const struct pending_write *write = writes->oldest; write; write = write->next)
+        visit(user, write->id);
 }

@@ -2,6 +2,7 @@
 
 #include "fsd/cache/quiet_time.h"
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
 #include "kvcore/client/client.h"
 
@@ -86,3 +87,12 @@ bool direct_io_on_written(const struct fs_call *call, uint64_t offset, uint64_t 
 }
 
 void direct_io_on_notified(struct direct_io *direct_io) { direct_io->waiting--; }
+
+void direct_io_on_dropped(struct fs *fs)
+{
+    struct pending_writes *writes = &fs->direct_io->pending;
+    if (writes->has_records)
+        records_append(fs->journal, RECORD_RANGES_DROPPED, 0, 0);
+    writes->has_records = false;
+    pending_writes_on_dropped(writes);
+}

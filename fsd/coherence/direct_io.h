@@ -59,5 +59,7 @@ int direct_io_begin_write(const struct fs_call *call, struct bytes data);
  * direct_io_on_notified, and only then reply to the write. */
 bool direct_io_on_written(const struct fs_call *call, uint64_t offset, uint64_t size);
 void direct_io_on_notified(struct direct_io *direct_io);
+/* Call this when the notifier has drained. */
+void direct_io_on_dropped(struct fs *fs);
 
 #endif

@@ -15,7 +15,7 @@ enum {
 
 struct timed_reply {
     pid_t thread;
-    bool is_unleased;
+    bool is_unleased, is_inherited;
     uint64_t dir;
     int64_t timeout_ms;
     uint64_t goal_ticks; /* the CPU time at which the thread has applied the reply; 0 before the first poll */
@@ -40,6 +40,8 @@ static void remove_reply(struct fs *fs, size_t index)
     *reply_at(fs, index) = *reply_at(fs, count_replies(fs) - 1);
     state->replies.len -= sizeof reply;
     state->end_ms = MAX(state->end_ms, end_ms);
+    if (reply.is_inherited && !unleased_names_can_verify(fs)) /* only an expiry ends an unknown timeout */
+        lookup_counts_set_flag(&fs->inodes, reply.dir, LOOKUP_LONG_NAMES);
     if (reply.is_unleased)
         unleased_names_on_late_timeout(fs, reply.dir, end_ms);
 }
@@ -63,6 +65,12 @@ double late_timeouts_record(const struct fs_call *call, uint64_t dir, double tim
     /* Not timeout_s, because another name in the same listing may have a longer one. */
     const struct timed_reply reply = {thread, .dir = dir, .timeout_ms = fs->lease.end_ms - clock_now_ms()};
     return buf_append(&state_of(fs)->replies, &reply, sizeof reply) == 0 ? timeout_s : 0;
+}
+
+int late_timeouts_inherit(struct fs *fs, int thread, uint64_t dir)
+{
+    const struct timed_reply reply = {thread, .is_unleased = true, .is_inherited = true, .dir = dir};
+    return buf_append(&state_of(fs)->replies, &reply, sizeof reply);
 }
 
 void late_timeouts_poll(struct fs *fs)

@@ -28,6 +28,8 @@ void late_timeouts_close(struct fs *fs);
 
 /* Call this before a reply gives a timeout to a name in `dir`. Returns `timeout_s` or 0. */
 double late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s);
+/* Records a reply of an earlier daemon, whose timeout is unknown. Returns -ENOMEM on failure. */
+int late_timeouts_inherit(struct fs *fs, int thread, uint64_t dir);
 /* Call this when a thread waits for a new request, and so has applied its earlier replies. */
 void late_timeouts_on_request(struct fs *fs, int thread);
 /* Removes the records of threads that have run. Call this at each renewal of the cache lease. */

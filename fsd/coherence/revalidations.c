@@ -338,3 +338,23 @@ int revalidations_restore(struct fs *fs, const struct journal_record *record)
     remove_thread(state, (pid_t)record->value);
     return add_reply(state, (struct lookup_reply){(pid_t)record->value, id});
 }
+
+static void inherit_timeout(void *user, uint64_t dir, struct bytes name)
+{
+    struct alias_scan *scan = user;
+    (void)name;
+    if (unleased_names_is_top_dir(scan->fs, dir) && !is_applied(&scan->reply))
+        scan->is_complete &= late_timeouts_inherit(scan->fs, scan->reply.thread, dir) == 0;
+}
+
+void revalidations_resume(struct fs *fs)
+{
+    const struct lookup_reply *replies = (const void *)state_of(fs)->replies.data;
+    struct alias_scan scan = {fs, .is_complete = true};
+    for (size_t i = 0; i < state_of(fs)->replies.len / sizeof *replies; i++) {
+        scan.reply = replies[i];
+        dentries_visit_aliases(&fs->dentries, scan.reply.id, inherit_timeout, &scan);
+    }
+    if (!scan.is_complete)
+        unleased_names_abort(fs, "memory has run out");
+}

@@ -43,6 +43,10 @@ enum record_kind {
     RECORD_FILE_ERRORS,                           /* 0; struct record_file_errors, if any */
     RECORD_HANDLE_ERRORS,                         /* the handle; struct record_handle_errors */
     RECORD_SESSION,                               /* the length of a client's record; its part at the offset `flags` */
+    RECORD_DEFERRAL,                              /* 0; the struct record_lock of an unlock that is not sent yet */
+    RECORD_DEFERRAL_END,                          /* likewise */
+    RECORD_STALE_RANGE,    /* the offset of a write in pending_writes.h; the flags are its size */
+    RECORD_RANGES_DROPPED, /* the kernel has dropped the pages of all those writes */
 };
 
 enum record_inode_flag {

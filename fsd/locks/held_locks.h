@@ -52,4 +52,7 @@ void held_locks_save(struct held_locks *held);
 /* Returns -EPROTO for a record of another module. */
 int held_locks_restore(struct held_locks *held, const struct journal_record *record);
 
+/* Returns whether the owner already holds the whole range in the requested mode. */
+bool held_locks_covers(struct held_locks *held, const struct kv_request *lock);
+
 #endif

@@ -26,6 +26,7 @@ struct lock_release {
     struct lock_calls lock_calls;
     struct lock_check check;
     struct buf deferred;           /* unlocks that wait for the notifier, as an array of struct kv_request */
+    struct buf delayed;            /* likewise, those that lock_mount.delay_unlock has accepted */
     LIST_HEAD(, sent_unlock) sent; /* unlocks in flight that have no caller */
     struct buf inherited;          /* those of an earlier daemon, as an array of struct unlock_target */
     bool closing;
@@ -68,7 +69,7 @@ bool lock_release_has_deferred(const struct lock_release *release, uint64_t id);
 /* Sends the deferred unlocks. Call this when the notifier has drained, before other requests resume. */
 void lock_release_on_notified(struct lock_release *release);
 
-/* Appends the locks and the unlocks in flight to the journal. */
+/* Appends the locks and the unfinished unlocks to the journal. */
 void lock_release_save(struct lock_release *release);
 int lock_release_restore(struct lock_release *release, const struct journal_record *record);
 /* After a takeover, repeats the unlocks that had no reply, and ends the locks of closed files. */

@@ -271,8 +271,9 @@ static void write_mapped(struct kernel_request *req, uint64_t ino, struct bytes 
                          struct kernel_file *file)
 {
     struct buf copy = {0};
-    if (pending_writes_apply(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, &data, &copy) < 0)
-        kernel_reply_error(req, ENOMEM);
+    int rc = pending_writes_apply(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, &data, &copy);
+    if (rc < 0)
+        kernel_reply_error(req, -rc);
     else
         write_data(req, ino, data.data, data.len, offset, file);
     buf_close(&copy);

@@ -73,6 +73,14 @@ static void accept_grant(struct fs_call *call, const struct kv_attr *attr)
         kernel_reply_error(call->req, 0);
 }
 
+/* A signal cannot undo a POSIX lock that the previous daemon has recorded, because the owner's earlier ranges are
+ * unknown. The request succeeds instead, as it would have without the restart. */
+static bool has_inherited_grant(const struct fs_call *call)
+{
+    return call->req->is_repeated && call->second.options & KV_OPT_OFFSET && !call->lock.is_superseded &&
+           held_locks_covers(&call->fs->lock_release->held, &call->second);
+}
+
 /* `attr` is NULL unless the file has been fetched since the grant. */
 static const struct kv_request *complete_lock(struct fs_call *call, int rc, const struct kv_attr *attr)
 {
@@ -87,6 +95,8 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
     } else if (rc == -EAGAIN && (lock_calls_is_conflict_outdated(&call->lock) ||
                                  lock_release_should_retry(release, call->req, request, &call->lock))) {
         return request;
+    } else if (rc == -EINTR && has_inherited_grant(call)) {
+        accept_grant(call, NULL);
     } else if (rc) {
         fail_lock(call, rc);
     } else if (lock_calls_check_grant(&call->lock, &release->held)) {

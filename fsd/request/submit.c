@@ -276,7 +276,7 @@ void fs_on_notified(struct fs *fs)
     static const struct kv_reply nothing = {0};
     struct fs_call *call = fs->calls.awaiting;
     fs->calls.awaiting = NULL;
-    pending_writes_on_dropped(&fs->direct_io->pending);
+    direct_io_on_dropped(fs);
     moved_dirs_on_notified(fs);
     while (call) {
         struct fs_call *next = call->next_awaiting;

@@ -154,6 +154,8 @@ static int send_reply(struct kernel_request *req, const struct iovec *parts, int
 {
     struct fs *fs = fs_of(req);
     const struct fuse_out_header *header = parts[0].iov_base;
+    if (req->opcode == FUSE_WRITE)
+        pending_writes_save(&fs->direct_io->pending, fs->journal, false);
     journal_begin(fs->journal, req->unique);
     if (!header->error)
         record_success(fs, req, parts, count);
@@ -204,6 +206,7 @@ static void save_snapshot(void *user)
     releases_save(&fs->releases);
     LIST_FOREACH(file, &fs->open_files.all, link)
         record_handle(fs, file);
+    pending_writes_save(&fs->direct_io->pending, fs->journal, true);
     open_files_save_owners(&fs->open_files);
     if (fs->lock_release)
         lock_release_save(fs->lock_release);
@@ -347,7 +350,7 @@ bool recorder_has_pending_write(const struct fs *fs)
         if (kernel_dispatch_is_write(req->opcode))
             return true;
     if (fs->direct_io->pending.oldest || (fs->lock_release && fs->lock_release->deferred.len))
-        return true; /* both wait for the notifier after their replies, and are not recorded */
+        return true; /* both wait for the notifier after their replies */
     return (fs->writeback && fs->buffer.changes->changes) ||
            (!fs->recalls && fs->notifier && fs->notifier->unsent_entries);
 }

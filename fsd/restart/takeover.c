@@ -1,5 +1,6 @@
 #include "fsd/restart/takeover.h"
 
+#include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/revalidations.h"
 #include "fsd/control/control_files.h"
 #include "fsd/fuse/kernel_dispatch.h"
@@ -178,6 +179,13 @@ static int replay(void *user, const struct journal_record *record, bool is_old)
     case RECORD_OWNER:
     case RECORD_OWNER_END:
         return open_files_restore_owner(&fs->open_files, record);
+    case RECORD_STALE_RANGE:
+        fs->direct_io->pending.has_records = true;
+        return pending_writes_add(&fs->direct_io->pending, NULL, id, record->value,
+                                  (struct bytes){.len = record->flags});
+    case RECORD_RANGES_DROPPED:
+        direct_io_on_dropped(fs);
+        return 0;
     case RECORD_SESSION:
         return 0;
     default:
@@ -318,9 +326,25 @@ static void resume_locks(struct fs *fs)
     lock_release_resume(fs->lock_release);
 }
 
+static void drop_pages(void *notifier, uint64_t id) { notifier_inode(notifier, id, true); }
+
+/* Inherited writes and deferred unlocks wait for notifications that the previous daemon has only queued. */
+static void repeat_drops(struct fs *fs)
+{
+    pending_writes_visit(&fs->direct_io->pending, drop_pages, fs->notifier);
+    if (!fs->lock_release)
+        return;
+    const struct kv_request *unlocks = (const void *)fs->lock_release->deferred.data;
+    for (size_t i = 0; i < fs->lock_release->deferred.len / sizeof *unlocks; i++)
+        drop_pages(fs->notifier, unlocks[i].inode.id);
+}
+
 unsigned takeover_resume(struct fs *fs)
 {
     struct journal_header *header = fs->journal->header;
+    if (fs->notifier)
+        repeat_drops(fs);
+    revalidations_resume(fs);
     if (fs->recalls) {
         recalls_expire_all(fs->recalls);
         recalls_await_expiry(fs->recalls); /* `hello` ends the leases of the previous daemon's replies */

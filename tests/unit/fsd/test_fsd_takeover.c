@@ -1,4 +1,6 @@
 /* Tests what a successor restores. A crash is a copy of the journal and of the mock kernel's state. */
+#include "fsd/handover.h"
+#include "fsd/keeper/keeper_mount.h"
 #include "fsd/keeper/records.h"
 #include "fsd/keeper/slots.h"
 #include "fsd/locks/lock_release.h"
@@ -19,7 +21,7 @@ static struct errmsg errmsg;
 static struct mock_kernel {
     uint64_t pending, lookups[2];
     uint32_t opcode;
-    size_t handles;
+    size_t handles, notifications;
     int error;
 } kernel, crashed_kernel;
 static int crashed_fd, steps_left;
@@ -27,6 +29,7 @@ static int crashed_fd, steps_left;
 static int on_kernel_message(struct kernel_conn *sender, const struct iovec *parts, int count)
 {
     const struct fuse_out_header *header = parts[0].iov_base;
+    kernel.notifications += !header->unique;
     if (!header->unique)
         return 0;
     if (header->unique & 1)
@@ -452,6 +455,141 @@ static void fsync_reports_a_lost_write_once_after_any_crash(void **state)
     crash_at_each_step(lose_buffered_write, sync_file, check_reported_once);
 }
 
+static int write_back(uint64_t offset)
+{
+    const struct {
+        struct fuse_write_in in;
+        char data[8];
+    } body = {{.fh = 1, .offset = offset, .size = 8, .write_flags = FUSE_WRITE_CACHE}, "old"};
+    request(FUSE_WRITE, ID, &body, sizeof body);
+    assert_int_equal(kernel.pending, 0);
+    return kernel.error;
+}
+
+static void write_back_fails_while_it_could_undo_a_write(void **state)
+{
+    (void)state;
+    open_file();
+    assert_int_equal(pending_writes_add(&fs.direct_io->pending, &fs, ID, 4096, bytes_of("data")), 0);
+    pending_writes_end(&fs.direct_io->pending, &fs, true);
+    assert_int_equal(write_back(0), 0); /* any reply to a write records the range */
+    restart();
+    recorder_compact_step(&fs);
+    restart();
+    assert_int_equal(write_back(4096), EIO);
+    assert_int_equal(write_back(0), 0);
+    fs_on_notified(&fs);
+    restart();
+    assert_int_equal(write_back(4096), 0);
+}
+
+static bool delay_unlock(void *user, const struct kv_request *unlock)
+{
+    (void)user, (void)unlock;
+    return true;
+}
+
+static void unsent_unlocks_survive_a_crash_and_are_sent_once(void **state)
+{
+    struct kv_request unlock = lock_release_make_posix_unlock(ID, OWNER);
+    (void)state;
+    lock_file();
+    unlock.length = 5;
+    lock_release_defer(&release, &unlock);
+    restart();
+    unlock.offset = 5;
+    release.mount.delay_unlock = delay_unlock;
+    lock_release_end_lock(&release, &unlock);
+    recorder_compact_step(&fs);
+    restart();
+    assert_int_equal(store.count, 0);
+    lock_release_on_notified(&release);
+    check_unlocked();
+    assert_true(store.requests[1].offset == 5 && store.requests[1].length == 5);
+    release.mount.delay_unlock = delay_unlock;
+    lock_release_end_lock(&release, &unlock);
+    lock_release_resume_unlock(&release, &unlock);
+    restart();
+    assert_false(lock_release_has_deferred(&release, ID));
+}
+
+static int interrupt_repeated_lock(struct fuse_file_lock lock)
+{
+    request(FUSE_SETLKW, ID, &(struct fuse_lk_in){.fh = 1, .owner = OWNER, .lk = lock}, sizeof(struct fuse_lk_in));
+    crash();
+    store.defer_replies = false;
+    assert_int_equal(restore(false), 0);
+    store.defer_replies = true;
+    takeover_resume(&fs);
+    store.defer_replies = false;
+    deliver(&(struct kv_reply){.error = -EINTR});
+    store.defer_replies = true;
+    return kernel.error;
+}
+
+static void interrupted_lock_succeeds_if_its_grant_is_inherited(void **state)
+{
+    (void)state;
+    lock_file();
+    assert_int_equal(interrupt_repeated_lock((struct fuse_file_lock){.end = 10, .type = F_WRLCK}), EINTR);
+    assert_int_equal(interrupt_repeated_lock((struct fuse_file_lock){.end = 9, .type = F_WRLCK}), 0);
+}
+
+static void check_synced(struct handover *handover, bool is_idle)
+{
+    handover_close(handover);
+    assert_true(is_idle && !writeback.recovery.is_open && !loop.active_reqs.count);
+}
+
+static void upgrade_waits_for_the_sync_of_the_recovery_file(void **state)
+{
+    static struct store_events events = {.fs = &fs};
+    static struct device device;
+    static struct handover handover = {.device = &device, .events = &events, .on_done = check_synced};
+    (void)state;
+    writeback.recovery = (struct recovery_file){.is_open = true, .fd = memfd_create("recovery", MFD_CLOEXEC)};
+    handover_init(&handover, &loop);
+    handover_begin(&handover, UINT32_MAX);
+    handover.switch_ms = UINT64_MAX; /* this device cannot pause */
+    uv_run(&loop, UV_RUN_DEFAULT);
+    assert_true(uv_is_closing((uv_handle_t *)&handover.timer));
+}
+
+/* --- expiry --- */
+
+static void stalled_revalidation_in_the_root_is_inherited(void **state)
+{
+    (void)state;
+    look_up(ID);
+    journal_append(&journal, (struct journal_record){RECORD_NAME, .ino = FUSE_ROOT_ID, .value = ID}, bytes_of("f"));
+    records_append(&journal, RECORD_REVALIDATION, ino_of_id(ID), (uint64_t)getpid());
+    restart();
+    assert_true(late_timeouts_has_stalled(&fs, ROOT_ID));
+    lookup_counts_clear_flag(&fs.inodes, ROOT_ID, LOOKUP_LONG_NAMES);
+    late_timeouts_on_request(&fs, getpid());
+    assert_false(late_timeouts_has_stalled(&fs, ROOT_ID));
+    assert_true(lookup_counts_has_flag(&fs.inodes, ROOT_ID, LOOKUP_LONG_NAMES));
+}
+
+static void keeper_expires_a_large_cache_once_for_each_lease(void **state)
+{
+    enum { INODES = 10000 };
+    static struct keeper_mount mount = {.conn.send = on_kernel_message};
+    (void)state;
+    for (uint64_t id = ID; id < ID + INODES; id++)
+        journal_append(&journal, (struct journal_record){RECORD_LOOKUP, JOURNAL_EXPIRE_LAST, .ino = ino_of_id(id)},
+                       bytes_of(""));
+    mount.journal = journal;
+    journal.header->lease_end_ms = 1;
+    keeper_mount_expire(&mount);
+    keeper_mount_enforce_lease(&mount, 1000);
+    assert_in_range(kernel.notifications, INODES, INODES * 3 / 2);
+    kernel.notifications = 0;
+    journal.header->lease_end_ms = 2;
+    keeper_mount_enforce_lease(&mount, 1000);
+    assert_int_equal(kernel.notifications, INODES + 1);
+}
+
 /* --- the format --- */
 
 static void unknown_record_is_rejected(void **state)
@@ -489,6 +627,8 @@ static void write_version_1(void)
         0x0000000000100030, 0, 7, 0xffffffe400000000, 0, /* the handle's truncation has failed with ENOSPC */
         0x000000000020002f, 0xa8000, 0, 0, 0, 0, 0xffffffe4, /* the file's error */
         0x0000000000010031, 0, 1, 's',                   /* a client's record */
+        0x0000000100200032, 0xa8000, 0, 1001, 0, 4, 0,   /* a deferred unlock */
+        0x0000000400000034, 0xa8000, 4096,               /* a write whose pages are not dropped yet */
     };
     static const uint64_t header[] = {
         0x6c6e726a7366766b, 0x100000001, /* the magic and the versions */
@@ -531,6 +671,7 @@ static void version_1_is_restored(void **state)
     assert_int_equal(fs.open_files.last_fh, 8);
     assert_true(locks_has(&release.held.locks, ID) && held_locks_has_lost(&release.held, ID, OWNER));
     assert_true(store.requests[0].op == KV_OP_UNLOCK && store.requests[0].owner == 1002);
+    assert_true(lock_release_has_deferred(&release, ID) && fs.direct_io->pending.oldest);
     assert_int_equal(write_buffer_write_error(&writeback.buffer, ID), -ENOSPC);
     assert_int_equal(write_buffer_peek_error(&writeback.buffer, ID), -ENOSPC);
 }
@@ -557,6 +698,12 @@ int main(void)
         TEST(flush_unlocks_after_any_crash),
         TEST(release_unlocks_after_any_crash),
         TEST(fsync_reports_a_lost_write_once_after_any_crash),
+        TEST(write_back_fails_while_it_could_undo_a_write),
+        TEST(unsent_unlocks_survive_a_crash_and_are_sent_once),
+        TEST(interrupted_lock_succeeds_if_its_grant_is_inherited),
+        TEST(upgrade_waits_for_the_sync_of_the_recovery_file),
+        TEST(stalled_revalidation_in_the_root_is_inherited),
+        TEST(keeper_expires_a_large_cache_once_for_each_lease),
         TEST(unknown_record_is_rejected),
         TEST(other_fuse_features_are_rejected),
         TEST(version_1_is_restored),
