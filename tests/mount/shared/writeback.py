@@ -50,6 +50,11 @@ def error_of(call, *arguments):
     return 0
 
 
+def is_asleep(pid):
+    with open(f"/proc/{pid}/stat", encoding="ascii") as stat:
+        return stat.read().rpartition(")")[2].split()[0] == "S"
+
+
 def stop(pid):
     """kill(2) returns before the process has stopped."""
     def state():
@@ -456,12 +461,15 @@ def aborted_unlock():
     for operation in fcntl.LOCK_UN, fcntl.LOCK_SH:
         fcntl.flock(file, fcntl.LOCK_EX)
         os.fstat(file)
+        requests = metric("writeback.requests")
         with stopped(SERVER_PID):
             os.ftruncate(file, 0)
             os.pwrite(file, b"rewritten", 0)
             os.pwrite(file, b"last", 10)
             threading.Thread(target=interrupt, args=[metric("writeback.waits")]).start()
             assert flock(file, operation) == -1
+            wait_until(lambda: metric("writeback.requests") > requests)
+            wait_until(lambda: is_asleep(MOUNT_PID))  # the event loop sends its requests before it waits
             with stopped(MOUNT_PID):
                 os.kill(SERVER_PID, signal.SIGCONT)
                 wait_until(lambda: store.call("get", "aborted") == b"rewritten")
