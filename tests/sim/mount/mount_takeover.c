@@ -2,6 +2,7 @@
 
 #include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_leaks.h"
+#include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_restarts.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_text.h"
@@ -158,6 +159,38 @@ static void stall_lookup(void)
     CALL(vfs_close(file));
 }
 
+static void end_leases_during_lookup(void *user)
+{
+    struct fiber *script = user;
+    while (!script->stalled_us)
+        fiber_sleep(IDLE_US);
+    if (run_one_in(2))
+        restarts_kill(sim.mount);
+    else
+        network_cut(sim.mount);
+    fiber_sleep(GRACE_US);
+    change_during_lookup(NULL);
+    script->stalls_lookup = false;
+}
+
+/* The kernel creates an inode only after a new `hello` and a write, which therefore causes no recall. The next call
+ * uses an open file or the path. */
+static void stall_lookup_past_hello(void)
+{
+    struct fuse_attr attr;
+    bool uses_path = run_one_in(2);
+    set_key("d/late", "o");
+    fiber_self()->stalls_lookup = true;
+    start_program(sim.mount, "fault", end_leases_during_lookup, fiber_self());
+    struct vfs_file *file = open_file("d/late", uses_path ? O_PATH : O_RDONLY);
+    CHECK(sim.has_late_write);
+    if (uses_path)
+        CALL(vfs_close(open_file("d/late", O_PATH)));
+    if (CALL(vfs_stat(file->inode, false, &attr)) && attr.size == CELL_BYTES)
+        run_fail(VIOLATION_ATTRS, "a lookup from before the hello leaves an old size");
+    CALL(vfs_close(file));
+}
+
 /* The first request of a daemon has the same message id as that of its predecessor. */
 static void repeat_message_id(void)
 {
@@ -177,16 +210,21 @@ static void crash_server(void)
     host_crash_server(sim.server, sim.disk, false);
 }
 
-/* The server crashes before it has queried the mounts whether the file is in use. */
+/* The server crashes before it has queried the mounts whether the file is in use. The daemon may crash too. */
 static void lose_inuse_query(void)
 {
     set_key("d/lost", "o");
     struct vfs_file *file = open_file("d/lost", O_RDONLY);
     change_key("d/lost", (struct kv_request){.op = KV_OP_UNLINK});
     set_key("d/final", "o"); /* replaces the cached reply, for which the server would reserve the file */
-    sim.on_next_end = crash_server;
-    restarts_kill(sim.mount);
-    restarts_finish();
+    if (run_one_in(2)) {
+        sim.on_next_end = crash_server;
+        restarts_kill(sim.mount);
+        restarts_finish();
+    } else {
+        crash_server();
+        fiber_self()->host = sim.mount;
+    }
     fiber_sleep(GRACE_US);
     if (!tree_find(sim.server->engine->store.state.tree, file->inode->attr.ino))
         run_fail(VIOLATION_ESTALE, "the server has deleted an open file");
@@ -315,7 +353,8 @@ static void check_removed_files(void)
 
 static void run_script(void *user)
 {
-    static void (*const races[])(void) = {stall_lookup, lose_inuse_query, repeat_message_id, outlast_lease};
+    static void (*const races[])(void) = {stall_lookup, lose_inuse_query, repeat_message_id, outlast_lease,
+                                          stall_lookup_past_hello};
     static void (*const parts[])(void) = {take_lock,     fill_caches,          unlink_open_files,
                                           append,        replace_file,         read_remote_change,
                                           release_locks, close_unlinked_files, remove_unused_file};
