@@ -9,7 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { SUMMARY_PERIOD_MS = 1000 };
+enum { SUMMARY_PERIOD_MS = 1000, SUMMARY_STARTUP_PERIOD_MS = 50 /* until the sentinel votes and monitors a shard */ };
 
 struct embedded_sentinel {
     struct settings settings;
@@ -52,6 +52,8 @@ static void on_summary_due(uv_timer_t *timer)
     pthread_mutex_lock(&embedded->summary_lock);
     embedded->summary = summary;
     pthread_mutex_unlock(&embedded->summary_lock);
+    uv_timer_start(timer, on_summary_due,
+                   summary.can_vote && summary.shard_count ? SUMMARY_PERIOD_MS : SUMMARY_STARTUP_PERIOD_MS, 0);
 }
 
 void embedded_sentinel_summarize(struct embedded_sentinel *embedded, struct summary *ret_summary)
@@ -94,7 +96,7 @@ static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
         struct bytes addresses = sentinel_addresses(embedded->sentinel);
         log_info("the sentinel listens on%.*s", (int)addresses.len, addresses.data);
         errmsg->text[0] = '\0';
-        uv_timer_start(&embedded->summary_timer, on_summary_due, 0, SUMMARY_PERIOD_MS);
+        uv_timer_start(&embedded->summary_timer, on_summary_due, 0, 0);
         rc = uv_thread_create(&embedded->thread, run, embedded);
     }
     if (rc < 0) {

@@ -569,6 +569,31 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
 
 struct service *hosted_sentinel_service(struct hosted_sentinel *hosted) { return &hosted->service; }
 
+void hosted_sentinel_create(struct hosted_sentinel *hosted, const char *node, const struct sentinel_list *others,
+                            struct errmsg *errmsg)
+{
+    struct duty_request duty = {.sentinels = *others};
+    errmsg->text[0] = '\0';
+    if (hosted->has_job || parse_create(hosted, &(struct kv_request){.name = bytes_of(node)}, &duty, errmsg) < 0)
+        return;
+    if (hosted->job.rc < 0)
+        *errmsg = hosted->job.errmsg;
+    CHECK(!hosted->request_count);
+    hosted->requests[hosted->request_count++] = duty;
+    run_requests(hosted);
+}
+
+const char *hosted_sentinel_address(const struct hosted_sentinel *hosted) { return hosted->state.address; }
+
+bool hosted_sentinel_can_vote(struct hosted_sentinel *hosted, struct sentinel_group *ret_group)
+{
+    struct summary summary = {0};
+    if (hosted->sentinel)
+        embedded_sentinel_summarize(hosted->sentinel, &summary);
+    *ret_group = summary.group;
+    return summary.can_vote;
+}
+
 void hosted_sentinel_add_info(struct hosted_sentinel *hosted, struct kv_fields *fields)
 {
     if (!hosted->sentinel && !hosted->state.address[0])

@@ -24,6 +24,7 @@
 #include "kvcore/net/socket_address.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/topology/address.h"
+#include "kvcore/topology/membership.h"
 
 enum { HOSTED_SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
 
@@ -49,6 +50,15 @@ struct hosted_sentinel_options {
 int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *options,
                         struct hosted_sentinel **ret_hosted, struct errmsg *errmsg);
 struct service *hosted_sentinel_service(struct hosted_sentinel *hosted);
+
+/* Starts a sentinel in the background, as `duty` does, unless another request is in progress. `node` is this node's
+ * HOST:PORT. With no `others`, the sentinel bootstraps new registers. Sets `errmsg` to the last attempt's error, or "". */
+void hosted_sentinel_create(struct hosted_sentinel *hosted, const char *node, const struct sentinel_list *others,
+                            struct errmsg *errmsg);
+/* Returns the announced address of the sentinel that `duty` has started, or "". */
+const char *hosted_sentinel_address(const struct hosted_sentinel *hosted);
+/* Returns whether the sentinel is a working acceptor, and its group. Both may be a second old. */
+bool hosted_sentinel_can_vote(struct hosted_sentinel *hosted, struct sentinel_group *ret_group);
 
 /* Adds the sentinel's sections to the node's `info`, if the node runs a sentinel or fails to. */
 void hosted_sentinel_add_info(struct hosted_sentinel *hosted, struct kv_fields *fields);

@@ -160,6 +160,9 @@ void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary)
     struct kv_fields findings = {.rows = &rows, .text = &text};
     int64_t now_ms = clock_now_ms();
     *ret_summary = (struct summary){.is_ready = status_is_ready(sentinel, &reason), .peers = peers->count};
+    ret_summary->can_vote = sentinel->registers->id && !sentinel->registers->last_error[0];
+    ret_summary->group.registers_id = sentinel->registers->id;
+    ret_summary->group.sentinels = sentinel->registers->sentinels;
     for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
         ret_summary->peers_up += !peer->last_error[0] && !health_check_find_duplicate(peers, peer);
     bool are_safe = health_check_sentinels(peers, &findings);

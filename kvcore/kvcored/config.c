@@ -7,9 +7,12 @@
 #include "kvcore/topology/daemon_settings.h"
 #include "kvcore/topology/member_status.h"
 #include "replica/host/replication.h"
+#include "replica/member/formation.h"
 #include "sentinel/embedded_sentinel.h"
+#include "sentinel/hosted_sentinel.h"
 
 #include <errno.h>
+#include <stdlib.h>
 #include <string.h>
 
 /* --- the settings ------------------------------------------------------------------------------------------------- */
@@ -23,7 +26,7 @@ static int parse_node(const struct setting_input *input, struct errmsg *errmsg)
 }
 
 /* A comma-separated list. "none" lets the command line cancel the value in the configuration file. */
-static int parse_replica_of(const struct setting_input *input, struct errmsg *errmsg)
+static int parse_nodes(const struct setting_input *input, struct errmsg *errmsg)
 {
     char list[REPLICA_OF_BYTES] = "", given[2 * MEMBER_ADDRESS_BYTES], address[MEMBER_ADDRESS_BYTES];
     const char *text = input->text;
@@ -31,11 +34,13 @@ static int parse_replica_of(const struct setting_input *input, struct errmsg *er
     bool has_more = strcmp(text, "none") != 0;
     if (strchr(text, '@')) /* checked first, because a comma would split the password */
         return errmsg_set(errmsg, -EINVAL,
-                          "replica-of: the address takes no password: all members of a shard have the same one");
+                          "%s: the address takes no password: all members of a shard have the same one",
+                          input->setting->name);
     for (unsigned count = 0; has_more; count++) {
         size_t len = strcspn(text, ",");
         if (count == ADDRESS_NODES_MAX)
-            return errmsg_set(errmsg, -EINVAL, "replica-of takes at most %d addresses", ADDRESS_NODES_MAX);
+            return errmsg_set(errmsg, -EINVAL, "%s takes at most %d addresses", input->setting->name,
+                              ADDRESS_NODES_MAX);
         snprintf(given, sizeof given, "%.*s", (int)len, text);
         int rc = parse_node(&(struct setting_input){input->setting, input->config, address, given}, errmsg);
         if (rc < 0)
@@ -47,6 +52,13 @@ static int parse_replica_of(const struct setting_input *input, struct errmsg *er
     }
     memcpy(input->field, list, sizeof list);
     return 0;
+}
+
+static int parse_min_in_sync(const struct setting_input *input, struct errmsg *errmsg)
+{
+    struct config *config = input->config;
+    config->has_min_in_sync = true;
+    return setting_parse(input, errmsg);
 }
 
 /* A mount's safety margin is a fifth of the cache lease, and must cover its CACHE_LEASE_KERNEL_MS. */
@@ -69,7 +81,10 @@ static const struct setting rows[] = {
      .help = "send the replies to many clients with one system call, if the kernel allows it (default yes)"},
     {"busy-poll", SETTING_TRISTATE, FIELD(busy_poll),
      .help = "poll briefly after a reply, which lowers latency but uses more CPU time (default yes)"},
-    {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_replica_of, .format = setting_format_string,
+    {"members", SETTING_CUSTOM, FIELD(members), .parse = parse_nodes, .format = setting_format_string,
+     .placeholder = "HOST:PORT,...",
+     .help = "form a replicated store with automatic failover; the same list on every node"},
+    {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_nodes, .format = setting_format_string,
      .placeholder = "HOST:PORT,...",
      .help = "join the shard of these nodes, unless this node already belongs to a shard"},
     {"shard-member", SETTING_TRISTATE, FIELD(shard_member),
@@ -79,8 +94,9 @@ static const struct setting rows[] = {
     {"announce", SETTING_CUSTOM, FIELD(announce), .parse = parse_node, .format = setting_format_string,
      .placeholder = "HOST:PORT",
      .help = "the address at which other nodes and clients reach this node, if they cannot detect it"},
-    {"min-in-sync", SETTING_NUMBER, FIELD(min_in_sync), .min = 1, .max = MEMBERS_MAX, .initial = 1,
-     .flags = SETTING_LIVE, .help = "reject writes while fewer members are in sync, counting the primary"},
+    {"min-in-sync", SETTING_NUMBER, FIELD(min_in_sync), .parse = parse_min_in_sync, .min = 1, .max = MEMBERS_MAX,
+     .initial = 1, .flags = SETTING_LIVE,
+     .help = "reject writes while fewer members are in sync, counting the primary"},
     {"replica-timeout", SETTING_DURATION, FIELD(replica_timeout_ms), .min = REPLICA_TIMEOUT_MS_MIN,
      .max = REPLICA_TIMEOUT_MS_MAX, .initial = REPLICA_TIMEOUT_MS_MIN,
      .help = "how long writes wait for a replica that makes no progress"},
@@ -117,6 +133,7 @@ static const struct config_hint hints[] = {
     {"tls-cluster", "a node with tls-cert-file connects to all other nodes with TLS"},
     {"aclfile", "write users-file = FILE; kv passwd generates its lines"},
     {"replica-of", "write replica-of = \"HOST:PORT,HOST:PORT\" for several nodes"},
+    {"members", "write members = \"HOST,HOST,HOST\""},
     {"requirepass", "write password-file = FILE"},
     {"port", hint_listen},
     {"bind", hint_listen},
@@ -147,9 +164,36 @@ static const struct command_line command_line = {
     .doc = "A kvfs store node: keeps keys in memory and serves them over MessagePack-RPC.\v"
            "kvcored stays in the foreground, stops on SIGTERM, and reloads its settings on SIGUSR1. See kvcored(8)."};
 
-static void add_default_address(struct config *config)
+/* Returns the port that all addresses of a comma-separated list have, or 0. */
+static int find_common_port(const char *list)
 {
-    if (config->listen_count == 0 && !config->unix_path[0])
+    int port = atoi(strrchr(list, ':') + 1);
+    for (const char *end = list; (end = strchr(end, ',')); end++)
+        if (atoi((const char *)memrchr(list, ':', (size_t)(end - list)) + 1) != port)
+            return 0;
+    return port;
+}
+
+/* The sentinel's port is fixed, so that a node that has lost its disk finds its sentinel in the cluster's list. */
+static void apply_members_defaults(struct config *config)
+{
+    char wildcard[MEMBER_ADDRESS_BYTES];
+    int port = find_common_port(config->announce[0] ? config->announce : config->members);
+    member_address_format(strchr(config->members, '[') ? "::" : "0.0.0.0", port, wildcard);
+    if (!config->listen_count && port)
+        CHECK(settings_set(&table, config, "listen", wildcard, NULL) == 0);
+    if (!config->sentinel_port)
+        config->sentinel_port = config->listen[0].port + HOSTED_SENTINEL_PORT_OFFSET;
+    if (!config->has_min_in_sync && strchr(config->members, ',') != strrchr(config->members, ','))
+        config->min_in_sync = 2;
+    config->shard_member = TRISTATE_YES;
+}
+
+static void apply_defaults(struct config *config)
+{
+    if (config->members[0])
+        apply_members_defaults(config);
+    else if (config->listen_count == 0 && !config->unix_path[0])
         CHECK(settings_set(&table, config, "listen", "127.0.0.1", NULL) == 0);
 }
 
@@ -157,7 +201,7 @@ bool config_load(struct config *config, int argc, char **argv)
 {
     config_init(config);
     bool checks_only = command_line_parse(&command_line, argc, argv, config);
-    add_default_address(config);
+    apply_defaults(config);
     return checks_only;
 }
 
@@ -165,7 +209,7 @@ int config_reload(struct config *config, int argc, char **argv, const struct con
 {
     config_init(config);
     int rc = command_line_reparse(&command_line, argc, argv, config, running, errmsg);
-    add_default_address(config);
+    apply_defaults(config);
     return rc;
 }
 
@@ -212,6 +256,25 @@ static int check_reachable(const struct config *config, struct errmsg *errmsg)
     return 0;
 }
 
+static int check_members(const struct config *config, struct errmsg *errmsg)
+{
+    _Static_assert((int)ADDRESS_NODES_MAX <= (int)SHARD_MEMBERS_MAX, "every listed node becomes a member");
+    if (!strchr(config->members, ','))
+        return errmsg_set(errmsg, -EINVAL, "members needs at least two nodes, and three for a failover");
+    if (config->replica_of[0] || config->sentinel[0])
+        return errmsg_set(errmsg, -EINVAL, "members sets up the replicas and sentinels itself: remove %s",
+                          config->sentinel[0] ? "sentinel" : "replica-of");
+    if (config->announce[0] && !formation_list_contains(config->members, config->announce))
+        return errmsg_set(errmsg, -EINVAL, "announce is %s, which members does not list: remove announce",
+                          config->announce);
+    if (!config->listen_count)
+        return errmsg_set(errmsg, -EINVAL, "the members have different ports: set listen to this node's");
+    if (config->sentinel_port > UINT16_MAX)
+        return errmsg_set(errmsg, -EINVAL, "the sentinel's default port, %d, is too high: set sentinel-port",
+                          config->sentinel_port);
+    return check_log(config, "members", errmsg);
+}
+
 int config_check(const struct config *config, struct errmsg *errmsg)
 {
     int rc = auth_config_check(&config->auth, false, errmsg);
@@ -219,6 +282,8 @@ int config_check(const struct config *config, struct errmsg *errmsg)
         rc = auth_config_check_listen(&config->auth, config->listen, config->listen_count, errmsg);
     if (rc == 0)
         rc = http_settings_check(&config->http, &config->auth, errmsg);
+    if (rc == 0 && config->members[0])
+        rc = check_members(config, errmsg);
     if (rc == 0 && config->min_in_sync > 1)
         rc = check_log(config, "min-in-sync", errmsg);
     if (rc == 0 && config->shard_member == TRISTATE_YES)

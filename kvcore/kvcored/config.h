@@ -26,12 +26,14 @@ struct config {
     uint32_t lease_ms, cache_lease_ms;
     uint64_t history_bytes;              /* 0 disables the history */
     char replica_of[REPLICA_OF_BYTES];   /* comma-separated HOST:PORT of a shard's members, or "" */
+    char members[REPLICA_OF_BYTES];      /* likewise, of the nodes that form a store by themselves */
     enum tristate io_uring;              /* unless no, replies are sent through io_uring if it is available */
     enum tristate busy_poll;             /* unless no, the event loop polls briefly after a reply */
     enum tristate shard_member;          /* whether a start without data means that a disk is missing */
     bool sub_replica;                    /* replicate from exactly that node, without joining its shard */
     char announce[MEMBER_ADDRESS_BYTES]; /* HOST:PORT at which peers reach this node; "" to use the observed address */
     uint32_t min_in_sync;                /* a primary rejects writes while fewer members are in sync */
+    bool has_min_in_sync;                /* min-in-sync is set explicitly */
     uint32_t replica_timeout_ms;         /* a replica without progress for this long leaves the in-sync set */
     uint32_t primary_lease_ms;           /* 0 means replica_timeout_ms */
     uint32_t priority;                   /* a failover promotes the lowest first; 0 is never promoted */

@@ -12,6 +12,7 @@
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/kvcored/config.h"
+#include "kvcore/kvcored/formation_io.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/page/page.h"
@@ -44,8 +45,9 @@ struct kvcored {
     struct daemon_signals signals;
     struct hosted_sentinel *sentinel;
     struct store_info_source sentinel_info;
-    struct login login; /* credentials for connections to other nodes and sentinels */
-    struct buf ready;   /* listening addresses, kept until the ready line is printed */
+    struct formation_io formation; /* zeroed without the setting `members` */
+    struct login login;            /* credentials for connections to other nodes and sentinels */
+    struct buf ready;              /* listening addresses, kept until the ready line is printed */
     /* A copy of the listeners' addresses, because replication and the sentinel outlive the server. */
     union socket_address bound[LISTEN_MAX];
     bool stopping;
@@ -80,6 +82,7 @@ static void stop(void *user)
     daemon->http = NULL;
     page_free(daemon->page);
     daemon->page = NULL;
+    formation_io_close(&daemon->formation);
     hosted_sentinel_close(daemon->sentinel);
     server_free(daemon->server, on_server_closed, daemon);
 }
@@ -127,6 +130,8 @@ static void on_loaded(void *user, int rc, const char *error)
         server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
     if (rc == 0)
         rc = replication_start(&daemon->replication, &errmsg);
+    if (rc == 0)
+        formation_io_start(&daemon->formation);
     if (rc == 0 && (rc = migrator_io_new(&daemon->replication, &daemon->migrator)) < 0)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
@@ -212,6 +217,10 @@ static int serve(struct kvcored *daemon, const struct config *config, struct err
     daemon->replication.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
     if (rc == 0)
         rc = open_hosted_sentinel(daemon, config, errmsg);
+    if (rc == 0 && config->members[0]) {
+        formation_io_open(&daemon->formation, config, &daemon->replication, daemon->sentinel);
+        server_use_service(daemon->server, &daemon->formation.service);
+    }
     if (rc == 0)
         rc = open_http(daemon, config, errmsg);
     daemon->signals = (struct daemon_signals){.on_shutdown = on_signal,
@@ -309,7 +318,8 @@ static int open_replication(struct kvcored *daemon, const struct config *config)
         .is_restored = config->restored,
         .shard_member = config->shard_member,
         .has_fixed_address = has_fixed_port(config),
-        .announce = config->announce,
+        .awaits_cluster = config->members[0],
+        .announce = config->announce[0] ? config->announce : daemon->formation.name,
         .login = daemon->login,
         .min_in_sync = config->min_in_sync,
         .priority = config->priority,

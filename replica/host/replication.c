@@ -353,8 +353,10 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     member_init(&replication->member, &replication->host, &member_options, random_nonzero(),
                 clock_real_ns(clock_system()) / 1000000, clock_now_ms());
     replication_set_min_in_sync(replication, options->min_in_sync);
-    replication->suspension =
-        (struct suspension){.engine = engine, .member = &replication->member, .senders = &replication->senders};
+    replication->suspension = (struct suspension){.engine = engine,
+                                                  .member = &replication->member,
+                                                  .senders = &replication->senders,
+                                                  .awaits_cluster = options->awaits_cluster};
     replication->info.add = replication_add_info;
     replication->info.describe = replication_describe;
     store_add_info_source(&engine->store, &replication->info);

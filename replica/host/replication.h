@@ -48,6 +48,7 @@ struct replication_options {
     int port;               /* the server's TCP port; 0 if it has none */
     struct listen_addresses listens;
     enum tristate shard_member;
+    bool awaits_cluster;    /* see struct suspension */
     bool has_fixed_address; /* see struct empty_node_settings */
     uint32_t min_in_sync;
     uint32_t priority; /* see struct member_status */
@@ -174,6 +175,10 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
                      const struct replication_server *server, const struct replication_options *options);
 /* Starts replication once the engine has loaded. Returns a negative error and sets `errmsg` on failure. */
 int replication_start(struct replication *replication, struct errmsg *errmsg);
+
+/* Starts to join the shard of the node at HOST:PORT. With `discards_data`, a full sync replaces this node's data. */
+int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
+                     struct errmsg *errmsg);
 
 /* Starts a switchover if this node is a primary with an in-sync replica. on_switched fires when the switchover has
  * ended, or immediately if none is possible. A node that is leaving its shard completes that instead. */

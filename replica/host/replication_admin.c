@@ -192,6 +192,10 @@ static void on_left(struct replication *replication, int rc, const struct status
 static void leave(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &replication->member.file.membership.config;
+    if (replication->suspension.awaits_cluster) {
+        replication_reject(conn, id, -EBUSY, "replicaof: a node with the setting `members` cannot be standalone");
+        return;
+    }
     if (replication->engine->store.role.suspended_reason && !replication->is_joining) {
         suspension_end(&replication->suspension);
         reply_text(conn, id, "this node serves as a separate store now");

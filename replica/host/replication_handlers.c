@@ -57,7 +57,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
             "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
         return;
     }
-    if (replication->suspension.state == EMPTY_AWAITS_OPERATOR || replication->engine->store.role.suspended_reason) {
+    if (suspension_rejects_replicas(&replication->suspension)) {
         replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
         return;
     }

@@ -81,9 +81,6 @@ void replication_advance_leave(struct replication *replication);
 
 /* --- replication_replica.c --- */
 
-/* Starts to join the shard of the node at HOST:PORT. With `discards_data`, a full sync replaces this node's data. */
-int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
-                     struct errmsg *errmsg);
 /* Starts to look for the primary among the other members, unless a search is already in progress. */
 void replication_find_primary(struct replication *replication);
 void replication_close_link(struct replication *replication);

@@ -79,6 +79,11 @@ static void suspend(struct suspension *suspension, bool is_joining)
 void suspension_start(struct suspension *suspension, bool has_shard, const struct empty_node_settings *settings)
 {
     struct engine *engine = suspension->engine;
+    if (suspension->awaits_cluster) {
+        suspension_set_reason(suspension, "querying the members");
+        role_set_suspended(&engine->store.role, suspension->reason);
+        return;
+    }
     uint64_t node = has_shard ? suspension->member->file.node : engine->loading.saved_node_id;
     bool was_suspended = engine->disk && load_file(engine->disk, node);
     if (was_suspended && !has_shard && node != engine->store.node_id) /* the directory is a copy */
@@ -97,6 +102,11 @@ void suspension_start(struct suspension *suspension, bool has_shard, const struc
 
 bool suspension_tick(struct suspension *suspension)
 {
+    if (suspension->awaits_cluster && !engine_is_loading(suspension->engine) &&
+        suspension->engine->store.state.ownership.map) {
+        suspension->awaits_cluster = false;
+        suspension_end(suspension);
+    }
     /* Only an operator makes a node join a cluster, or lets sentinels adopt it in place of another shard. */
     if (suspension->empty_since_ms &&
         (suspension->engine->store.state.ownership.map || member_is_monitored(suspension->member)))
@@ -131,6 +141,8 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
     const struct store *store = &suspension->engine->store;
     const struct membership *membership = &poll->membership;
     bool is_young = clock_now_ms() - suspension->empty_since_ms < FIRST_POLL_MS;
+    if (suspension->awaits_cluster && empty_node_is_expected(poll, 0))
+        suspension->expected_ms = clock_now_ms();
     if (!suspension->empty_since_ms || !empty_node_is_expected(poll, suspension->member->file.membership.shard) ||
         store->state.ownership.map || (store->last_write && !is_young && !store->role.suspended_reason))
         return;
@@ -158,8 +170,31 @@ enum empty_node_state suspension_reported_state(const struct suspension *suspens
     return store->role.suspended_reason && !suspension->member->in_shard ? EMPTY_AWAITS_OPERATOR : suspension->state;
 }
 
+bool suspension_rejects_replicas(const struct suspension *suspension)
+{
+    if (suspension->awaits_cluster)
+        return !suspension->admits_replicas && !suspension->member->in_shard;
+    return suspension->state == EMPTY_AWAITS_OPERATOR || suspension->engine->store.role.suspended_reason;
+}
+
+bool suspension_is_expected(const struct suspension *suspension)
+{
+    return suspension->expected_ms && clock_now_ms() - suspension->expected_ms < FIRST_POLL_MS;
+}
+
+void suspension_admit_replicas(struct suspension *suspension, bool admits) { suspension->admits_replicas = admits; }
+
+void suspension_set_reason(struct suspension *suspension, const char *reason)
+{
+    struct errmsg errmsg;
+    errmsg_set(&errmsg, 0, "not serving yet: %s", reason);
+    errmsg_copy(&errmsg, suspension->reason, sizeof suspension->reason);
+}
+
 void suspension_end(struct suspension *suspension)
 {
+    if (suspension->awaits_cluster)
+        return;
     if (suspension->engine->store.role.suspended_reason && suspension->engine->disk)
         (void)disk_remove(suspension->engine->disk, SUSPENDED_FILE);
     role_set_suspended(&suspension->engine->store.role, NULL);

@@ -17,10 +17,15 @@
 #include "replica/sync/senders.h"
 
 struct suspension {
-    /* The owner sets these three borrowed pointers, and zeroes the other fields. */
+    /* The owner sets these four fields, and zeroes the others. The pointers are borrowed. */
     struct engine *engine;
     const struct member *member;
     const struct senders *senders;
+    /* The node has the setting `members`. It is suspended until it is in a cluster, whatever data it has, and
+     * replica/member/formation.h decides in place of the operator. */
+    bool awaits_cluster;
+    bool admits_replicas;
+    int64_t expected_ms; /* with awaits_cluster: when a shard or its sentinels last polled this node; 0 if never */
     enum empty_node_state state;
     unsigned hold_ticks; /* requests are held for this many more ticks; time in which the node stalls does not count */
     int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
@@ -44,5 +49,15 @@ bool suspension_is_polled_by_primary(const struct suspension *suspension);
 enum empty_node_state suspension_reported_state(const struct suspension *suspension, bool is_joining);
 /* Ends the suspension permanently, because the node has joined a shard or the operator has decided. */
 void suspension_end(struct suspension *suspension);
+bool suspension_rejects_replicas(const struct suspension *suspension);
+
+/* For a node with awaits_cluster: */
+
+/* Returns whether an existing shard has recently polled this node as its member. */
+bool suspension_is_expected(const struct suspension *suspension);
+/* Allows or forbids replicas to create a shard with this node. */
+void suspension_admit_replicas(struct suspension *suspension, bool admits);
+/* Sets the message for rejected clients. */
+void suspension_set_reason(struct suspension *suspension, const char *reason);
 
 #endif

@@ -19,7 +19,7 @@ _kvcored() {
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
         --cache-lease | \
         --keep-history | \
-        --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
+        --members | --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
         --sentinel-port | --announce-sentinel-port | --http) ;;
     *) mapfile -t COMPREPLY < <(compgen -W "$(command kvcored --help | grep -oE -- '--[a-z][a-z-]*')" -- "$cur") ;;
     esac

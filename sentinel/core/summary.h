@@ -5,6 +5,7 @@
 #define KV_SENTINEL_CORE_SUMMARY_H
 
 #include "kvcore/rpc/fields.h"
+#include "kvcore/topology/membership.h"
 
 /* Clients reject a map of more than 4096 fields. Further shards count only in the totals. */
 enum { SUMMARY_SHARDS_MAX = 256 };
@@ -29,6 +30,8 @@ struct shard_summary {
 
 struct summary {
     bool is_ready; /* as readiness_of_sentinel decides */
+    bool can_vote;
+    struct sentinel_group group; /* the id of the registers, and their acceptors */
     uint32_t peers, peers_up;
     struct finding_counts findings; /* about the sentinels and all shards */
     uint32_t shard_count, shards_down;

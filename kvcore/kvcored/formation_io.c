@@ -1,0 +1,364 @@
+#include "kvcore/kvcored/formation_io.h"
+
+#include "kvcore/os/clock.h"
+#include "kvcore/os/random.h"
+
+#include <stdio.h>
+
+#define REPORT_ARGUMENT "members"
+
+enum {
+    CALL_TIMEOUT_MS = 3000,
+    ENROLL_TIMEOUT_MS = 10000,
+    PERIOD_MS_MIN = 50, /* the pause between rounds grows while the status stays the same */
+    PERIOD_MS_MAX = 1000,
+    FIRST_POLL_MS = 1200, /* a shard polls a missing member at least once a second */
+    WARNING_MS = 1500,    /* shorter waits and failures are normal, and are not logged */
+};
+
+/* --- reports --- */
+
+static const struct slot_ownership *ownership_of(const struct formation_io *io)
+{
+    return &io->replication->engine->store.state.ownership;
+}
+
+static void build_report(struct formation_io *io, struct formation_report *report)
+{
+    const struct replication *replication = io->replication;
+    const struct member *member = &replication->member;
+    const struct membership *membership = &member->file.membership;
+    *report = (struct formation_report){0};
+    if (!io->start_ms || engine_is_loading(replication->engine) || replication->leave ||
+        replication->is_bootstrapping) {
+        snprintf(report->error, sizeof report->error, "the node is loading or saving its state");
+        return;
+    }
+    snprintf(report->list, sizeof report->list, "%s", io->config->members);
+    report->process = member->process;
+    if (member->in_shard) {
+        report->shard = membership->shard;
+        snprintf(report->address, sizeof report->address, "%s", membership_address(membership, member->file.node));
+        snprintf(report->primary, sizeof report->primary, "%s",
+                 membership_address(membership, membership->config.primary));
+    }
+    report->cluster = ownership_of(io)->map ? ownership_of(io)->map->cluster : 0;
+    report->has_keys = replication->engine->store.state.tree->inode_count > 1;
+    report->is_expected =
+        clock_now_ms() - io->start_ms < FIRST_POLL_MS || suspension_is_expected(&replication->suspension);
+    report->admits = io->step.action == FORMATION_ADMIT;
+    snprintf(report->sentinel, sizeof report->sentinel, "%s", hosted_sentinel_address(io->sentinel));
+    report->can_vote = hosted_sentinel_can_vote(io->sentinel, &io->group);
+}
+
+static void send_report(struct formation_io *io, struct conn *conn, uint32_t id)
+{
+    struct buf rows = {0}, text = {0};
+    struct kv_fields fields = {.rows = &rows, .text = &text};
+    struct formation_report report;
+    struct kv_reply reply = {0};
+    build_report(io, &report);
+    fields_bytes(&fields, "error", bytes_of(report.error));
+    fields_bytes(&fields, "list", bytes_of(report.list));
+    fields_bytes(&fields, "member", bytes_of(report.address));
+    fields_bytes(&fields, "primary", bytes_of(report.primary));
+    fields_bytes(&fields, "sentinel", bytes_of(report.sentinel));
+    fields_number(&fields, "process", report.process);
+    fields_number(&fields, "shard", report.shard);
+    fields_number(&fields, "cluster", report.cluster);
+    fields_number(&fields, "has_keys", report.has_keys);
+    fields_number(&fields, "is_expected", report.is_expected);
+    fields_number(&fields, "admits", report.admits);
+    fields_number(&fields, "can_vote", report.can_vote);
+    conn->internal = true;
+    int rc = fields_finish(&fields, &reply);
+    if (rc == 0)
+        rc = encode_reply(&conn->out, id, &reply);
+    if (rc < 0)
+        conn_close(conn, rc);
+    else
+        conn_flush_soon(conn);
+    buf_close(&rows);
+    buf_close(&text);
+}
+
+static void copy_field(const struct kv_reply *reply, const char *name, char *ret_text, size_t text_bytes)
+{
+    struct bytes text = kv_reply_text(reply, name);
+    snprintf(ret_text, text_bytes, "%.*s", (int)text.len, text.len ? text.data : "");
+}
+
+static const char *error_of(const struct kv_reply *reply)
+{
+    return reply->text[0] ? reply->text : error_text(reply->error);
+}
+
+static void parse_report(const struct kv_reply *reply, struct formation_report *report)
+{
+    *report = (struct formation_report){0};
+    if (reply->error) {
+        snprintf(report->error, sizeof report->error, "%s", error_of(reply));
+        return;
+    }
+    copy_field(reply, "error", report->error, sizeof report->error);
+    copy_field(reply, "list", report->list, sizeof report->list);
+    copy_field(reply, "member", report->address, sizeof report->address);
+    copy_field(reply, "primary", report->primary, sizeof report->primary);
+    copy_field(reply, "sentinel", report->sentinel, sizeof report->sentinel);
+    report->process = kv_reply_number(reply, "process");
+    report->shard = kv_reply_number(reply, "shard");
+    report->cluster = kv_reply_number(reply, "cluster");
+    report->has_keys = kv_reply_number(reply, "has_keys");
+    report->is_expected = kv_reply_number(reply, "is_expected");
+    report->admits = kv_reply_number(reply, "admits");
+    report->can_vote = kv_reply_number(reply, "can_vote");
+    if (!report->error[0] && !report->list[0])
+        snprintf(report->error, sizeof report->error, "the node runs without the setting `members`");
+}
+
+static void on_message(struct service *service, struct conn *conn, const struct message *message)
+{
+    struct formation_io *io = (struct formation_io *)service;
+    struct service *other = hosted_sentinel_service(io->sentinel);
+    const struct kv_request *request = &message->request;
+    if (request->op == KV_OP_DUTY && message->type == MESSAGE_REQUEST && !request->name.len &&
+        bytes_equal(request->value, bytes_of(REPORT_ARGUMENT)))
+        send_report(io, conn, message->id);
+    else
+        other->on_message(other, conn, message);
+}
+
+static void on_close(struct service *service, struct conn *conn)
+{
+    struct service *other = hosted_sentinel_service(((struct formation_io *)service)->sentinel);
+    other->on_close(other, conn);
+}
+
+/* --- steps --- */
+
+static void on_round_due(uv_timer_t *timer);
+
+static bool is_closing(const struct formation_io *io) { return uv_is_closing((const uv_handle_t *)&io->timer); }
+
+/* Publishes the result of the step, and schedules the next round. `error` is "" after a success. */
+static void end_round(struct formation_io *io, const char *error)
+{
+    struct errmsg status;
+    if (is_closing(io))
+        return;
+    errmsg_set(&status, 0, "%s%s%s", io->step.text, error[0] ? ": " : "", error);
+    if (strncmp(status.text, io->status, sizeof io->status - 1) != 0) {
+        errmsg_copy(&status, io->status, sizeof io->status);
+        suspension_set_reason(&io->replication->suspension, io->status);
+        io->status_ms = clock_now_ms();
+        io->is_logged = false;
+    }
+    int64_t age_ms = clock_now_ms() - io->status_ms, pause_ms = PERIOD_MS_MIN + age_ms / 8;
+    bool is_blocked = error[0] || io->step.action == FORMATION_WAIT;
+    if (!io->is_logged && (!is_blocked || age_ms >= WARNING_MS)) {
+        log_line(is_blocked ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "members: %s", status.text);
+        io->is_logged = true;
+    }
+    if (pause_ms > PERIOD_MS_MAX || io->step.action == FORMATION_DONE)
+        pause_ms = PERIOD_MS_MAX;
+    uv_timer_start(&io->timer, on_round_due, (uint64_t)pause_ms, 0);
+}
+
+static void on_step_reply(void *io, const struct kv_reply *reply)
+{
+    end_round(io, reply->error ? error_of(reply) : "");
+}
+
+static void call(struct formation_io *io, const char *address, const struct kv_request *request,
+                 peers_on_reply *on_reply)
+{
+    int rc = peers_call(&io->replication->peers, address, request,
+                        request->op == KV_OP_ENROLL ? ENROLL_TIMEOUT_MS : CALL_TIMEOUT_MS, on_reply, io);
+    if (rc < 0)
+        end_round(io, error_text(rc));
+}
+
+/* The node has no keys, but its log may have records, which it must discard. */
+static void follow(struct formation_io *io)
+{
+    struct replication *replication = io->replication;
+    struct errmsg errmsg = {0};
+    if (replication->is_joining && replication->primary_link &&
+        strcmp(replication->member.file.source, io->step.primary) == 0)
+        errmsg_set(&errmsg, 0, "%s", replication->primary_link->last_error);
+    else
+        (void)replication_join(replication, io->step.primary, engine_log_end(replication->engine).index, false,
+                               &errmsg);
+    end_round(io, errmsg.text);
+}
+
+static void start_sentinel(struct formation_io *io)
+{
+    struct errmsg errmsg = {0};
+    hosted_sentinel_create(io->sentinel, io->step.name, &io->step.sentinels, &errmsg);
+    end_round(io, errmsg.text);
+}
+
+/* Keeps to one sentinel until a request fails. */
+static void on_enroll_reply(void *user, const struct kv_reply *reply)
+{
+    struct formation_io *io = user;
+    io->enroll_attempts += reply->error && reply->error != KV_BUSY;
+    on_step_reply(io, reply);
+}
+
+static void enroll(struct formation_io *io)
+{
+    const struct sentinel_list *others = &io->step.sentinels;
+    call(io, others->addresses[io->enroll_attempts % others->count],
+         &(struct kv_request){.op = KV_OP_ENROLL, .name = bytes_of(io->formation.own.sentinel)}, on_enroll_reply);
+}
+
+static void on_map_stored(void *user, const struct kv_reply *reply)
+{
+    struct formation_io *io = user;
+    struct register_value stored;
+    if (reply->error)
+        end_round(io, error_of(reply));
+    else if (register_value_decode(kv_reply_bytes(reply), &stored) < 0 || !stored.bytes.len)
+        end_round(io, "the cluster has been dissolved; remove the setting `members`");
+    else
+        call(io, io->step.primary,
+             &(struct kv_request){.op = KV_OP_JOIN,
+                                  .value = stored.bytes,
+                                  .options = KV_OPT_DURABILITY | KV_OPT_SHARD,
+                                  .durability = bytes_of("synced"),
+                                  .shard = 1},
+             on_step_reply);
+}
+
+static int encode_first_map(const struct formation_io *io, struct buf *out)
+{
+    char addresses[FORMATION_LIST_BYTES];
+    struct slot_map *map = slot_map_new(random_nonzero() >> 11 | 1);
+    if (!map)
+        return -ENOMEM;
+    map->group = (struct sentinel_group){io->group.registers_id, 1, CLUSTER_REGISTER, io->group.sentinels};
+    snprintf(addresses, sizeof addresses, "%s", io->config->members);
+    for (char *comma = addresses; (comma = strchr(comma, ','));)
+        *comma = ' ';
+    int rc = slot_map_add(map, addresses);
+    if (rc >= 0)
+        rc = slot_map_encode(out, map);
+    slot_map_free(map);
+    return rc;
+}
+
+static void assign_slots(struct formation_io *io)
+{
+    struct register_request swap = {.registers_id = io->group.registers_id, .name = CLUSTER_REGISTER};
+    struct buf map = {0}, bytes = {0};
+    int rc = encode_first_map(io, &map);
+    swap.value = (struct register_value){1, random_nonzero(), buf_bytes(&map)};
+    if (rc == 0)
+        rc = register_request_encode(&bytes, &swap);
+    if (rc == 0)
+        call(io, io->formation.own.sentinel, &(struct kv_request){.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)},
+             on_map_stored);
+    else
+        end_round(io, error_text(rc));
+    buf_close(&map);
+    buf_close(&bytes);
+}
+
+/* --- rounds --- */
+
+static void observe_self(struct formation_io *io)
+{
+    struct formation *formation = &io->formation;
+    const struct member *member = &io->replication->member;
+    build_report(io, &formation->own);
+    if (formation->own.error[0])
+        return;
+    const struct slot_map *map = ownership_of(io)->map;
+    formation->has_primary = member->in_shard && member_has_primary(member, clock_now_ms());
+    formation->sentinels = map ? map->group.sentinels : io->group.sentinels;
+    if (map ? !slot_map_shard(map, ownership_of(io)->number) : io->was_in_cluster)
+        snprintf(formation->own.error, sizeof formation->own.error,
+                 "this node has left its cluster; remove the setting `members`");
+    io->was_in_cluster |= map && member_is_monitored(member);
+}
+
+static void run_step(struct formation_io *io)
+{
+    observe_self(io);
+    formation_plan(&io->formation, &io->step);
+    if (io->step.name)
+        snprintf(io->name, sizeof io->name, "%s", io->step.name);
+    suspension_admit_replicas(&io->replication->suspension,
+                              io->step.action == FORMATION_ADMIT || io->replication->is_bootstrapping);
+    switch (io->step.action) {
+    case FORMATION_FOLLOW:
+        follow(io);
+        break;
+    case FORMATION_BOOTSTRAP:
+    case FORMATION_START_SENTINEL:
+        start_sentinel(io);
+        break;
+    case FORMATION_ENROLL:
+        enroll(io);
+        break;
+    case FORMATION_ASSIGN:
+        assign_slots(io);
+        break;
+    default:
+        end_round(io, "");
+    }
+}
+
+static void on_report(void *user, const struct kv_reply *reply)
+{
+    struct formation_query *query = user;
+    parse_report(reply, query->report);
+    if (--query->io->pending_queries == 0 && !is_closing(query->io))
+        run_step(query->io);
+}
+
+static void on_round_due(uv_timer_t *timer)
+{
+    struct formation_io *io = timer->data;
+    const struct kv_request request = {.op = KV_OP_DUTY, .name = bytes_of(""), .value = bytes_of(REPORT_ARGUMENT)};
+    io->pending_queries = io->formation.count;
+    for (uint32_t i = 0; i < io->formation.count; i++) {
+        io->queries[i] = (struct formation_query){io, &io->formation.reports[i]};
+        int rc = peers_call(&io->replication->peers, io->formation.names[i], &request, CALL_TIMEOUT_MS, on_report,
+                            &io->queries[i]);
+        if (rc < 0)
+            on_report(&io->queries[i], &(struct kv_reply){.error = rc});
+    }
+}
+
+void formation_io_open(struct formation_io *io, const struct config *config, struct replication *replication,
+                       struct hosted_sentinel *sentinel)
+{
+    *io = (struct formation_io){
+        .service = {on_message, on_close}, .config = config, .replication = replication, .sentinel = sentinel};
+    formation_init(&io->formation, config->members,
+                   config->announce_sentinel_port ? config->announce_sentinel_port : config->sentinel_port);
+    uv_timer_init(replication->loop, &io->timer);
+    io->timer.data = io;
+}
+
+void formation_io_start(struct formation_io *io)
+{
+    if (!io->config || is_closing(io))
+        return;
+    /* A member announces its saved name until the first round has confirmed it, because DNS may be late. */
+    const struct shard_file *file = &io->replication->member.file;
+    const char *saved = membership_address(&file->membership, file->node);
+    if (formation_list_contains(io->config->members, saved))
+        snprintf(io->name, sizeof io->name, "%s", saved);
+    io->start_ms = clock_now_ms();
+    uv_timer_start(&io->timer, on_round_due, 0, 0);
+}
+
+void formation_io_close(struct formation_io *io)
+{
+    if (io->config)
+        uv_close((uv_handle_t *)&io->timer, NULL);
+}

@@ -1,0 +1,43 @@
+/* Implements the setting `members`: exchanges reports with the listed nodes, and performs the steps that
+ * replica/member/formation.h plans. A report is the reply to a `duty` query with the argument "members".
+ */
+#ifndef KV_KVCORED_FORMATION_IO_H
+#define KV_KVCORED_FORMATION_IO_H
+
+#include "kvcore/kvcored/config.h"
+#include "replica/host/replication.h"
+#include "replica/member/formation.h"
+#include "sentinel/hosted_sentinel.h"
+
+struct formation_query {
+    struct formation_io *io;
+    struct formation_report *report;
+};
+
+struct formation_io {
+    struct service service;          /* must be first; passes other requests to the hosted sentinel */
+    char name[MEMBER_ADDRESS_BYTES]; /* this node's entry in the list, which it announces; "" while unknown */
+    /* The fields below are private. */
+    const struct config *config;
+    struct replication *replication;
+    struct hosted_sentinel *sentinel;
+    struct formation formation;
+    struct formation_step step;
+    struct formation_query queries[SHARD_MEMBERS_MAX];
+    struct sentinel_group group; /* of this node's sentinel */
+    uv_timer_t timer;
+    unsigned pending_queries, enroll_attempts;
+    char status[ERROR_TEXT_BYTES];
+    int64_t start_ms, status_ms; /* when the data was loaded, and when `status` last changed */
+    bool is_logged, was_in_cluster;
+};
+
+/* Borrows all arguments. Afterwards io->service can be given to the server. */
+void formation_io_open(struct formation_io *io, const struct config *config, struct replication *replication,
+                       struct hosted_sentinel *sentinel);
+
+/* Both functions accept a zeroed `io`. Start after replication_start, and close before replication_close. */
+void formation_io_start(struct formation_io *io);
+void formation_io_close(struct formation_io *io);
+
+#endif

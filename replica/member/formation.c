@@ -1,0 +1,280 @@
+#include "replica/member/formation.h"
+
+#include "kvcore/base/check.h"
+
+#include <stdio.h>
+#include <string.h>
+
+enum { SENTINELS_FEW = 3, SENTINELS_MANY = 5 };
+
+#define RESET_ADVICE "if a disk was lost before the store first served, empty all members"
+
+static bool next_name(const char **list, char ret_name[MEMBER_ADDRESS_BYTES])
+{
+    int len = (int)strcspn(*list, ",");
+    snprintf(ret_name, MEMBER_ADDRESS_BYTES, "%.*s", len, *list);
+    *list += len + ((*list)[len] == ',');
+    return len;
+}
+
+void formation_init(struct formation *formation, const char *list, int sentinel_port)
+{
+    *formation = (struct formation){.sentinel_port = sentinel_port};
+    while (formation->count < SHARD_MEMBERS_MAX && next_name(&list, formation->names[formation->count]))
+        formation->count++;
+    CHECK(!*list);
+}
+
+bool formation_list_contains(const char *list, const char *address)
+{
+    char name[MEMBER_ADDRESS_BYTES];
+    while (next_name(&list, name))
+        if (strcmp(name, address) == 0)
+            return true;
+    return false;
+}
+
+/* Returns true, as do the functions below when they have decided on the step. */
+static __attribute__((format(printf, 3, 4))) bool decide(struct formation_step *step, enum formation_action action,
+                                                         const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    vsnprintf(step->text, sizeof step->text, format, args);
+    va_end(args);
+    step->action = action;
+    return true;
+}
+
+/* --- names --- */
+
+/* Returns the index of the first member without a report, or -1. */
+static int find_unreachable(const struct formation *formation)
+{
+    for (uint32_t i = 0; i < formation->count; i++)
+        if (formation->reports[i].error[0])
+            return (int)i;
+    return -1;
+}
+
+static bool reject_duplicates(const struct formation *formation, struct formation_step *step)
+{
+    for (uint32_t i = 0; i < formation->count; i++)
+        for (uint32_t other = 0; formation->reports[i].process && other < i; other++)
+            if (formation->reports[i].process == formation->reports[other].process)
+                return decide(step, FORMATION_WAIT, "%s and %s lead to the same node; correct `members` or the DNS",
+                              formation->names[other], formation->names[i]);
+    return false;
+}
+
+/* Returns this node's index, or -1. An outdated DNS record may lead another member's name to this node, so a node
+ * changes its name only while all names lead to different nodes. */
+static int find_self(const struct formation *formation)
+{
+    const struct formation_report *own = &formation->own;
+    bool keeps_name = formation_list_contains(own->list, own->address) && find_unreachable(formation) >= 0;
+    for (uint32_t i = 0; i < formation->count; i++)
+        if (keeps_name ? strcmp(formation->names[i], own->address) == 0 : formation->reports[i].process == own->process)
+            return (int)i;
+    return -1;
+}
+
+static bool await_name(const struct formation *formation, struct formation_step *step)
+{
+    struct errmsg causes = {0};
+    for (uint32_t i = 0; i < formation->count; i++)
+        if (formation->reports[i].error[0])
+            errmsg_append(&causes, "; %s: %s", formation->names[i], formation->reports[i].error);
+    return decide(step, FORMATION_WAIT, "no address in `members` leads to this node%s",
+                  causes.text[0] ? causes.text : "; add its own");
+}
+
+/* --- the shard --- */
+
+static bool has_foreign_keys(const struct formation_report *report) { return report->has_keys && !report->cluster; }
+
+static bool reject_foreign(const char *name, struct formation_step *step)
+{
+    return decide(step, FORMATION_WAIT,
+                  "%s has the data of another store; start it with an empty directory, or without `members` to use "
+                  "that data",
+                  name);
+}
+
+static bool reject_two_stores(const struct formation *formation, struct formation_step *step)
+{
+    const struct formation_report *reports = formation->reports;
+    for (uint32_t i = 0; i < formation->count; i++)
+        for (uint32_t other = 0; reports[i].shard && other < i; other++)
+            if (reports[other].shard && reports[other].shard != reports[i].shard)
+                return decide(step, FORMATION_WAIT,
+                              "%s and %s belong to different stores, and both keep their data; restart the wrong one "
+                              "with its own data directory, or with an empty one",
+                              formation->names[other], formation->names[i]);
+    return false;
+}
+
+/* The lists of one store differ while members are added or replaced. A list that has only a minority of another one
+ * more likely names a node of another store by mistake. */
+static bool lists_majority_of(const char *list, const char *other)
+{
+    char name[MEMBER_ADDRESS_BYTES];
+    int balance = 0;
+    while (next_name(&other, name))
+        balance += formation_list_contains(list, name) ? 1 : -1;
+    return balance > 0;
+}
+
+/* Prefers a primary's own report, because a replica may not have learned of a failover. */
+static bool join_existing(const struct formation *formation, struct formation_step *step)
+{
+    for (uint32_t i = 0; i < formation->count; i++) {
+        const struct formation_report *report = &formation->reports[i];
+        if (strcmp(report->address, formation->names[i]) != 0 || has_foreign_keys(report) ||
+            !lists_majority_of(formation->own.list, report->list))
+            continue;
+        if (!step->primary || strcmp(step->primary, step->name) == 0 || strcmp(report->primary, report->address) == 0)
+            step->primary = report->primary;
+    }
+    if (!step->primary)
+        return false;
+    if (strcmp(step->primary, step->name) == 0)
+        return decide(step, FORMATION_WAIT,
+                      "this node was the primary and has lost its data; waiting for a failover, which needs the disks "
+                      "of a majority of the sentinels; " RESET_ADVICE);
+    return decide(step, FORMATION_FOLLOW, "joining the primary %s", step->primary);
+}
+
+static bool await_all(const struct formation *formation, struct formation_step *step)
+{
+    int i = find_unreachable(formation);
+    return i >= 0 && decide(step, FORMATION_WAIT, "a new store needs all members; waiting for %s: %s",
+                            formation->names[i], formation->reports[i].error);
+}
+
+static bool create_shard(const struct formation *formation, uint32_t self, struct formation_step *step)
+{
+    for (uint32_t i = 0; i < formation->count; i++) {
+        const struct formation_report *report = &formation->reports[i];
+        if (!report->error[0] && strcmp(report->list, formation->own.list) != 0)
+            return decide(step, FORMATION_WAIT, "`members` must be the same on all nodes, but %s has \"%s\"",
+                          formation->names[i], report->list);
+        if (report->shard && !report->address[0])
+            return decide(step, FORMATION_WAIT, "waiting for %s to join its shard", formation->names[i]);
+        if (report->has_keys || report->shard || report->cluster || report->sentinel[0])
+            return reject_foreign(formation->names[i], step);
+    }
+    if (await_all(formation, step))
+        return true;
+    for (uint32_t i = 0; i < formation->count; i++)
+        if (formation->reports[i].is_expected)
+            return decide(step, FORMATION_WAIT,
+                          "all members are empty; a new store is formed unless an existing one keeps polling them");
+    if (self == 0)
+        return decide(step, FORMATION_ADMIT, "all members are empty: forming a new store");
+    step->primary = formation->names[0];
+    if (!formation->reports[0].admits)
+        return decide(step, FORMATION_WAIT, "waiting for %s to form a new store", step->primary);
+    return decide(step, FORMATION_FOLLOW, "joining the primary %s", step->primary);
+}
+
+/* --- the sentinels --- */
+
+static uint32_t count_wanted_sentinels(const struct formation *formation)
+{
+    return formation->count >= SENTINELS_MANY  ? SENTINELS_MANY
+           : formation->count >= SENTINELS_FEW ? SENTINELS_FEW
+                                               : formation->count;
+}
+
+static void add_sentinel(struct sentinel_list *list, const char *address)
+{
+    if (list->count < SENTINELS_MAX)
+        memcpy(list->addresses[list->count++], address, MEMBER_ADDRESS_BYTES);
+}
+
+/* step->sentinels must not include this node's sentinel, which could otherwise bootstrap new registers. */
+static bool join_sentinels(const struct formation *formation, struct formation_step *step)
+{
+    if (!step->sentinels.count)
+        return decide(step, FORMATION_WAIT, "waiting for the sentinel of another member");
+    if (!formation->own.sentinel[0])
+        return decide(step, FORMATION_START_SENTINEL, "starting this node's sentinel");
+    return decide(step, FORMATION_ENROLL, "adding this node's sentinel to the group");
+}
+
+static bool create_cluster(const struct formation *formation, uint32_t self, struct formation_step *step)
+{
+    uint32_t wanted = count_wanted_sentinels(formation);
+    bool has_sentinel = formation->own.sentinel[0];
+    for (uint32_t i = 0; i < formation->count; i++) {
+        const struct formation_report *report = &formation->reports[i];
+        if (report->cluster)
+            return decide(step, FORMATION_WAIT, "waiting for the primary's data");
+        has_sentinel |= report->sentinel[0] != '\0';
+        if (report->can_vote && i != self)
+            add_sentinel(&step->sentinels, report->sentinel);
+    }
+    if (await_all(formation, step))
+        return true;
+    for (uint32_t i = 0; i < formation->count; i++)
+        if (!formation->reports[i].address[0])
+            return decide(step, FORMATION_WAIT, "waiting for %s to join", formation->names[i]);
+    if (self == 0 && !has_sentinel)
+        return decide(step, FORMATION_BOOTSTRAP, "starting the first sentinel");
+    if (self < wanted && !formation->own.can_vote)
+        return join_sentinels(formation, step);
+    if (self > 0 || formation->sentinels.count < wanted || step->sentinels.count + 1 < wanted)
+        return decide(step, FORMATION_WAIT, "waiting for the sentinels of the new store");
+    step->primary = formation->own.primary;
+    return decide(step, FORMATION_ASSIGN, "assigning the hash slots");
+}
+
+/* `kv cluster` may move sentinels to other nodes, so an unlisted sentinel is added only to a group that is too small.
+ * That is also the state after an interrupted replacement, which removes the lost acceptor first. */
+static bool restore_sentinel(const struct formation *formation, uint32_t self, struct formation_step *step)
+{
+    const struct sentinel_list *listed = &formation->sentinels;
+    const struct formation_report *own = &formation->own;
+    char address[MEMBER_ADDRESS_BYTES];
+    snprintf(address, sizeof address, "%.*s:%d", (int)(strrchr(step->name, ':') - step->name), step->name,
+             formation->sentinel_port);
+    for (uint32_t i = 0; i < listed->count; i++)
+        if (strcmp(listed->addresses[i], own->sentinel[0] ? own->sentinel : address) != 0)
+            add_sentinel(&step->sentinels, listed->addresses[i]);
+    bool is_listed = step->sentinels.count < listed->count;
+    bool is_needed = own->sentinel[0] ? listed->count < count_wanted_sentinels(formation)
+                                      : listed->count < SENTINELS_FEW && self < SENTINELS_FEW;
+    if (own->can_vote || !(is_listed || is_needed))
+        return decide(step, FORMATION_DONE, "this node is the member %s", step->name);
+    if (!formation->has_primary) /* the list may be outdated */
+        return decide(step, FORMATION_WAIT, "waiting for a primary");
+    return join_sentinels(formation, step);
+}
+
+static bool plan(const struct formation *formation, struct formation_step *step)
+{
+    const struct formation_report *own = &formation->own;
+    if (own->error[0])
+        return decide(step, FORMATION_WAIT, "%s", own->error);
+    if (has_foreign_keys(own) || (own->sentinel[0] && !own->shard && !own->cluster))
+        return reject_foreign("this node", step);
+    if (reject_duplicates(formation, step) || reject_two_stores(formation, step))
+        return true;
+    int self = find_self(formation);
+    if (self < 0)
+        return await_name(formation, step);
+    step->name = formation->names[self];
+    if (own->cluster)
+        return restore_sentinel(formation, (uint32_t)self, step);
+    if (own->shard)
+        return create_cluster(formation, (uint32_t)self, step);
+    return join_existing(formation, step) || create_shard(formation, (uint32_t)self, step);
+}
+
+void formation_plan(const struct formation *formation, struct formation_step *ret_step)
+{
+    *ret_step = (struct formation_step){0};
+    bool is_decided = plan(formation, ret_step);
+    CHECK(is_decided);
+}

@@ -1,0 +1,154 @@
+#!/usr/bin/env bats
+# The setting `members`: forming a store, rejoining it, and the errors. tests/sim/models/test_formation.c covers the
+# orders of steps and faults.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
+
+setup() {
+    local name
+    setup_nodes
+    declare -gA SENTINEL_PORT=()
+    for name in a b c d; do
+        NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
+        SENTINEL_PORT[$name]=$(reserve_ports 127.0.0.1)
+        : >"$T/$name.log"
+    done
+    MEMBERS=$(list_of a b c)
+    export KV_STORE=kv://$MEMBERS
+}
+
+teardown() {
+    local name
+    for name in "${!NODE_PID[@]}"; do kill_node "$name"; done
+    teardown_nodes
+}
+
+list_of() {
+    local name
+    for name; do echo "localhost:${NODE_PORT[$name]}"; done | paste -sd,
+}
+
+start_members() {
+    local name
+    for name; do start_node "$name" --members "$MEMBERS" --sentinel-port "${SENTINEL_PORT[$name]}" || return 1; done
+}
+
+# remove_disks NAME...: kills the nodes, and keeps their directories as $T/NAME.old.
+remove_disks() {
+    local name
+    for name; do kill_node "$name"; done
+    for name; do mv "$T/$name" "$T/$name.old"; done
+}
+
+restore_disk() {
+    kill_node "$1"
+    rm -r "${T:?}/$1"
+    mv "$T/$1.old" "$T/$1"
+    start_members "$1"
+}
+
+rejects_with() { [[ $(on "$1" --timeout 1 get key 2>&1) == *"$2"* ]]; }
+
+# is_healthy [COUNT]: succeeds if COUNT members are in sync under their names, and three sentinels work.
+is_healthy() {
+    local name
+    for name in a b c; do
+        kv -s "$T/$name" --replica info sentinel | grep -Eq 'ready\W+1' || return 1
+    done
+    cluster_check_passes && [ "$(cluster_status '.sentinels | length')" = 3 ] &&
+        [ "$(kv replicas | grep -Ec ' localhost:.* (serving|following) +yes ')" = "${1:-3}" ]
+}
+
+form_store() {
+    start_members c a b
+    wait_until is_healthy
+    kv set key value
+}
+
+@test "members rejects settings that contradict it" {
+    local check=(kvcored --check-config --dir "$T/a" --listen 127.0.0.1:7400)
+    exits 1 'at least two nodes' "${check[@]}" --members a
+    exits 1 'remove replica-of' "${check[@]}" --members a,b,c --replica-of a
+    exits 1 'members does not list' "${check[@]}" --members a,b,c --announce d
+    exits 1 'members needs a data directory' kvcored --check-config --listen 127.0.0.1:7400 --members a,b,c
+    exits 1 'set listen' kvcored --check-config --members a:1,b:2
+    exits 1 'set sentinel-port' kvcored --check-config --listen 127.0.0.1:50000 --members a,b
+    exits 1 '0\.0\.0\.0' kvcored --check-config --dir "$T/a" --members a,b,c
+}
+
+@test "members that cannot form a store report the reason, and keep their data" {
+    start_members a b
+    wait_until rejects_with a "waiting for $(list_of c)"
+    fails on a replicaof none
+    MEMBERS=$(list_of a c d) start_members c
+    wait_until rejects_with a "must be the same on all nodes, but $(list_of c) has"
+    start_members d
+    wait_until rejects_with d 'leads to this node'
+    kill_node c
+    start_node c --shard-member no
+    on c set key foreign
+    wait_until rejects_with a 'runs without the setting'
+    stop_node c
+    start_members c
+    wait_until rejects_with a "$(list_of c) has the data of another store"
+    wait_until rejects_with c 'this node has the data of another store'
+    stop_node c
+    start_node c
+    is foreign on c get key
+}
+
+@test "with TLS and a password, members replace their lost disks one after the other" {
+    is_long
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -days 365 \
+        -addext subjectAltName=DNS:localhost -keyout "$T/key.pem" -out "$T/cert.pem" 2>/dev/null
+    echo secret >"$T/password"
+    NODE_ARGUMENTS=(--password-file "$T/password" --tls-cert-file "$T/cert.pem" --tls-key-file "$T/key.pem"
+        --tls-ca-cert-file "$T/cert.pem" --tls-auth-clients no)
+    export KV_STORE=kvs://$MEMBERS KV_PASSWORD=secret KV_TLS_CA_CERT_FILE=$T/cert.pem
+    form_store
+    kv info replication | grep -E 'min_in_sync\W+2'
+    for name in a b; do
+        remove_disks $name
+        start_members $name
+        wait_until is_healthy
+    done
+    kill_node c
+    wait_until kv set other value
+    is value kv get key
+}
+
+@test "a store that empty members have formed does not replace data that returns" {
+    is_long
+    form_store
+    remove_disks a b c
+    start_members a b c
+    wait_until is_healthy
+    restore_disk c
+    wait_until grep -q 'belong to different stores' "$T/c.log"
+    restore_disk a
+    restore_disk b
+    wait_until is_healthy
+    is value kv get key
+}
+
+@test "members finish forming after crashes, and the store takes another member and another shard" {
+    is_long
+    start_members a b c
+    for file in a/shard.conf a/sentinel/duty b/sentinel/duty a/sentinel/register-cluster; do
+        wait_until test -e "$T/$file"
+        for name in a b c; do kill_node $name; done
+        start_members b c a
+    done
+    wait_until is_healthy
+    kv set key value
+    MEMBERS=$(list_of a b c d) start_members d
+    wait_until is_healthy 4
+    start_node e
+    kv cluster add --empty "$(address_of e)"
+    move_key key 2
+    is value kv get key
+    wait_until cluster_check_passes
+}
