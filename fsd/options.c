@@ -31,6 +31,7 @@ struct parse {
     char password_file[PATH_MAX];   /* empty if not given */
     char user[USER_NAME_BYTES];     /* empty if not given */
     struct connect_options connect; /* points to the two fields above */
+    struct client_config config;
     bool has_rw;
     const char *operands[2];
     int operand_count;
@@ -389,11 +390,25 @@ static int resolve_redis(struct parse *parse, const char *url)
     return rc;
 }
 
+/* A successor does not read the file, which may have changed. It inherits the credentials from the keeper
+ * (inherited.h), and a configured default store through the environment. */
+static int load_client_config(struct parse *parse)
+{
+    const char *store = parse->operand_count == 2 ? parse->operands[0] : getenv("KV_STORE");
+    int rc = parse->options->successor_fd ? 0 : client_config_load(&parse->config, store, parse->errmsg);
+    if (rc < 0 || !parse->config.store.text[0])
+        return rc;
+    parse->connect.config = &parse->config;
+    return !store && setenv("KV_STORE", parse->config.store.text, true) < 0 ? -ENOMEM : 0;
+}
+
 static int resolve_store(struct parse *parse)
 {
     struct address *store = &parse->options->store;
     char text[sizeof store->path];
-    int rc = parse->operand_count == 2 ? 0 : default_store(parse, text, sizeof text);
+    int rc = load_client_config(parse);
+    if (rc == 0 && parse->operand_count != 2)
+        rc = default_store(parse, text, sizeof text);
     if (rc < 0)
         return rc;
     const char *name = parse->operand_count == 2 ? parse->operands[0] : text;

@@ -3,6 +3,7 @@
 #include "kvcore/cli/tls_init.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 static int fail(struct cli *cli, int exit_code, const char *message)
 {
@@ -10,11 +11,29 @@ static int fail(struct cli *cli, int exit_code, const char *message)
     return exit_code;
 }
 
+/* `kv cluster create` logs in at the nodes in its arguments, which are not the configured store. */
+static bool creates_cluster(const struct cli *cli)
+{
+    for (char **argument = cli->argv; *argument; argument++)
+        if (strcmp(*argument, "create") == 0)
+            return strcmp(cli->command->name, "cluster") == 0;
+    return false;
+}
+
 int connect_resolve(struct cli *cli, const char *store, struct connect_options *options)
 {
+    static struct client_config config; /* `cli` and `options` borrow from it */
     struct errmsg errmsg;
     const char *address = store ? store : getenv("KV_STORE");
     const char *source = store ? "-s" : address ? "$KV_STORE" : CLI_SOURCE_DEFAULT;
+    memset(&config, 0, sizeof config);
+    if (!creates_cluster(cli) && client_config_load(&config, address, &errmsg) < 0)
+        return fail(cli, EXIT_USAGE, errmsg.text);
+    if (!address && config.store.text[0]) {
+        address = config.store.text;
+        source = config.path;
+    }
+    options->config = &config;
     int exit_code = cli_locate(cli, address ? address : DEFAULT_STORE, source);
     if (exit_code != EXIT_OK)
         return exit_code;
@@ -27,7 +46,10 @@ int connect_resolve(struct cli *cli, const char *store, struct connect_options *
         return fail(cli, EXIT_USAGE, "--user takes a name, but is empty");
     if (connect_options_resolve_user(options, &cli->address, &errmsg) < 0)
         return fail(cli, EXIT_USAGE, errmsg.text);
-    if (connect_options_resolve_password(options, &cli->address, &errmsg) < 0)
+    if (connect_options_resolve_password(options, &cli->address, &errmsg) == 0)
+        return EXIT_OK;
+    if (options->password_file != config.password_file)
         return fail(cli, EXIT_FAILED, errmsg.text);
+    cli_error(cli, "warning: %s: %s", config.path, errmsg.text); /* --help and offline commands need no password */
     return EXIT_OK;
 }

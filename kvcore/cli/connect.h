@@ -1,5 +1,5 @@
-/* Determines which store `kv` connects to: the one given with -s, else $KV_STORE, else DEFAULT_STORE. Also finds the
- * credentials (kvcore/client/connect_options.h).
+/* Determines which store `kv` connects to: the one given with -s, else $KV_STORE, else the configured one, else
+ * DEFAULT_STORE. Also finds the credentials (kvcore/client/connect_options.h).
  */
 #ifndef KV_CLI_CONNECT_H
 #define KV_CLI_CONNECT_H

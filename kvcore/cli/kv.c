@@ -383,7 +383,7 @@ static void print_help(FILE *out)
             "  -s, --store STORE        kv://[USER@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"
             "                           kv+hash://HOST,HOST,... for independent nodes, kv+unix://PATH,\n"
             "                           or the data directory of a running kvfs or kvcored;\n"
-            "                           default: $KV_STORE, then " DEFAULT_STORE "\n"
+            "                           default: $KV_STORE, kvfs-client.conf(5), then " DEFAULT_STORE "\n"
             "      --timeout DURATION   timeout for each reply (default %ds; 0 waits forever)\n"
             "      --password-file FILE read the password from the file's first line; default: $KV_PASSWORD\n"
             "      --user NAME          authenticate as this user; default: $KV_USER\n"

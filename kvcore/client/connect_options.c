@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 
 /* Returns NULL if the variable is unset or empty. */
 static const char *getenv_nonempty(const char *variable)
@@ -16,6 +17,16 @@ static int set_from_environment(struct tls_settings *tls, const char *name, cons
 {
     const char *value = getenv_nonempty(variable);
     return value ? settings_set(&tls_client_table, tls, name, value, errmsg) : 0;
+}
+
+static void set_tls_from_config(struct tls_settings *tls, const struct client_config *config)
+{
+    if (!tls->ca[0])
+        strcpy(tls->ca, config->ca);
+    if (tls->cert[0] || tls->key[0])
+        return;
+    strcpy(tls->cert, config->cert);
+    strcpy(tls->key, config->key);
 }
 
 int connect_options_resolve_tls(struct connect_options *options, struct address *address, struct errmsg *errmsg)
@@ -35,13 +46,23 @@ int connect_options_resolve_tls(struct connect_options *options, struct address 
         rc = set_from_environment(tls, "tls-cert-file", "KV_TLS_CERT_FILE", errmsg);
     if (rc == 0 && !has_cert && !tls->key[0])
         rc = set_from_environment(tls, "tls-key-file", "KV_TLS_KEY_FILE", errmsg);
+    if (options->config && client_config_applies(options->config, address))
+        set_tls_from_config(tls, options->config);
     return rc < 0 ? rc : tls_settings_check(tls, true, errmsg);
 }
 
-int connect_options_resolve_user(const struct connect_options *options, struct address *address, struct errmsg *errmsg)
+int connect_options_resolve_user(struct connect_options *options, struct address *address, struct errmsg *errmsg)
 {
     const char *user = options->user || address->login.password[0] ? options->user : getenv("KV_USER");
     bool has_password = address->login.password[0] || options->password_file || getenv_nonempty("KV_PASSWORD");
+    const struct client_config *config = options->config;
+    if (config && !address->login.password[0] && client_config_applies(config, address)) {
+        user = address->login.user[0] ? address->login.user : user ? user : config->user;
+        if (!has_password && config->password_file[0] && strcmp(user, config->user) == 0) {
+            options->password_file = config->password_file;
+            has_password = true;
+        }
+    }
     if (!user || (options->user_needs_password && !has_password) || address_set_user(address, user) == 0)
         return 0;
     return errmsg_set(errmsg, -EINVAL, "%s is longer than %d bytes", options->user ? "the user name" : "$KV_USER",

@@ -10,7 +10,7 @@ declare -gA USER_ID=([server]=52000 [a]=52001 [b]=52002)
 as_user() {
     local host=client id=${USER_ID[$1]}
     [ "$1" != server ] || host=server
-    run_on $host "setpriv --reuid $id --regid $id --clear-groups env -i -C /mnt/$1 HOME=/mnt/$1 \
+    run_on $host "setpriv --reuid $id --regid $id --clear-groups env -i -C /mnt/$1 HOME=/mnt/$1 KV_CONFIG= \
         PATH=/mnt/bin:/usr/bin:/bin bash -c $(printf %q "set -e; umask 022; $2")"
 }
 

@@ -305,7 +305,7 @@ static int verb_dissolve(struct cluster_admin *admin, const struct cluster_args 
 {
     const struct cli *cli = admin->cli;
     bool names_nodes = cli->address.kind == ADDRESS_TCP && !cli->address.by_sentinels;
-    bool is_default = strcmp(cli->store_source, CLI_SOURCE_DEFAULT) == 0;
+    bool is_default = strcmp(cli->store_source, "-s") != 0 && strcmp(cli->store_source, "$KV_STORE") != 0;
     struct buf named = {0};
     int rc = 0;
     (void)cmdline;

@@ -151,6 +151,6 @@ void diagnose_connect_failure(const struct cli *cli, const char *message)
         fprintf(stderr, "kv: " CLI_SHARD_DOWN "\n");
     else
         fprintf(stderr, "kv: start a store with kvcored, or name another with -s or $KV_STORE\n");
-    if (cli->store_source[0] == '$')
+    if (cli->store_source[0] == '$' || cli->store_source[0] == '/')
         fprintf(stderr, "kv: (%s names this store)\n", cli->store_source);
 }
