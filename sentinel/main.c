@@ -168,6 +168,7 @@ static int start(struct kvsentinel *daemon, struct errmsg *errmsg)
     }
     struct bytes addresses = sentinel_addresses(daemon->sentinel);
     log_print(STDOUT_FILENO, "kvsentinel %s ready:%.*s\n", KVFS_VERSION, (int)addresses.len, addresses.data);
+    daemon_notify_ready();
     return 0;
 }
 

@@ -117,8 +117,10 @@ static int start_listeners(struct kvcored *daemon, const struct config *config, 
 static void announce_ready(void *user)
 {
     struct kvcored *daemon = user;
-    if (!daemon->exit_code) /* the start may have failed while the node was verifying its identity */
+    if (!daemon->exit_code) { /* the start may have failed while the node was verifying its identity */
         log_print(STDOUT_FILENO, "kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
+        daemon_notify_ready();
+    }
     buf_close(&daemon->ready);
 }
 

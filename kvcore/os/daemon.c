@@ -12,7 +12,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/un.h>
 #include <unistd.h>
 
 static void on_signal(uv_signal_t *handle, int number)
@@ -58,6 +60,24 @@ void daemon_init_process(const char *name)
     signal(SIGPIPE, SIG_IGN);
     signal(SIGUSR1, SIG_IGN);
     setenv("UV_THREADPOOL_SIZE", "16", false); /* calls that wait for a hung disk must leave threads for other work */
+}
+
+void daemon_notify_ready(void)
+{
+    static const char message[] = "READY=1";
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    const char *path = getenv("NOTIFY_SOCKET");
+    if (!path || (path[0] != '/' && path[0] != '@') || strlen(path) > sizeof address.sun_path)
+        return;
+    memcpy(address.sun_path, path, strlen(path));
+    if (path[0] == '@') /* the abstract namespace */
+        address.sun_path[0] = '\0';
+    socklen_t len = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + strlen(path));
+    int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    if (fd < 0 || sendto(fd, message, strlen(message), 0, (struct sockaddr *)&address, len) < 0)
+        log_warning("cannot report readiness to the service manager at %s: %s", path, strerror(errno));
+    if (fd >= 0)
+        close(fd);
 }
 
 void daemon_raise_file_limit(void)

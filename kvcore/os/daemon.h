@@ -31,6 +31,9 @@ void daemon_signals_close(struct daemon_signals *signals);
  * until there is something to reload, and sizes the thread pool. */
 void daemon_init_process(const char *name);
 
+/* Reports the end of startup to systemd, if $NOTIFY_SOCKET is set; see sd_notify(3). */
+void daemon_notify_ready(void);
+
 /* Raises the soft limit on open files to the hard limit. */
 void daemon_raise_file_limit(void);
 

@@ -148,6 +148,8 @@ int main(int argc, char **argv)
     int started = start(&daemon, &errmsg);
     if (started < 0)
         log_print(STDERR_FILENO, "kvproxy: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
+    else
+        daemon_notify_ready();
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     daemon_signals_close(&daemon.signals);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);

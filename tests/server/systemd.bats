@@ -3,6 +3,23 @@
 
 load ../lib/common
 load ../lib/expect
+load ../lib/ports
+
+@test "a node reports readiness while it waits for another member" {
+    /usr/bin/python3 - "$T" "$(reserve_ports 127.0.0.1)" <<'PYTHON'
+import os, socket, subprocess, sys
+os.chdir(sys.argv[1])
+with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+    manager.bind("")
+    manager.settimeout(60)
+    os.environ["NOTIFY_SOCKET"] = "@" + manager.getsockname()[1:].decode()
+    with subprocess.Popen(["kvcored", "--listen", ":0", "--dir", "data", "--replica-of", "127.0.0.1:" + sys.argv[2]]) as node:
+        try:
+            assert manager.recv(100) == b"READY=1"
+        finally:
+            node.terminate()
+PYTHON
+}
 
 @test "the units start with large root-only files, keep them private, and get changes by a reload" {
     is_long
@@ -43,7 +60,7 @@ echo 'tls-cert-file = /etc/kvfs/tls/node.pem' >>kvcored.conf
 echo 'dir = /var/lib/kvfs-sentinel  sentinels = {127.0.0.1}' >>kvsentinel.conf
 echo 'store = "kv://127.0.0.1"' >>kvproxy.conf
 systemctl start kvcored kvsentinel kvproxy
-for port in 7400 27400 7500; do until_ok kv -s kv://127.0.0.1:$port ping; done
+for port in 7400 27400 7500; do kv -s kv://127.0.0.1:$port ping; done
 until_ok serves first
 test ! -e /run/kvcored-copies/current/etc/kvfs/dump
 test -e /run/kvcored-copies/current/etc/kvfs/password
@@ -58,6 +75,11 @@ until_ok serves second
 test "$(ls /run/kvcored-copies | wc -l)" = 2
 systemctl stop kvcored kvsentinel kvproxy
 test -z "$(compgen -G '/run/*-copies')"
+for program in kvcored kvsentinel kvproxy; do
+    systemctl show --property=Before $program | grep remote-fs-pre.target
+    echo invalid >>$program.conf
+    if systemctl start $program; then false; fi
+done
 echo "all passed"
 SCRIPT
     cat >"$T/init" <<SCRIPT
