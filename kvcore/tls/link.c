@@ -215,3 +215,5 @@ int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link)
     *ret_link = &link->link;
     return 0;
 }
+
+const SSL *tls_link_ssl(const struct tls_link *link) { return ((const struct link *)link)->ssl; }

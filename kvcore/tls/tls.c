@@ -257,3 +257,5 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
         *ret_tls = &state->tls;
     return rc;
 }
+
+const char *tls_cert_path(const struct tls *tls) { return ((const struct tls_state *)tls)->settings.cert; }

@@ -7,7 +7,14 @@
 
 #include <openssl/ssl.h>
 
+/* --- tls.c --- */
+
+/* Returns the setting tls-cert-file, or "". */
+const char *tls_cert_path(const struct tls *tls);
+
 /* --- link.c --- */
+
+const SSL *tls_link_ssl(const struct tls_link *link);
 
 /* Implements `link_new` of struct tls. */
 int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link);

@@ -147,6 +147,7 @@ struct replication {
     void *switched_user;
     struct pending_command pending;
     /* Address discovery (replication_search.c, replication_identify.c): */
+    char name[MEMBER_ADDRESS_BYTES]; /* HOST:PORT from replication_keep_name, or "" */
     struct peer_search search;
     bool joins_by_seeds;      /* the join was started by `replica-of`, not by an admin command */
     int64_t seed_check_ms;    /* when to check whether the next seed is a member; 0 for never */

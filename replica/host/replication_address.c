@@ -1,5 +1,6 @@
 /* The addresses of this node and of the other members. */
 #include "kvcore/net/socket_address.h"
+#include "kvcore/tls/host_name.h"
 #include "kvcore/topology/member_address.h"
 #include "replica/host/replication_internal.h"
 
@@ -33,11 +34,33 @@ static void format_endpoint(const struct conn *conn, bool is_remote, int port, c
     snprintf(address, MEMBER_ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, port);
 }
 
+bool replication_needs_name(const struct replication *replication, const char *address)
+{
+    const struct replication_options *options = &replication->options;
+    struct address parsed;
+    struct errmsg errmsg;
+    return options->login.tls && !(options->announce && options->announce[0]) &&
+           address_parse_host_port(address, &parsed, &errmsg) == 0 &&
+           tls_requires_name(options->login.tls, parsed.host);
+}
+
+void replication_keep_name(struct replication *replication, const char *address)
+{
+    if (replication_needs_name(replication, address))
+        snprintf(replication->name, sizeof replication->name, "%.*s:%d", (int)strcspn(address, ":"), address,
+                 replication->options.port);
+}
+
 void replication_local_address(const struct replication *replication, const struct conn *conn,
                                char address[MEMBER_ADDRESS_BYTES])
 {
+    const char *host;
     if (replication->options.announce && replication->options.announce[0])
         snprintf(address, MEMBER_ADDRESS_BYTES, "%s", replication->options.announce);
+    else if (replication->name[0])
+        strcpy(address, replication->name);
+    else if (conn->link && (host = tls_link_required_name(conn->link)))
+        member_address_format(host, replication->options.port, address);
     else
         format_endpoint(conn, false, replication->options.port, address);
 }
@@ -55,6 +78,8 @@ void replication_announced_address(const struct replication *replication, const 
     bool has_source = conn && socket_address_of_local(&conn->handle, &source) == 0;
     if (replication->options.announce && replication->options.announce[0])
         snprintf(address, MEMBER_ADDRESS_BYTES, "%s", replication->options.announce);
+    else if (replication->name[0])
+        strcpy(address, replication->name);
     else
         listen_address_choose(&replication->options.listens, has_source ? &source : NULL, address);
 }

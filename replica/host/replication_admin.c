@@ -293,6 +293,8 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
         replication_reject(conn, message->id, -EINVAL, "replicaof: %s is this node itself", own);
         return;
     }
+    if (member_address_may_replace(own, host_port)) /* a remote primary cannot use the name localhost */
+        replication_keep_name(replication, own);
     int rc = replication_join(replication, host_port, force, request->options & KV_OPT_SUB, &errmsg);
     if (rc < 0)
         replication_reject(conn, message->id, rc, "replicaof: %s", errmsg.text);

@@ -74,6 +74,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         replication_close_link(replication);
         replication->is_joining = false;
         replication->is_bootstrapping = true;
+        replication_keep_name(replication, own);
         member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
         replication_finish_step(replication);
     }

@@ -32,6 +32,11 @@ bool replication_has_member_at(const struct replication *replication, const char
 /* Writes the HOST:PORT at which the peer of this incoming connection reaches this node. */
 void replication_local_address(const struct replication *replication, const struct conn *conn,
                                char address[MEMBER_ADDRESS_BYTES]);
+/* Returns whether `address` has a host name that this node's certificate requires (kvcore/tls/host_name.h), and
+ * `announce` is not set. */
+bool replication_needs_name(const struct replication *replication, const char *address);
+/* Takes an address that leads to this node. If its name is needed, the node reports that name from now on. */
+void replication_keep_name(struct replication *replication, const char *address);
 /* If `address` is ":PORT", prepends the remote host of this connection. */
 void replication_complete_address(const struct conn *conn, char address[MEMBER_ADDRESS_BYTES]);
 /* Writes the address that this node reports to peers: HOST:PORT, or ":PORT" if the receiver should fill in the host

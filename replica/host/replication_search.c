@@ -22,12 +22,26 @@ struct search_probe {
     char address[MEMBER_ADDRESS_BYTES];
 };
 
+/* A host may resolve its own name to loopback, so a probe of itself yields an address that its certificate lacks. */
+static bool is_worth_probing(const struct replication *replication, const char *address)
+{
+    const struct shard_file *file = &replication->member.file;
+    return !replication->options.login.tls ||
+           member_address_may_replace(address, membership_address(&file->membership, file->node));
+}
+
 static void on_probe_reply(void *user, const struct kv_reply *reply)
 {
     struct search_probe *probe = user;
     struct replication *replication = probe->replication;
     struct member_status status;
     bool is_valid = !reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0;
+    if (is_valid && status.process == replication->member.process) {
+        if (!replication->name[0] && !replication->member.in_shard)
+            replication_keep_name(replication, probe->address);
+        if (!is_worth_probing(replication, status.address))
+            status.address[0] = '\0';
+    }
     peer_search_report(&replication->search,
                        replication->member.in_shard ? replication->member.file.membership.shard : 0, probe->address,
                        is_valid ? &status : NULL, clock_now_ms());
@@ -272,11 +286,23 @@ static void on_bootstrapped(struct replication *replication, int rc, const struc
                  replication->search.seeds[0].address);
 }
 
+/* The primary records the address in the first request, so that request waits for the probe that finds the name. */
+static bool awaits_name(const struct replication *replication)
+{
+    const struct peer_search *search = &replication->search;
+    for (unsigned i = 0; !replication->name[0] && i < search->seed_count; i++)
+        if (search->seeds[i].state == SEED_UNKNOWN && replication_needs_name(replication, search->seeds[i].address))
+            return true;
+    return false;
+}
+
 static void join_through_seeds(struct replication *replication, int64_t now_ms)
 {
     struct errmsg errmsg = {0};
     const char *seed;
     enum join_action action = peer_search_join(&replication->search, now_ms, &seed);
+    if (awaits_name(replication))
+        return;
     if (action != JOIN_FOLLOW && suspension_is_polled_by_primary(&replication->suspension)) {
         action = JOIN_FOLLOW;
         seed = replication->suspension.polling_primary;
@@ -305,6 +331,8 @@ int replication_join_seeds(struct replication *replication, struct errmsg *errms
     int rc =
         replication_join(replication, replication->search.seeds[0].address, false, replication->options.is_sub, errmsg);
     replication->joins_by_seeds = !replication->options.is_sub;
+    if (replication->joins_by_seeds && awaits_name(replication))
+        replication_close_link(replication);
     return rc;
 }
 
@@ -317,6 +345,8 @@ void replication_search_start(struct replication *replication, bool is_member)
     peer_search_init(&replication->search, node, replication->member.process, seeds ? seeds : "", clock_now_ms());
     replication->lost_ms = clock_now_ms() + LOST_MS;
     replication->seed_check_ms = is_member && replication->search.seed_count ? clock_now_ms() : 0;
+    if (is_member)
+        replication_keep_name(replication, membership_address(&replication->member.file.membership, node));
     if (is_member || !single_node_address(replication))
         return;
     replication->start_map = slot_map_next(replication->engine->store.state.ownership.map);
@@ -349,7 +379,8 @@ void replication_search_request(struct replication *replication, const struct co
     if (replication->member.in_shard && status_request->sender_address[0]) {
         memcpy(address, status_request->sender_address, sizeof address);
         replication_complete_address(conn, address);
-        peer_search_hint(&replication->search, address, clock_now_ms());
+        if (is_worth_probing(replication, address))
+            peer_search_hint(&replication->search, address, clock_now_ms());
     }
     if (replication->member.in_shard || !recorded[0] ||
         status_request->invitation.registers_id != replication->engine->store.state.ownership.map->group.registers_id)
