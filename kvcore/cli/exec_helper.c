@@ -1,11 +1,12 @@
-/* Stubs that make `kv` exec its helper program, kv-copy, for import, export, dump and load, and for every command over
- * TLS. kv-copy is the same program, linked with cmd_copy.c and tls_init.c instead of this file.
+/* Stubs that make `kv` exec its helper program, kv-copy, for import, export, dump, load and setup, and for every
+ * command over TLS. kv-copy is the same program, linked with their implementations instead of this file.
  *
  * Only these cases need OpenSSL or libarchive, which loads ten other libraries. Loading either takes as long as all the
  * rest of `kv get`, which scripts call in loops.
  */
 
 #include "kvcore/cli/copy/cmd_copy.h"
+#include "kvcore/cli/setup/cmd_setup.h"
 #include "kvcore/cli/tls_init.h"
 
 #include <errno.h>
@@ -41,6 +42,8 @@ int run_export(struct cli *cli, int argc, char **argv) { return run_import(cli, 
 int run_dump(struct cli *cli, int argc, char **argv) { return run_import(cli, argc, argv); }
 
 int run_load(struct cli *cli, int argc, char **argv) { return run_import(cli, argc, argv); }
+
+int run_setup(struct cli *cli, int argc, char **argv) { return run_import(cli, argc, argv); }
 
 bool exec_helper_handles(const struct command *command)
 {

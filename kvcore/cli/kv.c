@@ -13,6 +13,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/connect.h"
 #include "kvcore/cli/copy/cmd_copy.h"
+#include "kvcore/cli/setup/cmd_setup.h"
 #include "kvcore/cli/tls_init.h"
 #include "kvcore/cli/top/cmd_top.h"
 #include "kvcore/config/long_options.h"
@@ -264,6 +265,26 @@ static const struct command commands[] = {
      run_bench},
 
     {.summary = "Manage settings and users"},
+    {"setup", "init HOST,... | server | client MOUNTPOINT | add HOST | renew",
+     "Set up servers and clients with TLS and a password",
+     "  init HOST,...        create a password, a CA, a file for each server and one for all clients; three servers\n"
+     "                       give automatic failover\n"
+     "  server               as root: install a server's file from standard input, and start the service\n"
+     "  client MOUNTPOINT    as root: install the clients' file from standard input, mount, and add a line to fstab\n"
+     "  add HOST             create the file for another server\n"
+     "  renew                put new certificates into the servers' files; install them with `server`\n\n"
+     "  --dir DIR            init, add, renew: the directory for these files (default: kvfs-setup)\n"
+     "  --days N             init, add, renew: how long new certificates are valid (default: 730)\n"
+     "  --cache SIZE         init: evict the least recently used files above this size, such as 8gb\n"
+     "  --no-start           server: only write the files\n"
+     "  --skip-host-check    server: accept a HOST that does not resolve to this host\n"
+     "  --group GROUP        client: give only this group full access; by default, every local user has it\n"
+     "  --root-only          client: only root can read the password, and the mount has ordinary file permissions\n\n"
+     "Every command can be repeated. For example:\n"
+     "  kv setup init a,b,c\n"
+     "  ssh root@a kv setup server < kvfs-setup/a.server    # likewise b and c\n"
+     "  ssh root@x kv setup client /mnt/kv < kvfs-setup/client\n",
+     run_setup},
     {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",
      "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
      "  set NAME VALUE...    change live settings, all or none, until the next restart or reload\n"
@@ -560,7 +581,8 @@ static int options_parse(struct cli *cli, int argc, char **argv, struct connect_
 
 static bool needs_store(const struct command *command)
 {
-    return command->run != run_help && command->run != run_passwd && !exec_helper_handles(command);
+    return command->run != run_help && command->run != run_passwd && command->run != run_setup &&
+           !exec_helper_handles(command);
 }
 
 /* These commands open their own connections, which the options do not reach. */

@@ -97,6 +97,18 @@ _kv_config() {
     esac
 }
 
+# Takes the words after `kv setup` and prints the completions of the last one.
+_kv_setup() {
+    case "$prev: ${*:1:$#-1} " in
+    --cache:* | --days:*) ;;
+    --group:*) compgen -g -- "$cur" ;;
+    --dir:* | *" client "*) compgen -d -- "$cur" ;;
+    *" init "* | *" add "*) compgen -A hostname -- "$cur" ;;
+    *" server "* | *" renew "*) ;;
+    *) compgen -W 'init server client add renew' -- "$cur" ;;
+    esac
+}
+
 _kv() {
     local words cur prev word candidates command="" store=() i
     _kv_words
@@ -144,6 +156,7 @@ _kv() {
             replicas | promote | whoami | passwd) ;;
             sentinel) mapfile -t COMPREPLY < <(compgen -W "$(_kv_sentinel "${words[@]:i+1}")" -- "$cur") ;;
             config) mapfile -t COMPREPLY < <(compgen -W "$(_kv_config "${words[@]:i+1}")" -- "$cur") ;;
+            setup) mapfile -t COMPREPLY < <(_kv_setup "${words[@]:i+1}") ;;
             cluster) _kv_cluster "${words[@]:i+1}" ;;
             *) _kv_keys ;;
             esac

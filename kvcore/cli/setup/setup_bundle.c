@@ -1,0 +1,107 @@
+/* Encodes and validates bundles. Their values become file names, settings and fields of fstab, so only characters that
+ * need no quoting there are accepted.
+ */
+#include "kvcore/cli/setup/setup_internal.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/text/size.h"
+
+#include <arpa/inet.h>
+
+#define ALPHANUMERIC "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+
+enum { BUNDLE_FORMAT = 1, SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
+
+static bool consists_of(const char *text, const char *characters) { return *text && !text[strspn(text, characters)]; }
+
+static bool is_valid_host(const char *host)
+{
+    struct in6_addr ip = {0};
+    if (inet_pton(AF_INET, host, &ip) == 1 || inet_pton(AF_INET6, host, &ip) == 1)
+        return !IN6_IS_ADDR_UNSPECIFIED(&ip);
+    return consists_of(host, ALPHANUMERIC "._-") && !consists_of(host, "0123456789.") &&
+           strchr(ALPHANUMERIC, host[0]) && strchr(ALPHANUMERIC, host[strlen(host) - 1]) && !strstr(host, "..");
+}
+
+struct address setup_parse_server(const char *entry)
+{
+    struct address address;
+    struct errmsg errmsg;
+    CHECK(address_parse_host_port(entry, &address, &errmsg) == 0);
+    return address;
+}
+
+int setup_split_servers(struct setup *setup, const char *servers, const char *ret_entries[MEMBERS_MAX + 1])
+{
+    struct errmsg *errmsg = &setup->errmsg;
+    struct address address;
+    const char *next = servers;
+    int count = 0;
+    do {
+        const char *entry = setup_take(setup, strndup(next, strcspn(next, ",")));
+        if (count == MEMBERS_MAX)
+            return errmsg_set(errmsg, -EINVAL, "there can be at most %d servers", MEMBERS_MAX);
+        if (!consists_of(entry, ALPHANUMERIC "._-:[]") || entry[0] == ':' ||
+            address_parse_host_port(entry, &address, errmsg) < 0 || !address.port || !is_valid_host(address.host))
+            return errmsg_set(errmsg, -EINVAL, "'%s' is not a server's address: use HOST or HOST:PORT", entry);
+        if (strchr(servers, ',') && address.port > UINT16_MAX - SENTINEL_PORT_OFFSET)
+            return errmsg_set(errmsg, -EINVAL, "%s: the port is too high, because the sentinel uses the port plus %d",
+                              entry, SENTINEL_PORT_OFFSET);
+        for (int i = 0; i < count; i++)
+            if (strcasecmp(setup_parse_server(ret_entries[i]).host, address.host) == 0)
+                return errmsg_set(errmsg, -EINVAL, "%s is listed twice; a host runs only one server", address.host);
+        ret_entries[count++] = entry;
+        next += strlen(entry);
+    } while (*next++);
+    ret_entries[count] = NULL;
+    return 0;
+}
+
+bool setup_list_extends(const char *list, const char *start)
+{
+    size_t len = strlen(start);
+    return strncmp(list, start, len) == 0 && (!list[len] || list[len] == ',');
+}
+
+int setup_check_cache(struct setup *setup, const char *size)
+{
+    uint64_t bytes;
+    if (!size || (consists_of(size, ALPHANUMERIC ".") && size_parse(size, &bytes) && bytes >= MEMORY_BYTES_MIN))
+        return 0;
+    return errmsg_set(&setup->errmsg, -EINVAL,
+                      "the cache size '%s' is invalid or too small: use a size such as 512mb or 8gb", size);
+}
+
+const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle)
+{
+    json_t *json = json_pack("{si ss ss* ss* ss* ss* ss*}", "format", BUNDLE_FORMAT, "servers", bundle->servers,
+                             "cache", bundle->cache, "server", bundle->server, "password", bundle->password, "ca",
+                             bundle->ca, "identity", bundle->identity);
+    const char *text = setup_take(setup, json_dumps(json, JSON_INDENT(2)));
+    json_decref(json);
+    return setup_format(setup, "%s\n", text);
+}
+
+int setup_decode_bundle(struct setup *setup, const char *name, const char *text, struct bundle *ret_bundle)
+{
+    struct bundle bundle = {0};
+    const char *entries[MEMBERS_MAX + 1];
+    json_t *json = json_loads(text, 0, NULL);
+    json_int_t format = json_integer_value(json_object_get(json, "format"));
+    CHECK(!json || json_array_append_new(setup->strings, json) == 0);
+    if (format > BUNDLE_FORMAT)
+        return errmsg_set(&setup->errmsg, -EINVAL, "%s is from a newer release; upgrade kvfs on this host", name);
+    if (format != BUNDLE_FORMAT ||
+        json_unpack(json, "{ss s?s s?s s?s s?s s?s}", "servers", &bundle.servers, "cache", &bundle.cache, "server",
+                    &bundle.server, "password", &bundle.password, "ca", &bundle.ca, "identity", &bundle.identity) < 0)
+        return errmsg_set(&setup->errmsg, -EINVAL, "%s is not a complete file from `kv setup init`", name);
+    if (setup_split_servers(setup, bundle.servers, entries) < 0 || setup_check_cache(setup, bundle.cache) < 0)
+        return errmsg_set(&setup->errmsg, -EINVAL, "%s: %s", name, setup->errmsg.text);
+    bool is_listed = !bundle.server;
+    for (const char **entry = entries; *entry && !is_listed; entry++)
+        is_listed = strcmp(*entry, bundle.server) == 0;
+    if (!is_listed)
+        return errmsg_set(&setup->errmsg, -EINVAL, "%s: %s is not one of the servers", name, bundle.server);
+    *ret_bundle = bundle;
+    return 0;
+}

@@ -1,0 +1,188 @@
+/* kv setup client: installs the clients' bundle and mounts the store. fstab gets its line only after the mount works.
+ *
+ * The users who may read the password get write access to all files, through the mount options umask and gid.
+ * Rejected: making only the store's root writable. A directory from `kv mkdir` belongs to the owner of its parent and
+ * has mode 755, so an ordinary user could not write to it through the mount.
+ */
+#include "kvcore/cli/setup/setup_internal.h"
+
+#include <grp.h>
+#include <mntent.h>
+#include <stdlib.h>
+
+#define FSTAB "/etc/fstab"
+
+struct client_mount {
+    const char *store, *dir;
+    const char *access; /* the options gid and umask, each after a comma */
+    gid_t gid;
+    mode_t password_mode;
+    bool is_mounted, is_in_fstab;
+};
+
+static int choose_access(struct setup *setup, struct client_mount *mount)
+{
+    struct stat dir;
+    const struct group *group = setup->group ? getgrnam(setup->group) : NULL;
+    if (setup->group && !group)
+        return errmsg_set(&setup->errmsg, -ENOENT, "this host has no group '%s'", setup->group);
+    mount->gid = group ? group->gr_gid : 0;
+    mount->password_mode = group ? 0640 : setup->root_only ? 0600 : 0644;
+    mount->access = group ? setup_format(setup, ",gid=%u,umask=007", mount->gid) : setup->root_only ? "" : ",umask=000";
+    if (!setup->root_only && stat(SETUP_CONFIG_DIR, &dir) == 0 &&
+        !(dir.st_mode & (group && dir.st_gid == mount->gid ? S_IXGRP : S_IXOTH)))
+        return errmsg_set(&setup->errmsg, -EACCES,
+                          "ordinary users cannot enter " SETUP_CONFIG_DIR "; change its mode, or add --root-only");
+    return 0;
+}
+
+static const char *find_option(struct setup *setup, const struct mntent *entry, const char *name)
+{
+    const char *option = hasmntopt(entry, name);
+    return option ? setup_format(setup, ",%.*s", (int)strcspn(option, ","), option) : "";
+}
+
+/* Servers may have been added since the entry was written. */
+static bool is_same_store(const struct client_mount *mount, const struct mntent *entry)
+{
+    return (strcmp(entry->mnt_type, "kvfs") == 0 || strcmp(entry->mnt_type, "fuse.kvfs") == 0) &&
+           (setup_list_extends(mount->store, entry->mnt_fsname) || setup_list_extends(entry->mnt_fsname, mount->store));
+}
+
+static bool is_same_dir(const char *dir, const char *listed)
+{
+    size_t len = strlen(dir);
+    return strncmp(dir, listed, len) == 0 && !listed[len + strspn(listed + len, "/")];
+}
+
+/* All mounts share the password file, so a command that omits --group must not widen an earlier choice. */
+static int check_access(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
+{
+    const char *access =
+        setup_format(setup, "%s%s", find_option(setup, entry, "gid"), find_option(setup, entry, "umask"));
+    if (strcmp(access, mount->access) == 0)
+        return 0;
+    return errmsg_set(&setup->errmsg, -EEXIST,
+                      FSTAB " mounts the store at %s for other users; repeat the earlier choice of --group or "
+                            "--root-only, or unmount it and remove its line",
+                      entry->mnt_dir);
+}
+
+/* Searches fstab or the kernel's mount table for the mount. Anything else at the mount point is an error. */
+static int search_table(struct setup *setup, const struct client_mount *mount, const char *path, bool *ret_found)
+{
+    bool is_fstab = strcmp(path, FSTAB) == 0;
+    FILE *table = setmntent(path, "re");
+    if (!table)
+        return is_fstab && errno == ENOENT ? 0 : setup_fail_errno(setup, "read", path);
+    int rc = 0;
+    for (const struct mntent *entry; rc == 0 && (entry = getmntent(table));) {
+        bool is_here = is_same_dir(mount->dir, entry->mnt_dir) || is_same_dir(setup->operand, entry->mnt_dir);
+        if (is_same_store(mount, entry)) {
+            *ret_found |= is_here;
+            rc = is_fstab ? check_access(setup, mount, entry) : 0;
+        } else if (is_here && strcmp(entry->mnt_type, "autofs") != 0) {
+            rc = errmsg_set(&setup->errmsg, -EEXIST, "%s already has %s at %s; choose another mount point", path,
+                            entry->mnt_fsname, mount->dir);
+        }
+    }
+    endmntent(table);
+    return rc;
+}
+
+static int prepare_mount_point(struct setup *setup, struct client_mount *mount)
+{
+    char dir[PATH_MAX];
+    if (setup_mkdir(setup, setup->operand, 0755) < 0)
+        return -EINVAL;
+    if (!realpath(setup->operand, dir))
+        return setup_fail_errno(setup, "use the mount point", setup->operand);
+    mount->dir = setup_format(setup, "%s", dir);
+    if (search_table(setup, mount, FSTAB, &mount->is_in_fstab) < 0 ||
+        search_table(setup, mount, "/proc/self/mounts", &mount->is_mounted) < 0)
+        return -EINVAL;
+    if (mount->is_mounted && !mount->is_in_fstab) /* its options are unknown */
+        return errmsg_set(&setup->errmsg, -EBUSY,
+                          "%s is mounted without a line in " FSTAB "; unmount it and repeat the command", dir);
+    return 0;
+}
+
+/* Escapes a field as fstab(5) requires. */
+static const char *escape_field(struct setup *setup, const char *text)
+{
+    const char *field = "";
+    for (; *text; text++)
+        field = setup_format(setup, strchr(" \t\n\\", *text) ? "%s\\%03o" : "%s%c", field, *text);
+    return field;
+}
+
+static int append_to_fstab(struct setup *setup, const struct client_mount *mount, const char *options)
+{
+    struct setup_file *file = setup_plan(setup, FSTAB, 0644);
+    if (!file)
+        return -EINVAL;
+    const char *old = file->text ? file->text : "";
+    file->text = setup_format(setup, "%s%s%s %s kvfs %s 0 0\n", old, *old && old[strlen(old) - 1] != '\n' ? "\n" : "",
+                              mount->store, escape_field(setup, mount->dir), options);
+    return setup_commit(setup);
+}
+
+static int add_mount(struct setup *setup, const struct client_mount *mount)
+{
+    /* The options name the credentials, so that a personal client.conf of root cannot break the mount. */
+    const char *options =
+        setup_format(setup, "_netdev,password-file=" SETUP_PASSWORD_FILE ",tls-ca-cert-file=" SETUP_CA_FILE "%s%s",
+                     mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
+    int rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
+    if (rc < 0)
+        return rc;
+    rc = append_to_fstab(setup, mount, options);
+    if (rc < 0)
+        SETUP_RUN(setup, "umount", mount->dir);
+    return rc;
+}
+
+static int mount_store(struct setup *setup, const struct client_mount *mount)
+{
+    const struct kv_reply *reply;
+    /* A mount succeeds even if the store is down, so it would not reveal a wrong name or a closed port. */
+    int rc =
+        setup_call(setup, mount->store, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, true, &reply);
+    if (rc < 0)
+        return errmsg_set(&setup->errmsg, rc,
+                          "%s; check that `kv setup server` has run on every server and that their ports are open, and "
+                          "then repeat this command",
+                          setup->errmsg.text);
+    cli_disconnect(setup->cli);
+    if (mount->is_in_fstab)
+        setup_report(setup, "kept " FSTAB);
+    if (!mount->is_mounted)
+        rc = mount->is_in_fstab ? SETUP_RUN(setup, "mount", mount->dir) : add_mount(setup, mount);
+    if (rc < 0)
+        return rc;
+    setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted", mount->store, mount->dir);
+    return setup_has_systemd() ? SETUP_RUN(setup, "systemctl", "daemon-reload") : 0;
+}
+
+int setup_install_client(struct setup *setup)
+{
+    struct client_mount mount = {0};
+    if (setup_receive_bundle(setup, false) < 0 || choose_access(setup, &mount) < 0)
+        return -EINVAL;
+    mount.store = setup_format(setup, "kvs://%s", setup->bundle.servers);
+    struct setup_file *password = setup_plan_credentials(setup);
+    if (!password || prepare_mount_point(setup, &mount) < 0)
+        return -EINVAL;
+    if (!mount.is_in_fstab || !password->old_text) { /* a repeated command keeps a mode that the user has set */
+        password->mode = mount.password_mode;
+        password->gid = mount.gid;
+    }
+    bool is_public = password->mode & S_IROTH;
+    if (setup_commit(setup) < 0)
+        return -EINVAL;
+    if (is_public)
+        setup_report(setup, "Every user of this host has full access to the store; see --group in kv(1).");
+    else if (setup->group)
+        setup_report(setup, "The group %s has full access to the store.", setup->group);
+    return mount_store(setup, &mount);
+}

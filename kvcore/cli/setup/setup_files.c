@@ -1,0 +1,183 @@
+/* Plans, writes and reports the files of kv setup. */
+#include "kvcore/cli/setup/setup_internal.h"
+
+#include "kvcore/base/buf.h"
+#include "kvcore/base/check.h"
+#include "kvcore/cli/common/output.h"
+
+#include <fcntl.h>
+#include <libgen.h>
+#include <stdlib.h>
+#include <sys/file.h>
+#include <unistd.h>
+
+enum { TEXT_BYTES_MAX = 1 << 20 };
+
+const char *setup_take(struct setup *setup, char *text)
+{
+    json_t *copy = json_string_nocheck(text);
+    free(text);
+    CHECK(json_array_append_new(setup->strings, copy) == 0);
+    return json_string_value(copy);
+}
+
+const char *setup_format(struct setup *setup, const char *format, ...)
+{
+    char *text;
+    va_list args;
+    va_start(args, format);
+    CHECK(vasprintf(&text, format, args) >= 0);
+    va_end(args);
+    return setup_take(setup, text);
+}
+
+void setup_report(struct setup *setup, const char *format, ...)
+{
+    struct errmsg line = {0};
+    va_list args;
+    va_start(args, format);
+    errmsg_vappend(&line, format, args);
+    va_end(args);
+    if (setup->cli->json)
+        json_array_append_new(setup->report, output_json_bytes(bytes_of(line.text)));
+    else
+        output_line("%s", line.text);
+    output_failed(); /* flushes, so that the line appears over ssh before a wait */
+}
+
+int setup_fail_errno(struct setup *setup, const char *action, const char *path)
+{
+    int error = errno;
+    return errmsg_set(&setup->errmsg, -error, "cannot %s %s: %s", action, path, strerror(error));
+}
+
+int setup_fail_conflict(struct setup *setup, const char *path)
+{
+    return errmsg_set(&setup->errmsg, -EEXIST,
+                      "%s has contents that do not come from this setup, so no file was changed. To replace it, move "
+                      "it away and repeat the command",
+                      path);
+}
+
+int setup_read(struct setup *setup, int fd, const char *name, const char **ret_text)
+{
+    struct buf text = {0};
+    int rc = buf_read_all(&text, fd, TEXT_BYTES_MAX);
+    if (rc < 0)
+        errmsg_set(&setup->errmsg, rc, "cannot read %s: %s", name, strerror(-rc));
+    else if (text.len && memchr(text.data, 0, text.len))
+        rc = errmsg_set(&setup->errmsg, -EINVAL, "%s is not text", name);
+    else
+        *ret_text = text.len ? setup_take(setup, strndup(text.data, text.len)) : "";
+    buf_close(&text);
+    return rc;
+}
+
+int setup_mkdir(struct setup *setup, const char *path, mode_t mode)
+{
+    for (const char *end = path; *end;) {
+        end += strcspn(end, "/");
+        const char *dir = setup_format(setup, "%.*s", (int)(end - path), path);
+        end += strspn(end, "/");
+        if (!*dir)
+            continue;
+        if (mkdir(dir, *end ? 0755 : mode) == 0)
+            setup_report(setup, "created %s", dir);
+        else if (errno != EEXIST)
+            return setup_fail_errno(setup, "create", dir);
+    }
+    return 0;
+}
+
+int setup_lock(struct setup *setup, const char *dir)
+{
+    int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0)
+        return setup_fail_errno(setup, "open", dir);
+    /* Other errors mean that the file system cannot lock directories. */
+    if (flock(fd, LOCK_EX | LOCK_NB) < 0 && errno == EWOULDBLOCK)
+        return errmsg_set(&setup->errmsg, -EBUSY, "%s is locked; is another kv setup running?", dir);
+    return 0;
+}
+
+static int read_existing(struct setup *setup, struct setup_file *file)
+{
+    int fd = open(file->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC), rc;
+    if (fd < 0)
+        return setup_fail_errno(setup, "read", file->path);
+    if (fstat(fd, &file->old) < 0 || !S_ISREG(file->old.st_mode))
+        rc = errmsg_set(&setup->errmsg, -EINVAL, "%s is not a regular file", file->path);
+    else
+        rc = setup_read(setup, fd, file->path, &file->old_text);
+    close(fd);
+    file->text = file->old_text;
+    file->mode = file->old.st_mode & 07777;
+    file->gid = file->old.st_gid;
+    return rc;
+}
+
+struct setup_file *setup_plan(struct setup *setup, const char *path, mode_t mode)
+{
+    CHECK(setup->file_count < SETUP_FILES_MAX);
+    struct setup_file *file = &setup->files[setup->file_count++];
+    *file = (struct setup_file){.path = path, .mode = mode, .gid = (gid_t)-1};
+    if (lstat(path, &file->old) < 0 && errno == ENOENT)
+        return file;
+    return read_existing(setup, file) < 0 ? NULL : file;
+}
+
+struct setup_file *setup_plan_exact(struct setup *setup, const char *path, mode_t mode, const char *text)
+{
+    struct setup_file *file = setup_plan(setup, path, mode);
+    if (!file)
+        return NULL;
+    if (file->old_text && strcmp(file->old_text, text) != 0) {
+        setup_fail_conflict(setup, path);
+        return NULL;
+    }
+    file->text = text;
+    return file;
+}
+
+static int sync_dir(struct setup *setup, const char *dir)
+{
+    int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    int rc = fd < 0 || (fsync(fd) < 0 && errno != EINVAL) ? setup_fail_errno(setup, "sync", dir) : 0;
+    if (fd >= 0)
+        close(fd);
+    return rc;
+}
+
+/* If the path is a symbolic link, replaces its target. */
+static int replace_file(struct setup *setup, const struct setup_file *file)
+{
+    char resolved[PATH_MAX], temp[PATH_MAX + 8];
+    const char *path = realpath(file->path, resolved) ? resolved : file->path;
+    snprintf(temp, sizeof temp, "%s.XXXXXX", path);
+    int fd = mkostemp(temp, O_CLOEXEC);
+    if (fd < 0)
+        return setup_fail_errno(setup, "write", path);
+    bool ok = dprintf(fd, "%s", file->text) == (int)strlen(file->text) &&
+              fchown(fd, file->old_text ? file->old.st_uid : (uid_t)-1, file->gid) == 0 &&
+              fchmod(fd, file->mode) == 0 && fsync(fd) == 0 && rename(temp, path) == 0;
+    int rc = ok ? sync_dir(setup, dirname(temp)) : setup_fail_errno(setup, "write", path);
+    close(fd);
+    if (!ok)
+        unlink(temp);
+    return rc;
+}
+
+int setup_commit(struct setup *setup)
+{
+    for (int i = 0; i < setup->file_count; i++) {
+        const struct setup_file *file = &setup->files[i];
+        bool is_current = file->old_text && strcmp(file->old_text, file->text) == 0 &&
+                          file->mode == (file->old.st_mode & 07777) && file->gid == file->old.st_gid;
+        int rc = is_current ? 0 : replace_file(setup, file);
+        if (rc < 0)
+            return rc;
+        setup_report(setup, "%s %s", is_current ? "kept" : "wrote", file->path);
+    }
+    setup->file_count = 0;
+    return 0;
+}

@@ -1,0 +1,133 @@
+/* The steps that kv setup server and kv setup client share. */
+#include "kvcore/cli/setup/setup_internal.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/tls/authority.h"
+#include "kvcore/tls/tls.h"
+
+#include <fcntl.h>
+#include <spawn.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+/* Identifies the files of kv setup on installed hosts, so it must not change. */
+#define CONFIG_HEADER "# Created by kv setup, which keeps your changes if this line remains.\n"
+
+enum { WAIT_MS_DEFAULT = 60000, POLL_MS = 200 };
+
+int setup_receive_bundle(struct setup *setup, bool is_server)
+{
+    struct bundle *bundle = &setup->bundle;
+    const char *text = "", *expected = is_server ? "kvfs-setup/HOST.server" : "kvfs-setup/client";
+    if (!isatty(STDIN_FILENO) && setup_read(setup, STDIN_FILENO, "standard input", &text) < 0)
+        return -EINVAL;
+    if (*text && setup_decode_bundle(setup, "standard input", text, bundle) < 0)
+        return -EINVAL;
+    if (!bundle->password || !*bundle->password || !bundle->ca || !bundle->server == is_server ||
+        !bundle->identity == is_server)
+        return errmsg_set(&setup->errmsg, -EINVAL, "standard input must be the file %s from `kv setup init`", expected);
+    if (!authority_has_signed(bundle->ca, bundle->ca))
+        return errmsg_set(&setup->errmsg, -EINVAL, "standard input: the CA's certificate is corrupt");
+    if (is_server && authority_check(bundle->ca, bundle->identity, &setup->errmsg) < 0)
+        return errmsg_set(&setup->errmsg, -EINVAL, "standard input: %s; `kv setup renew` creates a new one",
+                          setup->errmsg.text);
+    if (geteuid() != 0)
+        return errmsg_set(&setup->errmsg, -EPERM, "this command writes to /etc; run it as root or with sudo");
+    return 0;
+}
+
+int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
+                      const char *list)
+{
+    if (!file->text)
+        file->text = setup_format(setup, CONFIG_HEADER "%s", settings);
+    if (!strstr(file->text, CONFIG_HEADER))
+        return setup_fail_conflict(setup, file->path);
+    const char *prefix = setup_format(setup, "\n%s = \"", name), *line = strstr(file->text, prefix);
+    const char *value = line ? line + strlen(prefix) : "";
+    const char *old_list = setup_take(setup, strndup(value, strcspn(value, "\"")));
+    if (line && setup_list_extends(list, old_list))
+        file->text =
+            setup_format(setup, "%.*s%s%s", (int)(value - file->text), file->text, list, value + strlen(old_list));
+    else if (!setup_list_extends(old_list, list))
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s names other servers, so no file was changed; expected %s = \"%s\"", file->path, name,
+                          list);
+    return 0;
+}
+
+struct setup_file *setup_plan_credentials(struct setup *setup)
+{
+    const char *store = setup_format(setup, "kvs://%s", setup->bundle.servers);
+    const char *settings = setup_format(setup, "store = \"%s\"\n" SETUP_ACCESS_SETTINGS, store);
+    if (setup_mkdir(setup, SETUP_CONFIG_DIR, 0755) < 0 || setup_lock(setup, SETUP_CONFIG_DIR) < 0 ||
+        !setup_plan_exact(setup, SETUP_CA_FILE, 0644, setup->bundle.ca))
+        return NULL;
+    struct setup_file *password =
+        setup_plan_exact(setup, SETUP_PASSWORD_FILE, 0600, setup_format(setup, "%s\n", setup->bundle.password));
+    struct setup_file *config = password ? setup_plan(setup, SETUP_CONFIG_DIR "/client.conf", 0644) : NULL;
+    return config && setup_plan_config(setup, config, settings, "store", store) == 0 ? password : NULL;
+}
+
+/* The test of sd_booted(3). */
+bool setup_has_systemd(void) { return access("/run/systemd/system", F_OK) == 0; }
+
+int setup_run(struct setup *setup, const char *const *argv)
+{
+    posix_spawn_file_actions_t actions;
+    pid_t pid;
+    int status;
+    CHECK(posix_spawn_file_actions_init(&actions) == 0);
+    CHECK(posix_spawn_file_actions_addopen(&actions, STDOUT_FILENO, "/dev/null", O_WRONLY, 0) == 0);
+    int error = posix_spawnp(&pid, argv[0], &actions, NULL, (char *const *)argv, environ);
+    posix_spawn_file_actions_destroy(&actions);
+    if (error)
+        return errmsg_set(&setup->errmsg, -error, "cannot run %s: %s", argv[0], strerror(error));
+    if (TEMP_FAILURE_RETRY(waitpid(pid, &status, 0)) < 0)
+        return setup_fail_errno(setup, "wait for", argv[0]);
+    if (status == 0)
+        return 0;
+    const char *command = *argv;
+    while (*++argv)
+        command = setup_format(setup, "%s %s", command, *argv);
+    return errmsg_set(&setup->errmsg, -EIO, "`%s` failed", command);
+}
+
+static int set_address(struct setup *setup, const char *store)
+{
+    struct address *address = &setup->cli->address;
+    cli_disconnect(setup->cli);
+    tls_free(address->login.tls);
+    address->login.tls = NULL;
+    int rc = address_parse(store, address, &setup->errmsg);
+    if (rc < 0 || !address->is_secure)
+        return rc;
+    if (address_set_password(address, setup->bundle.password) < 0)
+        return errmsg_set(&setup->errmsg, -EINVAL, "the password is too long");
+    return tls_new(&(struct tls_settings){.ca = SETUP_CA_FILE}, TLS_CLIENT, &address->login.tls, &setup->errmsg);
+}
+
+int setup_call(struct setup *setup, const char *store, const struct kv_request *request, bool waits,
+               const struct kv_reply **ret_reply)
+{
+    struct cli *cli = setup->cli;
+    int64_t deadline_ms =
+        cli->timeout_ms ? clock_now_ms() + (cli->has_timeout ? cli->timeout_ms : WAIT_MS_DEFAULT) : INT64_MAX;
+    int rc = set_address(setup, store);
+    if (rc < 0)
+        return rc;
+    for (;;) {
+        uv_update_time(cli->loop);
+        const struct kv_reply *reply = cli_call(cli, request);
+        if (!reply->error) {
+            *ret_reply = reply;
+            return 0;
+        }
+        if (!waits || reply->error == KV_NOAUTH || clock_now_ms() >= deadline_ms)
+            return errmsg_set(&setup->errmsg, reply->error, "cannot use the store: %s",
+                              reply->text[0] ? reply->text : error_text(reply->error));
+        cli_disconnect(cli);
+        uv_sleep(POLL_MS);
+    }
+}

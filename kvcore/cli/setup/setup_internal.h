@@ -1,0 +1,123 @@
+/* The parts of kv setup. `init`, `add` and `renew` write a bundle for each server, and one for all clients. `server`
+ * and `client` install a bundle on their host.
+ *
+ * Each subcommand first plans its files, so a conflict with a file of the user changes nothing. It then replaces each
+ * file atomically. After a later failure, the same command completes the remaining steps.
+ *
+ * Functions that return int return 0, or a negative error with a message in setup->errmsg. All returned strings belong
+ * to the struct setup.
+ */
+#ifndef KV_CLI_SETUP_SETUP_INTERNAL_H
+#define KV_CLI_SETUP_SETUP_INTERNAL_H
+
+#include "kvcore/cli/common/cli.h"
+
+#include <jansson.h>
+#include <sys/stat.h>
+
+#define SETUP_CONFIG_DIR      "/etc/kvfs"
+#define SETUP_PASSWORD_FILE   SETUP_CONFIG_DIR "/password"
+#define SETUP_CA_FILE         SETUP_CONFIG_DIR "/ca.pem"
+#define SETUP_ACCESS_SETTINGS "password-file = \"" SETUP_PASSWORD_FILE "\"\ntls-ca-cert-file = \"" SETUP_CA_FILE "\"\n"
+
+enum { SETUP_FILES_MAX = MEMBERS_MAX + 8 };
+
+/* Stored as a JSON object. */
+struct bundle {
+    const char *servers; /* HOST[:PORT],... */
+    const char *cache;   /* the size of a cache, or NULL */
+    const char *password;
+    const char *ca;       /* the CA's certificate */
+    const char *server;   /* the recipient's entry in `servers`; NULL for a client */
+    const char *identity; /* that server's certificate and key; NULL for a client */
+};
+
+struct setup_file {
+    const char *path;
+    const char *old_text; /* NULL if the file does not exist */
+    struct stat old;
+    const char *text;
+    mode_t mode;
+    gid_t gid;
+};
+
+struct setup {
+    struct cli *cli;
+    const char *operand, *dir, *cache, *group;
+    int days;
+    bool root_only, no_start, skip_host_check;
+
+    struct bundle bundle;
+    struct setup_file files[SETUP_FILES_MAX];
+    int file_count;
+    json_t *strings;
+    json_t *report; /* the lines for --json */
+    struct errmsg errmsg;
+};
+
+/* --- setup_files.c --- */
+
+const char *setup_format(struct setup *setup, const char *format, ...)
+    __attribute__((format(printf, 2, 3), returns_nonnull));
+/* Takes a string from malloc. */
+const char *setup_take(struct setup *setup, char *text);
+void setup_report(struct setup *setup, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Fails with "cannot ACTION PATH" and errno. */
+int setup_fail_errno(struct setup *setup, const char *action, const char *path);
+
+int setup_read(struct setup *setup, int fd, const char *name, const char **ret_text);
+/* Creates a directory, and its missing parents. */
+int setup_mkdir(struct setup *setup, const char *path, mode_t mode);
+/* Excludes other runs of kv setup from the directory until the process exits. */
+int setup_lock(struct setup *setup, const char *dir);
+
+/* Adds a file to the plan with its current text and mode, which the caller then changes. A new file gets `mode`.
+ * Returns NULL, with a message, if the file exists and cannot be read. */
+struct setup_file *setup_plan(struct setup *setup, const char *path, mode_t mode);
+/* Like setup_plan, for a file that must be missing or already contain `text`. */
+struct setup_file *setup_plan_exact(struct setup *setup, const char *path, mode_t mode, const char *text);
+int setup_fail_conflict(struct setup *setup, const char *path);
+/* Writes the planned files in order, and empties the plan. */
+int setup_commit(struct setup *setup);
+
+/* --- setup_bundle.c --- */
+
+/* Validates a list of servers, and splits it. `ret_entries` ends with NULL. */
+int setup_split_servers(struct setup *setup, const char *servers, const char *ret_entries[MEMBERS_MAX + 1]);
+/* Parses an entry that setup_split_servers has returned. */
+struct address setup_parse_server(const char *entry);
+/* Returns whether the comma-separated list `list` equals `start`, or continues it. */
+bool setup_list_extends(const char *list, const char *start);
+int setup_check_cache(struct setup *setup, const char *size);
+const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle);
+/* Requires only `servers`. `name` is for messages. */
+int setup_decode_bundle(struct setup *setup, const char *name, const char *text, struct bundle *ret_bundle);
+
+/* --- setup_host.c --- */
+
+/* Reads setup->bundle from standard input, and checks that the caller is root. */
+int setup_receive_bundle(struct setup *setup, bool is_server);
+/* Plans the CA, the password and client.conf. Returns the password's file, or NULL with a message. */
+struct setup_file *setup_plan_credentials(struct setup *setup);
+/* Gives a new configuration file `settings`. In one that kv setup has written, only extends the server list in the
+ * setting `name` to `list`, so that the user's edits remain. Any other file is a conflict. */
+int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
+                      const char *list);
+bool setup_has_systemd(void);
+/* Runs a program from $PATH, and discards its standard output. */
+int setup_run(struct setup *setup, const char *const *argv);
+#define SETUP_RUN(setup, ...) setup_run(setup, (const char *const[]){__VA_ARGS__, NULL})
+/* Sends a request to `store`, for kvs:// with the installed credentials. With `waits`, retries until
+ * the timeout. The reply is borrowed until the next call. */
+int setup_call(struct setup *setup, const char *store, const struct kv_request *request, bool waits,
+               const struct kv_reply **ret_reply);
+
+/* --- the subcommands --- */
+
+int setup_init(struct setup *setup);
+int setup_add(struct setup *setup);
+int setup_renew(struct setup *setup);
+int setup_install_server(struct setup *setup);
+int setup_install_client(struct setup *setup);
+
+#endif

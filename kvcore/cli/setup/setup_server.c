@@ -1,0 +1,163 @@
+/* kv setup server: installs a server's bundle, and starts or reloads the service.
+ *
+ * Only root can read the key. The unit gives the service's dynamic user copies of such files at each start and reload.
+ * The certificate and its key share one file, so that a renewal is atomic.
+ */
+#include "kvcore/cli/setup/setup_internal.h"
+
+#include "kvcore/tls/authority.h"
+
+#include <netdb.h>
+#include <unistd.h>
+
+#define CONFIG_FILE   SETUP_CONFIG_DIR "/kvcored.conf"
+#define IDENTITY_FILE SETUP_CONFIG_DIR "/node.pem"
+#define DATA_DIR      "/var/lib/kvfs"
+#define DIR_SETTING   "dir = \"" DATA_DIR "\"\n"
+/* The active lines of scripts/kvcored.conf. Its comments differ between releases. */
+#define DEFAULT_SETTINGS "listen = {\"127.0.0.1:7400\"}\n" DIR_SETTING
+
+static bool is_local(const char *host)
+{
+    struct addrinfo *list;
+    bool found = false;
+    if (getaddrinfo(host, NULL, &(struct addrinfo){.ai_socktype = SOCK_STREAM}, &list) != 0)
+        return false;
+    for (const struct addrinfo *info = list; info && !found; info = info->ai_next) {
+        int fd = socket(info->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+        if (fd < 0)
+            continue;
+        found = bind(fd, info->ai_addr, info->ai_addrlen) == 0;
+        close(fd);
+    }
+    freeaddrinfo(list);
+    return found;
+}
+
+static int check_host(struct setup *setup, const char *host)
+{
+    struct errmsg *errmsg = &setup->errmsg;
+    if (!setup->skip_host_check && !is_local(host))
+        return errmsg_set(errmsg, -EINVAL,
+                          "the input is for the server %s, which does not resolve to an address of this host; if that "
+                          "is expected, as with NAT, add --skip-host-check",
+                          host);
+    if (SETUP_RUN(setup, "kvcored", "--version") < 0)
+        return errmsg_set(errmsg, -ENOENT, "%s; install the package kvcored, or run `make install`", errmsg->text);
+    if (!setup->no_start && !setup_has_systemd())
+        return errmsg_set(errmsg, -ENOENT, "this host does not run systemd; add --no-start to write only the files");
+    return 0;
+}
+
+static bool is_default_config(struct setup *setup, const char *text)
+{
+    const char *settings = "";
+    while (*text && strlen(settings) < sizeof DEFAULT_SETTINGS) {
+        size_t len = strcspn(text, "\n");
+        if (len && *text != '#')
+            settings = setup_format(setup, "%s%.*s\n", settings, (int)len, text);
+        text += len + (text[len] != '\0');
+    }
+    return strcmp(settings, DEFAULT_SETTINGS) == 0;
+}
+
+static const char *format_settings(struct setup *setup, const char *members, int port)
+{
+    const char *cache = setup->bundle.cache;
+    return setup_format(setup,
+                        "# kvcored.conf(5) explains the settings.\n"
+                        "%slisten = {\"0.0.0.0:%d\"%s}\n" DIR_SETTING SETUP_ACCESS_SETTINGS
+                        "tls-cert-file = \"" IDENTITY_FILE "\"\n"
+                        "tls-auth-clients = optional\n%s",
+                        *members ? setup_format(setup, "members = \"%s\"\n", members) : "", port,
+                        is_local("::1") ? setup_format(setup, ", \"[::]:%d\"", port) : "",
+                        cache ? setup_format(setup, "maxmemory = %s\nmaxmemory-policy = allkeys-lru\n", cache) : "");
+}
+
+/* The package starts a store with the default settings, which the user may have filled. A cache would evict those keys,
+ * and a replicated store does not form while a member has keys. */
+static int check_default_store_is_empty(struct setup *setup)
+{
+    const char *store = "kv://127.0.0.1:7400";
+    const struct kv_reply *reply;
+    if (access(DATA_DIR "/node.conf", F_OK) < 0)
+        return 0;
+    /* Unlike info, stat waits until the data is loaded. */
+    if ((!setup->no_start && SETUP_RUN(setup, "systemctl", "start", "kvcored") < 0) ||
+        setup_call(setup, store, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, !setup->no_start,
+                   &reply) < 0 ||
+        setup_call(setup, store, &(struct kv_request){.op = KV_OP_INFO}, false, &reply) < 0)
+        return errmsg_set(&setup->errmsg, -EIO, "%s; kvcored must be running to show that " DATA_DIR " has no keys",
+                          setup->errmsg.text);
+    if (kv_reply_number(reply, "keyspace.nodes") <= 1)
+        return 0;
+    return errmsg_set(&setup->errmsg, -EEXIST,
+                      "the store on this host already has keys, so no file was changed. Save them with `kv dump`, "
+                      "remove them with `kv rm -r`, and repeat the command");
+}
+
+static int plan_config(struct setup *setup, int port, bool *ret_is_new)
+{
+    const char *members = strchr(setup->bundle.servers, ',') ? setup->bundle.servers : "";
+    struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
+    if (!file)
+        return -EINVAL;
+    if (file->text && is_default_config(setup, file->text)) {
+        if ((*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
+            return -EINVAL;
+        /* The user may have added comments, so a copy is written first. */
+        struct setup_file config = *file, *copy = setup_plan_exact(setup, CONFIG_FILE ".orig", file->mode, file->text);
+        if (!copy)
+            return -EINVAL;
+        *file = *copy;
+        file = copy;
+        *file = config;
+        file->text = NULL;
+    }
+    *ret_is_new = !file->text;
+    return setup_plan_config(setup, file, format_settings(setup, members, port), "members", members);
+}
+
+static int plan_identity(struct setup *setup)
+{
+    struct setup_file *file = setup_plan(setup, IDENTITY_FILE, 0600);
+    if (!file)
+        return -EINVAL;
+    if (file->text && !authority_has_signed(setup->bundle.ca, file->text))
+        return setup_fail_conflict(setup, file->path);
+    file->text = setup->bundle.identity;
+    return 0;
+}
+
+/* A node that already accepts the credentials is only reloaded, so that a renewal causes no failover. */
+static int start_service(struct setup *setup, int port, bool has_new_config)
+{
+    const struct kv_request request = {.op = KV_OP_READY};
+    const struct kv_reply *reply;
+    const char *node = setup_format(setup, "kvs://127.0.0.1:%d", port);
+    bool reloads = !has_new_config && setup_call(setup, node, &request, false, &reply) == 0;
+    if (SETUP_RUN(setup, "systemctl", "daemon-reload") < 0 ||
+        SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvcored") < 0 ||
+        SETUP_RUN(setup, "systemctl", reloads ? "reload" : "restart", "kvcored") < 0 ||
+        setup_call(setup, node, &request, true, &reply) < 0)
+        return errmsg_set(&setup->errmsg, -EIO, "%s; see `journalctl -u kvcored`, and then repeat this command",
+                          setup->errmsg.text);
+    setup_report(setup, "%s kvcored", reloads ? "reloaded" : "started");
+    return 0;
+}
+
+int setup_install_server(struct setup *setup)
+{
+    bool has_new_config = false;
+    if (setup_receive_bundle(setup, true) < 0)
+        return -EINVAL;
+    struct address address = setup_parse_server(setup->bundle.server);
+    if (check_host(setup, address.host) < 0 || !setup_plan_credentials(setup) || plan_identity(setup) < 0 ||
+        plan_config(setup, address.port, &has_new_config) < 0 || setup_commit(setup) < 0 ||
+        SETUP_RUN(setup, "kvcored", "--config", CONFIG_FILE, "--check-config") < 0)
+        return -EINVAL;
+    if (!setup->no_start)
+        return start_service(setup, address.port, has_new_config);
+    setup_report(setup, "Next, run: kvcored --config " CONFIG_FILE);
+    return 0;
+}

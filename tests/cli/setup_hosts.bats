@@ -1,0 +1,181 @@
+#!/usr/bin/env bats
+# kv setup server and client. A host is a mount namespace with its own /etc, /run and /var/lib, in a private network.
+# A script replaces systemctl; tests/systemd has hosts with the real one.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/network
+
+setup() {
+    is_long
+    needs_root 'to create hosts and switch users'
+    needs_mount
+    skip_in sidecar 'the mounts must be in the namespaces of the hosts'
+    setup_kvfs
+    cd "$T"
+    setpriv --reuid 1000 --regid 1000 --groups 2000 true || skip 'cannot switch users'
+    HOST_BUILD=$KV_BIN/.. HOST_PIDS=()
+    start_network
+    mkdir sbin
+    ln -s /run/build/bin/kvfs sbin/mount.kvfs
+    cat >sbin/systemctl <<'END'
+#!/bin/sh
+echo "$*" >>/etc/systemctl.log
+[ ! -e "/etc/fail-$1" ] || exit 1
+case $1 in
+restart)
+    kvcored --config /etc/kvfs/kvcored.conf >/etc/kvcored.log 2>&1 3>&- &
+    echo $! >/etc/kvcored.pid ;;
+reload) kill -USR1 "$(cat /etc/kvcored.pid)" ;;
+esac
+END
+    chmod +x sbin/systemctl
+}
+
+teardown() {
+    local pid
+    for pid in "${HOST_PIDS[@]}"; do nsenter --mount --target "$pid" umount /run/kv '/run/a b' 2>/dev/null || true; done
+    for pid in "${HOST_PIDS[@]}" $(cat "$T"/*/kvcored.pid 2>/dev/null); do
+        kill "$pid" || true
+        wait_until process_ended "$pid"
+    done
+    stop_network
+    teardown_kvfs
+}
+
+# start_host NAME: `on-NAME COMMAND` then runs a command there. The directory NAME is the host's /etc.
+start_host() {
+    install -d "$1" "$1/kvfs"
+    cp /etc/ld.so.cache "$1"
+    cp "$KV_TOP/scripts/kvcored.conf" "$1/kvfs"
+    echo '127.0.0.1 localhost a b c d' >"$1/hosts"
+    printf '%s: files\n' hosts group passwd >"$1/nsswitch.conf"
+    echo 'team:x:2000:' >"$1/group"
+    printf '# no newline' >"$1/fstab"
+    chmod -R a+rX "$1"
+    # shellcheck disable=SC2016
+    inside unshare --mount sh -ec 'mount -n -t tmpfs none /run; mkdir -p /run/build /run/systemd/system
+        mount --bind "$2" /run/build; mount --bind sbin /sbin; mount --bind "$1" /etc; mount -t tmpfs none /var/lib
+        touch /etc/up; exec sleep infinity' sh "$1" "$HOST_BUILD" 3>&- &
+    HOST_PIDS+=($!)
+    printf '#!/bin/sh\nexec nsenter --net --mount --target %s env -u KV_CONFIG -u XDG_CONFIG_HOME %s "$@"\n' $! \
+        'HOME=/run PATH=/run/build/bin:/sbin:/usr/bin:/bin' >"network/on-$1"
+    chmod +x "network/on-$1"
+    wait_until test -e "$1/up"
+}
+
+# installs STATUS PATTERN HOST FILE ARGUMENT...: like `exits`, for kv with kvfs-setup/FILE as its input.
+# shellcheck disable=SC2016
+installs() { exits "$1" "$2" sh -c 'exec "$@" <"$0"' "kvfs-setup/$4" "on-$3" kv "${@:5}"; }
+
+start_server_host() {
+    start_host "$1"
+    installs 0 'started kvcored' "$1" "$1.server" setup server
+}
+
+# as_user HOST GID SCRIPT
+as_user() { "on-$1" setpriv --reuid 1000 --regid "$2" --clear-groups sh -ec "$3"; }
+
+served_serial() { inside openssl s_client -connect 127.0.0.1:7400 </dev/null 2>/dev/null | openssl x509 -noout -serial; }
+
+has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica) ')" = "$1" ]; }
+
+@test "an ordinary user shares a replicated store between kv and the mount, and a fourth server joins" {
+    kv setup init a,b:7401,c:7402
+    for host in c a b; do start_server_host $host; done
+    start_host x
+    on-x kv setup client /run/kv <kvfs-setup/client
+    as_user x 1000 'kv mkdir dir; kv set dir/key one; printf two >>/run/kv/dir/key; mv /run/kv/dir/key /run/kv/key'
+    is onetwo on-b kv get key
+    fails grep -r PRIVATE x
+    kv setup add d:7403
+    start_server_host d
+    wait_until has_members 4
+    installs 0 'reloaded' a a.server setup server
+    grep -x 'members = "a,b:7401,c:7402,d:7403"' a/kvfs/kvcored.conf
+    installs 0 'kept the mount' x client setup client /run/kv
+    is 1 grep -c ' kvfs ' x/fstab
+}
+
+@test "a renewal reloads a cache, and keeps the user's settings" {
+    kv setup init --cache 64mb a
+    start_server_host a
+    cmp a/kvfs/kvcored.conf.orig "$KV_TOP/scripts/kvcored.conf"
+    is $'600\n600' stat -c %a a/kvfs/{password,node.pem}
+    exits 0 allkeys-lru on-a kv config get maxmemory-policy
+    sed -i s/64mb/32mb/ a/kvfs/kvcored.conf
+    old=$(served_serial)
+    kv setup renew
+    installs 0 'kept /etc/kvfs/kvcored.conf' a a.server setup server
+    new=$(served_serial)
+    [ "$new" != "$old" ]
+    is 1 grep -c restart a/systemctl.log
+}
+
+@test "a conflict or a wrong input changes no file" {
+    kv setup init a,unknown
+    start_host a
+    for name in ca.pem password client.conf node.pem kvcored.conf.orig kvcored.conf; do
+        echo 'lease = 5s' >>a/kvfs/$name
+        before=$(grep -r '' a/kvfs)
+        installs 4 "/$name has contents" a a.server setup server
+        is "$before" grep -r '' a/kvfs
+        rm a/kvfs/$name
+    done
+    head -c 900 kvfs-setup/a.server >kvfs-setup/short
+    installs 4 'not a complete file' a short setup server
+    installs 4 'must be the file' a client setup server
+    installs 4 'must be the file' a a.server setup client /run/kv
+    installs 4 'does not resolve' a unknown.server setup server
+    installs 4 'no group' a client setup client --group missing /run/kv
+    echo 'other:/ /run/kv/ nfs defaults' >a/fstab
+    installs 4 'already has other:/' a client setup client /run/kv
+    is '' ls a/kvfs
+    [ ! -e a/systemctl.log ]
+}
+
+@test "a default store with keys does not become a cache or a member" {
+    start_host a
+    on-a systemctl restart kvcored
+    on-a kv ready --wait 20s
+    on-a kv set mine 1
+    kv setup init --dir kvfs-setup/cache --cache 1gb a
+    kv setup init a,b,c
+    installs 4 'already has keys' a cache/a.server setup server
+    installs 4 'already has keys' a a.server setup server
+    is kvcored.conf ls a/kvfs
+    on-a kv rm mine
+    installs 0 'wrote /etc/kvfs/kvcored.conf$' a a.server setup server --no-start
+}
+
+@test "a failed step is an error, and repeating the command completes it" {
+    kv setup init a
+    start_host a
+    touch a/fail-restart
+    installs 4 journalctl a a.server setup server
+    installs 3 'repeat this command' a client --timeout 100ms setup client '/run/a b'
+    rm a/fail-restart
+    installs 0 started a a.server setup server
+    on-a touch '/run/a b/mine'
+    installs 4 'mount .* failed' a client setup client '/run/a b'
+    file_is a/fstab '# no newline'
+    on-a rm '/run/a b/mine'
+    installs 0 '^mounted' a client setup client '/run/a b'
+    on-a umount '/run/a b'
+    installs 0 'kept /etc/fstab' a client setup client '/run/a b/'
+    on-a mountpoint '/run/a b'
+}
+
+@test "--group and --root-only keep other users out, also after a command without them" {
+    kv setup init a
+    start_server_host a
+    start_host x
+    installs 0 'group team' x client setup client --group team /run/kv
+    installs 0 '^mounted' a client setup client --root-only /run/kv
+    as_user x 2000 'kv mkdir dir; touch /run/kv/dir/key'
+    for host in a x; do
+        installs 4 'for other users' $host client setup client /run/kv
+        fails as_user $host 1000 'cat /etc/kvfs/password'
+        fails as_user $host 1000 'touch /run/kv/key'
+    done
+}
