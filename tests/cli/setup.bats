@@ -61,7 +61,7 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
 }
 
 @test "invalid arguments are rejected before anything is written" {
-    for servers in '' a, ../a 'a"b' root@a kv://a :7400 a:0 0.0.0.0 a,A a:50000,b "h$(seq -s ,h 17)"; do
+    for servers in '' 'a,' ../a 'a"b' root@a kv://a :7400 a:0 0.0.0.0 a,A a:50000,b "h$(seq -s ,h 17)"; do
         exits 2 'kv: setup: ' kv setup init "$servers"
     done
     exits 2 'with commas' kv setup init a b c
