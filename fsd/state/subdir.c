@@ -4,10 +4,49 @@
 
 #include <sys/stat.h>
 
-int subdir_resolve(struct client *client, const struct address *store, struct errmsg *errmsg)
+enum { RESOLVE_TIMEOUT_MS = 5000 };
+
+struct subdir_lookup {
+    struct kv_call call; /* must be first */
+    struct client *client;
+    uv_timer_t timer;
+    struct kv_reply reply; /* only the error, the text and the attributes are valid */
+    bool is_done;
+};
+
+static void on_timer_closed(uv_handle_t *timer) { ((struct subdir_lookup *)timer->data)->is_done = true; }
+
+static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
-    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of(store->path))};
-    const struct kv_reply *reply = client_call(client, &stat);
+    struct subdir_lookup *lookup = (struct subdir_lookup *)call;
+    lookup->reply = *reply;
+    uv_close((uv_handle_t *)&lookup->timer, on_timer_closed);
+}
+
+static void on_timeout(uv_timer_t *timer)
+{
+    struct subdir_lookup *lookup = timer->data;
+    backend_cancel(client_backend(lookup->client), &lookup->call, -ETIMEDOUT);
+}
+
+static void run_lookup(struct subdir_lookup *lookup, uv_loop_t *loop, const char *key)
+{
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of(key))};
+    uv_timer_init(loop, &lookup->timer);
+    lookup->timer.data = lookup;
+    uv_timer_start(&lookup->timer, on_timeout, RESOLVE_TIMEOUT_MS, 0);
+    const struct kv_reply *reply = backend_submit(client_backend(lookup->client), &stat, &lookup->call);
+    if (reply)
+        on_reply(&lookup->call, reply);
+    while (!lookup->is_done)
+        uv_run(loop, UV_RUN_ONCE);
+}
+
+int subdir_resolve(uv_loop_t *loop, struct client *client, const struct address *store, struct errmsg *errmsg)
+{
+    struct subdir_lookup lookup = {.call = {.on_reply = on_reply, .no_deadline = true}, .client = client};
+    const struct kv_reply *reply = &lookup.reply;
+    run_lookup(&lookup, loop, store->path);
     int server_len = (int)address_store_len(store);
     if (reply->error == -ENOENT)
         errmsg_set(errmsg, -ENOENT, "%s: the store has no directory '%s'; to create it, run: kv -s %.*s mkdir -p '%s'",

@@ -11,9 +11,9 @@
 #include "kvcore/client/client.h"
 #include "kvcore/client/watch/events.h"
 
-/* Looks up the directory in the address and makes it the client's root. Waits for the server like any other request. On
- * failure, sets `errmsg` and returns a negative code. */
-int subdir_resolve(struct client *client, const struct address *store, struct errmsg *errmsg);
+/* Looks up the directory in the address and makes it the client's root. On failure, sets `errmsg` and returns a
+ * negative code: -ETIMEDOUT if the directory's shard does not reply within a few seconds. */
+int subdir_resolve(uv_loop_t *loop, struct client *client, const struct address *store, struct errmsg *errmsg);
 
 /* Removes `subdir` and the following slash from the key. Returns false if the key is outside the directory. */
 bool subdir_strip(struct bytes subdir, struct bytes *key);

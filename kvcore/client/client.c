@@ -29,6 +29,8 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
 {
     struct client *client = (struct client *)backend;
     CHECK(!client->closing);
+    if (root_lookup_is_needed(client, request))
+        return root_lookup_submit(client, request, call);
     if (request->op == KV_OP_LOCK && !client->has_locked)
         monitor_locks(client);
     if (request->op == KV_OP_KEEP && request->ticket >= client->open_query)
@@ -53,12 +55,14 @@ static struct backend *backend_of(const struct client *client, const struct kv_c
 
 static void cancel(struct backend *backend, struct kv_call *call, int code)
 {
-    backend_cancel(backend_of((struct client *)backend, call), call, code);
+    if (!root_lookup_cancel((struct client *)backend, call, code))
+        backend_cancel(backend_of((struct client *)backend, call), call, code);
 }
 
 static void withdraw(struct backend *backend, struct kv_call *call)
 {
-    backend_withdraw(backend_of((struct client *)backend, call), call);
+    if (!root_lookup_cancel((struct client *)backend, call, -EINTR))
+        backend_withdraw(backend_of((struct client *)backend, call), call);
 }
 
 static bool connected(struct backend *backend)
@@ -72,6 +76,17 @@ static const struct backend_ops backend_ops = {
 
 struct backend *client_backend(struct client *client) { return &client->backend; }
 
+/* The last report was made before the root was known. */
+static void translate_inuse_report(struct client *client)
+{
+    const struct shard_channel *conn;
+    struct kv_ref *refs = (struct kv_ref *)(void *)client->inuse.data;
+    for (size_t i = 0; i < client->inuse.len / sizeof *refs; i++)
+        refs[i].id = subtree_root_swap(client->root, refs[i].id);
+    TAILQ_FOREACH(conn, &client->channels, list)
+        shard_channel_report_inuse(conn);
+}
+
 void client_set_root(struct client *client, uint64_t id)
 {
     client->root = id;
@@ -80,6 +95,8 @@ void client_set_root(struct client *client, uint64_t id)
     else
         channel_set_root(client->seed->channel, id);
     routing_record_save(client);
+    if (client->inuse.len)
+        translate_inuse_report(client);
 }
 
 /* --- leases --------------------------------------------------------------------------------------------------- */

@@ -65,6 +65,8 @@ struct client {
     uint64_t loss_count;
     bool reports_inuse;
     struct buf inuse; /* The last client_report_inuse: one struct kv_ref per inode, with the server's id. */
+    LIST_HEAD(, root_lookup) root_lookups;
+    bool has_warned_of_root;
     bool aborted, closing, timer_closed;
     struct reply_copy result; /* the reply that client_call returned */
     void (*on_closed)(void *user);
@@ -77,6 +79,15 @@ struct client {
 int client_start_router(struct client *client);
 /* Frees a closing client once the loop has released all its handles. */
 void client_finish_close(struct client *client);
+
+/* --- root_lookup.c --- */
+
+bool root_lookup_is_needed(const struct client *client, const struct kv_request *request);
+/* Like backend_submit, but looks up the client's root first. */
+const struct kv_reply *root_lookup_submit(struct client *client, const struct kv_request *request,
+                                          struct kv_call *call);
+/* Like backend_cancel. Returns false if the call is not waiting for the root. */
+bool root_lookup_cancel(struct client *client, const struct kv_call *call, int code);
 
 /* --- routing_record.c --- */
 

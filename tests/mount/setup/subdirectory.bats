@@ -5,6 +5,7 @@
 load ../../lib/common
 load ../../lib/expect
 load ../../lib/mounts
+load ../../lib/restart
 
 setup() {
     setup_kvfs
@@ -134,16 +135,30 @@ for place, opens in (whole, True), (part, False):
 PYTHON
 }
 
-@test "mounting waits for an unreachable server, because only the server can resolve the directory" {
-    local mounting
-    needs_mount
+@test "a subdirectory mounts while the server is down, and its requests wait, also after a restart of the daemon" {
+    local writer
     stop_server
-    mkdir "$M"
-    kvfs "$ADDRESS/jobs" "$M" >"$T/last.out" 2>&1 </dev/null 3>&- &
-    mounting=$!
-    wait_until grep -q "connection refused; waiting for the server" "$T/last.out"
-    [ -z "$(mounts_below "$M")" ]
+    mount_kvfs "$ADDRESS/jobs" "$M"
+    upgrade_daemon "$M"
+    exits 124 '' timeout 0.2 cat "$M/absent"
+    echo v >"$M/file" 3>&- &
+    writer=$!
     start_server --listen "${ADDRESS#kv://}" --dir "$T/data"
-    wait "$mounting"
-    is new ls "$M"
+    wait "$writer"
+    is v kv get jobs/file
+    kv set jobs/2 w
+    is $'2\nfile\nnew' ls "$M"
+    kv mv jobs moved
+    crash_daemon "$M"
+    is w cat "$M/2"
+}
+
+@test "a directory that turns out to be missing fails requests until it is created" {
+    stop_server
+    mount_kvfs "$ADDRESS/later" "$M"
+    start_server --listen "${ADDRESS#kv://}" --dir "$T/data"
+    exits 1 'Stale file handle' cat "$M/other/secret"
+    fails mkdir "$M/dir"
+    kv set later/file v
+    is file ls "$M"
 }
