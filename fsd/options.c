@@ -3,11 +3,13 @@
 #include "fsd/host/kernel.h"
 #include "fsd/keeper/keeper_process.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
 #include "kvcore/client/connect_options.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/resp/keymap.h"
 #include "kvcore/text/size.h"
 
+#include <arpa/inet.h>
 #include <fnmatch.h>
 #include <limits.h>
 #include <pwd.h>
@@ -390,6 +392,27 @@ static int resolve_redis(struct parse *parse, const char *url)
     return rc;
 }
 
+/* A server written as for NFS, sshfs or SMB would become a new, private store. A name that may also be meant as a
+ * directory only causes a warning. */
+static int check_new_directory(const struct parse *parse, const char *path)
+{
+    char first[NAME_MAX + 1];
+    struct in_addr ignored;
+    snprintf(first, sizeof first, "%.*s", (int)strcspn(path, "/"), path);
+    if (parse->options->successor_fd || path[0] == '.' || (path[0] == '/' && path[1] != '/') ||
+        access(strchr(first, ':') || !first[0] ? path : first, F_OK) == 0)
+        return 0;
+    if (strpbrk(first, ":,") || strcmp(first, "localhost") == 0 || inet_pton(AF_INET, first, &ignored) == 1)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "%s: a server is written kv://HOST[:PORT][/DIRECTORY]; for a new data directory of this "
+                          "name, put ./ before it",
+                          address_without_login(path));
+    if (parse->from_mount || !first[0] || strchr(first, '.'))
+        log_print(STDERR_FILENO, "kvfs: warning: %s is a new local data directory; a server is written kv://HOST\n",
+                  path);
+    return 0;
+}
+
 /* A successor does not read the file, which may have changed. It inherits the credentials from the keeper
  * (inherited.h), and a configured default store through the environment. */
 static int load_client_config(struct parse *parse)
@@ -422,6 +445,8 @@ static int resolve_store(struct parse *parse)
         rc = check_given(parse->options, parse->errmsg);
     if (rc == 0 && parse->options->is_redis)
         return resolve_redis(parse, name);
+    if (rc == 0 && store->kind == ADDRESS_DIRECTORY)
+        rc = check_new_directory(parse, store->path);
     /* The kernel unmounts whatever is mounted on a name when a lookup of that name fails. */
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->options->soft && parse->options->submounts)
         return errmsg_set(parse->errmsg, -EINVAL,

@@ -629,3 +629,19 @@ c.recv(1)' >"$T/port" 3>&- &
     [ ! -e "$T/freed" ]
     [ -e "$T/alive" ]
 }
+
+@test "a server without a scheme does not silently become a new data directory" {
+    local source
+    needs_mount
+    mkdir "$T/cwd" "$T/point"
+    cd "$T/cwd"
+    for source in server:/cache server: me@server:cache server:7400/cache 127.0.0.1/cache '[::1]' a,b,c localhost; do
+        exits 2 'a server is written kv://' kvfs "$source" "$T/point"
+    done
+    is '' ls
+    for source in ./server:/cache server:/cache kv.example.org; do
+        mount_kvfs "$source" "$T/point"
+        fusermount3 -u "$T/point"
+    done
+    grep 'kv.example.org is a new local data directory' "$T/kvfs.log"
+}
