@@ -29,7 +29,8 @@ bool size_parse(const char *text, uint64_t *ret_bytes)
     const char *letter = text[0] ? strchr(letters, tolower((unsigned char)text[0])) : NULL;
     uint64_t factor = letter ? 1ull << 10 * (letter - letters + 1) : 1;
     text += letter != NULL;
-    if (strcasecmp(text, "b") != 0 && (!letter || strcasecmp(text, "ib") != 0) && text[0])
+    text += letter && tolower((unsigned char)text[0]) == 'i';
+    if (text[0] && strcasecmp(text, "b") != 0)
         return false;
     if (__builtin_mul_overflow(number, factor, &bytes) ||
         __builtin_add_overflow(bytes, (uint64_t)(fraction * (double)factor), &bytes))

@@ -7,6 +7,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/text/size.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -52,6 +53,7 @@ static uint64_t number_parse(const struct args *args, const char *name, int64_t 
 static void option_parse(const struct args *args, int option, struct bench_command *command)
 {
     struct bench_options *options = &command->options;
+    uint64_t bytes;
     switch (option) {
     case 't':
         tests_parse(args, optarg, command);
@@ -63,7 +65,8 @@ static void option_parse(const struct args *args, int option, struct bench_comma
         options->pipeline = (unsigned)number_parse(args, "-P", 1, BENCH_PIPELINE_MAX);
         break;
     case 'd':
-        options->value_bytes = number_parse(args, "-d", 0, READ_BYTES_MAX);
+        options->value_bytes =
+            size_parse(optarg, &bytes) && bytes <= READ_BYTES_MAX ? bytes : number_parse(args, "-d", 0, READ_BYTES_MAX);
         break;
     case 'n':
         options->requests = number_parse(args, "-n", 1, INT64_MAX);
