@@ -9,6 +9,8 @@
 # (scripts/build-check).
 
 PREFIX ?= /usr/local
+# Some shells leave the ~ of PREFIX=~/.local, which must not reach the configuration files.
+override PREFIX := $(if $(filter ~%,$(PREFIX)),$(shell echo $(PREFIX)),$(PREFIX))
 # mount(8) looks for helpers only in /sbin. With a private prefix, nothing is installed outside the prefix.
 SYSTEM_PREFIX := $(filter /usr /usr/local,$(PREFIX))
 SBINDIR ?= $(if $(SYSTEM_PREFIX),/usr/sbin,$(PREFIX)/sbin)
@@ -477,6 +479,8 @@ CONFIG_DIR := $(DESTDIR)$(SYSCONFDIR)/kvfs
 CONFIGS := kvcored.conf kvsentinel.conf kvproxy.conf
 CONFIG_TEXT = sed 's|/var/lib/kvfs|$(LOCALSTATEDIR)/lib/kvfs|; s|/etc/kvfs|$(SYSCONFDIR)/kvfs|' scripts/$$name
 MAN := $(PREFIX)/share/man
+# The manual pages cite the guides as docs/NAME.
+DOC := $(PREFIX)/share/doc/kvfs
 MONITORING := $(PREFIX)/share/kvfs
 
 install: all
@@ -489,6 +493,7 @@ install: all
 	for completion in $(wildcard scripts/completion/*.bash); do name=$${completion##*/}; \
 		install -D -m 644 $$completion $(DESTDIR)$(BASH_COMPLETIONS)/$${name%.bash} || exit; done
 	install -D -m 644 -t $(DESTDIR)$(MONITORING) $(wildcard scripts/monitoring/*)
+	for guide in $(wildcard README.md docs/*.* docs/*/*.*); do install -D -m 644 $$guide $(DESTDIR)$(DOC)/$$guide || exit; done
 	ln -sf kvfs $(DESTDIR)$(BASH_COMPLETIONS)/mount.kvfs
 	ln -sf kvfs.8 $(DESTDIR)$(MAN)/man8/mount.kvfs.8
 	for unit in $(if $(SYSTEM_PREFIX),$(wildcard scripts/systemd/*)); do name=$${unit##*/}; install -d $(DESTDIR)$(UNITS) && \
@@ -500,7 +505,7 @@ install: all
 # Keeps the data, and any configuration file that was edited.
 uninstall:
 	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kvsentinel kvproxy kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
-	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(MONITORING)
+	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(MONITORING) $(DESTDIR)$(DOC)
 	rm -f $(foreach section,1 5 8,$(patsubst docs/man/%,$(DESTDIR)$(MAN)/man$(section)/%,$(wildcard docs/man/*.$(section))))
 	rm -f $(patsubst scripts/completion/%.bash,$(DESTDIR)$(BASH_COMPLETIONS)/%,$(wildcard scripts/completion/*.bash))
 	rm -f $(DESTDIR)$(BASH_COMPLETIONS)/mount.kvfs $(DESTDIR)$(MAN)/man8/mount.kvfs.8

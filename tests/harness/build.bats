@@ -74,6 +74,21 @@ on_terminal() {
     exits 4 '' prefix/bin/kv
 }
 
+@test "make install expands a ~ in PREFIX, and installs the guides that the manual pages cite" {
+    is_long
+    local guide
+    cp -R "$KV_TOP/docs" .
+    make
+    # shellcheck disable=SC2088
+    HOME=$T/home make install PREFIX='~/.local'
+    grep -F "dir = \"$T/home/.local/" home/.local/etc/kvfs/kvcored.conf
+    for guide in $(grep -oh 'docs/[^ ]*\.md' docs/man/* | sed 's/\\//g'); do
+        [ -f "home/.local/share/doc/kvfs/$guide" ]
+    done
+    make uninstall PREFIX="$T/home/.local"
+    is '' find home/.local -type f
+}
+
 @test "without a terminal the progress takes at most eleven lines, and V=1 shows the commands" {
     is_long
     exits 0 '^\[1/13\] ' make BUILD=other CFLAGS='-O0 -g'
