@@ -61,6 +61,7 @@ echo 'dir = /var/lib/kvfs-sentinel  sentinels = {127.0.0.1}' >>kvsentinel.conf
 echo 'store = "kv://127.0.0.1"' >>kvproxy.conf
 systemctl start kvcored kvsentinel kvproxy
 for port in 7400 27400 7500; do kv -s kv://127.0.0.1:$port ping; done
+head -c 8M /dev/urandom | kv -s kv://127.0.0.1:7500 set large # needs system calls that small values do not
 until_ok serves first
 test ! -e /run/kvcored-copies/current/etc/kvfs/dump
 test -e /run/kvcored-copies/current/etc/kvfs/password
