@@ -52,7 +52,7 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
 struct service *hosted_sentinel_service(struct hosted_sentinel *hosted);
 
 /* Starts a sentinel in the background, as `duty` does, unless another request is in progress. `node` is this node's
- * HOST:PORT. With no `others`, the sentinel bootstraps new registers. Sets `errmsg` to the last attempt's error, or "". */
+ * HOST:PORT. With no `others`, the sentinel bootstraps new registers. Sets `errmsg` to the last error, or "". */
 void hosted_sentinel_create(struct hosted_sentinel *hosted, const char *node, const struct sentinel_list *others,
                             struct errmsg *errmsg);
 /* Returns the announced address of the sentinel that `duty` has started, or "". */

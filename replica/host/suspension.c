@@ -82,6 +82,7 @@ void suspension_start(struct suspension *suspension, bool has_shard, const struc
     if (suspension->awaits_cluster) {
         suspension_set_reason(suspension, "querying the members");
         role_set_suspended(&engine->store.role, suspension->reason);
+        role_set_forming(&engine->store.role, true);
         return;
     }
     uint64_t node = has_shard ? suspension->member->file.node : engine->loading.saved_node_id;
@@ -100,11 +101,20 @@ void suspension_start(struct suspension *suspension, bool has_shard, const struc
         suspension->hold_ticks = EMPTY_NODE_HOLD_MS / SHARD_TICK_MS;
 }
 
+/* Until the sentinels monitor a new store, it cannot fail over. A store with keys must also work without them. */
+static bool is_formed(const struct suspension *suspension)
+{
+    const struct store *store = &suspension->engine->store;
+    return !engine_is_loading(suspension->engine) && store->state.ownership.map &&
+           (member_is_monitored(suspension->member) || !suspension->member->in_shard ||
+            store->state.tree->inode_count > 1);
+}
+
 bool suspension_tick(struct suspension *suspension)
 {
-    if (suspension->awaits_cluster && !engine_is_loading(suspension->engine) &&
-        suspension->engine->store.state.ownership.map) {
+    if (suspension->awaits_cluster && is_formed(suspension)) {
         suspension->awaits_cluster = false;
+        role_set_forming(&suspension->engine->store.role, false);
         suspension_end(suspension);
     }
     /* Only an operator makes a node join a cluster, or lets sentinels adopt it in place of another shard. */

@@ -7,8 +7,6 @@
 
 enum { SENTINELS_FEW = 3, SENTINELS_MANY = 5 };
 
-#define RESET_ADVICE "if a disk was lost before the store first served, empty all members"
-
 static bool next_name(const char **list, char ret_name[MEMBER_ADDRESS_BYTES])
 {
     int len = (int)strcspn(*list, ",");
@@ -141,7 +139,7 @@ static bool join_existing(const struct formation *formation, struct formation_st
     if (strcmp(step->primary, step->name) == 0)
         return decide(step, FORMATION_WAIT,
                       "this node was the primary and has lost its data; waiting for a failover, which needs the disks "
-                      "of a majority of the sentinels; " RESET_ADVICE);
+                      "of a majority of the sentinels");
     return decide(step, FORMATION_FOLLOW, "joining the primary %s", step->primary);
 }
 

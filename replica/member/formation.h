@@ -11,8 +11,8 @@
  * A node that has lost its disk takes the right column, even if it is the first member. Its sentinel has a new acceptor
  * id, and replaces the lost one by a Paxos reconfiguration, which needs a majority of the previous acceptors.
  *
- * A plan depends only on the current reports, so a crash needs no recovery. Clients are rejected until ASSIGN, and no
- * step discards keys or votes.
+ * A plan depends only on the current reports, so a crash needs no recovery. No step discards keys or votes, and no
+ * client is served until the sentinels monitor the shard.
  */
 #ifndef KV_REPLICA_MEMBER_FORMATION_H
 #define KV_REPLICA_MEMBER_FORMATION_H

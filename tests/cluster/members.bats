@@ -10,7 +10,7 @@ load ../lib/cluster
 setup() {
     local name
     setup_nodes
-    declare -gA SENTINEL_PORT=()
+    declare -gA NODE_PORT=() SENTINEL_PORT=()
     for name in a b c d; do
         NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
         SENTINEL_PORT[$name]=$(reserve_ports 127.0.0.1)
@@ -66,6 +66,7 @@ form_store() {
     start_members c a b
     wait_until is_healthy
     kv set key value
+    kv info replication | grep -E 'monitor\W+shard-1'
 }
 
 @test "members rejects settings that contradict it" {

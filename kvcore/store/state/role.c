@@ -71,6 +71,8 @@ static enum role_action decide_as_replica(const struct role *role, const struct 
 
 static const char *suspension_of(const struct role *role, bool in_cluster)
 {
+    if (in_cluster && role->is_forming)
+        return "waiting for the sentinels to monitor the new store";
     return in_cluster ? NULL : role->suspended_reason;
 }
 
@@ -85,7 +87,7 @@ enum role_action role_decide(const struct role *role, const struct role_request 
             return action;
     }
     /* The session's record would count as data, and prevent the node from rejoining its shard. */
-    if (suspension && request->is_resumable) {
+    if (suspension && request->is_resumable && !request->in_cluster) {
         kv_reply_fail(reply, KV_BUSY, "%s: %s", info->name, suspension);
         return ROLE_ACTION_WAIT;
     }
@@ -106,8 +108,8 @@ enum role_action role_decide(const struct role *role, const struct role_request 
         return ROLE_ACTION_WAIT;
     }
     if (needs_data && suspension && request->is_authenticated && request->op != KV_OP_JOIN) {
-        kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, suspension);
-        return ROLE_ACTION_REJECT;
+        kv_reply_fail(reply, request->in_cluster ? KV_LOADING : -EBUSY, "%s: %s", info->name, suspension);
+        return request->in_cluster ? ROLE_ACTION_WAIT : ROLE_ACTION_REJECT;
     }
     return ROLE_ACTION_SERVE;
 }

@@ -29,6 +29,7 @@ struct role {
     bool is_stopping;     /* the process is shutting down, so the node reports that it is not ready */
     bool is_replica;      /* only the primary's records change the data (kvcore/engine/engine_role.h) */
     bool has_uncommitted; /* the replica has writes that may never be committed, so clients may not read yet */
+    bool is_forming;      /* the suspension also applies in a cluster, whose sentinels do not monitor this shard yet */
     bool hides_map;       /* this cluster node may be a clone, whose slot map would lead clients to the original */
     unsigned loaded_percent;
     const char *suspended_reason; /* why reads and writes fail: a shard regards this node as a member without a disk */
@@ -48,6 +49,7 @@ static inline void role_end_loading(struct role *role) { role->is_loading = fals
 static inline void role_stop(struct role *role) { role->is_stopping = true; }
 static inline void role_set_uncommitted(struct role *role, bool has_any) { role->has_uncommitted = has_any; }
 static inline void role_hide_map(struct role *role, bool hides) { role->hides_map = hides; }
+static inline void role_set_forming(struct role *role, bool is_forming) { role->is_forming = is_forming; }
 static inline void role_set_suspended(struct role *role, const char *reason) { role->suspended_reason = reason; }
 static inline void role_set_readonly(struct role *role, const char *reason) { role->readonly_reason = reason; }
 static inline void role_set_shard(struct role *role, struct role_shard shard) { role->shard = shard; }

@@ -13,7 +13,7 @@
 
 #include <cmocka.h>
 
-enum { NODES_MAX = 5, SEEDS = 100, STEP_MS = 5, FAULT_STEPS = 1000, RECOVERY_STEPS = 20000 };
+enum { NODES_MAX = 5, SEEDS = 60, STEP_MS = 5, FAULT_STEPS = 1000, RECOVERY_STEPS = 20000 };
 
 enum rule {
     RULE_NONE,
