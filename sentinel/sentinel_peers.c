@@ -139,10 +139,14 @@ static void on_ping_timer(uv_timer_t *timer)
         log_register_state(sentinel);
     rebuild_peers(sentinel);
     uv_timer_start(timer, on_ping_timer, are_healthy(&sentinel->peer_table) ? PING_MS : FAST_PING_MS, 0);
+    unsigned own_count = 0; /* if several names have led to this sentinel, a DNS record may have been outdated */
+    for (uint32_t i = 0; i < sentinel->peer_table.count; i++)
+        own_count += sentinel->peer_table.entries[i].is_self;
     for (uint32_t i = 0; i < sentinel->peer_table.count; i++) {
         struct sentinel_peer *peer = &sentinel->peer_table.entries[i];
-        struct ping_rpc *call = peer->is_self ? NULL : malloc(sizeof *call);
-        if (peer->is_self)
+        bool is_local = peer->is_self && own_count == 1;
+        struct ping_rpc *call = is_local ? NULL : malloc(sizeof *call);
+        if (is_local)
             sentinel_peers_build_reply(sentinel, &query, &peer->reply);
         if (!call)
             continue;

@@ -8,11 +8,14 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/hello.h"
 #include "kvcore/net/dialer.h"
+#include "kvcore/net/resolver.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/member_address.h"
 
 #include <stdio.h>
 #include <stdlib.h>
+
+enum { LOOKUP_PERIOD_MS_MIN = 1000, LOOKUP_PERIOD_MS_MAX = 16000 };
 
 struct peer_call {
     TAILQ_ENTRY(peer_call) list;
@@ -35,6 +38,8 @@ struct peer_conn {
     uint32_t call_count, last_id;
     uint64_t received; /* number of messages received */
     uv_timer_t timer;
+    struct resolver_request *lookup; /* checks that the name still leads to this peer; NULL if none is in flight */
+    uint64_t lookup_due_ms, lookup_period_ms; /* 0 until the connection is up, and for an address without a name */
     unsigned refs; /* one each for the timer and the connection, until libuv has closed them */
     bool started, retired, ended;
 };
@@ -81,6 +86,7 @@ static void peer_close(struct peer_conn *peer, int code, const char *reason)
     while (!TAILQ_EMPTY(&peer->calls))
         complete_call(peer, TAILQ_FIRST(&peer->calls), &reply);
     dialer_cancel(&peer->dialer);
+    resolver_cancel(peer->lookup);
     conn_close(&peer->conn, -ECANCELED);
     uv_close((uv_handle_t *)&peer->timer, on_timer_closed);
 }
@@ -126,12 +132,44 @@ static void on_timer(uv_timer_t *timer)
     timer_set(peer);
 }
 
+/* --- changes of a name's address --- */
+
+/* Outdated records are most likely just after the connection was opened, so the period doubles. */
+static void schedule_lookup(struct peer_conn *peer)
+{
+    if (peer->lookup_period_ms < LOOKUP_PERIOD_MS_MAX)
+        peer->lookup_period_ms = peer->lookup_period_ms ? 2 * peer->lookup_period_ms : LOOKUP_PERIOD_MS_MIN;
+    peer->lookup_due_ms = uv_now(peer->peers->loop) + peer->lookup_period_ms;
+}
+
+static void on_lookup(void *user, const struct resolver_result *result)
+{
+    struct peer_conn *peer = user;
+    union socket_address connected;
+    peer->lookup = NULL;
+    schedule_lookup(peer);
+    if (result->count && socket_address_of_peer(&peer->conn.handle, &connected) == 0 &&
+        !resolver_result_contains(result, &connected)) {
+        peer->retired = true;
+        timer_set(peer);
+    }
+}
+
+static void start_lookup_if_due(struct peer_conn *peer)
+{
+    if (peer->lookup_due_ms && !peer->lookup && uv_now(peer->peers->loop) >= peer->lookup_due_ms)
+        (void)resolver_start(peer->peers->loop, peer->at.host, peer->at.port, on_lookup, peer, &peer->lookup);
+}
+
 /* --- the connection ----------------------------------------------------------------------------------------------- */
 
 /* A node that is not the primary rejects `hello` with MOVED, but still authenticates the connection. */
 static void on_hello_reply(struct peer_conn *peer, const struct message *message)
 {
     struct hello_reply reply;
+    struct resolver_result numeric;
+    if (peer->address[0] && !resolver_parse_numeric(peer->at.host, peer->at.port, &numeric))
+        schedule_lookup(peer);
     hello_decode(peer->peers->group.decoder, message, true, &reply);
     if (reply.error == KV_NOAUTH || reply.error == KV_BUSY || reply.error == KV_TLS || reply.error == -EPROTO)
         peer_close(peer, reply.error, reply.reason);
@@ -285,6 +323,7 @@ int peers_call(struct peers *peers, const char *address, const struct kv_request
                                .user = user};
     TAILQ_INSERT_TAIL(&peer->calls, call, list);
     peer->call_count++;
+    start_lookup_if_due(peer);
     conn_flush_soon(&peer->conn);
     timer_set(peer);
     return 0;

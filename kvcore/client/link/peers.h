@@ -5,6 +5,9 @@
  * again, tries all addresses in parallel, and uses the first that accepts. If a call times out and nothing has arrived
  * since it was sent, the connection takes no further calls. A peer that has moved, or a network partition, therefore
  * costs one call timeout rather than a TCP timeout. A connection without calls is closed after PEERS_IDLE_MS.
+ *
+ * An outdated DNS record may lead to another daemon, which keeps replying. A connection in use therefore resolves its
+ * name periodically, and takes no further calls once the name has only other addresses. A failed lookup has no effect.
  */
 #ifndef KV_CLIENT_LINK_PEERS_H
 #define KV_CLIENT_LINK_PEERS_H

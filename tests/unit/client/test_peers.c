@@ -31,14 +31,21 @@ struct outcome {
 /* --- fake resolver: slow*.test resolves to loopback once `lookup_may_end` is set --- */
 
 static atomic_bool lookup_started, lookup_may_end;
+static atomic_uint failed_lookups;
+static const char *_Atomic moving_host; /* the address of moving.test, or NULL if it has none */
 
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **ret_found)
 {
     __typeof__(getaddrinfo) *real = (__typeof__(getaddrinfo) *)dlsym(RTLD_NEXT, "getaddrinfo");
     if (hints->ai_flags & AI_NUMERICHOST)
         return real(name, service, hints, ret_found);
-    if (strncmp(name, "slow", 4) != 0)
+    const char *host = moving_host;
+    if (host && strcmp(name, "moving.test") == 0)
+        return real(host, service, hints, ret_found);
+    if (strncmp(name, "slow", 4) != 0) {
+        failed_lookups++;
         return EAI_NONAME;
+    }
     lookup_started = true;
     while (!lookup_may_end)
         usleep(1000);
@@ -284,6 +291,43 @@ static void callback_can_start_a_call_after_a_timeout_a_disconnect_and_a_reply(v
     expect_outcome(&last, 0, "99");
 }
 
+/* Sends a call that the server does not reply to, so that time passes, and one that keeps the connection in use. */
+static int call_for_a_second(void)
+{
+    struct outcome ignored = {0}, replied = {0};
+    call(&ignored, 11, 1000);
+    call(&replied, 22, LONG_MS);
+    loop_until(&f.loop, ignored.ended && replied.ended);
+    return replied.error;
+}
+
+static void on_request_except_first(struct mock_server *server, struct mock_request *request)
+{
+    if (request->tag != 11)
+        on_request(server, request);
+}
+
+static void connection_survives_a_failed_lookup_but_not_a_new_address(void **state)
+{
+    (void)state;
+    struct outcome first = {0};
+    const char *is_long = getenv("LONG");
+    if (!is_long || !is_long[0])
+        skip();
+    f.server.on_request = on_request_except_first;
+    use_host("moving.test");
+    moving_host = "127.0.0.1";
+    call(&first, 22, LONG_MS);
+    expect_outcome(&first, 0, "22");
+    moving_host = NULL;
+    for (failed_lookups = 0; failed_lookups < 2;)
+        assert_int_equal(call_for_a_second(), 0);
+    moving_host = "127.0.0.2";
+    for (unsigned seconds = 0; call_for_a_second() != -ECONNREFUSED; seconds++)
+        assert_true(seconds < 100);
+    assert_int_equal(f.server.accepted, 1);
+}
+
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void)
@@ -292,6 +336,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(calls_share_a_connection_and_each_gets_its_own_reply),
         TEST(replica_can_be_called),
+        TEST(connection_survives_a_failed_lookup_but_not_a_new_address),
         TEST(timeout_on_an_unresponsive_connection_retires_it),
         TEST(timeout_on_a_responsive_connection_keeps_it),
         TEST(refused_connection_is_reported_after_the_call_returns),
