@@ -82,7 +82,6 @@ void suspension_start(struct suspension *suspension, bool has_shard, const struc
     if (suspension->awaits_cluster) {
         suspension_set_reason(suspension, "querying the members");
         role_set_suspended(&engine->store.role, suspension->reason);
-        role_set_forming(&engine->store.role, true);
         return;
     }
     uint64_t node = has_shard ? suspension->member->file.node : engine->loading.saved_node_id;
@@ -114,9 +113,9 @@ bool suspension_tick(struct suspension *suspension)
 {
     if (suspension->awaits_cluster && is_formed(suspension)) {
         suspension->awaits_cluster = false;
-        role_set_forming(&suspension->engine->store.role, false);
         suspension_end(suspension);
     }
+    role_set_forming(&suspension->engine->store.role, suspension->awaits_cluster && suspension->member->in_shard);
     /* Only an operator makes a node join a cluster, or lets sentinels adopt it in place of another shard. */
     if (suspension->empty_since_ms &&
         (suspension->engine->store.state.ownership.map || member_is_monitored(suspension->member)))

@@ -65,7 +65,7 @@ is_healthy() {
 form_store() {
     start_members c a b
     wait_until is_healthy
-    kv set key value
+    wait_until kv set key value
     kv info replication | grep -E 'monitor\W+shard-1'
 }
 
@@ -144,7 +144,7 @@ form_store() {
         start_members b c a
     done
     wait_until is_healthy
-    kv set key value
+    wait_until kv set key value
     MEMBERS=$(list_of a b c d) start_members d
     wait_until is_healthy 4
     start_node e

@@ -86,8 +86,13 @@ enum role_action role_decide(const struct role *role, const struct role_request 
         if (action != ROLE_ACTION_SERVE)
             return action;
     }
+    if (suspension && request->in_cluster && request->is_authenticated &&
+        (needs_data || request->is_resumable || request->op == KV_OP_SLOT_MAP)) {
+        kv_reply_fail(reply, KV_LOADING, "%s: %s", info->name, suspension);
+        return ROLE_ACTION_WAIT;
+    }
     /* The session's record would count as data, and prevent the node from rejoining its shard. */
-    if (suspension && request->is_resumable && !request->in_cluster) {
+    if (suspension && request->is_resumable) {
         kv_reply_fail(reply, KV_BUSY, "%s: %s", info->name, suspension);
         return ROLE_ACTION_WAIT;
     }
@@ -108,8 +113,8 @@ enum role_action role_decide(const struct role *role, const struct role_request 
         return ROLE_ACTION_WAIT;
     }
     if (needs_data && suspension && request->is_authenticated && request->op != KV_OP_JOIN) {
-        kv_reply_fail(reply, request->in_cluster ? KV_LOADING : -EBUSY, "%s: %s", info->name, suspension);
-        return request->in_cluster ? ROLE_ACTION_WAIT : ROLE_ACTION_REJECT;
+        kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, suspension);
+        return ROLE_ACTION_REJECT;
     }
     return ROLE_ACTION_SERVE;
 }
