@@ -21,8 +21,8 @@ struct suspension {
     struct engine *engine;
     const struct member *member;
     const struct senders *senders;
-    /* The node has the setting `members`. It is suspended until it is in a monitored shard of a cluster, whatever data it has, and
-     * replica/member/formation.h decides in place of the operator. */
+    /* The node has the setting `members`. It is suspended until it is in a monitored shard of a cluster,
+     * whatever data it has, and replica/member/formation.h decides in place of the operator. */
     bool awaits_cluster;
     bool admits_replicas;
     int64_t expected_ms; /* with awaits_cluster: when a shard or its sentinels last polled this node; 0 if never */

@@ -4,6 +4,7 @@
 #include "tests/support/loop_sim.h"
 #include "tests/support/loop_until.h"
 #include "tests/support/mock_server.h"
+#include "tests/support/rng.h"
 
 #include <dlfcn.h>
 #include <netdb.h>
@@ -311,8 +312,7 @@ static void connection_survives_a_failed_lookup_but_not_a_new_address(void **sta
 {
     (void)state;
     struct outcome first = {0};
-    const char *is_long = getenv("LONG");
-    if (!is_long || !is_long[0])
+    if (!is_long_run())
         skip();
     f.server.on_request = on_request_except_first;
     use_host("moving.test");
