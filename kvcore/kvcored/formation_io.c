@@ -288,6 +288,8 @@ static void run_step(struct formation_io *io)
 {
     observe_self(io);
     formation_plan(&io->formation, &io->step);
+    if (io->step.action == FORMATION_DONE || io->formation.own.can_vote)
+        io->replication->unready_reason = NULL;
     if (io->step.name)
         snprintf(io->name, sizeof io->name, "%s", io->step.name);
     suspension_admit_replicas(&io->replication->suspension,
@@ -340,6 +342,8 @@ void formation_io_open(struct formation_io *io, const struct config *config, str
         .service = {on_message, on_close}, .config = config, .replication = replication, .sentinel = sentinel};
     formation_init(&io->formation, config->members,
                    config->announce_sentinel_port ? config->announce_sentinel_port : config->sentinel_port);
+    /* An operator who replaced the next disk earlier would lose the majority of the sentinels. */
+    replication->unready_reason = "this member's sentinel does not vote yet";
     uv_timer_init(replication->loop, &io->timer);
     io->timer.data = io;
 }

@@ -115,6 +115,7 @@ struct replication {
     struct primary_link *primary_link; /* NULL unless this node replicates from another */
     struct peers peers;
     struct primary_progress primary;
+    const char *unready_reason; /* the owner may set this to fail the readiness check of a node that serves */
     /* The fields below are private to replica/host. */
     uv_timer_t tick;
     unsigned ticks;

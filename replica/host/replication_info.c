@@ -131,6 +131,8 @@ void replication_describe(struct store_info_source *source, struct node_conditio
                       : replication->is_joining ? READINESS_JOINING
                                                 : READINESS_STANDALONE;
     condition->detail = member->blocked_reason[0] || !link ? member->blocked_reason : link->last_error;
+    if (!condition->suspended_reason)
+        condition->suspended_reason = replication->unready_reason;
     condition->has_lease = member_is_serving(member, clock_now_ms());
     if (member->in_shard) {
         condition->in_sync = member_count_in_sync(member);

@@ -114,6 +114,8 @@ form_store() {
     for name in a b; do
         remove_disks $name
         start_members $name
+        wait_until kv -s "$T/$name" ready
+        grep 'the sentinel listens' <(tac "$T/$name.log" | sed '/joining the primary/q')
         wait_until is_healthy
     done
     kill_node c
