@@ -119,7 +119,7 @@ BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
 
 .PHONY: all test-programs dev-programs run cluster stop check check-clang coverage coverage-run crash failover \
 	cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-kernel \
-	check-packages compile_commands.json clean help packages
+	check-packages check-containers compile_commands.json clean help packages
 
 all: $(PROGRAMS)
 
@@ -164,6 +164,7 @@ help:
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS), ON="frame script")'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
 	@echo '                     ON="run install container oldest aarch64" selects parts'
+	@echo 'make check-containers  test the Compose file and the Helm chart (ON="compose kubernetes")'
 
 run: all
 	@KV_BIN='$(BIN)' scripts/run
@@ -288,6 +289,9 @@ simulate: $(call test_programs,simulate$(addprefix _,$(filter cluster mount,$(KI
 check-packages: | packages
 	@PARTS='$(ON)' tests/packages/run $(RELEASES)
 
+check-containers: $(PROGRAMS)
+	@tests/containers/run $(BUILD)/bin build/container-host $(ON)
+
 # ON="store large" selects parts. VALKEY=PATH names the peer, and KV_BIN=DIRECTORY measures other programs.
 bench: all $(BENCH_TOOLS)
 	@KV_BIN='$(abspath $(or $(KV_BIN),$(BIN)))' KV_BUILD='$(BUILD)' scripts/bench $(ON)
@@ -332,7 +336,7 @@ for_goals = $(if $(filter $1,$(MAKECMDGOALS)),$2)
 PACKAGE_GROUPS := $(sort $(call for_goals,check check-kernel coverage-run coherence crash differ failover cluster-faults stress soak,test) \
 	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,lint fmt,lint) $(call for_goals,fuzz% check-clang,fuzz) \
 	$(call for_goals,check coverage-run,$(if $(LONG),long)) $(call for_goals,coverage-run,coverage) \
-	$(call for_goals,check-kernel,kernel) $(call for_goals,deb check-packages,packages))
+	$(call for_goals,check-kernel,kernel) $(call for_goals,deb check-packages check-containers,packages))
 UNIT_GROUP := $(call for_goals,check check-kernel coverage-run %-programs simulate bench fuzz% compile_commands.json \
 	$(BUILD)/tests/%,unit)
 DEMO_GROUP := $(call for_goals,run cluster,demo)

@@ -1,0 +1,63 @@
+{{- if .Values.mount.enabled }}
+{{- $labels := include "kvfs.labels" (list . "mount") }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ .Release.Name }}-mount
+  labels: {{ $labels }}
+spec:
+  # The old daemon serves until the new one takes over, so a slow or failed image pull does not block applications.
+  updateStrategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+    spec:
+      {{- include "kvfs.pod" (list . .Values.mount) | nindent 6 }}
+      # All daemons of a mount need the same PID namespace, and they inspect the processes that call them.
+      hostPID: true
+      priorityClassName: {{ quote .Values.mount.priorityClassName }}
+      containers:
+        - name: kvfs
+          image: {{ include "kvfs.image" . }}
+          # kubelet restarts a replaced daemon, which must not take the mount back. Each daemon therefore holds a shared
+          # lock, and a restarted container waits until no daemon is running.
+          command:
+            - sh
+            - -ec
+            - |
+              exec 9>>/kvfs/daemons.lock
+              mkdir /kvfs/mnt 2>/dev/null || true
+              mkdir /pod/started 2>/dev/null || flock --exclusive 9
+              flock --shared 9
+              exec kvfs -f /kvfs/mnt -o "keeper=/kvfs/keeper.sock,http=127.0.0.1:9400,timeo=60${OPTIONS:+,$OPTIONS}"
+          env:
+            - {name: OPTIONS, value: {{ quote .Values.mount.options }}}
+            {{- include "kvfs.clientEnv" . | nindent 12 }}
+          livenessProbe:
+            {{- include "kvfs.loopbackProbe" "/healthz" | nindent 12 }}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            {{- include "kvfs.loopbackProbe" "/readyz" | nindent 12 }}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.mount.resources }}
+          securityContext: {privileged: true}
+          volumeMounts:
+            - {name: host, mountPath: /kvfs, mountPropagation: Bidirectional}
+            - {name: pod, mountPath: /pod}
+            {{- if .Values.tls }}
+            - {name: secret, mountPath: /secret}
+            {{- end }}
+      volumes:
+        - name: host
+          hostPath: {path: {{ include "kvfs.hostDirectory" . }}, type: DirectoryOrCreate}
+        - {name: pod, emptyDir: {}}
+        {{- if .Values.tls }}
+        - name: secret
+          secret: {secretName: {{ include "kvfs.secret" . }}, items: [{key: ca.crt, path: ca.crt}]}
+        {{- end }}
+{{- end }}

@@ -1,0 +1,37 @@
+# Required: an image built from the Containerfile, with its tag.
+image: ""
+imagePullSecrets: []
+clusterDomain: cluster.local
+
+# Encrypts all connections to the nodes. It cannot change after the installation.
+tls: false
+# A Secret to use instead of the generated one. It has the key `password`, and with TLS ca.crt, tls.crt and tls.key.
+existingSecret: ""
+
+server:
+  # Further options of kvcored(8), such as --maxmemory-policy=allkeys-lru.
+  args: []
+  storage: 8Gi
+  # Empty selects the default class.
+  storageClass: ""
+  # By default, maxmemory is two thirds of the memory limit.
+  resources:
+    requests: {cpu: 100m}
+    limits: {memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
+
+mount:
+  enabled: true
+  # Options of kvfs(8). With umask=000, every user can write every file.
+  options: umask=000
+  # Empty keeps the installed image, which must stay available for new hosts.
+  keeperImage: ""
+  # The existing namespaces that get a claim for the mount. Empty selects the release's namespace.
+  namespaces: []
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+  nodeSelector: {kubernetes.io/os: linux}
+  tolerations: [{operator: Exists}]
+  # Protects the mount from eviction, and stops it after the applications when a host shuts down.
+  priorityClassName: system-node-critical
