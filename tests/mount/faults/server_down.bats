@@ -229,6 +229,18 @@ expect_exit_status() {
     is dir kv ls
 }
 
+@test "with umask, another user waits for the first connection too" {
+    local as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups)
+    needs_root "to switch users"
+    "${as_nobody[@]}" true || skip "cannot switch users"
+    M=$T/mnt
+    mount_kvfs "kv+unix://$T/s.sock" "$M" -o umask=000
+    start_blocked env -C "$M" "${as_nobody[@]}" mkdir dir
+    start_server
+    expect_exit_status 0
+    is dir kv ls
+}
+
 @test "a mount whose server never started can be unmounted immediately" {
     mount_kvfs "kv+unix://$T/s.sock" "$T/mnt"
     timeout 5 fusermount3 -u "$T/mnt"
