@@ -23,7 +23,7 @@ spec:
       hostPID: true
       priorityClassName: {{ quote .Values.mount.priorityClassName }}
       # Helm deletes all pods at once. The keeper has more time than the daemon, and the privilege to unmount alone.
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 90
       containers:
         - name: keeper
           image: {{ .Values.mount.keeperImage | default $image | quote }}

@@ -19,6 +19,8 @@ spec:
       # All daemons of a mount need the same PID namespace, and they inspect the processes that call them.
       hostPID: true
       priorityClassName: {{ quote .Values.mount.priorityClassName }}
+      # Longer than timeo, for which the daemon waits for its pending writes.
+      terminationGracePeriodSeconds: 70
       containers:
         - name: kvfs
           image: {{ include "kvfs.image" . }}

@@ -39,6 +39,8 @@ spec:
   serviceName: {{ .Release.Name }}
   replicas: 3
   podManagementPolicy: Parallel
+  # Before an upgrade stops the next member, DNS caches must have dropped the old address of the previous one.
+  minReadySeconds: 30
   selector:
     matchLabels: {{ $labels }}
   template:
