@@ -22,7 +22,7 @@ x-node: &node
   depends_on: {kvfs-init: {condition: service_completed_successfully}}
   healthcheck:
     <<: *probe
-    test: [CMD, kv, -s, "kv://127.0.0.1", --password-file, /client/password, ready]
+    test: for port in 7400 27400; do kv -s kv://127.0.0.1:$$port --password-file /client/password ready || exit 1; done
 
 x-fuse: &fuse
   <<: *common

@@ -86,9 +86,14 @@ spec:
             httpGet: {path: /healthz, port: http}
             timeoutSeconds: 5
             failureThreshold: 6
+          # After the loss of a volume, no other member may stop until this one's sentinel votes again.
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 2
+            exec:
+              command:
+                - sh
+                - -ec
+                - unset KV_TLS_CA_CERT_FILE; for port in 7400 27400; do kv -s kv://127.0.0.1:$port ready; done
+            periodSeconds: 3
             timeoutSeconds: 5
           resources: {{ toJson .Values.server.resources }}
           securityContext:
