@@ -359,7 +359,7 @@ static void choose_path(const struct fs *fs, struct attr_repair *repair, const s
     int len;
     path[0] = '\0';
     if (!S_ISDIR(wait->attr.mode))
-        snprintf(path, PATH_MAX, CONTROL_DIR_NAME "/repair-%td", repair - fs->barrier->repairs);
+        snprintf(path, PATH_MAX, CONTROL_DIR_NAME "/" ATTR_WORKER_ALIAS_PREFIX "%td", repair - fs->barrier->repairs);
     else if (wait->parts == INODE_CONTENTS)
         return;
     else if (!fs->find_key || wait->attr.id == ROOT_ID)

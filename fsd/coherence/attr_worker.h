@@ -15,6 +15,8 @@
 #include <limits.h>
 #include <uv.h>
 
+#define ATTR_WORKER_ALIAS_PREFIX "repair-" /* of that second name, which ends with the worker's index */
+
 struct attr_worker {
     /* Set before attr_worker_run, and constant until it returns. */
     struct kernel_conn *conn;

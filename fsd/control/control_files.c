@@ -11,7 +11,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-enum { INO_DIR = 2, INO_STATS = 3, INO_CONFIG = 4, INO_WATCH_DIR = 5, INO_TRACE = 6, INO_SNAPSHOT = 16 };
+enum { INO_DIR = CONTROL_INO_DIR, INO_STATS = 3, INO_CONFIG = 4, INO_WATCH_DIR = 5, INO_TRACE = 6, INO_SNAPSHOT = 16 };
 
 void control_files_close(struct control_files *control)
 {

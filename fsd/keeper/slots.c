@@ -222,6 +222,11 @@ void slots_complete_unlocks(struct journal *journal, struct kernel_conn *conn, i
     }
 }
 
+bool slots_has_reply(const struct journal *journal, uint32_t number)
+{
+    return slot_at(journal, number)->is_used == SLOT_REPLIED;
+}
+
 void slots_fail_all(struct journal *journal, struct kernel_conn *conn, int error)
 {
     const struct slot *slot;

@@ -44,6 +44,8 @@ void slots_abort(struct journal *journal, struct kernel_conn *conn, uint32_t num
 bool slots_is_failed_lock(const struct slot *slot);
 /* Replies to each FLUSH and unlock, and keeps its slot so that the next daemon releases the locks. */
 void slots_complete_unlocks(struct journal *journal, struct kernel_conn *conn, int flush_error);
+/* Returns whether the keeper has replied to the request in this slot. */
+bool slots_has_reply(const struct journal *journal, uint32_t number);
 /* Fails every request with the errno, when the mount ends. */
 void slots_fail_all(struct journal *journal, struct kernel_conn *conn, int error);
 

@@ -4,6 +4,7 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/keeper/slots.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/call.h"
@@ -309,6 +310,13 @@ static void run_request(struct kernel_request *req, const struct kv_request *req
     struct fs *fs = fs_of(req);
     if (fs->from_replica && request->op == KV_OP_LOCK) { /* only the primary manages locks */
         kernel_reply_error(req, EROFS);
+        return;
+    }
+    /* After the keeper's reply to an unlock, the program may lock again. A deferral makes that request wait. */
+    if (request->op == KV_OP_UNLOCK && req->is_repeated && slots_has_reply(fs->journal, req->slot) &&
+        notifier_inode(fs->notifier, request->inode.id, true)) {
+        lock_release_defer(fs->lock_release, request);
+        kernel_reply_error(req, 0);
         return;
     }
     const struct kv_attr file = {.id = request->inode.id, .mode = S_IFREG};

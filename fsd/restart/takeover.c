@@ -1,5 +1,6 @@
 #include "fsd/restart/takeover.h"
 
+#include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/revalidations.h"
 #include "fsd/control/control_files.h"
@@ -15,6 +16,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
@@ -339,11 +341,24 @@ static void repeat_drops(struct fs *fs)
         drop_pages(fs->notifier, unlocks[i].inode.id);
 }
 
+/* A worker of the previous daemon may have left its alias in .kvfs (attr_worker.h). That dentry would pin the inode,
+ * and so keep an unlinked file in the store. */
+static void drop_repair_aliases(struct fs *fs)
+{
+    for (int i = 0; i < ATTR_BARRIER_THREADS; i++) {
+        char name[32];
+        snprintf(name, sizeof name, ATTR_WORKER_ALIAS_PREFIX "%d", i);
+        notifier_entry(fs->notifier, id_of_ino(CONTROL_INO_DIR), bytes_of(name));
+    }
+}
+
 unsigned takeover_resume(struct fs *fs)
 {
     struct journal_header *header = fs->journal->header;
     if (fs->notifier)
         repeat_drops(fs);
+    if (fs->notifier && fs->control->lookups[CONTROL_INO_DIR])
+        drop_repair_aliases(fs);
     revalidations_resume(fs);
     if (fs->recalls) {
         recalls_expire_all(fs->recalls);

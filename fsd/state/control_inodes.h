@@ -6,6 +6,8 @@
 #include "fsd/fuse/kernel_reply.h"
 #include "kvcore/rpc/request.h"
 
+enum { CONTROL_INO_DIR = 2 }; /* .kvfs itself */
+
 /* Returns whether the inode number belongs to .kvfs or a file in it. Number 1 is the store's root. */
 static inline bool control_inodes_has_ino(uint64_t ino) { return ino > 1 && ino < 1 << 14; }
 

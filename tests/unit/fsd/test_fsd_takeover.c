@@ -17,9 +17,11 @@ enum { ID = 42, OTHER_ID = 43, OWNER = 1001, COPY_BYTES = 23 << 16 /* up to the 
 static struct journal journal;
 static struct lock_release release;
 static struct writeback writeback;
+static struct notifier notifier;
 static struct errmsg errmsg;
 static struct mock_kernel {
     uint64_t pending, lookups[2];
+    uint64_t completed; /* a request to which the keeper has replied */
     uint32_t opcode;
     size_t handles, notifications;
     int error;
@@ -32,6 +34,8 @@ static int on_kernel_message(struct kernel_conn *sender, const struct iovec *par
     kernel.notifications += !header->unique;
     if (!header->unique)
         return 0;
+    if (header->unique == kernel.completed)
+        return -ENOENT;
     if (header->unique & 1)
         return header->unique - 1 == kernel.pending ? -EINVAL : -ENOENT;
     assert_int_equal(header->unique, kernel.pending);
@@ -74,6 +78,7 @@ static int stop_daemon(void **state)
         deliver(&(struct kv_reply){.error = -ECANCELED});
     lock_release_close(&release);
     int rc = end(state);
+    buf_close(&notifier.queue);
     journal_close(&journal);
     return rc;
 }
@@ -121,6 +126,15 @@ static void restart(void)
 {
     crash();
     assert_int_equal(restore(false), 0);
+    takeover_resume(&fs);
+}
+
+/* The notifier has no thread, so its notifications stay queued. */
+static void resume_with_notifier(void)
+{
+    notifier = (struct notifier){
+        .mutex = PTHREAD_MUTEX_INITIALIZER, .work = PTHREAD_COND_INITIALIZER, .no_epochs = true, .started = true};
+    fs.notifier = &notifier;
     takeover_resume(&fs);
 }
 
@@ -254,6 +268,20 @@ static void inherited_inode_is_released_unless_it_is_in_use_again(void **state)
     fs_forget(&fs, ID, 1);
     releases_send(&fs.releases);
     assert_int_equal(store.released[1], ID);
+}
+
+static void successor_drops_the_aliases_of_all_repair_workers(void **state)
+{
+    const uint64_t dir = id_of_ino(2); /* .kvfs */
+    (void)state;
+    records_append(&journal, RECORD_LOOKUP, ino_of_id(dir), 1);
+    crash();
+    assert_int_equal(restore(false), 0);
+    resume_with_notifier();
+    assert_int_equal(notifier.queued_entries, ATTR_BARRIER_THREADS);
+    assert_memory_equal(notifier.queue.data, &dir, sizeof dir);
+    for (char name[] = "repair-0"; name[7] < '0' + ATTR_BARRIER_THREADS; name[7]++)
+        assert_non_null(memmem(notifier.queue.data, notifier.queue.len, name, sizeof name));
 }
 
 static void read_of_inherited_file_fetches_its_size_first(void **state)
@@ -513,6 +541,31 @@ static void unsent_unlocks_survive_a_crash_and_are_sent_once(void **state)
     assert_false(lock_release_has_deferred(&release, ID));
 }
 
+static void lock_does_not_overtake_an_unlock_that_the_keeper_has_acknowledged(void **state)
+{
+    struct fuse_lk_in in = {.fh = 1, .owner = OWNER, .lk = {.end = 9, .type = F_UNLCK}};
+    (void)state;
+    lock_file();
+    unique += 2;
+    *journal.message =
+        (struct fuse_in_header){sizeof *journal.message + sizeof in, FUSE_SETLK, unique, .nodeid = ino_of_id(ID)};
+    memcpy(journal.message + 1, &in, sizeof in);
+    slots_accept(&journal, journal.message);
+    kernel.completed = unique;
+    slots_complete_unlocks(&journal, &conn, 0);
+    crash();
+    assert_int_equal(restore(false), 0);
+    resume_with_notifier();
+    in.lk.type = F_WRLCK;
+    request(FUSE_SETLK, ID, &in, sizeof in);
+    lock_release_on_notified(&release);
+    fs_on_notified(&fs);
+    assert_true(!kernel.pending && !kernel.error);
+    assert_true(locks_has(&release.held.locks, ID));
+    assert_int_equal(store.count, 2);
+    assert_true(store.requests[0].op == KV_OP_UNLOCK && store.requests[1].op == KV_OP_LOCK);
+}
+
 static int interrupt_repeated_lock(struct fuse_file_lock lock)
 {
     request(FUSE_SETLKW, ID, &(struct fuse_lk_in){.fh = 1, .owner = OWNER, .lk = lock}, sizeof(struct fuse_lk_in));
@@ -685,6 +738,7 @@ int main(void)
         TEST(counts_and_handles_match_the_kernel_after_any_crash),
         TEST(journal_does_not_grow_with_the_age_of_the_mount),
         TEST(inherited_inode_is_released_unless_it_is_in_use_again),
+        TEST(successor_drops_the_aliases_of_all_repair_workers),
         TEST(read_of_inherited_file_fetches_its_size_first),
         TEST(owner_is_inherited_until_replies_differ),
         TEST(pending_write_fails_without_a_request),
@@ -700,6 +754,7 @@ int main(void)
         TEST(fsync_reports_a_lost_write_once_after_any_crash),
         TEST(write_back_fails_while_it_could_undo_a_write),
         TEST(unsent_unlocks_survive_a_crash_and_are_sent_once),
+        TEST(lock_does_not_overtake_an_unlock_that_the_keeper_has_acknowledged),
         TEST(interrupted_lock_succeeds_if_its_grant_is_inherited),
         TEST(upgrade_waits_for_the_sync_of_the_recovery_file),
         TEST(stalled_revalidation_in_the_root_is_inherited),
