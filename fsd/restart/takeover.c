@@ -71,7 +71,9 @@ static int replay_count(struct fs *fs, const struct journal_record *record, uint
     entry->lookups = apply_count(entry->lookups - 1, record);
     if (entry->lookups)
         return 0;
-    lookup_counts_forget(&fs->inodes, id, 0);
+    /* The store counts holds, and a successor's `keep` may have added a second one (LOOKUP_UNCONFIRMED_HOLD). */
+    if (lookup_counts_forget(&fs->inodes, id, 0) && releases_add_unconfirmed(&fs->releases, id) < 0)
+        return -ENOMEM;
     return releases_add_unconfirmed(&fs->releases, id);
 }
 

@@ -270,6 +270,19 @@ static void inherited_inode_is_released_unless_it_is_in_use_again(void **state)
     assert_int_equal(store.released[1], ID);
 }
 
+static void unfinished_forget_releases_both_possible_holds(void **state)
+{
+    (void)state;
+    look_up(ID);
+    fs_hold(&fs, ID);
+    restart();
+    journal_append(&journal, (struct journal_record){JOURNAL_FORGET, .ino = ino_of_id(ID), .value = 1}, bytes_of(""));
+    restart();
+    releases_send(&fs.releases);
+    assert_int_equal(store.released_count, 2);
+    assert_true(store.released[0] == ID && store.released[1] == ID);
+}
+
 static void successor_drops_the_aliases_of_all_repair_workers(void **state)
 {
     const uint64_t dir = id_of_ino(2); /* .kvfs */
@@ -738,6 +751,7 @@ int main(void)
         TEST(counts_and_handles_match_the_kernel_after_any_crash),
         TEST(journal_does_not_grow_with_the_age_of_the_mount),
         TEST(inherited_inode_is_released_unless_it_is_in_use_again),
+        TEST(unfinished_forget_releases_both_possible_holds),
         TEST(successor_drops_the_aliases_of_all_repair_workers),
         TEST(read_of_inherited_file_fetches_its_size_first),
         TEST(owner_is_inherited_until_replies_differ),
