@@ -162,6 +162,7 @@ help:
 	@echo '                     KIND=cluster: clusters, half of them with spread directories (SEEDS= or SECONDS=)'
 	@echo '                     KIND=mount: mounts, with a model of the caches of the kernel (SEEDS= or SECONDS=)'
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS), ON="frame script")'
+	@echo 'make check-systemd   run the tutorial, power failures and reboots on hosts that boot systemd'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
 	@echo '                     ON="run install container oldest aarch64" selects parts'
 	@echo 'make check-containers  test the Compose file and the Helm chart (ON="compose kubernetes")'
@@ -291,6 +292,12 @@ check-packages: | packages
 
 check-containers: $(PROGRAMS)
 	@tests/containers/run $(BUILD)/bin build/container-host $(ON)
+
+# ON="tutorial readme" selects parts.
+.PHONY: check-systemd
+check-systemd: all
+	@scripts/install systemd
+	@KV_BIN='$(abspath $(BIN))' tests/systemd/run $(ON)
 
 # ON="store large" selects parts. VALKEY=PATH names the peer, and KV_BIN=DIRECTORY measures other programs.
 bench: all $(BENCH_TOOLS)

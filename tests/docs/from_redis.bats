@@ -5,7 +5,7 @@ load ../lib/common
 load hosts
 
 @test "the examples for Redis users work" {
-    follow tutorial.md
+    follow operating/manual-setup.md
     # redis-cli then formats its replies as it does on a terminal.
     run_on server 'export FAKETTY=1'
     follow operating/from-redis.md

@@ -1,13 +1,11 @@
-# Runs the transcripts of the manual, such as docs/tutorial.md, on the simulated hosts "server" and "client". Needs root.
+# Runs the transcripts of the manual, such as docs/recipes.md, on the simulated hosts "server" and "client". Needs root.
 #
 # A host is one long-running shell with its own network, mount and PID namespaces, and with private overlays on /etc,
 # /usr/sbin and /var/lib. Commands therefore run unchanged, with their real paths and ports and the real mount(8).
-# Only systemctl and scp are stand-ins, and the packages' files are put in place directly (tests/packages tests the
-# packages themselves).
-#
-# A transcript is a ```console block. "HOST# " starts a command, "> " continues it, and other lines are its output.
-# The command must succeed and print that output, ignoring the amount of white space. If the command has a comment
-# that ends in "varies", any number matches any other.
+# Only systemctl, scp and sudo are stand-ins, and the packages' files are put in place directly (tests/packages tests
+# the packages themselves).
+
+load transcript
 
 declare -gA HOST_PID=() HOST_FD=() HOST_T=()
 
@@ -45,7 +43,7 @@ start_host() {
     HOST_PID[$host]=$!
     exec {fd}>"$T/$host/input"
     HOST_FD[$host]=$fd
-    declare -f prepare_host systemctl scp wait_until process_ended >&"$fd"
+    declare -f prepare_host systemctl scp sudo wait_until process_ended >&"$fd"
     run_on "$host" "prepare_host $T/$host"
 }
 
@@ -71,6 +69,8 @@ prepare_host() {
 systemctl() {
     case $* in
     daemon-reload) return 0 ;;
+    'start /mnt/kv') mount /mnt/kv; return ;;
+    'restart /mnt/kv') umount /mnt/kv && mount /mnt/kv; return ;;
     'restart kvcored') ;;
     *) echo "no stand-in for: systemctl $*" && return 1 ;;
     esac
@@ -87,6 +87,8 @@ systemctl() {
 
 # Stand-in for `scp -pq HOST:/etc/kvfs/FILE TARGET`.
 scp() { cp -p "$T/${2/:/}" "$3"; }
+
+sudo() { "$@"; }
 
 # add_users: creates the users in USER_ID on both hosts, each with the home directory /mnt/NAME.
 add_users() {
@@ -123,42 +125,5 @@ run_on() {
     wait_until test -s "$T/status" && [ "$(<"$T/status")" = 0 ] && return 0
     echo "failed on $1: $2"
     cat "$T/output" "$T/$1/log"
-    return 1
-}
-
-# section PAGE [HEADING]: prints that section of docs/PAGE, or the whole page.
-section() {
-    awk -v heading="${2:-}" '/^## / { inside = $0 == "## " heading } inside || !heading' "$KV_TOP/docs/$1"
-}
-
-# blocks LANGUAGE: prints the contents of the fenced blocks in that language on standard input.
-blocks() { awk -v fence="\`\`\`$1" '/^```$/ { inside = 0 } inside; $0 == fence { inside = 1 }'; }
-
-# follow PAGE [HEADING]: runs the transcripts.
-follow() {
-    local lines line host='' command expected
-    mapfile -t lines < <(section "$@" | blocks console)
-    ((${#lines[@]} > 0))
-    for line in "${lines[@]}"; do
-        case $line in
-        'server# '* | 'client# '*)
-            [ -z "$host" ] || check_command "$host" "$command" "$expected"
-            host=${line%%#*} command=${line#*# } expected=
-            ;;
-        '> '*) command+=$'\n'${line#> } ;;
-        *) expected+=$line$'\n' ;;
-        esac
-    done
-    check_command "$host" "$command" "$expected"
-}
-
-# check_command HOST COMMAND EXPECTED: runs the command and compares its output.
-check_command() {
-    local normalize='s/[[:space:]]+/ /g'
-    [[ $2 != *'# '*varies ]] || normalize+='; s/[0-9]+/N/g'
-    echo "$1# $2"
-    run_on "$1" "$2"
-    [ "$(sed -E "$normalize" "$T/output")" != "$(sed -E "$normalize" <<<"$3")" ] || return 0
-    printf 'expected:\n%sgot:\n%s\n' "$3" "$(<"$T/output")"
     return 1
 }

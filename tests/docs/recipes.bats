@@ -4,9 +4,13 @@
 load ../lib/common
 load hosts
 
-# follow_recipe HEADING: every recipe starts where the tutorial ends.
+declare -gA HOST_OF_PROMPT=([a]=server [b]=client)
+
+# follow_recipe HEADING: tests/systemd/run follows the recipes on the tutorial's hosts too.
 follow_recipe() {
-    follow tutorial.md
+    follow operating/manual-setup.md
+    run_on client 'cp /etc/fstab "$T/fstab"'
+    run_on server 'cp "$T/fstab" /etc/fstab'
     follow recipes.md "$1"
 }
 
@@ -49,7 +53,7 @@ follow_recipe() {
 @test "ordinary users with their own mounts can follow the recipes that configure no service" {
     local host heading
     declare -gA USER_ID=([server]=52000 [client]=52001)
-    follow tutorial.md
+    follow operating/manual-setup.md
     add_users
     for host in server client; do
         section recipes.md 'Run a job queue' | blocks sh >"$T/worker.sh"
