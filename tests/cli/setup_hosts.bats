@@ -26,6 +26,7 @@ case $1 in
 restart)
     kvcored --config /etc/kvfs/kvcored.conf >/etc/kvcored.log 2>&1 3>&- &
     echo $! >/etc/kvcored.pid ;;
+start) [ "$2" = kvcored ] || mount "$2" ;;
 reload) kill -USR1 "$(cat /etc/kvcored.pid)" ;;
 esac
 END
@@ -161,6 +162,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     file_is a/fstab '# no newline'
     on-a rm '/run/a b/mine'
     installs 0 '^mounted' a client setup client '/run/a b'
+    grep -x 'start /run/a b' a/systemctl.log
     on-a umount '/run/a b'
     installs 0 'kept /etc/fstab' a client setup client '/run/a b/'
     on-a mountpoint '/run/a b'

@@ -127,19 +127,27 @@ static int append_to_fstab(struct setup *setup, const struct client_mount *mount
     return setup_commit(setup);
 }
 
-static int add_mount(struct setup *setup, const struct client_mount *mount)
+/* A trial mount checks the options and the mount point first. */
+static int add_fstab_entry(struct setup *setup, const struct client_mount *mount)
 {
     /* The options name the credentials, so that a personal client.conf of root cannot break the mount. */
     const char *options =
         setup_format(setup, "_netdev,password-file=" SETUP_PASSWORD_FILE ",tls-ca-cert-file=" SETUP_CA_FILE "%s%s",
                      mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
     int rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
-    if (rc < 0)
-        return rc;
-    rc = append_to_fstab(setup, mount, options);
-    if (rc < 0)
-        SETUP_RUN(setup, "umount", mount->dir);
-    return rc;
+    if (rc == 0)
+        rc = SETUP_RUN(setup, "umount", "--lazy", mount->dir);
+    return rc < 0 ? rc : append_to_fstab(setup, mount, options);
+}
+
+/* A daemon that mount(8) starts belongs to the login session, which systemd stops at shutdown without waiting for the
+ * services that use the mount. */
+static int start_mount(struct setup *setup, const struct client_mount *mount)
+{
+    if (!setup_has_systemd())
+        return SETUP_RUN(setup, "mount", mount->dir);
+    int rc = SETUP_RUN(setup, "systemctl", "daemon-reload");
+    return rc < 0 ? rc : SETUP_RUN(setup, "systemctl", "start", mount->dir);
 }
 
 static int mount_store(struct setup *setup, const struct client_mount *mount)
@@ -156,12 +164,14 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
     cli_disconnect(setup->cli);
     if (mount->is_in_fstab)
         setup_report(setup, "kept " FSTAB);
-    if (!mount->is_mounted)
-        rc = mount->is_in_fstab ? SETUP_RUN(setup, "mount", mount->dir) : add_mount(setup, mount);
+    else
+        rc = add_fstab_entry(setup, mount);
+    if (rc == 0 && !mount->is_mounted)
+        rc = start_mount(setup, mount);
     if (rc < 0)
         return rc;
     setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted", mount->store, mount->dir);
-    return setup_has_systemd() ? SETUP_RUN(setup, "systemctl", "daemon-reload") : 0;
+    return 0;
 }
 
 int setup_install_client(struct setup *setup)
