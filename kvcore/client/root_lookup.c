@@ -78,7 +78,7 @@ const struct kv_reply *root_lookup_submit(struct client *client, const struct kv
         free(lookup);
     else
         LIST_INSERT_HEAD(&client->root_lookups, lookup, list);
-    return failure;
+    return failure; /* cppcheck-suppress returnDanglingLifetime ; the reply belongs to the backend */
 }
 
 bool root_lookup_cancel(struct client *client, const struct kv_call *call, int code)
