@@ -46,6 +46,9 @@ start_with_quorum_of_two() {
     start_with_quorum_of_two
     kill_node b
     kill_node c
+    # Until the primary has noticed both failures, it accepts a removal, which promote --force would then complete.
+    wait_until grep -q "$(address_of b) is no longer in sync" "$T/a.log"
+    wait_until grep -q "$(address_of c) is no longer in sync" "$T/a.log"
     start_node d --replica-of "$(address_of a)"
     asks_for_force() { on a --timeout 1s "$@" 2>&1 | grep -q 'another primary.*promote --force'; }
     wait_until asks_for_force forget "$(address_of b)"
