@@ -513,10 +513,13 @@ install: all
 	[ -d $(CONFIG_DIR) ] || install -d $(CONFIG_DIR)
 	for name in $(CONFIGS); do [ -e $(CONFIG_DIR)/$$name ] || $(CONFIG_TEXT) >$(CONFIG_DIR)/$$name || exit; done
 
-# Keeps the data, and any configuration file that was edited.
+# Keeps the data, and any configuration file that was edited. With PREFIX=~/.local, MONITORING is also the data
+# directory of the default embedded store.
 uninstall:
 	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kvsentinel kvproxy kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
-	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(MONITORING) $(DESTDIR)$(DOC)
+	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(DOC)
+	rm -f $(patsubst scripts/monitoring/%,$(DESTDIR)$(MONITORING)/%,$(wildcard scripts/monitoring/*))
+	rmdir $(DESTDIR)$(MONITORING) 2>/dev/null || true
 	rm -f $(foreach section,1 5 8,$(patsubst docs/man/%,$(DESTDIR)$(MAN)/man$(section)/%,$(wildcard docs/man/*.$(section))))
 	rm -f $(patsubst scripts/completion/%.bash,$(DESTDIR)$(BASH_COMPLETIONS)/%,$(wildcard scripts/completion/*.bash))
 	rm -f $(DESTDIR)$(BASH_COMPLETIONS)/mount.kvfs $(DESTDIR)$(MAN)/man8/mount.kvfs.8

@@ -89,6 +89,12 @@ on_terminal() {
     is '' find home/.local -type f
 }
 
+@test "make uninstall keeps the default embedded store" {
+    install -D /dev/null .local/share/kvfs/node.conf
+    make uninstall PREFIX="$T/.local"
+    [ -e .local/share/kvfs/node.conf ]
+}
+
 @test "without a terminal the progress takes at most eleven lines, and V=1 shows the commands" {
     is_long
     exits 0 '^\[1/13\] ' make BUILD=other CFLAGS='-O0 -g'
