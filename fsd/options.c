@@ -413,13 +413,32 @@ static int check_new_directory(const struct parse *parse, const char *path)
     return 0;
 }
 
+/* The directory alone proves nothing: `make install PREFIX=~/.local` also creates ~/.local/share/kvfs. */
+static bool has_store(const char *dir)
+{
+    char path[PATH_MAX];
+    return snprintf(path, sizeof path, "%s/node.conf", dir) < PATH_MAX && access(path, F_OK) == 0;
+}
+
+/* After an administrator has installed client.conf, a user's unchanged command must not hide that user's files, or
+ * write private ones to a shared store. */
+static bool keeps_embedded_default(struct parse *parse)
+{
+    char dir[PATH_MAX];
+    if (getenv("KV_CONFIG") || default_store(parse, dir, sizeof dir) < 0 || !has_store(dir))
+        return false;
+    log_print(STDERR_FILENO, "kvfs: warning: using the existing store %s; to mount %s, name it on the command line\n",
+              dir, parse->config.store.text);
+    return true;
+}
+
 /* A successor does not read the file, which may have changed. It inherits the credentials from the keeper
  * (inherited.h), and a configured default store through the environment. */
 static int load_client_config(struct parse *parse)
 {
     const char *store = parse->operand_count == 2 ? parse->operands[0] : getenv("KV_STORE");
     int rc = parse->options->successor_fd ? 0 : client_config_load(&parse->config, store, parse->errmsg);
-    if (rc < 0 || !parse->config.store.text[0])
+    if (rc < 0 || !parse->config.store.text[0] || (!store && keeps_embedded_default(parse)))
         return rc;
     parse->connect.config = &parse->config;
     return !store && setenv("KV_STORE", parse->config.store.text, true) < 0 ? -ENOMEM : 0;

@@ -60,6 +60,23 @@ rejected() {
     done
 }
 
+@test "the configured store does not replace an existing embedded default store" {
+    needs_mount
+    install -D "$KV_CONFIG" "$T/config/kvfs/client.conf"
+    unset KV_CONFIG
+    export XDG_CONFIG_HOME=$T/config XDG_DATA_HOME=$T/share
+    mkdir -p "$T"/{shared,first,private} "$T/share/kvfs"
+    kv set key shared
+    kvfs "$T/shared" >"$T/kvfs.log" 2>&1 </dev/null 3>&-
+    is shared cat "$T/shared/key"
+    KV_CONFIG='' kvfs "$T/first" >"$T/kvfs.log" 2>&1 </dev/null 3>&-
+    echo private >"$T/first/key"
+    fusermount3 -u "$T/first"
+    wait_until kvfs "$T/private" >"$T/kvfs.log" 2>&1 </dev/null 3>&-
+    is private cat "$T/private/key"
+    grep 'using the existing store' "$T/kvfs.log"
+}
+
 @test "a restarted mount daemon keeps the configuration that it was mounted with" {
     needs_mount
     mkdir "$T/mnt"
