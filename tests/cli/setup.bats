@@ -60,6 +60,15 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
     verifies a -attime $((EPOCHSECONDS + 700 * 86400))
 }
 
+@test "files may have a byte order mark, CRLF and no final newline" {
+    kv setup init a,b,c
+    cp kvfs-setup/client before
+    sed -i '1s/^/\xef\xbb\xbf/; s/$/\r/' kvfs-setup/*
+    truncate -s -2 kvfs-setup/*
+    exits 0 'kept kvfs-setup/ca.pem' kv setup renew
+    cmp kvfs-setup/client before
+}
+
 @test "invalid arguments are rejected before anything is written" {
     for servers in '' 'a,' ../a 'a"b' root@a kv://a :7400 a:0 0.0.0.0 a,A a:50000,b "h$(seq -s ,h 17)"; do
         exits 2 'kv: setup: ' kv setup init "$servers"

@@ -5,6 +5,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/text/size.h"
+#include "kvcore/text/text.h"
 
 #include <arpa/inet.h>
 
@@ -86,7 +87,7 @@ int setup_decode_bundle(struct setup *setup, const char *name, const char *text,
 {
     struct bundle bundle = {0};
     const char *entries[MEMBERS_MAX + 1];
-    json_t *json = json_loads(text, 0, NULL);
+    json_t *json = json_loads(text + text_bom_len(bytes_of(text)), 0, NULL);
     json_int_t format = json_integer_value(json_object_get(json, "format"));
     CHECK(!json || json_array_append_new(setup->strings, json) == 0);
     if (format > BUNDLE_FORMAT)

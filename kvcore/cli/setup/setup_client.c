@@ -18,6 +18,7 @@ struct client_mount {
     gid_t gid;
     mode_t password_mode;
     bool is_mounted, is_in_fstab;
+    bool fstab_has_store; /* at any mount point */
 };
 
 static int choose_access(struct setup *setup, struct client_mount *mount)
@@ -69,7 +70,7 @@ static int check_access(struct setup *setup, const struct client_mount *mount, c
 }
 
 /* Searches fstab or the kernel's mount table for the mount. Anything else at the mount point is an error. */
-static int search_table(struct setup *setup, const struct client_mount *mount, const char *path, bool *ret_found)
+static int search_table(struct setup *setup, struct client_mount *mount, const char *path, bool *ret_found)
 {
     bool is_fstab = strcmp(path, FSTAB) == 0;
     FILE *table = setmntent(path, "re");
@@ -80,6 +81,7 @@ static int search_table(struct setup *setup, const struct client_mount *mount, c
         bool is_here = is_same_dir(mount->dir, entry->mnt_dir) || is_same_dir(setup->operand, entry->mnt_dir);
         if (is_same_store(mount, entry)) {
             *ret_found |= is_here;
+            mount->fstab_has_store |= is_fstab;
             rc = is_fstab ? check_access(setup, mount, entry) : 0;
         } else if (is_here && strcmp(entry->mnt_type, "autofs") != 0) {
             rc = errmsg_set(&setup->errmsg, -EEXIST, "%s already has %s at %s; choose another mount point", path,
@@ -183,11 +185,11 @@ int setup_install_client(struct setup *setup)
     struct setup_file *password = setup_plan_credentials(setup);
     if (!password || prepare_mount_point(setup, &mount) < 0)
         return -EINVAL;
-    if (!mount.is_in_fstab || !password->old_text) { /* a repeated command keeps a mode that the user has set */
+    if (!mount.fstab_has_store || !password->old_text) { /* a later command keeps a mode that the user has set */
         password->mode = mount.password_mode;
         password->gid = mount.gid;
     }
-    bool is_public = password->mode & S_IROTH;
+    bool is_public = (password->mode | mount.password_mode) & S_IROTH; /* through the password, or the mount */
     if (setup_commit(setup) < 0)
         return -EINVAL;
     if (is_public)

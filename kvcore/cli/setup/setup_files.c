@@ -4,6 +4,7 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/text/text.h"
 
 #include <fcntl.h>
 #include <libgen.h>
@@ -66,7 +67,7 @@ int setup_read(struct setup *setup, int fd, const char *name, const char **ret_t
     if (rc < 0)
         errmsg_set(&setup->errmsg, rc, "cannot read %s: %s", name, strerror(-rc));
     else if (text.len && memchr(text.data, 0, text.len))
-        rc = errmsg_set(&setup->errmsg, -EINVAL, "%s is not text", name);
+        rc = errmsg_set(&setup->errmsg, -EINVAL, "%s is not UTF-8 text", name);
     else
         *ret_text = text.len ? setup_take(setup, strndup(text.data, text.len)) : "";
     buf_close(&text);
@@ -126,16 +127,30 @@ struct setup_file *setup_plan(struct setup *setup, const char *path, mode_t mode
     return read_existing(setup, file) < 0 ? NULL : file;
 }
 
+/* Ignores what editors change: a byte order mark, CRLF, and the newlines at the end. */
+static bool has_same_lines(const char *a, const char *b)
+{
+    a += text_bom_len(bytes_of(a));
+    b += text_bom_len(bytes_of(b));
+    for (;; a++, b++) {
+        a += a[0] == '\r' && a[1] == '\n';
+        b += b[0] == '\r' && b[1] == '\n';
+        if (!*a || *a != *b)
+            return !a[strspn(a, "\r\n")] && !b[strspn(b, "\r\n")];
+    }
+}
+
 struct setup_file *setup_plan_exact(struct setup *setup, const char *path, mode_t mode, const char *text)
 {
     struct setup_file *file = setup_plan(setup, path, mode);
     if (!file)
         return NULL;
-    if (file->old_text && strcmp(file->old_text, text) != 0) {
+    if (!file->old_text) {
+        file->text = text;
+    } else if (!has_same_lines(file->old_text, text)) {
         setup_fail_conflict(setup, path);
         return NULL;
     }
-    file->text = text;
     return file;
 }
 

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 /* Identifies the files of kv setup on installed hosts, so it must not change. */
-#define CONFIG_HEADER "# Created by kv setup, which keeps your changes if this line remains.\n"
+#define CONFIG_HEADER "# Created by kv setup, which keeps your changes if this line remains."
 
 enum { WAIT_MS_DEFAULT = 60000, POLL_MS = 200 };
 
@@ -37,20 +37,33 @@ int setup_receive_bundle(struct setup *setup, bool is_server)
     return 0;
 }
 
+/* The credentials are planned first. If they all exist, they match the bundle, so the host belongs to its store. */
+static bool is_installed(const struct setup *setup)
+{
+    for (int i = 0; i < setup->file_count; i++)
+        if (!setup->files[i].old_text)
+            return false;
+    return true;
+}
+
 int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
                       const char *list)
 {
     if (!file->text)
-        file->text = setup_format(setup, CONFIG_HEADER "%s", settings);
+        file->text = setup_format(setup, CONFIG_HEADER "\n%s", settings);
     if (!strstr(file->text, CONFIG_HEADER))
         return setup_fail_conflict(setup, file->path);
     const char *prefix = setup_format(setup, "\n%s = \"", name), *line = strstr(file->text, prefix);
     const char *value = line ? line + strlen(prefix) : "";
     const char *old_list = setup_take(setup, strndup(value, strcspn(value, "\"")));
+    if (setup_list_extends(old_list, list))
+        return 0;
     if (line && setup_list_extends(list, old_list))
         file->text =
             setup_format(setup, "%.*s%s%s", (int)(value - file->text), file->text, list, value + strlen(old_list));
-    else if (!setup_list_extends(old_list, list))
+    else if (is_installed(setup)) /* the removal of a member must not prevent a renewal */
+        setup_report(setup, "%s keeps your setting instead of %s = \"%s\".", file->path, name, list);
+    else
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s names other servers, so no file was changed; expected %s = \"%s\"", file->path, name,
                           list);

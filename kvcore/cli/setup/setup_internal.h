@@ -74,7 +74,7 @@ int setup_lock(struct setup *setup, const char *dir);
 /* Adds a file to the plan with its current text and mode, which the caller then changes. A new file gets `mode`.
  * Returns NULL, with a message, if the file exists and cannot be read. */
 struct setup_file *setup_plan(struct setup *setup, const char *path, mode_t mode);
-/* Like setup_plan, for a file that must be missing or already contain `text`. */
+/* Like setup_plan, for a file that must be missing or already contain the lines of `text`. */
 struct setup_file *setup_plan_exact(struct setup *setup, const char *path, mode_t mode, const char *text);
 int setup_fail_conflict(struct setup *setup, const char *path);
 /* Writes the planned files in order, and empties the plan. */

@@ -163,6 +163,7 @@ int setup_init(struct setup *setup)
     if (write_directory(setup, store, false) < 0 || report_next_steps(setup, bundle->servers) < 0)
         return -EINVAL;
     setup_report(setup, "  ssh root@CLIENT kv setup client /mnt/kv < %s", bundle_path(setup, NULL));
+    setup_report(setup, "Every user of a client gets full access, unless you add --group GROUP or --root-only.");
     setup_report(setup, "Keep %s secret, and run `kv setup renew` before the certificates expire.", setup->dir);
     const char *comma = strchr(bundle->servers, ',');
     if (comma && !strchr(comma + 1, ','))
