@@ -145,6 +145,9 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     installs 4 'already has keys' a cache/a.server setup server
     installs 4 'already has keys' a a.server setup server
     is kvcored.conf ls a/kvfs
+    mv a/kvfs/kvcored.conf saved.conf
+    installs 4 'already has keys' a cache/a.server setup server --no-start
+    mv saved.conf a/kvfs/kvcored.conf
     on-a kv rm mine
     installs 0 'wrote /etc/kvfs/kvcored.conf$' a a.server setup server --no-start
 }

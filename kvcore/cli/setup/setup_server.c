@@ -87,8 +87,11 @@ static int check_default_store_is_empty(struct setup *setup)
         setup_call(setup, store, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, !setup->no_start,
                    &reply) < 0 ||
         setup_call(setup, store, &(struct kv_request){.op = KV_OP_INFO}, false, &reply) < 0)
-        return errmsg_set(&setup->errmsg, -EIO, "%s; kvcored must be running to show that " DATA_DIR " has no keys",
-                          setup->errmsg.text);
+        return errmsg_set(
+            &setup->errmsg, -EIO,
+            "%s; " DATA_DIR
+            " may have keys. Start kvcored with its default settings, or move the contents of that directory away",
+            setup->errmsg.text);
     if (kv_reply_number(reply, "keyspace.nodes") <= 1)
         return 0;
     return errmsg_set(&setup->errmsg, -EEXIST,
@@ -102,9 +105,10 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new)
     struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
     if (!file)
         return -EINVAL;
-    if (file->text && is_default_config(setup, file->text)) {
-        if ((*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
-            return -EINVAL;
+    *ret_is_new = !file->text || is_default_config(setup, file->text);
+    if (*ret_is_new && (*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
+        return -EINVAL;
+    if (*ret_is_new && file->text) {
         /* The user may have added comments, so a copy is written first. */
         struct setup_file config = *file, *copy = setup_plan_exact(setup, CONFIG_FILE ".orig", file->mode, file->text);
         if (!copy)
@@ -114,7 +118,6 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new)
         *file = config;
         file->text = NULL;
     }
-    *ret_is_new = !file->text;
     return setup_plan_config(setup, file, format_settings(setup, members, port), "members", members);
 }
 
