@@ -175,9 +175,9 @@ static void lock(struct kernel_request *req, const struct kv_request *request, b
     if (!call)
         return;
     call->second = *request;
-    call->waits = waits;
     call->second.options |= waits ? KV_OPT_WAIT : 0;
     lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
+    call->waits = waits && !has_inherited_grant(call); /* an ordinary signal must not skip the refresh of the file */
     fs_submit(call, &call->second);
 }
 

@@ -601,6 +601,22 @@ static void interrupted_lock_succeeds_if_its_grant_is_inherited(void **state)
     assert_int_equal(interrupt_repeated_lock((struct fuse_file_lock){.end = 9, .type = F_WRLCK}), 0);
 }
 
+static void signal_does_not_shorten_an_inherited_grant(void **state)
+{
+    (void)state;
+    const struct fuse_lk_in in = {.fh = 1, .owner = OWNER, .lk = {.end = 9, .type = F_WRLCK}};
+    lock_file();
+    request(FUSE_SETLKW, ID, &in, sizeof in);
+    crash();
+    store.defer_replies = false;
+    assert_int_equal(restore(false), 0);
+    store.defer_replies = store.disconnected = true;
+    takeover_resume(&fs);
+    fs.takeover_end_ms += 3600000;
+    send_message(FUSE_INTERRUPT, 0, &(struct fuse_interrupt_in){unique}, sizeof(struct fuse_interrupt_in), NULL);
+    assert_int_equal(store.cancelled, 0);
+}
+
 static void check_synced(struct handover *handover, bool is_idle)
 {
     handover_close(handover);
@@ -769,6 +785,7 @@ int main(void)
         TEST(write_back_fails_while_it_could_undo_a_write),
         TEST(unsent_unlocks_survive_a_crash_and_are_sent_once),
         TEST(lock_does_not_overtake_an_unlock_that_the_keeper_has_acknowledged),
+        TEST(signal_does_not_shorten_an_inherited_grant),
         TEST(interrupted_lock_succeeds_if_its_grant_is_inherited),
         TEST(upgrade_waits_for_the_sync_of_the_recovery_file),
         TEST(stalled_revalidation_in_the_root_is_inherited),
