@@ -110,6 +110,13 @@ static void report_restarts(struct backend *backend, uint32_t restarts)
 }
 
 /* The store decides which inodes are held, because a removal may have reached only its log, or only the journal. */
+/* The pages of a directory are its listing, which an epoch does not drop. */
+static void drop_pages_after_crash(struct store_resume *resume, uint64_t id)
+{
+    if (!(resume->journal->header->flags & JOURNAL_CLEAN_EXIT))
+        store_events_on_change(resume->events, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_DATA});
+}
+
 void store_resume_inodes(struct store_resume *resume)
 {
     struct fs *fs = resume->events->fs;
@@ -121,9 +128,9 @@ void store_resume_inodes(struct store_resume *resume)
         if (!entry->id)
             continue;
         entry->held = resume->embedded.hold_orphan(resume->embedded.store, entry->id);
-        if (entry->state.is_file && !(resume->journal->header->flags & JOURNAL_CLEAN_EXIT))
-            store_events_on_change(resume->events, &(struct kv_invalidation){.id = entry->id, .kind = KV_INVAL_DATA});
+        drop_pages_after_crash(resume, entry->id);
     }
+    drop_pages_after_crash(resume, ROOT_ID);
     report_restarts(fs->backend, resume->log.restarts);
 }
 

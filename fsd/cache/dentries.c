@@ -20,7 +20,7 @@ struct dentry_record {
     uint64_t dir, id;
     uint64_t expiry_seq;
     uint32_t until_ticks; /* see dentries_set_timeout */
-    bool is_retained;
+    bool is_retained, is_replaced;
     uint8_t name_len;
     char name[];
 };
@@ -127,7 +127,7 @@ static struct dentry_record *add_record(struct dentries *dentries, uint64_t dir,
         return NULL;
     record->dir = dir;
     record->expiry_seq = record->until_ticks = 0;
-    record->is_retained = false;
+    record->is_retained = record->is_replaced = false;
     record->name_len = (uint8_t)name.len;
     memcpy(record->name, name.data, name.len);
     link_name(dentries, record);
@@ -160,6 +160,7 @@ void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, ui
     if (record && record->is_retained && !id)
         return;
     if (record) {
+        record->is_replaced |= record->id && record->id != id;
         unlink_inode(dentries, record);
     } else if (!(record = add_record(dentries, dir, name))) {
         dentries->incomplete = true;
@@ -201,6 +202,19 @@ bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name)
     return record->is_retained;
 }
 
+bool dentries_is_replaced(const struct dentries *dentries, uint64_t dir, struct bytes name)
+{
+    const struct dentry_record *record = find(dentries, dir, name);
+    return record && record->is_replaced;
+}
+
+void dentries_mark_replaced(struct dentries *dentries, uint64_t dir, struct bytes name)
+{
+    struct dentry_record *record = find(dentries, dir, name);
+    if (record)
+        record->is_replaced = true;
+}
+
 uint64_t dentries_find(const struct dentries *dentries, uint64_t dir, struct bytes name)
 {
     const struct dentry_record *record = find(dentries, dir, name);
@@ -214,7 +228,9 @@ void dentries_forget(struct dentries *dentries, uint64_t id)
     struct dentry_bucket *bucket = bucket_of_id(dentries, id);
     for (struct dentry_record *record = LIST_FIRST(&bucket->by_inode), *next; record; record = next) {
         next = LIST_NEXT(record, by_inode);
-        if (record->id == id)
+        if (record->id == id && record->is_replaced)
+            dentries_set(dentries, record->dir, name_of(record), 0);
+        else if (record->id == id)
             remove_record(dentries, record);
     }
     for (struct dentry_record *record = LIST_FIRST(&bucket->by_dir), *next; record; record = next) {
@@ -262,6 +278,14 @@ void dentries_visit_retained(const struct dentries *dentries, dentries_visitor *
     const struct dentry_record *record;
     TAILQ_FOREACH(record, &dentries->retained, by_age)
         visit(user, record->dir, name_of(record));
+}
+
+void dentries_visit_replaced_negatives(const struct dentries *dentries, dentries_visitor *visit, void *user)
+{
+    const struct dentry_record *record;
+    TAILQ_FOREACH(record, &dentries->negatives, by_age)
+        if (record->is_replaced)
+            visit(user, record->dir, name_of(record));
 }
 
 void dentries_start_scan(struct dentries *dentries) { dentries->scan_next = 0; }

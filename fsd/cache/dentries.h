@@ -7,8 +7,9 @@
  * open (inuse_replies.h). The kernel invalidates a dentry only by directory and name, and the inode may have lost that
  * name long ago. So the mount records each name that it returns to the kernel.
  *
- * A record is removed when the kernel forgets its inode or its directory, or when the name refers to another inode. A
- * record may outlive the dentry, which costs one needless invalidation.
+ * A record is removed when the kernel forgets its inode or its directory. A record may outlive the dentry, which costs
+ * one needless invalidation. If a name has been replaced, a stalled READDIRPLUS can restore its earlier inode. That
+ * record therefore becomes negative when the kernel forgets the newer inode.
  *
  * The kernel does not report when it frees a negative dentry, so only the most recent ones are recorded. That is
  * sufficient: invalidating a directory's dentry frees all unused dentries below it, so only a dentry that is in use at
@@ -66,6 +67,9 @@ void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, ui
 /* Keeps the record of a negative dentry until the name gets an inode or the kernel forgets the directory. Returns false
  * if there is no such record, or DENTRIES_RETAINED_MAX is reached. */
 bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name);
+/* Get and set whether the name has referred to another inode before. */
+bool dentries_is_replaced(const struct dentries *dentries, uint64_t dir, struct bytes name);
+void dentries_mark_replaced(struct dentries *dentries, uint64_t dir, struct bytes name);
 /* Returns the inode that the name refers to, or 0 if the dentry is negative or not recorded. */
 uint64_t dentries_find(const struct dentries *dentries, uint64_t dir, struct bytes name);
 /* Returns the location of the number of the notification that ends the dentry's validity (notifier.queued_entries), or
@@ -84,6 +88,7 @@ void dentries_forget(struct dentries *dentries, uint64_t id);
 /* Visit the dentries that refer to the inode, or the dentries in the directory. Both return the number visited. */
 size_t dentries_visit_aliases(const struct dentries *dentries, uint64_t id, dentries_visitor *visit, void *user);
 size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, dentries_visitor *visit, void *user);
+void dentries_visit_replaced_negatives(const struct dentries *dentries, dentries_visitor *visit, void *user);
 void dentries_visit_retained(const struct dentries *dentries, dentries_visitor *visit, void *user);
 
 /* An incremental scan visits, at least once, each dentry that stays recorded for the whole scan. The table may change

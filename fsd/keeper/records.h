@@ -61,6 +61,7 @@ enum record_inode_flag {
     RECORD_LATE_COMPLETER = 256,
 };
 
+enum record_name_flag { RECORD_IS_REPLACED = 1 };
 enum record_open_flag { RECORD_MAY_WRITE = 1, RECORD_MAY_BE_DIRTY = 2, RECORD_IS_DIRECT = 4 };
 enum record_lock_flag { RECORD_IS_POSIX = 1, RECORD_IS_SHARED = 2, RECORD_IS_LOST = 4 };
 enum record_file_flag { RECORD_HAS_CHANGES = 1 };

@@ -183,6 +183,20 @@ static void save_lister(void *journal, int thread, uint64_t dir)
     record_lister(journal, thread, ino_of_id(dir), true);
 }
 
+struct saved_inode {
+    struct fs *fs;
+    uint64_t id;
+};
+
+static void save_name(void *user, uint64_t dir, struct bytes name)
+{
+    const struct saved_inode *inode = user;
+    struct journal_record record = {RECORD_NAME, .ino = ino_of_id(dir), .value = inode->id};
+    record.flags = dentries_is_replaced(&inode->fs->dentries, dir, name) ? RECORD_IS_REPLACED : 0;
+    if (fs_records_dentries(inode->fs))
+        journal_append(inode->fs->journal, record, name);
+}
+
 static void save_retained_name(void *journal, uint64_t dir, struct bytes name)
 {
     journal_append(journal, (struct journal_record){RECORD_RETAINED_NAME, .ino = ino_of_id(dir)}, name);
@@ -200,6 +214,7 @@ static void save_snapshot(void *user)
     if (fs->dentries.incomplete)
         fs->journal->header->flags |= JOURNAL_NAMES_MISSING;
     records_append(fs->journal, RECORD_NEGATIVES_END, 0, (uint64_t)fs->dentries.negatives_expire_ms);
+    dentries_visit_replaced_negatives(&fs->dentries, save_name, &(struct saved_inode){fs, 0});
     dentries_visit_retained(&fs->dentries, save_retained_name, fs->journal);
     revalidations_save(fs);
     listers_visit_replied(&fs->listers, save_lister, fs->journal);
@@ -214,17 +229,6 @@ static void save_snapshot(void *user)
         write_buffer_save(fs->buffer.changes);
     if (fs->recorder->save_session)
         fs->recorder->save_session(fs->recorder->user);
-}
-
-struct saved_inode {
-    struct fs *fs;
-    uint64_t id;
-};
-
-static void save_name(void *user, uint64_t dir, struct bytes name)
-{
-    const struct saved_inode *inode = user;
-    fs_journal_name(inode->fs, dir, name, inode->id);
 }
 
 /* The table already counts the replies that wait at the barrier, which the journal counts when they are sent. */

@@ -231,6 +231,8 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
 static void read_after(uint64_t idle_us)
 {
     fiber_set_stalls(0, NULL);
+    while (network_is_paused(0)) /* the mappings of a host that is cut off may be stale */
+        fiber_sleep(RECOVERY_US);
     if (restarts_finish())
         past_acknowledge_all();
     fiber_sleep(idle_us);

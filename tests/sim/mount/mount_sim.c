@@ -33,6 +33,7 @@ static void run_child(const struct mount_options *options, const char *dir, uint
     static const int crash_signals[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL};
     char short_dir[32]; /* the path of a Unix socket is limited */
     snprintf(short_dir, sizeof short_dir, "/proc/self/fd/%d", open(dir, O_PATH));
+    setenv("TMPDIR", short_dir, true); /* for the recovery files of writeback */
     for (size_t i = 0; i < sizeof crash_signals / sizeof *crash_signals; i++)
         signal(crash_signals[i], SIG_DFL); /* cmocka's handler would continue with the next test */
     (void)setrlimit(RLIMIT_CPU, &(struct rlimit){RUN_CPU_S, RUN_CPU_S});

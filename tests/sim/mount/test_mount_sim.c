@@ -112,6 +112,13 @@ static void workloads_survive_kills_and_upgrades(void **state)
     assert_true(restarts > 0);
 }
 
+static void crash_loses_no_queued_invalidation(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){174, WORKLOAD_MIXED, SETTING_EMBEDDED, .has_restarts = true});
+    expect_coherence((struct mount_options){616, WORKLOAD_OUTAGES, SETTING_ROOT, .has_restarts = true});
+}
+
 /* The seed is odd, because a mount with writeback has every kind of record. */
 static void mount_survives_a_kill_at_every_step(void **state)
 {
@@ -177,7 +184,7 @@ int main(void)
         cmocka_unit_test(every_workload_is_coherent),           cmocka_unit_test(embedded_mapping_gets_no_kept_data),
         cmocka_unit_test(overtaken_write_causes_no_null_bytes), cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),       cmocka_unit_test(workloads_survive_kills_and_upgrades),
-        cmocka_unit_test(mount_survives_a_kill_at_every_step),
+        cmocka_unit_test(mount_survives_a_kill_at_every_step),  cmocka_unit_test(crash_loses_no_queued_invalidation),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -16,6 +16,7 @@ enum { DIRS = 20, NAMES = 50, IDS = 300, STEPS = 60000, UNRECORDED = -1 };
 
 struct model {
     int ids[DIRS + 1][NAMES];
+    bool is_replaced[DIRS + 1][NAMES];
     int wanted_dir, wanted_id; /* the filter of the current visit; 0 matches any */
     size_t visited;
 };
@@ -62,7 +63,9 @@ static void model_forget(struct model *model, int id)
     for (int dir = 1; dir <= DIRS; dir++)
         for (size_t name = 0; name < NAMES; name++)
             if (dir == id || model->ids[dir][name] == id)
-                model->ids[dir][name] = UNRECORDED;
+                model->ids[dir][name] = dir != id && model->is_replaced[dir][name] ? 0 : UNRECORDED;
+    if (id <= DIRS)
+        memset(model->is_replaced[id], 0, sizeof model->is_replaced[id]);
 }
 
 static void agrees_with_a_naive_model_under_random_operations(void **state)
@@ -83,6 +86,7 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
             expect_same_dentries(&dentries, &model, id);
         } else if (rng_below(&rng, 10) < (growing ? 9 : 1)) {
             model.ids[dir][name] = rng_below(&rng, 5) ? id : 0;
+            model.is_replaced[dir][name] |= recorded > 0 && recorded != model.ids[dir][name];
             dentries_set(&dentries, dir, name_of(name), (uint64_t)model.ids[dir][name]);
         } else {
             model_forget(&model, id);
