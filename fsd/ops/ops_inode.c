@@ -22,7 +22,8 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
     struct fs *fs = fs_of(req);
     if (control_files_getattr(req, ino))
         return;
-    if (ino == FUSE_ROOT_ID && (!backend_connected(fs->backend) || cache_lease_is_outage(&fs->lease, clock_now_ms()))) {
+    bool has_fallback = ino == FUSE_ROOT_ID && fs_may_use_last_known_root(req);
+    if (has_fallback && (!backend_connected(fs->backend) || cache_lease_is_outage(&fs->lease, clock_now_ms()))) {
         fs_reply_last_known_root(req);
         return;
     }
@@ -34,7 +35,7 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
         fs_reply_cached(req, file != NULL, cached);
         return;
     }
-    fs_fetch_attr(req, id_of_ino(ino), file != NULL, ino == FUSE_ROOT_ID);
+    fs_fetch_attr(req, id_of_ino(ino), file != NULL, has_fallback);
 }
 
 /* Returns whether a truncate has left S_ISGID set although it must be cleared. On a file that is not group-executable,

@@ -85,6 +85,8 @@ void fs_reply_setattr(struct kernel_request *req, const struct kv_attr *attr, bo
 void fs_reply_cached(struct kernel_request *req, bool is_open_file, const struct kv_attr *attr);
 /* Replies to a getattr or a statx. */
 void fs_reply_stat(struct kernel_request *req, const struct kv_attr *attr, double timeout_s);
+/* Returns false if the caller must wait for the mode of a mounted subdirectory, which may exclude that user. */
+bool fs_may_use_last_known_root(struct kernel_request *req);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
 void fs_reply_last_known_root(struct kernel_request *req);
 /* Returns the attributes with which a getattr can be served from the mount's cache, or NULL. */

@@ -235,10 +235,10 @@ void fs_await_kernel(struct fs_call *call, bool sends_second)
     call->fs->calls.awaiting = call;
 }
 
-/* Replies to getattr with attributes or an error. The root never gets an error. */
+/* Replies to getattr with attributes or an error. The root gets its last known attributes instead. */
 static const struct kv_request *finish_getattr(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (!reply->error || call->id != FUSE_ROOT_ID)
+    if (!reply->error || call->id != FUSE_ROOT_ID || !fs_may_use_last_known_root(call->req))
         return finish_attr(call, reply);
     fs_reply_last_known_root(call->req);
     return NULL;

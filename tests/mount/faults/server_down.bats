@@ -241,6 +241,27 @@ expect_exit_status() {
     is dir kv ls
 }
 
+@test "another user waits for the first connection, and then has the rights of the mounted directory" {
+    local as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups) address mounted
+    needs_root "to switch users"
+    "${as_nobody[@]}" true || skip "cannot switch users"
+    start_server --listen "$(private_host):0" --dir "$T/data"
+    address=$(tcp_address)
+    mount_kvfs "$address" "$T/all"
+    mkdir -m 755 "$T/all/public"
+    mkdir -m 700 "$T/all/private"
+    touch "$T"/all/{,public/,private/}file
+    fusermount3 -u "$T/all"
+    for mounted in :0 /public:0 /private:1; do
+        stop_server
+        M=$T/mnt${mounted//[\/:]/}
+        mount_kvfs "$address${mounted%:*}" "$M"
+        start_blocked env -C "$M" "${as_nobody[@]}" stat file
+        start_server --listen "${address#kv://}" --dir "$T/data"
+        expect_exit_status "${mounted#*:}"
+    done
+}
+
 @test "a mount whose server never started can be unmounted immediately" {
     mount_kvfs "kv+unix://$T/s.sock" "$T/mnt"
     timeout 5 fusermount3 -u "$T/mnt"

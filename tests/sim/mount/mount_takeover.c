@@ -34,6 +34,7 @@ static struct {
     struct observer call;
     struct vfs_file *locked, *cached, *unlinked, *removed;
     struct waiter local_waiter, remote_waiter;
+    bool has_late_dir;         /* see stall_directory_lookup */
     bool has_late_write;       /* see stall_lookup */
     void (*on_next_end)(void); /* runs once, while the mount has no daemon */
     bool may_pin_files;        /* see check_removed_files */
@@ -170,6 +171,8 @@ static void end_leases_during_lookup(void *user)
         network_cut(sim.mount);
     fiber_sleep(GRACE_US);
     change_during_lookup(NULL);
+    if (sim.has_late_dir)
+        change_key("d/later/child", (struct kv_request){.op = KV_OP_MKDIR});
     script->stalls_lookup = false;
 }
 
@@ -189,6 +192,20 @@ static void stall_lookup_past_hello(void)
     if (CALL(vfs_stat(file->inode, false, &attr)) && attr.size == CELL_BYTES)
         run_fail(VIOLATION_ATTRS, "a lookup from before the hello leaves an old size");
     CALL(vfs_close(file));
+}
+
+/* The same race for a directory, which the kernel opens without a request. */
+static void stall_directory_lookup(void)
+{
+    struct fuse_attr attr;
+    change_key("d/later", (struct kv_request){.op = KV_OP_MKDIR});
+    sim.has_late_dir = fiber_self()->stalls_lookup = true;
+    start_program(sim.mount, "fault", end_leases_during_lookup, fiber_self());
+    struct vfs_file *dir = open_file("d/later", O_PATH);
+    CHECK(sim.has_late_write);
+    if (CALL(vfs_stat(dir->inode, false, &attr)) && attr.nlink != 3)
+        run_fail(VIOLATION_ATTRS, "a lookup from before the hello leaves an old link count");
+    CALL(vfs_close(dir));
 }
 
 /* The first request of a daemon has the same message id as that of its predecessor. */
@@ -353,8 +370,8 @@ static void check_removed_files(void)
 
 static void run_script(void *user)
 {
-    static void (*const races[])(void) = {stall_lookup, lose_inuse_query, repeat_message_id, outlast_lease,
-                                          stall_lookup_past_hello};
+    static void (*const races[])(void) = {stall_lookup,  lose_inuse_query,        repeat_message_id,
+                                          outlast_lease, stall_lookup_past_hello, stall_directory_lookup};
     static void (*const parts[])(void) = {take_lock,     fill_caches,          unlink_open_files,
                                           append,        replace_file,         read_remote_change,
                                           release_locks, close_unlinked_files, remove_unused_file};

@@ -197,7 +197,8 @@ static int send_lookup(struct vfs *vfs, uint64_t dir, const char *name, struct f
     *ret_entry = (struct fuse_entry_out){0};
     int rc = vfs_call(
         vfs, &(struct vfs_args){FUSE_LOOKUP, dir, {vfs_name_bytes(name)}, ret_entry, .out_bytes = sizeof *ret_entry});
-    while (fiber_self()->stalls_lookup && fiber_self()->stalled_us < STALL_US_MAX && S_ISREG(ret_entry->attr.mode)) {
+    while (fiber_self()->stalls_lookup && fiber_self()->stalled_us < STALL_US_MAX &&
+           (S_ISREG(ret_entry->attr.mode) || strcmp(name, "later") == 0)) {
         fiber_self()->stalled_us += STALL_POLL_US;
         fiber_sleep(STALL_POLL_US);
     }
