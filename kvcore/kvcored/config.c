@@ -261,6 +261,16 @@ static int check_members(const struct config *config, struct errmsg *errmsg)
     _Static_assert((int)ADDRESS_NODES_MAX <= (int)SHARD_MEMBERS_MAX, "every listed node becomes a member");
     if (!strchr(config->members, ','))
         return errmsg_set(errmsg, -EINVAL, "members needs at least two nodes, and three for a failover");
+    char name[MEMBER_ADDRESS_BYTES];
+    for (const char *entry = config->members, *end; (end = strchr(entry, ',')); entry = end + 1) {
+        snprintf(name, sizeof name, "%.*s", (int)(end - entry), entry);
+        if (formation_list_contains(end + 1, name))
+            return errmsg_set(errmsg, -EINVAL, "members lists %s twice", name);
+    }
+    if (config->restored)
+        return errmsg_set(errmsg, -EINVAL,
+                          "restored would make this member a second primary: remove restored to rejoin the store, or "
+                          "members to serve the copy separately");
     if (config->replica_of[0] || config->sentinel[0])
         return errmsg_set(errmsg, -EINVAL, "members sets up the replicas and sentinels itself: remove %s",
                           config->sentinel[0] ? "sentinel" : "replica-of");

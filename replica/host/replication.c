@@ -421,6 +421,11 @@ static int start(struct replication *replication, struct errmsg *errmsg)
     int rc = replication->engine->disk ? shard_file_load(replication->engine->disk, file) : -ENOENT;
     if (rc < 0 && rc != -ENOENT)
         return errmsg_set(errmsg, rc, "cannot read %s: %s", SHARD_FILE_NAME, error_text(rc));
+    if (rc == -ENOENT && replication->options.awaits_cluster && replication->engine->store.state.ownership.map)
+        return errmsg_set(errmsg, -EPERM,
+                          "this node has a cluster's data but no %s, so it could become a second primary. Start it "
+                          "with an empty directory, or without `members` if no other node has that data",
+                          SHARD_FILE_NAME);
     bool is_copy = rc == 0 && file->node != replication_id(replication);
     if (is_copy && !replication->options.is_restored && !may_start_from_copy(replication))
         return errmsg_set(errmsg, -EPERM,

@@ -73,6 +73,8 @@ form_store() {
     local check=(kvcored --check-config --dir "$T/a" --listen 127.0.0.1:7400)
     exits 1 'at least two nodes' "${check[@]}" --members a
     exits 1 'remove replica-of' "${check[@]}" --members a,b,c --replica-of a
+    exits 1 'lists a:7400 twice' "${check[@]}" --members a,b,a:7400
+    exits 1 'second primary' "${check[@]}" --members a,b,c --restored=yes
     exits 1 'members does not list' "${check[@]}" --members a,b,c --announce d
     exits 1 'members needs a data directory' kvcored --check-config --listen 127.0.0.1:7400 --members a,b,c
     exits 1 'set listen' kvcored --check-config --members a:1,b:2
@@ -154,4 +156,13 @@ form_store() {
     move_key key 2
     is value kv get key
     wait_until cluster_check_passes
+}
+
+@test "a member that has lost shard.conf does not start as a second primary" {
+    is_long
+    form_store
+    stop_node b
+    rm "$T/b/shard.conf"
+    fails start_members b
+    grep 'second primary' "$T/b.log"
 }
