@@ -10,10 +10,11 @@
 enum {
     CALL_TIMEOUT_MS = 3000,
     ENROLL_TIMEOUT_MS = 10000,
-    PERIOD_MS_MIN = 50, /* the pause between rounds grows while the status stays the same */
+    PERIOD_MS_MIN = 50, /* the pause between rounds grows while the step stays the same */
     PERIOD_MS_MAX = 1000,
     FIRST_POLL_MS = 1200, /* a shard polls a missing member at least once a second */
     WARNING_MS = 1500,    /* shorter waits and failures are normal, and are not logged */
+    WARNING_REPEAT_MS = 60000,
 };
 
 /* --- reports --- */
@@ -147,18 +148,21 @@ static void end_round(struct formation_io *io, const char *error)
     if (is_closing(io))
         return;
     errmsg_set(&status, 0, "%s%s%s", io->step.text, error[0] ? ": " : "", error);
-    if (strncmp(status.text, io->status, sizeof io->status - 1) != 0) {
-        errmsg_copy(&status, io->status, sizeof io->status);
-        suspension_set_reason(&io->replication->suspension, io->status);
-        io->status_ms = clock_now_ms();
-        io->is_logged = false;
-    }
-    int64_t age_ms = clock_now_ms() - io->status_ms, pause_ms = PERIOD_MS_MIN + age_ms / 8;
+    suspension_set_reason(&io->replication->suspension, status.text);
+    int64_t now_ms = clock_now_ms();
     bool is_blocked = error[0] || io->step.action == FORMATION_WAIT;
-    if (!io->is_logged && (!is_blocked || age_ms >= WARNING_MS)) {
-        log_line(is_blocked ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "members: %s", status.text);
-        io->is_logged = true;
+    /* The error is not compared, because each sentinel may fail the same step with a different one. */
+    if (strcmp(io->step.text, io->last_step) != 0 || is_blocked != io->was_blocked) {
+        strcpy(io->last_step, io->step.text);
+        io->was_blocked = is_blocked;
+        io->step_ms = now_ms;
+        io->log_due_ms = now_ms + (is_blocked ? WARNING_MS : 0);
     }
+    if (now_ms >= io->log_due_ms) {
+        log_line(is_blocked ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "members: %s", status.text);
+        io->log_due_ms = error[0] ? now_ms + WARNING_REPEAT_MS : INT64_MAX;
+    }
+    int64_t pause_ms = PERIOD_MS_MIN + (now_ms - io->step_ms) / 8;
     if (pause_ms > PERIOD_MS_MAX || io->step.action == FORMATION_DONE)
         pause_ms = PERIOD_MS_MAX;
     uv_timer_start(&io->timer, on_round_due, (uint64_t)pause_ms, 0);

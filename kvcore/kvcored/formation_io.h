@@ -27,9 +27,10 @@ struct formation_io {
     struct sentinel_group group; /* of this node's sentinel */
     uv_timer_t timer;
     unsigned pending_queries, enroll_attempts;
-    char status[ERROR_TEXT_BYTES];
-    int64_t start_ms, status_ms; /* when the data was loaded, and when `status` last changed */
-    bool is_logged, was_in_cluster;
+    char last_step[ERROR_TEXT_BYTES];
+    int64_t start_ms, step_ms; /* when the data was loaded, and when last_step or was_blocked changed */
+    int64_t log_due_ms;
+    bool was_blocked, was_in_cluster;
 };
 
 /* Borrows all arguments. Afterwards io->service can be given to the server. */

@@ -166,3 +166,12 @@ form_store() {
     fails start_members b
     grep 'second primary' "$T/b.log"
 }
+
+@test "a member warns when each sentinel fails its enrollment with another error" {
+    is_long
+    form_store
+    remove_disks b c
+    : >"$T/b.log"
+    start_members b
+    wait_until grep 'warning: members: ' "$T/b.log"
+}
