@@ -408,11 +408,7 @@ static void send_reply(const struct hosted_sentinel *hosted, struct conn *conn, 
         rc = fields_finish(&fields, &reply);
     if (rc < 0)
         kv_reply_fail(&reply, rc, "duty: %s", error[0] ? error : error_text(rc));
-    rc = encode_reply(&conn->out, id, &reply);
-    if (rc < 0)
-        conn_close(conn, rc);
-    else
-        conn_flush_soon(conn);
+    service_reply(conn, id, &reply);
     buf_close(&rows);
     buf_close(&text);
 }

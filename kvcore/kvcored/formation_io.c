@@ -73,12 +73,9 @@ static void send_report(struct formation_io *io, struct conn *conn, uint32_t id)
     fields_number(&fields, "can_vote", report.can_vote);
     conn->internal = true;
     int rc = fields_finish(&fields, &reply);
-    if (rc == 0)
-        rc = encode_reply(&conn->out, id, &reply);
     if (rc < 0)
-        conn_close(conn, rc);
-    else
-        conn_flush_soon(conn);
+        kv_reply_fail(&reply, rc, "duty: %s", error_text(rc));
+    service_reply(conn, id, &reply);
     buf_close(&rows);
     buf_close(&text);
 }

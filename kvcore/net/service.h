@@ -21,4 +21,7 @@ struct service {
     void (*on_close)(struct service *service, struct conn *conn);
 };
 
+/* Queues the reply to a request, and schedules a flush. Closes the connection if the reply cannot be encoded. */
+void service_reply(struct conn *conn, uint32_t id, struct kv_reply *reply);
+
 #endif

@@ -15,7 +15,7 @@ static void reply_text(struct conn *conn, uint32_t id, const char *text)
 {
     struct bytes piece = bytes_of(text);
     struct kv_reply reply = {.kind = KV_REPLY_TEXT, .pieces = &piece, .count = 1, .bytes = piece.len};
-    replication_reply(conn, id, &reply);
+    service_reply(conn, id, &reply);
 }
 
 static void describe_promotion(const struct replication *replication, char ret_text[ERROR_TEXT_BYTES])
@@ -165,7 +165,7 @@ static void list_members(struct replication *replication, struct conn *conn, uin
     if (rc < 0)
         replication_reject(conn, id, rc, "replicas: %s", error_text(rc));
     else
-        replication_reply(conn, id, &reply);
+        service_reply(conn, id, &reply);
 }
 
 /* --- `replicaof` --- */

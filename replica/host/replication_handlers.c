@@ -173,7 +173,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
     struct bytes piece = buf_bytes(&bytes);
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};
     if (rc == 0)
-        replication_reply(conn, message->id, &reply);
+        service_reply(conn, message->id, &reply);
     else
         conn_close(conn, rc);
     buf_close(&bytes);

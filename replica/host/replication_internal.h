@@ -46,8 +46,6 @@ void replication_announced_address(const struct replication *replication, const 
 
 /* --- replication_reply.c --- */
 
-/* Queues the reply to a request, and schedules a flush. */
-void replication_reply(struct conn *conn, uint32_t id, struct kv_reply *reply);
 void replication_reject(struct conn *conn, uint32_t id, int error, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 

@@ -20,15 +20,6 @@ struct deferred_request {
     char value[];
 };
 
-void replication_reply(struct conn *conn, uint32_t id, struct kv_reply *reply)
-{
-    int rc = encode_reply(&conn->out, id, reply);
-    if (rc < 0)
-        conn_close(conn, rc);
-    else
-        conn_flush_soon(conn);
-}
-
 void replication_reject(struct conn *conn, uint32_t id, int error, const char *format, ...)
 {
     struct kv_reply reply = {0};
@@ -38,7 +29,7 @@ void replication_reject(struct conn *conn, uint32_t id, int error, const char *f
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
     kv_reply_fail(&reply, error, "%s", text);
-    replication_reply(conn, id, &reply);
+    service_reply(conn, id, &reply);
 }
 
 bool replication_defer(struct replication *replication, struct conn *conn, const struct message *message,
