@@ -9,7 +9,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { SUMMARY_PERIOD_MS = 1000, SUMMARY_STARTUP_PERIOD_MS = 50 /* until the sentinel votes and monitors a shard */ };
+enum {
+    SUMMARY_PERIOD_MS = 1000,
+    SUMMARY_STARTUP_PERIOD_MS = 50, /* until the sentinel votes and monitors a shard */
+    STARTUP_SUMMARIES_MAX = 200,
+};
 
 struct embedded_sentinel {
     struct settings settings;
@@ -18,6 +22,7 @@ struct embedded_sentinel {
     uv_thread_t thread;
     struct sentinel *sentinel;
     uv_timer_t summary_timer;
+    uint64_t summary_count;
     pthread_mutex_t summary_lock;
     struct summary summary;
 };
@@ -52,8 +57,8 @@ static void on_summary_due(uv_timer_t *timer)
     pthread_mutex_lock(&embedded->summary_lock);
     embedded->summary = summary;
     pthread_mutex_unlock(&embedded->summary_lock);
-    uv_timer_start(timer, on_summary_due,
-                   summary.can_vote && summary.shard_count ? SUMMARY_PERIOD_MS : SUMMARY_STARTUP_PERIOD_MS, 0);
+    bool is_starting = ++embedded->summary_count < STARTUP_SUMMARIES_MAX && !(summary.can_vote && summary.shard_count);
+    uv_timer_start(timer, on_summary_due, is_starting ? SUMMARY_STARTUP_PERIOD_MS : SUMMARY_PERIOD_MS, 0);
 }
 
 void embedded_sentinel_summarize(struct embedded_sentinel *embedded, struct summary *ret_summary)
