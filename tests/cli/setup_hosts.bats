@@ -113,6 +113,28 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     is 1 grep -c restart a/systemctl.log
 }
 
+@test "a renewal keeps an edited member list, and files that an editor has converted" {
+    kv setup init a,b,c,d
+    start_host a
+    installs 0 'wrote' a a.server setup server --no-start
+    sed -i 's/a,b,c,d/a,b,d/; s/$/\r/' a/kvfs/*.conf
+    truncate -s -1 a/kvfs/password
+    kv setup renew
+    installs 0 'kvcored.conf keeps your setting' a a.server setup server --no-start
+    is 'wrote /etc/kvfs/node.pem' grep ^wrote "$T/last.out"
+    rm a/kvfs/node.pem
+    installs 4 'names other servers' a a.server setup server --no-start
+}
+
+@test "a second mount point keeps the mode that the user has given the password" {
+    kv setup init a
+    start_server_host a
+    installs 0 '^mounted' a client setup client /run/kv
+    chmod 600 a/kvfs/password
+    installs 0 'Every user' a client setup client '/run/a b'
+    is 600 stat -c %a a/kvfs/password
+}
+
 @test "a conflict or a wrong input changes no file" {
     kv setup init a,unknown
     start_host a
