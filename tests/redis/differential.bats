@@ -29,6 +29,14 @@ compare() {
     compare "$T/s.sock" 2
 }
 
+@test "bit and cjson give the results of Redis, or of Valkey if there is one" {
+    [ -z "${VALKEY:-}" ] || ln -s "$VALKEY" "$T/bin/redis-server"
+    start_real_redis
+    start_server
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential_libraries.py" "$T/s.sock" "$REAL_REDIS" "$KV_TEST_SEED" \
+        "${KV_REDIS_ROUNDS:-400}"
+}
+
 @test "many random commands get Redis's replies, and a restart restores the resulting keys" {
     is_long
     start_real_redis

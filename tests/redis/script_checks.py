@@ -14,8 +14,11 @@ ENDLESS = [
     "table.move({}, 1, 2^60 // 1, 2)", "while true do redis.call('get', KEYS[1]) end",
     "xpcall(error, function() while true do end end)", "while true do redis.sha1hex(ARGV[1]) end",
     "local t <close> = setmetatable({}, {__close = function() while true do end end})",
+    "local s = (' '):rep(1e4):rep(1e3) while true do pcall(cjson.decode, s) end",
 ]
 HUGE = [
+    "cjson.decode('[' .. ('{},'):rep(1e6) .. '1]')", "cjson.decode(('['):rep(1e6))", "local t = {} t.t = t cjson.encode(t)",
+    "local t = {('x'):rep(1e4)} for i = 1, 50 do t = {a = t, b = t} end cjson.encode(t)",
     "local s = 'x' while true do s = s .. s end", "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1e5) .. i end",
     "local function f() return 1 + f() end return f()", "local t = {} t[1] = t return t",
     "local t = {('x'):rep(1e4)} for i = 1, 50 do t = {t, t} end return t", "return " + "(" * 10000 + "1" + ")" * 10000,
@@ -23,6 +26,7 @@ HUGE = [
     "local v = ('x'):rep(2^22 // 1) for i = 1, 99 do redis.call('set', KEYS[1], v .. i) end",
 ]
 FORBIDDEN = [
+    "server.call = nil", "bit.band = nil", "cjson.null = 1", "cjson.encode_max_depth(1)",
     "\x1bLua", "return load('return 1')", "return dofile('/dev/null')", "return require('os')", "return io", "return debug",
     "return string.dump(pcall)", "return ('').dump(pcall)", "rawset(_G, 'x', 1)", "rawset(string, 'x', 1)",
     "getmetatable('').__index.x = 1", "setmetatable(_G, {})", "setmetatable({}, {__gc = true})", "math.randomseed(1)",

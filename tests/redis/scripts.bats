@@ -31,6 +31,13 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     exits 0 ^MOVED rcli eval 'return 1' 1 "$there"
 }
 
+@test "server is another name for redis, and cjson sorts the members of an object" {
+    start_node a
+    use_redis_at "$(address_of a)"
+    is OK rcli eval "return server.call('set', KEYS[1], cjson.encode({d = 1, b = 2, c = 3, a = 4, [10] = 5, [9] = 6}))" 1 k
+    is '{"9":6,"10":5,"a":4,"b":2,"c":3,"d":1}' rcli get k
+}
+
 @test "endless, huge and forbidden scripts get an error, and leave no state" {
     is_long
     start_node a

@@ -2,6 +2,8 @@
 
 #include "kvcore/resp/sha1.h"
 #include "kvcore/store/redis/sandbox.h"
+#include "kvcore/store/redis/script_bit.h"
+#include "kvcore/store/redis/script_cjson.h"
 
 #include <lualib.h>
 #include <math.h>
@@ -236,6 +238,8 @@ static void open_redis(lua_State *lua, const luaL_Reg *more)
         lua_setfield(lua, -2, levels[i]);
     }
     publish(lua, "redis");
+    lua_getglobal(lua, "redis");
+    lua_setglobal(lua, "server");
 }
 
 void script_library_open(lua_State *lua, const luaL_Reg *redis)
@@ -243,6 +247,10 @@ void script_library_open(lua_State *lua, const luaL_Reg *redis)
     open_base(lua);
     open_standard_libraries(lua);
     open_redis(lua, redis);
+    script_bit_open(lua);
+    publish(lua, "bit");
+    script_cjson_open(lua);
+    publish(lua, "cjson");
     lua_pushglobaltable(lua);
     lua_pushcfunction(lua, reject_missing_global);
     script_library_wrap(lua, "__index");
