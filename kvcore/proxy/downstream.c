@@ -351,6 +351,11 @@ static struct script_cache *scripts_of(struct redis_conn *redis)
     return &((struct downstream *)redis->conn->owner)->proxy->scripts;
 }
 
+static struct refusals *refusals_of(struct redis_conn *redis)
+{
+    return &((struct downstream *)redis->conn->owner)->proxy->refusals;
+}
+
 static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
 {
     return &((struct downstream *)redis->conn->owner)->proxy->unknown_commands;
@@ -360,6 +365,7 @@ static const struct redis_host redis_host = {.kind = REDIS_HOST_PROXY,
                                              .client_id = client_id,
                                              .scripts = scripts_of,
                                              .unknown_commands = unknown_commands_of,
+                                             .refusals = refusals_of,
                                              .check_queued = redis_queued_check};
 
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)

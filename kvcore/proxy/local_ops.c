@@ -58,6 +58,7 @@ void local_ops_add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_counter(fields, "clients.accepted", proxy->accepted, "Connections accepted.");
     auth_add_info(proxy->auth, proxy->connections + proxy->tunnels.count, proxy->settings->connections_max, fields);
     conn_group_add_info(&proxy->group, fields);
+    refusals_add_info(&proxy->refusals, clock_now_ms(), fields);
     unknown_commands_add_info(&proxy->unknown_commands, clock_now_ms(), fields);
     http_server_add_info(proxy->http, fields);
     op_stats_add_info(&proxy->ops, NULL, fields);

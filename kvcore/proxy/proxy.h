@@ -27,6 +27,7 @@
 #include "kvcore/proxy/primary_trackers.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/settings.h"
+#include "kvcore/redis/refusals.h"
 #include "kvcore/redis/script_cache.h"
 #include "kvcore/redis/unknown_commands.h"
 #include "kvcore/rpc/op_stats.h"
@@ -65,6 +66,7 @@ struct proxy {
     bool closing;
     struct tunnels tunnels;
     struct script_cache scripts;
+    struct refusals refusals;
     struct unknown_commands unknown_commands;
     int64_t replied_ns;       /* the last reading of the clock for a reply */
     uint64_t replied_loop_ms; /* the loop's time at that reading */

@@ -163,7 +163,6 @@ static void reject_client(const struct redis_command *command, int error)
     redis_finish(command->redis, 0);
 }
 
-/* An unknown subcommand is no warning, because libraries try some when they connect, and work without them. */
 static void count_unknown(const struct redis_command *command)
 {
     struct redis_conn *redis = command->redis;
@@ -172,7 +171,7 @@ static void count_unknown(const struct redis_command *command)
     const char *name =
         unknown_commands_add(redis->host->unknown_commands(redis), command->args, command->count, clock_now_ms());
     if (name)
-        log_line(strchr(name, '|') ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING,
+        log_line(unknown_command_is_optional(name) ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING,
                  "rejected the unknown Redis command '%s' from %s (name '%s', library '%s'); further ones are only "
                  "counted, in `kv info unknown_commands`",
                  name, redis->auth->peer, redis->name ? redis->name : "", redis->library);
@@ -263,10 +262,15 @@ bool redis_dispatch(struct redis_conn *redis, const struct resp_command *command
         redis_update_pause(redis);
         return false;
     }
+    if (spec && !redis_add_pending(redis, spec))
+        return true;
     uint32_t id = ++redis->last_id;
     struct resp_writer writer = redis_writer(redis, redis_reply_begin(redis, id));
+    size_t start = writer.out->len;
     state->is_reply_postponed = false;
     check_and_execute(&(struct redis_command){redis, spec, command->args, command->count, &writer}, encoded);
+    if (spec && !state->is_reply_postponed)
+        redis_check_reply(redis, id, NULL, writer.out, start);
     if (writer.failed || (!state->is_reply_postponed && redis_reply_end(redis, id, writer.out) < 0))
         conn_close(redis->conn, -ENOMEM);
     return true;

@@ -147,7 +147,7 @@ static size_t batch_submit(struct batch *batch, struct redis_conn *redis)
         batch->has_previewed_space = batch->space_used > 0;
     }
     for (size_t i = 0; i < batch->count; i++) {
-        if (conn_is_active(conn)) {
+        if (conn_is_active(conn) && redis_add_pending(redis, batch->decoded[i].info)) {
             batch->messages[i].id = ++redis->last_id;
             bytes += batch->messages[i].request.value.len;
             conn->handler->on_message(conn, &batch->messages[i]);
@@ -163,6 +163,8 @@ static size_t batch_submit(struct batch *batch, struct redis_conn *redis)
 
 static void reject_input(struct redis_conn *redis, int error)
 {
+    if (error == -EMSGSIZE)
+        redis_count_refusal(redis, REFUSAL_LIMIT, NULL, bytes_of("the command has too many bytes or arguments"));
     struct buf *out = redis_reply_begin(redis, ++redis->last_id);
     int rc = redis_encode_error(out, -EPROTO, redis->state->decoder.error);
     if (rc == 0)
@@ -257,10 +259,12 @@ void redis_conn_close(struct redis_conn *redis)
     struct redis_state *state = redis->state;
     if (!state)
         return;
-    if (redis->conn->error == -ENOBUFS)
+    if (redis->conn->error == -ENOBUFS) {
+        redis_count_refusal(redis, REFUSAL_LIMIT, NULL, bytes_of("the pipeline is too long"));
         log_warning("closed the connection of the Redis client %s: it has sent more than %u MiB of commands without "
                     "reading its replies; use shorter pipelines",
                     redis->auth->peer, CONN_BACKLOG_BYTES_MAX >> 20);
+    }
     if (state->task)
         state->task->free(state->task);
     redis_count_task_input(redis, 0);
@@ -270,6 +274,7 @@ void redis_conn_close(struct redis_conn *redis)
     buf_close(&state->task_reply);
     buf_close(&state->pushes);
     buf_close(&state->login.name);
+    free(state->pending.ids);
     free(state);
     free(redis->name);
     redis->state = NULL;

@@ -24,6 +24,7 @@
 struct redis_conn;
 struct redis_state;
 struct redis_topology;
+struct refusals;
 struct script_cache;
 struct unknown_commands;
 
@@ -52,6 +53,8 @@ struct redis_host {
     struct script_cache *(*scripts)(struct redis_conn *redis);
     /* Returns the host's counters (unknown_commands.h). May be NULL. */
     struct unknown_commands *(*unknown_commands)(struct redis_conn *redis);
+    /* Returns the host's counters (refusals.h). May be NULL. */
+    struct refusals *(*refusals)(struct redis_conn *redis);
     /* Called when the client has chosen RESP. May be NULL. */
     void (*on_start)(struct redis_conn *redis);
     /* Called after redis_conn_set_name. May be NULL. */

@@ -4,6 +4,7 @@
 
 #include "kvcore/redis/paths.h"
 #include "kvcore/redis/redis_conn.h"
+#include "kvcore/redis/refusals.h"
 #include "kvcore/resp/command.h"
 #include "kvcore/resp/spec.h"
 
@@ -14,6 +15,12 @@ struct held_replies {
     struct held_reply *slots;
     uint32_t capacity; /* 0 or a power of two */
     uint32_t count;
+};
+
+/* The commands whose replies have not been sent. A ring, indexed by message id. */
+struct pending_commands {
+    uint8_t *ids;      /* enum resp_id */
+    uint32_t capacity; /* 0 or a power of two */
 };
 
 /* An AUTH or HELLO whose password is being checked. */
@@ -47,6 +54,7 @@ struct redis_transaction {
 struct redis_state {
     struct resp_decoder decoder;
     struct held_replies held;
+    struct pending_commands pending;
     struct buf scratch; /* a reply that is being encoded out of order */
     struct redis_task *task;
     bool has_task_request; /* task_request is yet to be submitted */
@@ -97,6 +105,33 @@ void redis_finish(struct redis_conn *redis, int error);
 
 /* Called when all commands so far have their replies. */
 void redis_on_idle(struct redis_conn *redis);
+
+/* --- reply_check.c --- */
+
+/* Doubles the capacity. Returns 0 or -ENOMEM. */
+int redis_grow_pending(struct pending_commands *pending);
+
+/* Records the command of the next message id. Returns false after closing the connection if memory runs out. */
+static inline bool redis_add_pending(struct redis_conn *redis, const struct resp_spec *spec)
+{
+    struct pending_commands *pending = &redis->state->pending;
+    while (redis->last_id - redis->sent_id >= pending->capacity) {
+        if (redis_grow_pending(pending) < 0) {
+            conn_close(redis->conn, -ENOMEM);
+            return false;
+        }
+    }
+    pending->ids[(redis->last_id + 1) & (pending->capacity - 1)] = (uint8_t)spec->id;
+    return true;
+}
+
+/* Counts the refusals in the reply to a pending command, which is encoded in `out` from `start` on. `reply` is the
+ * host's reply from which it was encoded, or NULL. */
+void redis_check_reply(struct redis_conn *redis, uint32_t id, const struct kv_reply *reply, const struct buf *out,
+                       size_t start);
+
+void redis_count_refusal(struct redis_conn *redis, enum refusal_reason reason, const struct resp_spec *spec,
+                         struct bytes error);
 
 /* --- task.c --- */
 

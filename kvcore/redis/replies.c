@@ -133,7 +133,13 @@ int redis_conn_encode(struct redis_conn *redis, struct buf *out, uint32_t id, co
         return encode_error(out, "EXECABORT Transaction discarded because of: ", reply->error, reply->cause,
                             reply->text);
     }
-    return is_awaited(redis, id) ? redis_step_task(redis, reply, out) : redis_encode_store_reply(out, reply);
+    if (is_awaited(redis, id))
+        return redis_step_task(redis, reply, out);
+    size_t start = out->len;
+    int rc = redis_encode_store_reply(out, reply);
+    if (out->len > start && (out->data[start] == '-' || out->data[start] == '*')) /* spares GET and SET the call */
+        redis_check_reply(redis, id, reply, out, start);
+    return rc;
 }
 
 /* --- held replies --- */

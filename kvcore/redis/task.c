@@ -26,7 +26,10 @@ int redis_step_task(struct redis_conn *redis, const struct kv_reply *reply, stru
 {
     struct redis_state *state = redis->state;
     state->task_request = (struct kv_request){0};
+    size_t start = out->len;
     int rc = state->task->step(state->task, redis, reply, &state->task_request, out);
+    if (rc == 0)
+        redis_check_reply(redis, redis->last_id, reply, out, start);
     state->has_task_request = rc > 0;
     return rc < 0 ? rc : 0;
 }

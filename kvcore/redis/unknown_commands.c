@@ -53,10 +53,12 @@ const char *unknown_commands_add(struct unknown_commands *table, const struct by
     return entry->count++ ? NULL : entry->name;
 }
 
-/* Libraries try subcommands such as CLIENT TRACKING when they connect, and work without them. */
+bool unknown_command_is_optional(const char *name) { return strncmp(name, "client|", strlen("client|")) == 0; }
+
 static bool is_needed(const struct unknown_command *entry, int64_t now_ms)
 {
-    return entry->count && now_ms - entry->last_ms < UNKNOWN_COMMAND_RECENT_MS && !strchr(entry->name, '|');
+    return entry->count && now_ms - entry->last_ms < UNKNOWN_COMMAND_RECENT_MS &&
+           !unknown_command_is_optional(entry->name);
 }
 
 void unknown_commands_add_info(const struct unknown_commands *table, int64_t now_ms, struct kv_fields *fields)

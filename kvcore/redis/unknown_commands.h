@@ -32,6 +32,9 @@ struct unknown_commands {
 const char *unknown_commands_add(struct unknown_commands *table, const struct bytes *args, size_t count,
                                  int64_t now_ms);
 
+/* Libraries try subcommands of CLIENT when they connect, and work without them, so those cause no warning. */
+bool unknown_command_is_optional(const char *name);
+
 void unknown_commands_add_info(const struct unknown_commands *table, int64_t now_ms, struct kv_fields *fields);
 
 #endif

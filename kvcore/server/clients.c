@@ -189,6 +189,8 @@ static bool is_loading(struct redis_conn *redis)
 
 static struct script_cache *scripts_of(struct redis_conn *redis) { return &client_of(redis)->server->scripts; }
 
+static struct refusals *refusals_of(struct redis_conn *redis) { return &client_of(redis)->server->store->refusals; }
+
 static struct unknown_commands *unknown_commands_of(struct redis_conn *redis)
 {
     return &client_of(redis)->server->store->unknown_commands;
@@ -201,6 +203,7 @@ static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
                                              .is_loading = is_loading,
                                              .scripts = scripts_of,
                                              .unknown_commands = unknown_commands_of,
+                                             .refusals = refusals_of,
                                              .check_queued = redis_routing_check_queued,
                                              .on_start = on_redis_start,
                                              .on_name = set_session_name};

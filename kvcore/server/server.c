@@ -18,6 +18,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_counter(fields, "clients.accepted", server->accepted, "Connections accepted.");
     auth_add_info(server->auth, server->client_count, server->options.connections_max, fields);
     conn_group_add_info(&server->group, fields);
+    refusals_add_info(&server->store->refusals, clock_now_ms(), fields);
     unknown_commands_add_info(&server->store->unknown_commands, clock_now_ms(), fields);
 }
 

@@ -82,6 +82,7 @@ static const struct rule {
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_data, SEVERITY_FAULT, RULE_NO_LINGER, 0},
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_primary, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"settings-differ", SCOPE_MEMBER, rule_settings_differ, SEVERITY_WARNING, RULE_NO_LINGER, 0},
+    {"refused-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_refused_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"unknown-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_unknown_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"slot-owners", SCOPE_STORE, rule_slot_owners, SEVERITY_FAULT, RULE_RACY, CONVERGE_MS},
     {"map-unreadable", SCOPE_STORE, rule_map_unreadable, SEVERITY_FAULT, RULE_RACY, RETRY_MS},

@@ -101,6 +101,16 @@ void rule_lease_table_full(const struct rule_input *input)
 
 /* --- Redis clients --- */
 
+void rule_refused_commands(const struct rule_input *input)
+{
+    const char *refusals = row_text(input->row, "refusals");
+    if (refusals[0])
+        rule_report(input,
+                    "%s has recently rejected commands that a single Redis may accept, and libraries can hide the "
+                    "error: %s.\n%s",
+                    input->subject, refusals, row_text(input->row, "refusal_remedies"));
+}
+
 void rule_unknown_commands(const struct rule_input *input)
 {
     const char *names = row_text(input->row, "unknown_commands");

@@ -73,6 +73,8 @@ static void describe_load(json_t *row, const struct sample *info, double ret_val
     struct traffic traffic = {0};
     row_set_text(row, "version", row_text(info->now, "server.version"));
     row_set_integer(row, "uptime_s", row_number(info->now, "server.uptime_s"));
+    row_set_text(row, "refusals", row_text(info->now, "clients.refusals"));
+    row_set_text(row, "refusal_remedies", row_text(info->now, "clients.refusal_remedies"));
     row_set_text(row, "unknown_commands", row_text(info->now, "clients.unknown_commands"));
     traffic_add(&traffic, info, KV_OP_COUNT);
     traffic_set_fields(&traffic, row);

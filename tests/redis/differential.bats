@@ -42,6 +42,8 @@ compare() {
     start_real_redis
     start_node a --redis-allow-flush yes
     compare "$(address_of a)" 30
+    # Redis has sent the same errors, so none is a refusal of an unknown kind.
+    fails grep "as 'other' in" "$T/a.log"
     kill_node a
     start_node a
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential.py" --keys-only "$(address_of a)" "$REAL_REDIS"

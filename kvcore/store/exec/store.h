@@ -26,6 +26,7 @@
 #include "kvcore/coherence/coherence.h"
 #include "kvcore/locks/locks.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/redis/refusals.h"
 #include "kvcore/redis/unknown_commands.h"
 #include "kvcore/rpc/durability.h"
 #include "kvcore/rpc/op_stats.h"
@@ -242,6 +243,7 @@ struct store {
     struct store_stats stats;
     struct walk_cache walk_cache;
     struct scan_pace scan_pace;
+    struct refusals refusals;
     struct unknown_commands unknown_commands; /* of the node's Redis clients, and of scripts */
     struct script_engine *scripts;            /* NULL until the first script */
     struct buf scratch[3]; /* memory that replies point to: rows (pieces, entries, fields), text, and RESP */

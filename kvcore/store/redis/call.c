@@ -9,6 +9,18 @@ enum { TAIL_BYTES_MIN = 16384 }; /* a shorter value is cheaper to copy than to s
 
 int redis_fail_syntax(struct redis_call *call) { return redis_fail(call, "ERR syntax error"); }
 
+bool redis_call_count_refusal(const struct redis_call *call, size_t start,
+                              enum refusal_reason (*classify)(struct bytes error))
+{
+    struct bytes error;
+    if (!refusal_find_error(call->out.out, start, &error))
+        return false;
+    const struct session *session = call->exec->session;
+    const struct refusal refusal = {classify(error), call->spec, error, session->address, session->client, ""};
+    refusals_add(&call->exec->store->refusals, &refusal, clock_now_ms());
+    return refusal.reason != REFUSAL_NONE;
+}
+
 int redis_charge(struct redis_call *call, uint64_t work)
 {
     if (!call->in_transaction || work == 0)

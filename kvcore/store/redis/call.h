@@ -59,6 +59,11 @@ enum { REDIS_ERROR = -EDOM };
 #define redis_fail(call, ...) kv_reply_fail((call)->exec->reply, REDIS_ERROR, __VA_ARGS__)
 int redis_fail_syntax(struct redis_call *call);
 
+/* Counts the call's reply, which begins at `start`, if it is a refusal (refusals.h), and returns whether it is. Only
+ * for scripts and transactions; the client's connection counts the other replies. */
+bool redis_call_count_refusal(const struct redis_call *call, size_t start,
+                              enum refusal_reason (*classify)(struct bytes error));
+
 /* The most work that the slow commands of one request may do together. A unit takes about a microsecond. */
 enum { REDIS_WORK_MAX = 65536 };
 

@@ -19,7 +19,8 @@ struct eval {
     struct redis_call *call;
     redis_nested_runner *run;
     struct script_admission admission;
-    size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
+    bool has_refusal; /* of a command, whose error may also become the script's reply */
+    size_t next_key;  /* where the search for a key starts, because scripts mostly use their keys in order */
 };
 
 static bool find_path(struct eval *eval, struct bytes key, struct kv_ref *ret_path)
@@ -124,6 +125,7 @@ static int on_command(void *user, const struct bytes *argv, size_t argc, struct 
         resp_write_error(&nested.out, "ERR Write commands are not allowed from read-only scripts.");
     else
         rc = run_on_keys(eval, &nested);
+    eval->has_refusal |= redis_call_count_refusal(&nested, 0, refusal_classify);
     call->hits += nested.hits;
     call->misses += nested.misses;
     *out = nested.out;
@@ -178,7 +180,10 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
         return -ENOMEM;
     int64_t cpu_us, work = exec->redis_work;
     exec_record_read_all(exec);
+    size_t start = call->out.out->len;
     rc = script_run(store->scripts, &request, &call->out, &cpu_us);
+    if (rc == 0 && !eval.has_refusal)
+        redis_call_count_refusal(call, start, refusal_classify_listed);
     exec->redis_work = work + cpu_us;
     liveness_report((size_t)cpu_us * LIVENESS_ITEM_BYTES);
     return rc;

@@ -197,6 +197,9 @@ static void reply_error(struct redis_call *call, size_t start, int error)
     call->out.out->len = start;
     call->out.failed = false;
     resp_write_error(&call->out, "%s%s", prefix, text);
+    if (!call->script &&
+        (call->in_transaction || call->spec->flags & RESP_SCRIPT)) /* eval.c counts a script's commands */
+        redis_call_count_refusal(call, start, refusal_classify);
     reply->error = 0;
     reply->text[0] = '\0';
 }

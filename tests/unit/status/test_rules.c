@@ -132,6 +132,8 @@ static const struct rule_case {
     {rule_settings_differ, "differently by shard",
      STORE("'shards': [{'members': [{'settings': {'durability': 'x'}}]}]") PRIMARY("'settings': {'durability': 'y'}"),
      STORE("'shards': [{'members': [{'settings': {'lease': '1s'}}]}]"), NULL},
+    {rule_refused_commands, "error: flushdb", PRIMARY("'refusals': 'flushdb', 'refusal_remedies': 'Use database 1.'"),
+     PRIMARY("'refusals': ''"), "refused-commands: warning - -"},
     {rule_unknown_commands, "does not have: XADD", PRIMARY("'unknown_commands': 'XADD'"),
      PRIMARY("'unknown_commands': ''"), "unknown-commands: warning - -"},
     {rule_unknown_commands, "XADD", STORE("'proxies': [{'unknown_commands': 'XADD'}]"), NULL, NULL},
