@@ -69,11 +69,12 @@ static void normalize_reply(struct bytes input, struct resp_writer *out)
     }
 }
 
+/* The label makes the script native, so that large integers are not rounded. */
 static void convert_reply(struct bytes input)
 {
     struct buf reply = {0};
     normalize_reply(input, &(struct resp_writer){.out = &reply});
-    CHECK(bytes_equal(run(bytes_of("return redis.pcall('get')"), input, &reply), buf_bytes(&reply)));
+    CHECK(bytes_equal(run(bytes_of("::native:: return redis.pcall('get')"), input, &reply), buf_bytes(&reply)));
     buf_close(&reply);
 }
 

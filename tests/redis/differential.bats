@@ -37,6 +37,16 @@ compare() {
         "${KV_REDIS_ROUNDS:-400}"
 }
 
+@test "random Lua expressions have the values that they have in Redis, or in the Valkey that VALKEY names" {
+    is_long
+    [ "$(uname -m)" = x86_64 ] || skip "Redis converts large numbers to integers differently on this processor"
+    [ -z "${VALKEY:-}" ] || ln -s "$VALKEY" "$T/bin/redis-server"
+    start_real_redis
+    start_server
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/differential_lua.py" --cases "${KV_LUA_CASES:-20000}" \
+        --seed "$KV_TEST_SEED" "$T/s.sock" "$REAL_REDIS"
+}
+
 @test "many random commands get Redis's replies, and a restart restores the resulting keys" {
     is_long
     start_real_redis

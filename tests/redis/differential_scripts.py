@@ -1,7 +1,6 @@
 """Generates the Lua scripts of differential.py, from the commands of differential_commands.py.
 
-A script is a few statements, and returns the list of their results. It has only what works alike in Redis's Lua 5.1 and
-in kvfs's Lua 5.4; "Scripts" in docs/operating/from-redis.md lists the rest.
+A script is a few statements, and returns the list of their results. differential_lua.py compares the language itself.
 """
 
 import hashlib
@@ -15,9 +14,8 @@ KEY_POSITIONS = {
     **dict.fromkeys([b"RENAME", b"RENAMENX"], slice(1, 3)),
 }
 
-# `exact` hides the integers that Lua 5.1 rounds, and `sign` the times that depend on when a server executes a command.
+# `sign` hides the times that depend on when a server executes a command.
 PRELUDE = """local r = {}
-local function exact(v) return type(v) == 'number' and (v >= 2^53 or v <= -2^53) and 'large' or v end
 local function sign(v) return type(v) == 'number' and math.min(v, 0) or v end
 """
 CALLS = ["redis.call(%s)"] * 4 + ["redis.pcall(%s)"] * 3 + ["redis.call(unpack({%s}))", "select(2, pcall(redis.call, %s))"]
@@ -26,7 +24,7 @@ USES = ["%s"] * 6 + ["type(%s)", "{%s, 1}", "not %s", "%s == ARGV[1]", "({%s})[1
 # Spellings of an integer argument.
 INTEGER_FORMS = ["%d", "%d.0", "%d * 2 / 2", "tonumber('%d')", "tostring(%d / 1)", "math.floor(%d + 0.5)", "'%d' + 0"]
 NUMBERS = ["10/2", "7/2", "-11/4", "1e15 * 10", "2^53", "-2^31", "7 % 3", "-7 % 3", "0x10"]
-# As arguments, these have 17 digits in kvfs and in Redis 7.0. Later versions of Redis write the shortest form.
+# As arguments, these have 17 digits in Redis 7.0. kvfs writes the shortest form, as later versions do.
 INEXACT_NUMBERS = ["0.1", "1/3", "-2.9", "2^-10", "1e-7", "1e100"]
 VALUES = NUMBERS + INEXACT_NUMBERS + [
     "true", "false", "nil", "''", "'a\\0b\\r\\n'", "{}", "{1, {2, {'x'}}, false, nil, 3}", "{name = 1}", "KEYS", "#ARGV",
@@ -96,9 +94,9 @@ class Script:
         self.keys += [key for key in dict.fromkeys(keys) if key not in self.keys]
         words = [f"'{command[0].decode()}'", *map(self.expression, command[1:])]
         if name in (b"SET", b"APPEND", b"INCRBY", b"INCRBYFLOAT") and len(words) > 2 and command[2] not in keys:
-            numbers = NUMBERS + INEXACT_NUMBERS * self.generator.is_redis_7_0
+            numbers = NUMBERS + INEXACT_NUMBERS * (not self.generator.is_redis_7_0)
             words[2] = self.random.choice(numbers) if self.generator.chance(0.3) else words[2]
-        return f"{'sign' if name in EXPIRY_QUERIES else 'exact'}({self.random.choice(CALLS) % ', '.join(words)})"
+        return f"{'sign' if name in EXPIRY_QUERIES else ''}({self.random.choice(CALLS) % ', '.join(words)})"
 
     def expression(self, argument):
         """Returns Lua code that a command receives as `argument`."""

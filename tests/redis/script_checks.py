@@ -29,7 +29,7 @@ FORBIDDEN = [
     "server.call = nil", "bit.band = nil", "cjson.null = 1", "cjson.encode_max_depth(1)",
     "\x1bLua", "return load('return 1')", "return dofile('/dev/null')", "return require('os')", "return io", "return debug",
     "return string.dump(pcall)", "return ('').dump(pcall)", "rawset(_G, 'x', 1)", "rawset(string, 'x', 1)",
-    "getmetatable('').__index.x = 1", "setmetatable(_G, {})", "setmetatable({}, {__gc = true})", "math.randomseed(1)",
+    "getmetatable('').__index.x = 1", "setmetatable(_G, {})", "setmetatable({}, {__gc = true})",
     "redis.call = nil", "return redis.call('get', 'undeclared')", "return redis.call('keys', '*')",
     "return redis.call('flushall')", "return redis.call('select', 1)", "return redis.call('move', KEYS[1], 1)",
     "error()", "error({})", "return {double = 1.5}", "return {map = {a = 1}}", "return {set = {a = true}}",
@@ -119,6 +119,35 @@ def check_margins_are_bounded(client):
             transaction.execute()
     memory = client.info('memory')
     assert memory['used_memory'] < memory['maxmemory'] * 1.25 + 2**21, memory
+
+
+def check_numbers(client):
+    """The expected texts are those of Valkey 9.1."""
+    for expression, text in {
+        "math.max('9', '250', 30)": '250', "'w:' .. '60000' / 1000": 'w:60', "19.99": '19.99', "1e-7": '1e-7',
+        "1700000000000000 * 10000 / 1000000": '17000000000000', "2^62": '4611686018427387904', "5e18": '5e+18',
+        "1e23": '99999999999999990000000', "-0.000015": '-0.000015', "0.00012345": '1.2345e-4', "-1/0": '-inf',
+        "5e-324": '5e-324', "1e308": '1e+308', "-#'' .. -4 % 2": '-00', "math.randomseed(1) or math.random(1000)": '42',
+    }.items():
+        client.eval(f"redis.call('set', KEYS[1], {expression})", 1, 'n')
+        assert client.get('n') == text.encode(), (expression, client.get('n'))
+    after_seed = set()
+    for _ in range(4):
+        client.eval("math.randomseed(1)", 0)
+        after_seed.add(client.eval("return math.random(1e9)", 0))
+    assert len(after_seed) > 1
+
+
+def check_lua_5_4(client):
+    """Each script runs twice, because the second run takes it from the cache."""
+    large = 2**53 + 1
+    body = "redis.call('set', KEYS[1], ARGV[1] - 1) return {redis.call('incr', KEYS[1]), 10 / 2 .. '\\x41'}"
+    native = ["local a = 7 // 2", "local a = 1 << 2", "local a = ~1", "goto a ::a::", "local a <const> = 1",
+              "local _ENV = _G", "math.type(1)", "if 1 < math.maxinteger then end", "table.unpack({})"]
+    portable = ["local a = '//' --[[ & ]]", "local a = 1 ~= 2", "local a = unpack or table.unpack",
+                "if math.type then math.type(1) end"]
+    for start in (native + portable) * 2:
+        assert client.eval(f"{start} {body}", 1, 'n', large) == [large if start in native else 2**53, b'5A'], start
 
 
 def check_equal_checksums(client):

@@ -45,6 +45,12 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check a equal_checksums
 }
 
+@test "a script computes with floats as in Valkey, and keeps its integers if it needs Lua 5.4" {
+    start_node a
+    check a numbers
+    check a lua_5_4
+}
+
 @test "scripts evict in a cache, and fail in a full store" {
     is_long
     start_node a --maxmemory 16mb --maxmemory-policy allkeys-lru

@@ -17,11 +17,12 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/resp/reply.h"
 #include "kvcore/resp/sha1.h"
+#include "kvcore/store/redis/lua51.h"
+#include "kvcore/store/redis/number_text.h"
 #include "kvcore/store/redis/sandbox.h"
 #include "kvcore/store/redis/script_library.h"
 
 #include <ctype.h>
-#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -70,7 +71,7 @@ static void push_reply(lua_State *lua, struct bytes *input)
     if (!resp_reply_next(input, &item) || item.type == RESP_TYPE_NULL) {
         lua_pushboolean(lua, false);
     } else if (item.type == RESP_TYPE_INT) {
-        lua_pushinteger(lua, item.integer);
+        lua51_push_integer(lua, item.integer);
     } else if (item.type == RESP_TYPE_ARRAY) {
         lua_createtable(lua, (int)item.count, 0);
         for (size_t i = 1; i <= item.count; i++) {
@@ -87,10 +88,8 @@ static void push_reply(lua_State *lua, struct bytes *input)
 /* Converts a number in place, so that 10/2 becomes "5". Returns false for a value that cannot be an argument. */
 static bool convert_argument(lua_State *lua, int index)
 {
-    char text[32];
     if (lua_type(lua, index) == LUA_TNUMBER && !lua_isinteger(lua, index)) {
-        snprintf(text, sizeof text, "%.17g", lua_tonumber(lua, index));
-        lua_pushstring(lua, text);
+        lua_pushstring(lua, number_text_exact(lua_tonumber(lua, index)).text);
         lua_replace(lua, index);
     }
     return lua_isstring(lua, index);
@@ -134,7 +133,8 @@ static int call(lua_State *lua)
     push_reply(lua, &reply);
     if (!is_error)
         return 1;
-    lua_getfield(lua, -1, "err");
+    if (lua51_is_native(lua)) /* in other scripts pcall extracts the text, and xpcall gets the table */
+        lua_getfield(lua, -1, "err");
     return lua_error(lua);
 }
 
@@ -158,6 +158,7 @@ static int write_log(lua_State *lua)
     luaL_argcheck(lua, level >= 0 && level <= 3, 1, "invalid log level");
     luaL_checkany(lua, 2);
     for (int i = 2; i <= lua_gettop(lua) && len < sizeof line - 1; i++) {
+        lua51_coerce_to_string(lua, i);
         struct bytes word = bytes_at(lua, i);
         line[len++] = ' ';
         for (size_t at = 0; word.data && at < word.len && len < sizeof line - 1; at++)
@@ -191,14 +192,6 @@ static void write_status(struct resp_writer *out, struct bytes text)
     for (char *at = line; (at = strpbrk(at, "\r\n"));)
         *at = ' ';
     resp_write_simple(out, line);
-}
-
-static int64_t truncate_number(lua_State *lua)
-{
-    lua_Number number = lua_tonumber(lua, -1);
-    if (lua_isinteger(lua, -1))
-        return lua_tointeger(lua, -1);
-    return fabs(number) < (double)INT64_MAX ? (int64_t)number : INT64_MIN;
 }
 
 /* Redis replies to a table such as {map = ...} with that RESP3 type. An empty array would be a wrong result. */
@@ -260,7 +253,7 @@ static const char *write_value(lua_State *lua, struct script_run *run, int depth
     if (type == LUA_TSTRING)
         resp_write_bulk(run->out, bytes_at(lua, -1));
     else if (type == LUA_TNUMBER)
-        resp_write_int(run->out, truncate_number(lua));
+        resp_write_int(run->out, lua51_truncate(lua, -1));
     else if (type == LUA_TBOOLEAN && lua_toboolean(lua, -1))
         resp_write_int(run->out, 1);
     else
@@ -302,9 +295,9 @@ static int set_up(lua_State *lua)
 
 /* Pushes the compiled script and returns LUA_OK, or pushes an error. Bytecode is rejected, because Lua trusts it.
  *
- * The cache has the source and the function under two keys that follow from the source's checksum. With the source as
- * the key, copying and hashing it would take a tenth of a short script's time. */
-static int compile(lua_State *lua, struct script_engine *engine, struct bytes source)
+ * The cache has the source, the function and whether the script is native under three keys that follow from the
+ * source's checksum. With the source as the key, copying and hashing it would take a tenth of a short script's time. */
+static int compile(lua_State *lua, struct script_engine *engine, struct bytes source, bool *ret_is_native)
 {
     if (lua_rawgetp(lua, LUA_REGISTRYINDEX, &compiled_key) == LUA_TNIL || engine->compiled_count > COMPILED_MAX) {
         engine->compiled_count = 0;
@@ -313,17 +306,24 @@ static int compile(lua_State *lua, struct script_engine *engine, struct bytes so
         lua_rawsetp(lua, LUA_REGISTRYINDEX, &compiled_key);
     }
     int cache = lua_gettop(lua);
-    lua_Integer key = 2 * (lua_Integer)crc32c(0, source.data, source.len);
-    if (lua_rawgeti(lua, cache, key) == LUA_TSTRING && bytes_equal(bytes_at(lua, -1), source) &&
-        lua_rawgeti(lua, cache, key + 1) == LUA_TFUNCTION)
+    lua_Integer key = 3 * (lua_Integer)crc32c(0, source.data, source.len);
+    if (lua_rawgeti(lua, cache, key) == LUA_TSTRING && bytes_equal(bytes_at(lua, -1), source)) {
+        lua_rawgeti(lua, cache, key + 2);
+        *ret_is_native = lua_toboolean(lua, -1);
+        lua_rawgeti(lua, cache, key + 1);
         return LUA_OK;
-    int status = luaL_loadbufferx(lua, source.data, source.len, "@user_script", "t");
+    }
+    *ret_is_native = lua51_rewrite(lua, source);
+    struct bytes rewritten = bytes_at(lua, -1);
+    int status = luaL_loadbufferx(lua, rewritten.data, rewritten.len, "@user_script", "t");
     if (status != LUA_OK)
         return status;
     lua_pushlstring(lua, source.data, source.len);
     lua_rawseti(lua, cache, key);
     lua_pushvalue(lua, -1);
     lua_rawseti(lua, cache, key + 1);
+    lua_pushboolean(lua, *ret_is_native);
+    lua_rawseti(lua, cache, key + 2);
     engine->compiled_count++;
     return LUA_OK;
 }
@@ -352,7 +352,9 @@ static int run_body(lua_State *lua)
 {
     struct script_run *run = sandbox_user(lua);
     const struct script_request *request = run->request;
-    int compiled = compile(lua, run->engine, request->source);
+    bool is_native;
+    int compiled = compile(lua, run->engine, request->source, &is_native);
+    lua51_start_script(lua, is_native);
     int status = compiled == LUA_OK && !request->only_compiles ? call_script(lua, request) : compiled;
     const char *fault = NULL;
     if (status == LUA_ERRMEM)

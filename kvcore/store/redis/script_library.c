@@ -1,89 +1,10 @@
 #include "kvcore/store/redis/script_library.h"
 
 #include "kvcore/resp/sha1.h"
+#include "kvcore/store/redis/lua51.h"
 #include "kvcore/store/redis/sandbox.h"
 #include "kvcore/store/redis/script_bit.h"
 #include "kvcore/store/redis/script_cjson.h"
-
-#include <lualib.h>
-#include <math.h>
-#include <stdio.h>
-
-/* --- Lua 5.1, for which scripts are written --- */
-
-static bool is_float(lua_State *lua, int index)
-{
-    return lua_type(lua, index) == LUA_TNUMBER && !lua_isinteger(lua, index);
-}
-
-/* Lua 5.4 would write 10/2 as "5.0". */
-static void push_float_text(lua_State *lua, lua_Number number)
-{
-    char text[32];
-    snprintf(text, sizeof text, "%.14g", number);
-    lua_pushstring(lua, text);
-}
-
-static int to_string(lua_State *lua)
-{
-    luaL_checkany(lua, 1);
-    if (is_float(lua, 1))
-        push_float_text(lua, lua_tonumber(lua, 1));
-    else
-        luaL_tolstring(lua, 1, NULL);
-    return 1;
-}
-
-/* Calls the upvalue, which is Lua's own function that a wrapper replaces. */
-static int call_wrapped(lua_State *lua)
-{
-    lua_pushvalue(lua, lua_upvalueindex(1));
-    lua_insert(lua, 1);
-    lua_call(lua, lua_gettop(lua) - 1, 1);
-    return 1;
-}
-
-static void wrap_function(lua_State *lua, const char *name, lua_CFunction wrapper)
-{
-    lua_getfield(lua, -1, name);
-    lua_pushcclosure(lua, wrapper, 1);
-    lua_setfield(lua, -2, name);
-}
-
-/* Lua 5.4 would reject 7/2 for %d. */
-static int format(lua_State *lua)
-{
-    const char *at = luaL_checkstring(lua, 1);
-    for (int index = 2; index <= lua_gettop(lua) && (at = strchr(at, '%')); at++) {
-        at += 1 + strspn(at + 1, "-+ #0123456789.");
-        if (!*at)
-            break;
-        if (*at == '%')
-            continue;
-        if (is_float(lua, index) && strchr("scdioxX", *at)) {
-            if (*at == 's')
-                push_float_text(lua, lua_tonumber(lua, index));
-            else
-                lua_pushnumber(lua, trunc(lua_tonumber(lua, index)));
-            lua_replace(lua, index);
-        }
-        index++;
-    }
-    return call_wrapped(lua);
-}
-
-static int get_length(lua_State *lua)
-{
-    luaL_checktype(lua, 1, LUA_TTABLE);
-    lua_pushinteger(lua, (lua_Integer)lua_rawlen(lua, 1));
-    return 1;
-}
-
-static int power(lua_State *lua)
-{
-    lua_pushnumber(lua, pow(luaL_checknumber(lua, 1), luaL_checknumber(lua, 2)));
-    return 1;
-}
 
 /* --- redis --- */
 
@@ -117,10 +38,7 @@ static int error_reply(lua_State *lua)
 static int sha1_hex(lua_State *lua)
 {
     size_t len;
-    if (is_float(lua, 1)) {
-        push_float_text(lua, lua_tonumber(lua, 1));
-        lua_replace(lua, 1);
-    }
+    lua51_coerce_to_string(lua, 1);
     const char *data = luaL_checklstring(lua, 1, &len);
     sandbox_shield();
     struct resp_sha1 digest = resp_sha1_of(bytes_make(data, len));
@@ -140,7 +58,7 @@ static int replicate_commands(lua_State *lua)
 
 /* --- isolation --- */
 
-/* Lua looks for a finalizer only when the metatable is set. */
+/* Lua looks for a finalizer only when the metatable is set. The upvalue is Lua's own setmetatable. */
 static int set_metatable(lua_State *lua)
 {
     lua_settop(lua, 2);
@@ -148,7 +66,9 @@ static int set_metatable(lua_State *lua)
     if (lua_istable(lua, 2) && lua_rawget(lua, 2) != LUA_TNIL)
         return luaL_error(lua, "a script cannot set a finalizer");
     lua_settop(lua, 2);
-    return call_wrapped(lua);
+    if (lua_istable(lua, 2))
+        lua51_adapt_metatable(lua, 2);
+    return lua_tocfunction(lua, lua_upvalueindex(1))(lua);
 }
 
 static int reject_assignment(lua_State *lua) { return luaL_error(lua, "Attempt to modify a readonly table"); }
@@ -191,34 +111,29 @@ static void publish(lua_State *lua, const char *name)
 static void open_base(lua_State *lua)
 {
     static const char *const removed[] = {"collectgarbage", "dofile", "load", "loadfile", "print", "warn"};
-    luaopen_base(lua);
+    lua51_open_base(lua);
     for (size_t i = 0; i < sizeof removed / sizeof *removed; i++)
         remove_field(lua, removed[i]);
-    wrap_function(lua, "setmetatable", set_metatable);
-    lua_register(lua, "tostring", to_string);
+    lua_getglobal(lua, "setmetatable");
+    lua_pushcclosure(lua, set_metatable, 1);
+    lua_setglobal(lua, "setmetatable");
     lua_pop(lua, 1);
 }
 
 static void open_standard_libraries(lua_State *lua)
 {
-    luaopen_string(lua);
+    lua51_open_string(lua);
     remove_field(lua, "dump");
-    wrap_function(lua, "format", format);
     publish(lua, "string");
     lua_pushliteral(lua, "");
     lua_getmetatable(lua, -1);
     hide_metatable(lua);
     lua_pop(lua, 2);
 
-    luaopen_table(lua);
-    luaL_setfuncs(lua, (const luaL_Reg[]){{"getn", get_length}, {0}}, 0);
-    lua_getfield(lua, -1, "unpack");
-    lua_setglobal(lua, "unpack");
+    lua51_open_table(lua);
     publish(lua, "table");
 
-    luaopen_math(lua);
-    luaL_setfuncs(lua, (const luaL_Reg[]){{"pow", power}, {0}}, 0);
-    remove_field(lua, "randomseed"); /* it would decide another script's numbers */
+    lua51_open_math(lua);
     publish(lua, "math");
 }
 
@@ -234,7 +149,7 @@ static void open_redis(lua_State *lua, const luaL_Reg *more)
     luaL_setfuncs(lua, functions, 0);
     luaL_setfuncs(lua, more, 0);
     for (size_t i = 0; i < sizeof levels / sizeof *levels; i++) {
-        lua_pushinteger(lua, (lua_Integer)i);
+        lua_pushnumber(lua, (lua_Number)i);
         lua_setfield(lua, -2, levels[i]);
     }
     publish(lua, "redis");
@@ -244,8 +159,10 @@ static void open_redis(lua_State *lua, const luaL_Reg *more)
 
 void script_library_open(lua_State *lua, const luaL_Reg *redis)
 {
+    lua51_init(lua);
     open_base(lua);
     open_standard_libraries(lua);
+    lua51_open_operators(lua);
     open_redis(lua, redis);
     script_bit_open(lua);
     publish(lua, "bit");

@@ -1,0 +1,47 @@
+/* Shared by the files that implement lua51.h. */
+#ifndef KV_STORE_REDIS_LUA51_INTERNAL_H
+#define KV_STORE_REDIS_LUA51_INTERNAL_H
+
+#include "kvcore/store/redis/lua51.h"
+
+#include <lualib.h>
+#include <stdint.h>
+
+/* The globals that lua51_rewrite.c inserts and lua51_operators.c defines. */
+#define LUA51_OPERAND "__kv_operand"
+#define LUA51_LENGTH  "__kv_length"
+#define LUA51_LOOP    "__kv_loop"
+
+/* In a function of a struct lua51_function: the index of the function of Lua 5.4 that it replaces. */
+#define LUA51_ORIGINAL lua_upvalueindex(1)
+
+struct lua51_script {
+    bool is_native, is_seeded;
+    uint64_t random_state;
+};
+
+struct lua51_function {
+    const char *name;
+    /* A letter for the conversion of each argument: `s` to a string, `n` to a number, `l` to a 64-bit integer, `i` to
+     * an int, `-` none. A final `*` repeats the last letter. A final `.` drops the arguments that 5.1 ignores. */
+    const char *arguments;
+    lua_CFunction function;  /* NULL if the conversions suffice */
+    bool is_for_all_scripts; /* otherwise native scripts call the original, if there is one */
+};
+
+static inline struct lua51_script *lua51_script_of(lua_State *lua)
+{
+    return *(struct lua51_script **)lua_getextraspace(lua);
+}
+
+/* Replaces or adds functions in the table on the stack. `functions` is static, and ends with a zeroed entry. Integers
+ * among the results become floats. An original with upvalues needs a `function` for all scripts. */
+void lua51_wrap(lua_State *lua, const struct lua51_function *functions);
+/* Converts the integers among the top `count` values to floats. */
+void lua51_convert_results(lua_State *lua, int count);
+/* Runs the original in the current call frame, so that its errors name the function and the script's line. */
+int lua51_call_original(lua_State *lua);
+/* Raises an error if the value is the placeholder for a right operand; see lua51_operators.c. */
+void lua51_reject_placeholder(lua_State *lua, int index);
+
+#endif

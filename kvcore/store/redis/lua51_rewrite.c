@@ -1,0 +1,257 @@
+/* Replaces the tokens of a script that mean something else in Lua 5.4 than in 5.1:
+ *
+ *    12, 0xff            12.0, 0xffp0
+ *    "\-"                "-"
+ *    a .. b              a .. OPERAND .. b
+ *    a % b, a ^ b        a % OPERAND ^ b, a ^ OPERAND ^ b
+ *    #a                  LENGTH ^ a
+ *    for i = a, b do     for i = LOOP(a, b, nil), LOOP[1], LOOP[2] do
+ *
+ * The metamethods of these three objects are in lua51_operators.c. No parser is needed to find an operand: `..` and `^`
+ * associate to the right, and the right operand of `^` extends exactly as far as that of `%` or `#`.
+ *
+ * In a native script only `..` and strings are replaced. Malformed tokens are copied, so that Lua reports them.
+ */
+#include "kvcore/store/redis/lua51_internal.h"
+
+#include <ctype.h>
+
+#define OBJECTS LUA51_OPERAND "," LUA51_LENGTH "," LUA51_LOOP
+
+/* --- tokens --- */
+
+/* Returns 0 after the end. */
+static int byte_at(struct bytes text, size_t at) { return at < text.len ? (unsigned char)text.data[at] : 0; }
+
+static bool is_in(int byte, const char *set) { return byte && strchr(set, byte); }
+
+static bool is_name_byte(int byte) { return isalnum(byte) || byte == '_'; }
+
+static inline bool is_token(struct bytes token, const char *text) { return bytes_equal(token, bytes_of(text)); }
+
+static bool is_listed(struct bytes token, const char *const *texts)
+{
+    for (int first = byte_at(token, 0); *texts; texts++)
+        if (first == **texts && is_token(token, *texts))
+            return true;
+    return false;
+}
+
+#define IS_ANY(token, ...) is_listed(token, (const char *const[]){__VA_ARGS__, NULL})
+
+/* Returns the length of a delimiter such as [==[ at `start`, or 0. */
+static size_t measure_delimiter(struct bytes text, size_t start, int bracket)
+{
+    size_t at = start + 1;
+    if (byte_at(text, start) != bracket)
+        return 0;
+    while (byte_at(text, at) == '=')
+        at++;
+    return byte_at(text, at) == bracket ? at + 1 - start : 0;
+}
+
+static size_t skip_long_string(struct bytes text, size_t at)
+{
+    size_t len = measure_delimiter(text, at, '[');
+    for (at += len; at < text.len; at++)
+        if (measure_delimiter(text, at, ']') == len)
+            return at + len;
+    return text.len;
+}
+
+static size_t skip_quoted_string(struct bytes text, size_t start)
+{
+    for (size_t at = start + 1; at < text.len; at += text.data[at] == '\\' ? 2 : 1)
+        if (text.data[at] == text.data[start])
+            return at + 1;
+    return text.len;
+}
+
+static bool has_hex_prefix(struct bytes text, size_t at)
+{
+    return byte_at(text, at) == '0' && is_in(byte_at(text, at + 1), "xX");
+}
+
+static size_t skip_numeral(struct bytes text, size_t at)
+{
+    const char *exponent = has_hex_prefix(text, at) ? "pP" : "eE";
+    while (is_name_byte(byte_at(text, at)) || byte_at(text, at) == '.')
+        at += is_in(byte_at(text, at), exponent) && is_in(byte_at(text, at + 1), "+-") ? 2 : 1;
+    return at;
+}
+
+static size_t skip_space_and_comments(struct bytes text, size_t at)
+{
+    for (;;) {
+        while (isspace(byte_at(text, at)))
+            at++;
+        if (byte_at(text, at) != '-' || byte_at(text, at + 1) != '-')
+            return at;
+        if (measure_delimiter(text, at + 2, '['))
+            at = skip_long_string(text, at + 2);
+        else
+            while (at < text.len && !is_in(byte_at(text, at), "\r\n"))
+                at++;
+    }
+}
+
+static size_t skip_token(struct bytes text, size_t at)
+{
+    int first = byte_at(text, at), second = byte_at(text, at + 1);
+    if (isdigit(first) || (first == '.' && isdigit(second)))
+        return skip_numeral(text, at);
+    if (is_name_byte(first)) {
+        while (is_name_byte(byte_at(text, at)))
+            at++;
+        return at;
+    }
+    if (first == '"' || first == '\'')
+        return skip_quoted_string(text, at);
+    if (measure_delimiter(text, at, '['))
+        return skip_long_string(text, at);
+    if (first == '.' && second == '.')
+        return at + (byte_at(text, at + 2) == '.' ? 3 : 2);
+    if ((first == second && is_in(first, "/<>:")) || (second == '=' && is_in(first, "=~<>")))
+        return at + 2;
+    return at + (at < text.len);
+}
+
+struct lexer {
+    struct bytes source;
+    size_t at;
+    struct bytes space;     /* before the current token, with comments */
+    struct bytes tokens[5]; /* the current one, then those before it */
+};
+
+/* Returns false at the end of the source. */
+static bool advance(struct lexer *lexer)
+{
+    size_t start = skip_space_and_comments(lexer->source, lexer->at);
+    lexer->space = bytes_make(lexer->source.data + lexer->at, start - lexer->at);
+    lexer->at = skip_token(lexer->source, start);
+    memmove(lexer->tokens + 1, lexer->tokens, sizeof lexer->tokens - sizeof *lexer->tokens);
+    lexer->tokens[0] = bytes_make(lexer->source.data + start, lexer->at - start);
+    return lexer->at > start;
+}
+
+/* --- native scripts --- */
+
+static bool is_native_syntax(const struct bytes *tokens)
+{
+    return IS_ANY(tokens[0], "//", "&", "|", "~", "<<", ">>", "::", "_ENV") ||
+           (is_token(tokens[2], "<") && IS_ANY(tokens[1], "const", "close") && is_token(tokens[0], ">"));
+}
+
+static bool is_native_field(struct bytes library, struct bytes name)
+{
+    if (is_token(library, "math"))
+        return IS_ANY(name, "type", "tointeger", "maxinteger", "mininteger", "ult");
+    return IS_ANY(library, "string", "table") && IS_ANY(name, "pack", "unpack", "move");
+}
+
+/* A script that tests for a field, as in `unpack or table.unpack`, also runs in Valkey. */
+static bool is_feature_test(struct bytes before, struct bytes after)
+{
+    if (IS_ANY(after, "(", "{") || IS_ANY(before, "==", "~=", "<", "<=", ">", ">="))
+        return false;
+    return IS_ANY(before, "if", "not", "or") || IS_ANY(after, "and", "or", "then");
+}
+
+static bool is_native_source(struct bytes source)
+{
+    struct lexer lexer = {.source = source};
+    const struct bytes *tokens = lexer.tokens;
+    bool uses_field = false, tests_field = false;
+    for (bool has_more = true; has_more;) {
+        has_more = advance(&lexer);
+        if (is_native_syntax(tokens))
+            return true;
+        if (is_token(tokens[2], ".") && is_native_field(tokens[3], tokens[1])) {
+            uses_field = true;
+            tests_field |= is_feature_test(tokens[4], tokens[0]);
+        }
+    }
+    return uses_field && !tests_field;
+}
+
+/* --- replacing --- */
+
+/* `at` is the position after a backslash. */
+static bool is_known_escape(struct bytes token, size_t at)
+{
+    if (byte_at(token, at) == 'x')
+        return isxdigit(byte_at(token, at + 1)) && isxdigit(byte_at(token, at + 2));
+    if (byte_at(token, at) == 'u')
+        return byte_at(token, at + 1) == '{';
+    return is_in(byte_at(token, at), "abfnrtvz\\\"'\r\n0123456789");
+}
+
+static void add_quoted_string(luaL_Buffer *out, struct bytes token)
+{
+    for (size_t at = 0; at < token.len; at++) {
+        if (token.data[at] == '\\' && at + 1 < token.len && is_known_escape(token, ++at))
+            luaL_addchar(out, '\\');
+        luaL_addchar(out, token.data[at]);
+    }
+}
+
+static const char *float_suffix_of(struct bytes numeral)
+{
+    bool is_hex = has_hex_prefix(numeral, 0);
+    for (size_t at = is_hex ? 2 : 0; at < numeral.len; at++)
+        if (!(is_hex ? isxdigit(byte_at(numeral, at)) : isdigit(byte_at(numeral, at))))
+            return "";
+    return is_hex ? "p0" : ".0";
+}
+
+/* `loops` is a stack with a bit for each open bracket. The bit is set between the `=` of a loop and its `do`. */
+static void add_float_token(luaL_Buffer *out, const struct bytes *tokens, uint64_t *loops)
+{
+    struct bytes token = tokens[0];
+    if (is_token(token, "#")) {
+        luaL_addstring(out, " " LUA51_LENGTH "^");
+        return;
+    }
+    if (is_token(token, "do") && (*loops & 1)) {
+        luaL_addstring(out, ",nil)," LUA51_LOOP "[1]," LUA51_LOOP "[2]");
+        *loops ^= 1;
+    }
+    luaL_addlstring(out, token.data, token.len);
+    if (isdigit(byte_at(token, 0))) {
+        luaL_addstring(out, float_suffix_of(token));
+    } else if (IS_ANY(token, "%", "^")) {
+        luaL_addstring(out, LUA51_OPERAND "^");
+    } else if (IS_ANY(token, "(", "[", "{")) {
+        *loops <<= 1;
+    } else if (IS_ANY(token, ")", "]", "}")) {
+        *loops >>= 1;
+    } else if (is_token(token, "=") && is_token(tokens[2], "for")) {
+        luaL_addstring(out, LUA51_LOOP "(");
+        *loops |= 1;
+    }
+}
+
+bool lua51_rewrite(lua_State *lua, struct bytes source)
+{
+    struct lexer lexer = {.source = source.len ? source : bytes_of("")};
+    bool is_native = is_native_source(lexer.source);
+    uint64_t loops = 0;
+    luaL_Buffer out;
+    luaL_buffinit(lua, &out);
+    luaL_addstring(&out, "local " OBJECTS "=" OBJECTS ";"); /* faster than globals, and independent of _ENV */
+    while (advance(&lexer)) {
+        struct bytes token = lexer.tokens[0];
+        luaL_addlstring(&out, lexer.space.data, lexer.space.len);
+        if (is_in(byte_at(token, 0), "\"'"))
+            add_quoted_string(&out, token);
+        else if (is_token(token, ".."))
+            luaL_addstring(&out, ".." LUA51_OPERAND "..");
+        else if (is_native)
+            luaL_addlstring(&out, token.data, token.len);
+        else
+            add_float_token(&out, lexer.tokens, &loops);
+    }
+    luaL_addlstring(&out, lexer.space.data, lexer.space.len);
+    luaL_pushresult(&out);
+    return is_native;
+}
