@@ -192,7 +192,7 @@ static void on_left(struct replication *replication, int rc, const struct status
 static void leave(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &replication->member.file.membership.config;
-    if (replication->suspension.awaits_cluster) {
+    if (replication->options.awaits_cluster) {
         replication_reject(conn, id, -EBUSY, "replicaof: a node with the setting `members` cannot be standalone");
         return;
     }

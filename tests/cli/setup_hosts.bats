@@ -135,6 +135,20 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     is 600 stat -c %a a/kvfs/password
 }
 
+@test "an edited line in fstab still protects the password" {
+    kv setup init a
+    start_server_host a
+    installs 0 '^mounted' a client setup client --root-only /run/kv
+    local line source
+    line=$(grep kvfs a/fstab)
+    for source in kvs://a/part kvs://removed,a; do
+        echo "$source ${line#* }" >a/fstab
+        installs 4 'earlier choice' a client setup client '/run/a b'
+    done
+    installs 0 'kept the mount' a client setup client --root-only /run/kv
+    is 600 stat -c %a a/kvfs/password
+}
+
 @test "a conflict or a wrong input changes no file" {
     kv setup init a,unknown
     start_host a

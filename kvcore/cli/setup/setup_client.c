@@ -43,11 +43,21 @@ static const char *find_option(struct setup *setup, const struct mntent *entry, 
     return option ? setup_format(setup, ",%.*s", (int)strcspn(option, ","), option) : "";
 }
 
-/* Servers may have been added since the entry was written. */
-static bool is_same_store(const struct client_mount *mount, const struct mntent *entry)
+/* Servers may have been added or removed since the entry was written, so one common server is sufficient. */
+static bool is_same_store(struct setup *setup, const struct mntent *entry)
 {
-    return (strcmp(entry->mnt_type, "kvfs") == 0 || strcmp(entry->mnt_type, "fuse.kvfs") == 0) &&
-           (setup_list_extends(mount->store, entry->mnt_fsname) || setup_list_extends(entry->mnt_fsname, mount->store));
+    const size_t scheme_len = strlen("kvs://");
+    if ((strcmp(entry->mnt_type, "kvfs") != 0 && strcmp(entry->mnt_type, "fuse.kvfs") != 0) ||
+        strncmp(entry->mnt_fsname, "kvs://", scheme_len) != 0 || strchr(entry->mnt_fsname + scheme_len, '/'))
+        return false;
+    const char *servers = setup_format(setup, ",%s,", setup->bundle.servers);
+    for (const char *at = entry->mnt_fsname + scheme_len; *at; at += *at == ',') {
+        int len = (int)strcspn(at, ",");
+        if (strstr(servers, setup_format(setup, ",%.*s,", len, at)))
+            return true;
+        at += len;
+    }
+    return false;
 }
 
 static bool is_same_dir(const char *dir, const char *listed)
@@ -79,13 +89,14 @@ static int search_table(struct setup *setup, struct client_mount *mount, const c
     int rc = 0;
     for (const struct mntent *entry; rc == 0 && (entry = getmntent(table));) {
         bool is_here = is_same_dir(mount->dir, entry->mnt_dir) || is_same_dir(setup->operand, entry->mnt_dir);
-        if (is_same_store(mount, entry)) {
-            *ret_found |= is_here;
-            mount->fstab_has_store |= is_fstab;
-            rc = is_fstab ? check_access(setup, mount, entry) : 0;
-        } else if (is_here && strcmp(entry->mnt_type, "autofs") != 0) {
+        bool is_same = is_same_store(setup, entry);
+        *ret_found |= is_here && is_same;
+        if (is_here && !is_same && strcmp(entry->mnt_type, "autofs") != 0) {
             rc = errmsg_set(&setup->errmsg, -EEXIST, "%s already has %s at %s; choose another mount point", path,
                             entry->mnt_fsname, mount->dir);
+        } else if (is_fstab && (is_same || hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE))) {
+            mount->fstab_has_store = true;
+            rc = check_access(setup, mount, entry);
         }
     }
     endmntent(table);
