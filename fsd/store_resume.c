@@ -109,7 +109,6 @@ static void report_restarts(struct backend *backend, uint32_t restarts)
     (void)detached_call_send(backend, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of(feature)}, false);
 }
 
-/* The store decides which inodes are held, because a removal may have reached only its log, or only the journal. */
 /* The pages of a directory are its listing, which an epoch does not drop. */
 static void drop_pages_after_crash(struct store_resume *resume, uint64_t id)
 {
@@ -117,6 +116,7 @@ static void drop_pages_after_crash(struct store_resume *resume, uint64_t id)
         store_events_on_change(resume->events, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_DATA});
 }
 
+/* The store decides which inodes are held, because a removal may have reached only its log, or only the journal. */
 void store_resume_inodes(struct store_resume *resume)
 {
     struct fs *fs = resume->events->fs;

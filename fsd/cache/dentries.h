@@ -82,7 +82,8 @@ static inline bool dentries_is_complete(const struct dentries *dentries, int64_t
 {
     return !dentries->incomplete && now_ms >= dentries->aged_until_ms;
 }
-/* Removes the dentries of an inode that the kernel has forgotten, and those inside it if it is a directory. */
+/* Removes the dentries of an inode that the kernel has forgotten, and those inside it if it is a directory. A
+ * replaced name becomes negative instead. */
 void dentries_forget(struct dentries *dentries, uint64_t id);
 
 /* Visit the dentries that refer to the inode, or the dentries in the directory. Both return the number visited. */

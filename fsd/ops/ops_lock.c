@@ -82,6 +82,13 @@ static bool has_inherited_grant(const struct fs_call *call)
            held_locks_covers(&call->fs->lock_release->held, &call->second);
 }
 
+/* Returns the lock request to send. An ordinary signal must not skip the refresh that follows an inherited grant. */
+static const struct kv_request *prepare_attempt(struct fs_call *call)
+{
+    call->waits = call->second.options & KV_OPT_WAIT && !has_inherited_grant(call);
+    return &call->second;
+}
+
 /* `attr` is NULL unless the file has been fetched since the grant. */
 static const struct kv_request *complete_lock(struct fs_call *call, int rc, const struct kv_attr *attr)
 {
@@ -95,7 +102,7 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
         kernel_reply_error(call->req, EIO);
     } else if (rc == -EAGAIN && (lock_calls_is_conflict_outdated(&call->lock) ||
                                  lock_release_should_retry(release, call->req, request, &call->lock))) {
-        return request;
+        return prepare_attempt(call);
     } else if (rc == -EINTR && has_inherited_grant(call)) {
         accept_grant(call, NULL);
     } else if (rc) {
@@ -104,6 +111,7 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
         accept_grant(call, attr);
     } else {
         call->lock.has_unrecorded_grant = true;
+        request = prepare_attempt(call);
         if (!call->waits || !call->req->is_interrupted)
             return request;
         fail_lock(call, -EINTR);
@@ -123,7 +131,7 @@ static const struct kv_request *finish_refresh(struct fs_call *call, const struc
         (fs->lease.is_held && !cache_lease_has_session(&fs->lease, clock_now_ms()))) {
         call->lock.has_unrecorded_grant = true;
         int rc = call->waits && call->req->is_interrupted ? -EINTR : reply->error;
-        return rc ? complete_lock(call, rc, NULL) : &call->second;
+        return rc ? complete_lock(call, rc, NULL) : prepare_attempt(call);
     }
     const struct kv_attr attr = fs_record_attr(call, &reply->attr);
     return complete_lock(call, 0, &attr);
@@ -177,8 +185,7 @@ static void lock(struct kernel_request *req, const struct kv_request *request, b
     call->second = *request;
     call->second.options |= waits ? KV_OPT_WAIT : 0;
     lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
-    call->waits = waits && !has_inherited_grant(call); /* an ordinary signal must not skip the refresh of the file */
-    fs_submit(call, &call->second);
+    fs_submit(call, prepare_attempt(call));
 }
 
 /* Records the unlock in the mount's tables, and returns its request. */

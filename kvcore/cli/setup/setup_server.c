@@ -106,7 +106,9 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new)
     if (!file)
         return -EINVAL;
     *ret_is_new = !file->text || is_default_config(setup, file->text);
-    if (*ret_is_new && (*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
+    /* A member that has only lost its configuration has the keys of this store. */
+    bool is_installed = !file->text && access(IDENTITY_FILE, F_OK) == 0 && access(DATA_DIR "/shard.conf", F_OK) == 0;
+    if (*ret_is_new && !is_installed && (*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
         return -EINVAL;
     if (*ret_is_new && file->text) {
         /* The user may have added comments, so a copy is written first. */

@@ -257,6 +257,7 @@ expect_exit_status() {
         M=$T/mnt${mounted//[\/:]/}
         mount_kvfs "$address${mounted%:*}" "$M"
         start_blocked env -C "$M" "${as_nobody[@]}" stat file
+        stat "$M" # gives the kernel the placeholder's mode
         start_server --listen "${address#kv://}" --dir "$T/data"
         expect_exit_status "${mounted#*:}"
     done
