@@ -20,9 +20,10 @@
 #include "kvcore/containers/dentry.h"
 #include "kvcore/containers/size_class.h"
 
-/* A bucket splits, if possible, when it would exceed this many entries. The 8-byte header, 53 tags and 53 addresses fit
- * in 384 bytes, and the header and tags in one cache line. */
-#define DIR_BUCKET_MAX 53
+/* A bucket splits, if possible, when it would exceed this many entries. The 8-byte header, 35 tags and 35 addresses fit
+ * in 256 bytes, and the header and tags in one cache line. Buckets tend to split at about the same time, so larger ones
+ * would leave more size classes with half-empty slabs. */
+#define DIR_BUCKET_MAX 35
 
 struct dir_address {
     uint32_t low;

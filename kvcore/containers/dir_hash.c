@@ -9,7 +9,7 @@
  * Growth: several adjacent cells point to a bucket that is shallower than the table. A full bucket grows to the next
  * size class until it has DIR_BUCKET_MAX entries, and then splits on the next hash bit. The split rehashes the names,
  * because storing the hashes would cost 8 bytes per entry. If the bucket is already as deep as the table, the table
- * doubles first. That single pass over the cells (4 MB for ten million names) is the longest pause.
+ * doubles first. That single pass over the cells (8 MB for ten million names) is the longest pause.
  *
  * Hash flooding: splitting does not separate names that were crafted to collide. To keep such names from doubling the
  * table indefinitely, the table has at most one cell per ENTRIES_PER_CELL_MIN names. A bucket that cannot split grows

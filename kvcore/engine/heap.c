@@ -38,7 +38,7 @@
 
 extern const char *malloc_conf;
 const char *malloc_conf = "lg_extent_max_active_fit:16,dirty_decay_ms:60000,"
-                          "slab_sizes:64-64:4|128-128:4|256-256:4|512-512:4";
+                          "slab_sizes:64-64:4|128-128:16|256-256:4|512-512:4";
 
 enum { DECAY_MS = 60000, TIGHT_DECAY_MS = 1000 };
 
