@@ -70,8 +70,8 @@ void inode_set_ctime(struct inode *inode, int64_t ctime_ns)
 
 unsigned inode_needed_fields(const struct inode_attrs *attrs, int64_t mtime_ns, struct inode_owner default_owner)
 {
-    unsigned fields = attrs->expires_ns != INT64_MAX ? INODE_EXPIRES : 0;
-    fields |= attrs->btime_ns != mtime_ns ? INODE_BTIME : 0;
+    unsigned fields = INODE_BTIME;
+    fields |= attrs->expires_ns != INT64_MAX ? INODE_EXPIRES : 0;
     fields |= attrs->ctime_ns != mtime_ns ? INODE_CTIME : 0;
     fields |= attrs->atime_ns != attrs->btime_ns ? INODE_ATIME : 0;
     fields |= attrs->owner.uid != default_owner.uid || attrs->owner.gid != default_owner.gid ? INODE_OWNER : 0;

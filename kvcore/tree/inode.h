@@ -5,11 +5,11 @@
  *   id version mtime mode flags short_len | dir name_len kind name.. | optional fields | inline value, or dir_part
  *   28 bytes                              | 10 bytes and the name    | 8 bytes each    |
  *
- * A file with a 10-byte name and a 64-byte value takes 112 bytes. An optional field is added when the attribute first
- * differs from its default:
+ * A file with a 10-byte name and a 64-byte value takes 120 bytes. The btime field is present from the start, so that
+ * an overwrite needs no larger allocation. The others are added when the attribute first differs from its default:
  *
  *   expiry time   never              ctime   the mtime
- *   btime         the mtime          atime   the btime
+ *   atime         the btime
  *   owner         dir_part.owner of the parent, or of the directory itself
  *
  * An inline value of 255 bytes or more starts with its length. It gets a block of its own if the inode would otherwise
@@ -46,7 +46,7 @@ struct xattrs;
 enum inode_flag {
     /* The optional fields, in the order in which they are stored. With INODE_EXT, only INODE_EXPIRES may be set. */
     INODE_EXPIRES = 1 << 0,
-    INODE_BTIME = 1 << 1,
+    INODE_BTIME = 1 << 1, /* set unless INODE_EXT is */
     INODE_CTIME = 1 << 2,
     INODE_ATIME = 1 << 3,
     INODE_OWNER = 1 << 4,

@@ -91,7 +91,7 @@ static unsigned initial_flags(const struct inode_spec *spec)
 {
     bool is_dir = S_ISDIR(spec->mode);
     struct inode_owner owner = is_dir || !spec->dir ? spec->attrs.owner : inode_dir_part(spec->dir)->owner;
-    unsigned flags = inode_needed_fields(&spec->attrs, spec->mtime_ns, owner) | (is_dir ? INODE_BTIME : 0);
+    unsigned flags = inode_needed_fields(&spec->attrs, spec->mtime_ns, owner);
     bool fits = is_dir ? flags == INODE_BTIME : inode_mode_has_value(spec->mode);
     return fits && spec->dir && !spec->needs_ext ? flags : with_ext(flags);
 }
@@ -371,7 +371,7 @@ uint64_t inode_memory_bytes(const struct inode *inode)
 
 uint64_t inode_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
 {
-    unsigned flags = expires ? INODE_EXPIRES : 0;
+    unsigned flags = INODE_BTIME | (expires ? INODE_EXPIRES : 0);
     if (S_ISDIR(mode))
         return size_class_ceil(dir_bytes(name_len)) + outside_cost(0);
     if (inode_mode_has_value(mode) && value_len <= INLINE_BYTES_MAX)
@@ -385,13 +385,13 @@ uint64_t inode_resize_cost(const struct inode *inode, size_t inline_len)
     if (inline_len <= before)
         return 0;
     uint64_t old_cost = shape_cost(name_len, inode->flags, before);
-    return MAX(shape_cost(name_len, inode->flags | INODE_BTIME, inline_len), old_cost + inline_len - before) - old_cost;
+    return MAX(shape_cost(name_len, inode->flags, inline_len), old_cost + inline_len - before) - old_cost;
 }
 
 uint64_t inode_expiry_cost(size_t name_len, uint64_t value_len)
 {
     size_t inline_len = value_len <= INLINE_BYTES_MAX ? value_len : 0;
-    return shape_cost(name_len, INODE_FIELDS, inline_len) - shape_cost(name_len, 0, inline_len);
+    return shape_cost(name_len, INODE_FIELDS, inline_len) - shape_cost(name_len, INODE_BTIME, inline_len);
 }
 
 uint64_t inode_link_cost(size_t name_len) { return size_class_ceil(link_bytes(name_len)) + INDEX_COST_BYTES; }

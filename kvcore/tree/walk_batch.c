@@ -122,24 +122,19 @@ void walk_batch_replace(struct walk_batch *batch, const struct inode *old, struc
 
 void walk_batch_prefetch_writes(const struct tree *tree)
 {
-    uint64_t ids[WALK_BATCH_MAX]; /* with sequence number 0 for a new inode */
+    const struct tree_slot *slots[WALK_BATCH_MAX];
     struct radix_lookup lookups[WALK_BATCH_MAX];
     size_t count = 0;
     for (size_t i = 0; i < tree->batch.count; i++) {
         const struct walk_batch_entry *entry = &tree->batch.entries[i];
-        if (entry->inode && !(entry->inode->flags & (INODE_BTIME | INODE_EXT)))
-            ids[count] = entry->inode->id;
-        else if (!entry->inode && entry->dir == tree->root && entry->key.len <= NAME_BYTES_MAX)
-            ids[count] = id_make(key_slot(entry->key), 0);
-        else
+        if (entry->inode || entry->dir != tree->root || entry->key.len > NAME_BYTES_MAX)
             continue;
-        prefetch_line(&tree->slots[id_slot(ids[count++])].inodes);
+        slots[count] = &tree->slots[key_slot(entry->key)];
+        prefetch_line(&slots[count++]->inodes);
     }
-    for (size_t i = 0; i < count; i++) {
-        const struct tree_slot *slot = &tree->slots[id_slot(ids[i])];
-        uint64_t sequence = id_sequence(ids[i]) ? id_sequence(ids[i]) : slot->next_sequence - 1;
-        lookups[i] = (struct radix_lookup){.radix = &slot->inodes, .key = sequence - tree->base_sequence};
-    }
+    for (size_t i = 0; i < count; i++)
+        lookups[i] =
+            (struct radix_lookup){.radix = &slots[i]->inodes, .key = slots[i]->next_sequence - 1 - tree->base_sequence};
     if (count)
         radix_find_many(lookups, count);
 }

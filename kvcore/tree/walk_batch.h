@@ -32,8 +32,8 @@ struct walk_batch {
  * next call or walk_batch_clear. */
 void walk_batch_run(struct tree *tree, const struct bytes *keys, size_t count);
 
-/* Prefetches the parts of the id map that writes to the batch's keys would change: for a missing top-level name, and
- * for a file that may move because it is overwritten for the first time. */
+/* Prefetches the parts of the id map that writes to the batch's keys would change. An overwrite rarely changes the
+ * map, so only missing top-level names are considered. */
 void walk_batch_prefetch_writes(const struct tree *tree);
 
 /* Prefetches up to WALK_BATCH_MAX inodes, which need not exist, and the names of their directories. A replica calls

@@ -59,7 +59,7 @@ PYTHON
     start_cache "$limit"
     with_pipeline <<'PYTHON'
 for i in range(20000):
-    pipe.set(f"{i:09}", "v")
+    pipe.set(f"{i:09}", "v" * 9)  # fills a size class
 for i in range(20000):
     pipe.expire(f"{i:09}", 3600)
 pipe.execute()

@@ -363,6 +363,33 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     is web kv ls conf
 }
 
+@test "a full store of b4058765 replicates and loads, although its keys now exceed maxmemory" {
+    [ -z "$SAN" ] || skip "a sanitizer has an allocator of its own"
+    use_release b4058765
+    local batch=100 node keys
+    tolerate_stalls
+    start_node a --maxmemory 1M
+    # With a name of 5 bytes and a value of 85, the inode of b4058765 fills a size class.
+    while printf "%s $(printf '%085d' 0)\n" "dir/$batch"{00..99} | xargs on a mset; do
+        batch=$((batch + 1))
+    done
+    keys=$(on a ls dir)
+    KV_BIN=$NEW_BIN
+    start_node b --maxmemory 1M --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    on a failover "$(address_of b)"
+    wait_until is_primary b
+    stop_node a
+    start_node a --maxmemory 1M
+    wait_until in_sync b a
+    on b set dir/10000 "$(printf '%085d' 1)"
+    on b --json info memory | jq -en 'input | .memory.used_bytes > .memory.max_bytes'
+    for node in a b; do
+        wait_until node_has $node dir/10000 "$(printf '%085d' 1)"
+        is "$keys" on $node --replica ls dir
+    done
+}
+
 @test "a node of 5609303 is dumped with a warning" {
     use_release 5609303
     start_node old

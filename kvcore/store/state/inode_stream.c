@@ -91,7 +91,8 @@ int inode_stream_put_inode(struct buf *out, const struct inode *inode, const str
     more.expires_ns = inode_expires_ns(inode);
     if (rc == 0 && name && more.expires_ns != INT64_MAX)
         rc = inode_stream_put(out, &more);
-    if (rc == 0 && inode->flags & (INODE_EXT | INODE_BTIME | INODE_CTIME | INODE_ATIME))
+    bool has_other_times = inode->mtime_ns != create.time_ns || inode->flags & (INODE_EXT | INODE_CTIME | INODE_ATIME);
+    if (rc == 0 && (has_other_times || inode_is_dir(inode)))
         rc = inode_stream_put_stamp(out, inode);
     return rc < 0 ? rc : is_long;
 }

@@ -19,8 +19,7 @@ static bool preserves_times(const struct tree *tree, const struct effect *effect
     return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && tree_spread_of(tree, inode));
 }
 
-/* Updates the mtime, ctime and version after a change to the contents or entries. The inode must have a field for the
- * btime, or the mtime must stay the same. */
+/* Updates the mtime, ctime and version after a change to the contents or entries. */
 static void touch(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(tree, effect, inode))
@@ -46,7 +45,8 @@ static void set_attr_version(struct inode *inode, const struct effect *effect)
     inode->version = effect->version;
 }
 
-/* Updates the ctime and version after a change to the attributes. The inode must have a field for the ctime. */
+/* Updates the ctime and version after a change to the attributes. The inode must have a field for the ctime, unless
+ * the new ctime equals the mtime. */
 static void touch_attr(const struct tree *tree, struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(tree, effect, inode))
@@ -312,7 +312,7 @@ static void notify_rename(const struct tree *tree, const struct rename_args *arg
 
 static int exchange(struct tree *tree, struct effect *effect, const struct rename_args *args)
 {
-    int rc = names_exchange(tree, args->source, args->target);
+    int rc = names_exchange(tree, args->source, args->target, effect->time_ns);
     if (rc < 0)
         return rc;
     struct inode *other = tree_lookup(args->from_dir, effect->name);
@@ -326,7 +326,7 @@ static int move_name(struct tree *tree, struct effect *effect, const struct rena
 {
     uint64_t target_id = args->target ? dentry_inode(args->target)->id : 0;
     int rc = names_move(tree, args->source, args->to_dir, effect->to_name, args->target, effect->flags & EFFECT_HOLD,
-                        &effect->ret_inode);
+                        effect->time_ns, &effect->ret_inode);
     if (rc < 0)
         return rc;
     effect->ret_other = target_id;
@@ -388,11 +388,7 @@ static int apply_value(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     cow_hook_notify(tree, inode);
-    if (!(inode->flags & (INODE_BTIME | INODE_EXT)) && effect->time_ns != inode->mtime_ns &&
-        !preserves_times(tree, effect, inode))
-        rc = value_add_fields(tree, &inode, INODE_BTIME);
-    if (rc == 0)
-        rc = change_value(tree, &inode, effect);
+    rc = change_value(tree, &inode, effect);
     if (rc < 0)
         return rc;
     touch(tree, inode, effect);

@@ -15,7 +15,7 @@ struct staged_dentry {
     struct dentry *dentry;
 };
 
-static int stage_dentry(struct tree *tree, struct inode *inode, struct inode *dir, struct bytes name,
+static int stage_dentry(struct tree *tree, struct inode *inode, struct inode *dir, struct bytes name, int64_t ctime_ns,
                         struct staged_dentry *ret)
 {
     if (inode_is_dir(inode) && value_add_fields(tree, &inode, INODE_EXT) < 0)
@@ -27,7 +27,8 @@ static int stage_dentry(struct tree *tree, struct inode *inode, struct inode *di
         *ret = (struct staged_dentry){NULL, &link->dentry};
         return 0;
     }
-    struct inode *copy = inode_copy(inode, &tree->mem, dir, name, INODE_CTIME);
+    /* A replacing set creates and renames its inode at the same time, and must not make the key larger. */
+    struct inode *copy = inode_copy(inode, &tree->mem, dir, name, ctime_ns == inode->mtime_ns ? 0 : INODE_CTIME);
     if (!copy)
         return -ENOMEM;
     *ret = (struct staged_dentry){copy, &copy->dentry};
@@ -221,13 +222,13 @@ int names_remove(struct tree *tree, struct dentry *dentry, bool hold)
 }
 
 int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, struct bytes to_name,
-               struct dentry *target, bool hold, struct inode **ret_inode)
+               struct dentry *target, bool hold, int64_t ctime_ns, struct inode **ret_inode)
 {
     struct staged_dentry staged;
     struct inode *from_dir = source->dir;
     int rc = target && hold ? prepare_hold(tree, &target) : 0;
     if (rc == 0)
-        rc = stage_dentry(tree, dentry_inode(source), to_dir, to_name, &staged);
+        rc = stage_dentry(tree, dentry_inode(source), to_dir, to_name, ctime_ns, &staged);
     if (rc < 0)
         return rc;
     if (target) {
@@ -248,14 +249,14 @@ int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, s
     return 0;
 }
 
-int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b)
+int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b, int64_t ctime_ns)
 {
     struct staged_dentry for_a, for_b; /* a's inode under b's name, and b's inode under a's name */
     struct inode *dir_a = a->dir, *dir_b = b->dir;
-    int rc = stage_dentry(tree, dentry_inode(a), dir_b, dentry_name(b), &for_a);
+    int rc = stage_dentry(tree, dentry_inode(a), dir_b, dentry_name(b), ctime_ns, &for_a);
     if (rc < 0)
         return rc;
-    rc = stage_dentry(tree, dentry_inode(b), dir_a, dentry_name(a), &for_b);
+    rc = stage_dentry(tree, dentry_inode(b), dir_a, dentry_name(a), ctime_ns, &for_b);
     if (rc < 0) {
         discard_staged(tree, &for_a);
         return rc;

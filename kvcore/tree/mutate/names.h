@@ -20,12 +20,12 @@ int names_link(struct tree *tree, struct inode **inode, struct inode *dir, struc
 int names_remove(struct tree *tree, struct dentry *dentry, bool hold);
 
 /* Renames `source` to `to_name` in `to_dir`. `target` is the dentry that currently has that name, or NULL; it is
- * removed as by names_remove. This function and the next give the renamed inodes a field for the ctime. */
+ * removed as by names_remove. This function and the next give the renamed inodes a ctime field if they need one. */
 int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, struct bytes to_name,
-               struct dentry *target, bool hold, struct inode **ret_inode);
+               struct dentry *target, bool hold, int64_t ctime_ns, struct inode **ret_inode);
 
 /* Exchanges the inodes of two dentries. */
-int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b);
+int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b, int64_t ctime_ns);
 
 /* Drops one hold. Frees the inode if it is unlinked and no holds remain. */
 void names_release(struct tree *tree, struct inode *inode);

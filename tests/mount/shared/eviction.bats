@@ -29,6 +29,25 @@ two_mounts() {
     done
 }
 
+used_bytes() { kv --json info memory | jq -en 'input | .memory.used_bytes'; }
+
+@test "overwriting keys through a mount does not enlarge them" {
+    [ -z "$SAN" ] || skip "a sanitizer has an allocator of its own"
+    two_mounts
+    mount_kvfs "$KV_STORE" "$T/writeback" -o writeback
+    local size before pairs=()
+    for size in {49..64}; do pairs+=("$size" "$(printf '%0*d' "$size" 0)"); done
+    kv mset "${pairs[@]}"
+    before=$(used_bytes)
+    for size in {49..64}; do
+        printf '%0*d' "$size" 1 1<>"$A/$size"
+        printf '%0*d' "$size" 2 >"$A/$size"
+        printf '%0*d' "$size" 3 >"$T/writeback/$size"
+    done
+    sync "$T/writeback"/*
+    [ "$(used_bytes)" -eq "$before" ]
+}
+
 # read_hot_while_writing READER WRITER...: reads ten files between batches of writes that replace the cache twice.
 read_hot_while_writing() {
     local round i
