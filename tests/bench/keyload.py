@@ -96,9 +96,9 @@ def add_row(report: Report, what: str, ours: list[Result], theirs: list[Result],
 
 
 def compare(runner: Runner, options: Namespace, report: Report, what: str, servers: tuple[Server, Server],
-            cases: Sequence[Case], keys: int = KEYS, value_bytes: int = VALUE_BYTES, is_filled: bool = False) -> None:
+            cases: Sequence[Case], keys: int = KEYS, value_bytes: int = VALUE_BYTES) -> None:
     """Fills a kvcored and its peer, and adds a row for each case. `what` is appended to the title of each row."""
-    for server in () if is_filled else servers:
+    for server in servers:
         fill(runner, server, keys, value_bytes)
     for case in cases:
         title = f"{case.test} {value_bytes} B, pipeline {case.pipeline}{what}"

@@ -1,21 +1,20 @@
 """Store benchmarks: kvcored against Valkey or Redis without persistence, in throughput, memory per key and listing
 latency."""
-import json
-import os
 import socket
 import statistics
 import struct
 import threading
 import time
+from argparse import Namespace
 
-import harness
 import keyload
-from harness import progress, resident_bytes
+from harness import Runner, progress, resident_bytes
 from keyload import Case
+from report import Report
 
 KEYS, PER_DIRECTORY = 1000000, 1000
 LS_TIMES, LS_WHOLE_S, LS_BAR_MS = 200, 0.5, 2
-RESIDENT_BAR_BYTES = 135
+RESIDENT_BAR_BYTES, SETS_PER_KEY = 150, 3
 SINGLE_BAR, PIPELINED_BAR = 1.1, 1.2
 
 
@@ -88,10 +87,6 @@ def peer_memory(runner, port):
     return int(next(line for line in lines if line.startswith("used_memory:")).split(":")[1])
 
 
-def kvcored_memory(runner, address):
-    return json.loads(runner.run(os.path.join(harness.BIN, "kv"), "-s", address, "--json", "info"))["memory"]["used_bytes"]
-
-
 def ls_request(number):
     return b"\x94\x00\x01\xa2ls\x91\xa6dir%03d" % number
 
@@ -121,25 +116,36 @@ def ls_ms(host, port, directories):
     return statistics.median(times)
 
 
+def scaled_keys(options: Namespace) -> int:
+    return max(1, int(KEYS * min(1, options.scale)) // PER_DIRECTORY) * PER_DIRECTORY
+
+
 def many_keys(runner, options, report):
-    keys = max(1, int(KEYS * min(1, options.scale)) // PER_DIRECTORY) * PER_DIRECTORY
-    ours, theirs = servers = start_both(runner)
-
-    def memory():
-        return [*(resident_bytes(server.processes[0].pid) for server in servers),
-                kvcored_memory(runner, f"kv://127.0.0.1:{ours.port}"), peer_memory(runner, theirs.port)]
-
+    keys, servers, first = scaled_keys(options), start_both(runner), len(report.rows)
     progress(f"{keys} keys")
+    keyload.compare(runner, options, report, f", {keys:,} keys", servers, cases(16, PIPELINED_BAR), keys)
+    report.at_most(f"ls of one directory of {PER_DIRECTORY:,} keys, ms",
+                   ls_ms("127.0.0.1", servers[0].port, keys // PER_DIRECTORY), LS_BAR_MS, digits=3)
+    report.table("Many keys of 17 bytes, with values of 64 bytes: requests per second", first)
+    runner.kill([server.processes[0] for server in servers])
+
+
+def bytes_per_key(runner: Runner, server: keyload.Server, keys: int) -> list[float]:
+    """Sets random keys on an empty server. Returns the resident and the reported bytes for each key that then exists."""
+    def memory() -> tuple[int, int]:
+        runner.wait_until_idle()
+        return resident_bytes(server.processes[0].pid), peer_memory(runner, server.port)
+
     empty = memory()
-    for server in servers:
-        keyload.fill(runner, server, keys)
-    our_resident, their_resident, our_used, their_used = ((full - base) / keys for full, base in zip(memory(), empty))
-    first = len(report.rows)
-    keyload.compare(runner, options, report, f", {keys:,} keys", servers, cases(16, PIPELINED_BAR), keys,
-                    is_filled=True)
+    keyload.run(runner, server, "set", "-P64", f"-n{SETS_PER_KEY * keys}", f"-r{keys}")
+    count = int(runner.run("redis-cli", "-p", str(server.port), "dbsize"))
+    return [(full - base) / count for full, base in zip(memory(), empty)]
+
+
+def key_memory(runner: Runner, options: Namespace, report: Report) -> None:
+    keys, servers, first = scaled_keys(options), start_both(runner), len(report.rows)
+    (our_resident, our_used), (their_resident, their_used) = (bytes_per_key(runner, server, keys) for server in servers)
     report.beside("resident bytes per key", our_resident, their_resident, RESIDENT_BAR_BYTES, digits=1)
     report.beside("bytes per key that the server reports", our_used, their_used, None, digits=1)
-    report.at_most(f"ls of one directory of {PER_DIRECTORY:,} keys, ms",
-                   ls_ms("127.0.0.1", ours.port, keys // PER_DIRECTORY), LS_BAR_MS, digits=3)
-    report.table("Many keys of 17 bytes, with values of 64 bytes: requests per second; memory", first)
+    report.table(f"Memory after {SETS_PER_KEY * keys:,} sets on {keys:,} keys of 17 bytes, with values of 64 bytes", first)
     runner.kill([server.processes[0] for server in servers])
