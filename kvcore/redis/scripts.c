@@ -13,7 +13,8 @@ static bool add_script(const struct redis_command *command, struct bytes source)
 {
     if (source.len > RESP_SCRIPT_BYTES_MAX)
         return true; /* the store rejects it */
-    command->writer->failed |= script_cache_add(cache_of(command), source) < 0;
+    enum script_origin origin = command->spec->id == RESP_CMD_SCRIPT_LOAD ? SCRIPT_FROM_LOAD : SCRIPT_FROM_EVAL;
+    command->writer->failed |= script_cache_add(cache_of(command), source, origin) < 0;
     return !command->writer->failed;
 }
 

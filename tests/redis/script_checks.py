@@ -3,6 +3,7 @@
     script_checks.py HOST:PORT CHECK [ARGUMENT...]
 """
 import contextlib
+import hashlib
 import sys
 
 import redis
@@ -62,11 +63,25 @@ def check_limits(client):
     assert [client.eval(script, 1, key) for key in ('a', 'b')] == [b'a', b'b']
     keys = [f'bulk{number}' for number in range(10000)]
     assert client.eval("for i = 1, 2000 do redis.call('set', KEYS[i], i) end return #KEYS", len(keys), *keys) == 10000
-    first, kept = client.script_load('return 0'), client.script_load('return -1')
+
+
+def check_script_cache(client):
+    def evaluate(script):
+        client.eval(script, 0)
+        return hashlib.sha1(script.encode()).hexdigest()
+
+    loaded = client.script_load('return -3')
+    unused, used, loaded_later, _ = (evaluate(f'return {-number}') for number in range(4))
+    client.script_load('return -2')
     pipeline = client.pipeline(transaction=False)
     for number in range(1, 5000):
-        pipeline.eval(f'return {number}', 0).evalsha(kept, 0)
-    assert pipeline.execute()[-2:] == [4999, -1] and client.script_exists(first, kept) == [False, True]
+        pipeline.eval(f'return {number}', 0).evalsha(used, 0)
+    assert pipeline.execute()[-2:] == [4999, -1]
+    assert client.script_exists(unused, used, loaded, loaded_later) == [False, True, True, True]
+    large = [client.script_load(f'--{number}'.ljust(2**20)) for number in range(65)]
+    assert client.script_exists(large[0], large[1], used) == [False, True, True]
+    client.script_flush()
+    assert client.script_exists(large[1], used) == [False, False]
 
 
 def check_cache_evicts(client):

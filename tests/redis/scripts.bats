@@ -51,6 +51,12 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check a lua_5_4
 }
 
+@test "EVAL evicts no loaded script, and the cache of scripts is bounded" {
+    is_long
+    start_node a
+    check a script_cache
+}
+
 @test "scripts evict in a cache, and fail in a full store" {
     is_long
     start_node a --maxmemory 16mb --maxmemory-policy allkeys-lru
