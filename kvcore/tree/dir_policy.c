@@ -76,7 +76,9 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
 
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir)
 {
-    if (dir_count(inode_dir(dir)) || !(dir_policy_flags(dir) & DIR_TRANSIENT))
+    size_t count = dir_count(inode_dir(dir));
+    if (count > 1 || !(dir_policy_flags(dir) & DIR_TRANSIENT) ||
+        (count == 1 && !dir_find(inode_dir(dir), bytes_of(RESP_VALUE_NAME))))
         return;
     dir_policy_flush_transient(tree);
     tree->pending_transient = dir->id;

@@ -43,7 +43,8 @@ bool dir_policy_has_other_xattrs(const struct inode *inode);
 /* Updates tree->has_settings, tree->emptied and tree->empty_transient. Must be called after an xattr is set on an
  * inode, and when a directory with DIR_EMPTIED becomes empty again. If out of memory, omits the directory. */
 void dir_policy_index(struct tree *tree, const struct inode *inode);
-/* Updates only tree->empty_transient. Must be called when a directory has lost an entry. */
+/* Updates only tree->empty_transient. A directory counts as empty there if its only entry is "@value". Must be called
+ * when a directory has lost an entry, or has got that one. */
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir);
 /* Must be called when a directory gets an entry or is freed. */
 void dir_policy_unindex_transient(struct tree *tree, const struct inode *dir);

@@ -88,6 +88,50 @@ END
     is '' ls "$T/mnt"
 }
 
+@test "a key is a file again once the keys below it are gone, unless its directory must stay" {
+    is_long
+    start
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    printf one >"$T/mnt/a"
+    exec 7>>"$T/mnt/a"
+    prints '1 OK' replies 'expire a 1000' 'mset a/b/c v used 2 used/k v own 3 own/k v timed 4 timed/k v'
+    is OK rcli -n 1 set k v
+    kv set @db1/@value 5
+    kv expire timed 1000s
+    chmod 700 "$T/mnt/own"
+    exec 8<"$T/mnt/used"
+    is one cat "$T/mnt/a/@value"
+    is 1 rcli -n 1 del k
+    prints '4 OK OK' replies 'del used/k own/k timed/k a/b/c' 'set b 6' 'set b/k v px 1'
+    prints 'OK 1 OK' replies 'set late/k v' 'del late/k' 'set late 7'
+    local key
+    for key in a b late; do wait_until test -f "$T/mnt/$key"; done
+    printf two >&7
+    exec 7>&-
+    is onetwo67 cat "$T/mnt"/{a,b,late}
+    [ "$(rcli ttl a)" -gt 0 ]
+    is 2345 cat "$T/mnt"/{used,own,timed,@db1}/@value
+    exec 8<&-
+    wait_until test -f "$T/mnt/used"
+    prints 'a b late own timed used' keys '*'
+}
+
+@test "a key becomes a file after a restart, but not above another user's prefix" {
+    is_long
+    echo secret >"$T/password"
+    echo word | kv passwd alice write=shared/lock >"$T/users"
+    chmod 600 "$T/password" "$T/users"
+    export KV_PASSWORD=secret
+    start --dir "$T/data" --password-file "$T/password" --users "$T/users"
+    prints 'OK OK 2' replies 'auth secret' 'mset shared 1 shared/lock v a 2 a/b/c v' 'del shared/lock a/b/c'
+    wait_until kv get a
+    is 1 kv get shared/@value
+    kv snapshot
+    kill_server
+    start_server --dir "$T/data" --password-file "$T/password"
+    wait_until kv get shared
+}
+
 @test "a directory that a user has renamed is no longer transient" {
     start
     is OK rcli set old/below/k v

@@ -68,6 +68,22 @@ has_only_own_keys() {
     is "$1" echo $(($(at n1a dbsize) + $(at n2a dbsize)))
 }
 
+@test "keys become files again in a spread directory, and after their slots have migrated" {
+    is_long
+    CLUSTER_OPTIONS=--empty start_cluster 2 0
+    use_redis_at "$(address_of n1a)"
+    is OK rcli mset top 1 top/lock v d/k 2 d/k/lock v
+    kv cluster spread -q d
+    move_key top 2
+    kv del top/lock d/k/lock
+    wait_until kv get top
+    wait_until kv get d/k
+    move_key top 1
+    prints 1 at n1a get top
+    has_only_own_keys 2
+    wait_until cluster_check_passes
+}
+
 @test "the key of a spread directory stays reachable, and each shard lists and flushes its own keys" {
     is_long
     CLUSTER_OPTIONS=--empty start_cluster 2 0 --redis-allow-flush=yes

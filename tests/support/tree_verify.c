@@ -39,7 +39,9 @@ static uint32_t verify_dir(const struct tree *tree, const struct inode *dir)
         verify_name_order(inode_dir(dir));
     CHECK(seen == dir_count(inode_dir(dir)));
     CHECK(sum.files == file_counts_of(dir).files && sum.expiring == file_counts_of(dir).expiring);
-    CHECK(seen == 0 || (!radix_find(&tree->empty_transient, dir->id) && tree->pending_transient != dir->id));
+    bool has_only_value = seen == 1 && tree_lookup(dir, bytes_of(RESP_VALUE_NAME));
+    CHECK(seen == 0 || has_only_value ||
+          (!radix_find(&tree->empty_transient, dir->id) && tree->pending_transient != dir->id));
     struct dir_scan_entry found[PAGE];
     for (uint64_t after = 0; (count = dir_scan(inode_dir(dir), after, found, PAGE)); seen -= count)
         after = found[count - 1].cookie;

@@ -191,7 +191,8 @@ static void check_directory(struct redis_import *import, const char *directory, 
         else if (S_ISREG(entry->attr.mode))
             check_file(import, buf_bytes(&path), entry);
     }
-    if (rc < 0 && rc != -ENOENT)
+    bool was_collapsed = rc == -ENOTDIR && !is_target; /* its file "@value" has just replaced it */
+    if (rc < 0 && rc != -ENOENT && !was_collapsed)
         redis_import_fail(import, redis_sink_is_outage(rc) ? EXIT_UNREACHABLE : EXIT_FAILED,
                           "cannot list %s: %s; the comparison is incomplete%s", redis_quote(bytes_of(directory)).text,
                           error_text(rc), rc == -EACCES && is_database ? "; --db selects another database" : "");

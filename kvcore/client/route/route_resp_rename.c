@@ -168,6 +168,11 @@ static void on_stat(struct route *route, struct route *sub)
         const struct route *below = TAILQ_NEXT(sub, sibling);
         bool is_dir = !sub->result.reply.error && S_ISDIR(sub->result.reply.attr.mode);
         const struct kv_reply *reply = is_dir ? &below->result.reply : &sub->result.reply;
+        /* The value has replaced its directory between the two stats. */
+        if (is_dir && reply->error == -ENOTDIR && ++rename_of(route)->attempts < ATTEMPTS_MAX) {
+            send_stats(route);
+            return;
+        }
         if (reply->error && (i == 0 || !is_missing(reply->error))) {
             conclude(route, reply->error, reply->cause, reply->text);
             return;

@@ -44,3 +44,17 @@ struct bytes temporary_name_choose(const struct exec *exec, const struct inode *
             return chosen;
     }
 }
+
+int temporary_name_move(struct exec *exec, uint64_t dir, struct bytes name, uint64_t to_dir, struct bytes to_name)
+{
+    struct effect effect = exec_effect(exec, EFFECT_RENAME);
+    effect.flags = EFFECT_NOREPLACE | EFFECT_QUIET;
+    effect.dir = dir;
+    effect.name = name;
+    effect.to_dir = to_dir;
+    effect.to_name = to_name;
+    exec->keeps_access = true;
+    int rc = exec_apply(exec, &effect);
+    exec->keeps_access = false;
+    return rc;
+}

@@ -15,4 +15,8 @@ bool exec_crosses_migration(const struct exec *exec, const struct inode *dir, st
 struct bytes temporary_name_choose(const struct exec *exec, const struct inode *dir, struct bytes name,
                                    char space[TEMPORARY_NAME_BYTES]);
 
+/* Renames a file to or from a temporary name. The file keeps its times and version. No user's access is revoked, so the
+ * final name must give at least the permissions of the original one. */
+int temporary_name_move(struct exec *exec, uint64_t dir, struct bytes name, uint64_t to_dir, struct bytes to_name);
+
 #endif

@@ -5,6 +5,8 @@
 #include "kvcore/store/exec/transient_dirs.h"
 
 #include "kvcore/containers/dir.h"
+#include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/tree/dir_policy.h"
 
 enum {
@@ -51,17 +53,73 @@ void transient_dirs_prune(struct exec *exec, struct inode *dir)
         remove_chain(exec, dir, CHAIN_MAX);
 }
 
-/* Returns the number of directories that were removed. */
+/* Returns whether a user has a permission below the path, but could not turn a file there into a directory again. */
+static bool is_needed_by_user(const struct users *users, struct bytes path)
+{
+    struct bytes name;
+    bool is_wildcard;
+    for (size_t i = 0; i < users_count(users); i++) {
+        const struct permissions *permissions = &users_at(users, i)->permissions;
+        for (size_t j = 0; j < permissions->count; j++)
+            if (grant_is_below(&permissions->grants[j], path, &name, &is_wildcard) &&
+                permissions_for_key(permissions, path) < PERM_WRITE)
+                return true;
+    }
+    return false;
+}
+
+/* Returns whether the directory's entry "@value" would be the same Redis key in the directory's place. */
+static bool can_collapse(const struct exec *exec, const struct inode *dir, const struct inode *value)
+{
+    char text[KEY_BYTES_MAX], space[KEY_BYTES_MAX];
+    struct bytes key;
+    unsigned database;
+    int len = tree_key_of(dir, text);
+    if (len < 0 || !inode_is_file(value) || dir->flags & INODE_EXPIRES ||
+        bytes_equal(dentry_name(inode_dir_dentry(dir)), bytes_of(RESP_VALUE_NAME)))
+        return false;
+    struct bytes path = bytes_make(text, (size_t)len);
+    return resp_path_to_key(path, space, &database, &key) && !is_needed_by_user(exec->store->users, path);
+}
+
+/* Replaces the directory with its only entry, and returns the number of effects:
+ *
+ *   rename a/@value -> @moving-N      rmdir a      rename @moving-N -> a */
+static size_t collapse(struct exec *exec, const struct inode *dir)
+{
+    char space[TEMPORARY_NAME_BYTES], copy[NAME_BYTES_MAX];
+    const struct dentry *dentry = inode_dir_dentry(dir);
+    uint64_t id = dir->id, parent = dentry->dir->id;
+    struct bytes name = bytes_make(memcpy(copy, dentry->name, dentry->name_len), dentry->name_len);
+    struct bytes temporary = temporary_name_choose(exec, dentry->dir, name, space);
+    if (temporary_name_move(exec, id, bytes_of(RESP_VALUE_NAME), parent, temporary) < 0)
+        return 0;
+    if (exec_remove_name(exec, dentry, EFFECT_RMDIR, 0) < 0) {
+        (void)temporary_name_move(exec, parent, temporary, id, bytes_of(RESP_VALUE_NAME));
+        return 2;
+    }
+    (void)temporary_name_move(exec, parent, temporary, parent, name);
+    return 3;
+}
+
+/* Returns the number of effects. */
 static size_t visit(struct exec *exec, uint64_t id, bool is_marked, size_t max)
 {
     struct tree *tree = exec->tree;
     struct inode *dir = tree_find(tree, id);
+    const struct inode *value = tree_lookup(dir, bytes_of(RESP_VALUE_NAME));
     if (is_permanent(exec, dir))
         radix_remove(&tree->empty_transient, &tree->mem, id);
     else if (!is_marked)
         (void)radix_set(&tree->empty_transient, &tree->mem, id, exec->store);
-    else if (tree_inode_slot(tree, dir) >= 0) /* otherwise it is being reaped or imported */
+    else if (tree_inode_slot(tree, dir) < 0) /* it is being reaped or imported */
+        return 0;
+    else if (!value)
         return remove_chain(exec, dir, max);
+    else if (!can_collapse(exec, dir, value))
+        radix_remove(&tree->empty_transient, &tree->mem, id);
+    else if (!is_in_use(exec->store, dir) && store_may_remove(exec->store, value))
+        return collapse(exec, dir);
     return 0;
 }
 

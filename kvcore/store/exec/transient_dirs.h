@@ -5,6 +5,9 @@
  * expiry timer does, usually within a second. The delay lets the mounts report whether a program has the
  * directory open or as its working directory (open_inodes.h), and lets `rm -r` remove the directory itself.
  *
+ * If only the file "@value" remains (redis/key.c), the timer replaces the directory with that file. No command does so
+ * at once, because the file would then move twice for each use of a lock such as `key/lock`.
+ *
  * A directory stays while it is in use, locked or migrating. It stays permanently if it is spread, or once a client
  * has renamed it or set its mode, its owner or an xattr (exec_make_permanent).
  */

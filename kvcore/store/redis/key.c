@@ -3,8 +3,8 @@
  *
  *   rename a -> @moving-N      mkdir a      rename @moving-N -> a/@value
  *
- * The file keeps its id, version, time to live, locks and other names, and stays open wherever it is open. It does not
- * move back when it is the last entry of its directory.
+ * The file keeps its id, version, time to live, locks and other names, and stays open wherever it is open. It moves
+ * back after it has become the last entry of its directory (transient_dirs.h).
  */
 #include "kvcore/store/redis/key.h"
 
@@ -103,17 +103,6 @@ uint64_t redis_key_create_cost(const struct redis_call *call, const struct redis
     return exec_create_cost(call->exec, &key->lookup, S_IFREG, value_len) + move_bytes;
 }
 
-static int rename_file(struct exec *exec, uint64_t dir, struct bytes name, uint64_t to_dir, struct bytes to_name)
-{
-    struct effect effect = exec_effect(exec, EFFECT_RENAME);
-    effect.flags = EFFECT_NOREPLACE | EFFECT_QUIET;
-    effect.dir = dir;
-    effect.name = name;
-    effect.to_dir = to_dir;
-    effect.to_name = to_name;
-    return exec_apply(exec, &effect);
-}
-
 /* Replaces the file in the way with a directory that has it as its value file, and advances the lookup into that
  * directory. Every user keeps access, because a path never has fewer permissions than its directory. */
 static int move_blocker(struct exec *exec, struct lookup_result *lookup)
@@ -122,16 +111,14 @@ static int move_blocker(struct exec *exec, struct lookup_result *lookup)
     struct inode *parent = lookup->dir;
     struct bytes name = lookup->name, temporary = temporary_name_choose(exec, parent, name, space);
     exec_forget_lookups(exec);
-    exec->keeps_access = true;
-    int rc = rename_file(exec, parent->id, name, parent->id, temporary);
+    int rc = temporary_name_move(exec, parent->id, name, parent->id, temporary);
     if (rc == 0) {
         rc = exec_make_parent(exec, lookup);
         int moved = lookup->dir == parent
-                        ? rename_file(exec, parent->id, temporary, parent->id, name)
-                        : rename_file(exec, parent->id, temporary, lookup->dir->id, bytes_of(RESP_VALUE_NAME));
+                        ? temporary_name_move(exec, parent->id, temporary, parent->id, name)
+                        : temporary_name_move(exec, parent->id, temporary, lookup->dir->id, bytes_of(RESP_VALUE_NAME));
         rc = rc < 0 ? rc : moved;
     }
-    exec->keeps_access = false;
     return rc;
 }
 

@@ -67,9 +67,12 @@ static struct inode *commit_staged(struct tree *tree, struct dentry *old, const 
 static int insert_dentry(struct tree *tree, struct inode *dir, struct dentry *dentry)
 {
     int rc = dir_insert(inode_dir(dir), &tree->mem, dentry);
-    if (rc == 0)
-        dir_policy_unindex_transient(tree, dir);
-    return rc;
+    if (rc < 0)
+        return rc;
+    dir_policy_unindex_transient(tree, dir);
+    if (bytes_equal(dentry_name(dentry), bytes_of(RESP_VALUE_NAME)))
+        dir_policy_index_transient(tree, dir);
+    return 0;
 }
 
 static void remove_dentry(struct tree *tree, struct inode *dir, struct dentry *dentry)
