@@ -1,6 +1,7 @@
 #include "kvcore/proxy/redis_order.h"
 
 #include "kvcore/base/crc32c.h"
+#include "kvcore/client/route/resp_split.h"
 
 uint32_t redis_order_shard(const struct slot_map *map, const struct kv_request *request, bool splits_pipelines)
 {
@@ -26,10 +27,25 @@ static bool has_several_keys(const struct kv_request *request)
     return false;
 }
 
+static bool has_script(const struct kv_request *request)
+{
+    if (request->command)
+        return request->command->info->flags & RESP_SCRIPT;
+    struct resp_commands commands;
+    bool is_found = false;
+    resp_commands_init(&commands, request);
+    while (!is_found && resp_commands_next(&commands))
+        is_found = commands.spec->flags & RESP_SCRIPT;
+    resp_commands_close(&commands);
+    return is_found;
+}
+
 bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard)
 {
     const uint64_t *delays = request->op == KV_OP_RESP ? order->delays_writes : order->delays_reads;
     if (shard == REDIS_ORDER_ALONE || shard != order->shard)
+        return false;
+    if (request->op == KV_OP_RESP && (order->has_reading_script || (order->has_reads && has_script(request))))
         return false;
     bool is_multi_key = order->has_keys && has_several_keys(request);
     for (size_t i = 0; order->has_keys && i < request->inode_count; i++) {
@@ -49,6 +65,8 @@ void redis_order_add(struct redis_order *order, const struct kv_request *request
     if (shard == REDIS_ORDER_ALONE || (writes && !has_several_keys(request)))
         return;
     order->has_keys = true;
+    order->has_reads |= !writes;
+    order->has_reading_script |= !writes && has_script(request);
     for (size_t i = 0; i < request->inode_count; i++) {
         uint32_t bit = bit_of(&request->inodes[i]);
         order->delays_writes[bit / 64] |= 1ull << bit % 64;
@@ -58,6 +76,7 @@ void redis_order_add(struct redis_order *order, const struct kv_request *request
 
 void redis_order_add_sharded(struct redis_order *order, const struct kv_request *request, bool may_repeat_apart)
 {
+    order->has_reads = order->has_reading_script = false;
     if (request->op != KV_OP_RESP && !(may_repeat_apart && has_several_keys(request)))
         return;
     uint64_t *delays = request->op == KV_OP_RESP ? order->delays_multi_key : order->delays_reads;

@@ -13,7 +13,8 @@
  *   it reads a key of an earlier multi-key read that   with split pipelines, it could overtake the repeated one
  *   has a limit (reply_bound.h)
  *
- * Keys are compared by a hash, so a command sometimes waits needlessly.
+ * Keys are compared by a hash, so a command sometimes waits needlessly. In a store without a slot map, a script may use
+ * any key.
  */
 #ifndef KV_PROXY_REDIS_ORDER_H
 #define KV_PROXY_REDIS_ORDER_H
@@ -25,8 +26,9 @@ enum { REDIS_ORDER_BITS = 4096, REDIS_ORDER_ANY_SHARD = 0, REDIS_ORDER_ALONE = S
 
 /* The commands since the connection last had none in flight. A zeroed struct has none. */
 struct redis_order {
-    uint32_t shard; /* of the last command */
-    bool has_keys;  /* the bitmaps may have bits set */
+    uint32_t shard;                     /* of the last command */
+    bool has_keys;                      /* the bitmaps may have bits set */
+    bool has_reads, has_reading_script; /* only in a store without a slot map */
     uint64_t delays_writes[REDIS_ORDER_BITS / 64], delays_reads[REDIS_ORDER_BITS / 64];
     uint64_t delays_multi_key[REDIS_ORDER_BITS / 64];
 };

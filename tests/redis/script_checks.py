@@ -12,6 +12,7 @@ ENDLESS = [
     "while true do end", "while true do pcall(function() while true do end end) end",
     "return string.find(string.rep('a', 3000), string.rep('a-', 30) .. 'b')", "return string.rep('', 2^62 // 1)",
     "return string.find(string.rep('a', 1e7), string.rep('a', 1e6) .. 'b', 1, true)",
+    "while true do redis.call('scan', 0) redis.call('keys', '*') end",
     "table.move({}, 1, 2^60 // 1, 2)", "while true do redis.call('get', KEYS[1]) end",
     "xpcall(error, function() while true do end end)", "while true do redis.sha1hex(ARGV[1]) end",
     "local t <close> = setmetatable({}, {__close = function() while true do end end})",
@@ -31,11 +32,21 @@ FORBIDDEN = [
     "\x1bLua", "return load('return 1')", "return dofile('/dev/null')", "return require('os')", "return io", "return debug",
     "return string.dump(pcall)", "return ('').dump(pcall)", "rawset(_G, 'x', 1)", "rawset(string, 'x', 1)",
     "getmetatable('').__index.x = 1", "setmetatable(_G, {})", "setmetatable({}, {__gc = true})",
-    "redis.call = nil", "return redis.call('get', 'undeclared')", "return redis.call('keys', '*')",
-    "return redis.call('flushall')", "return redis.call('select', 1)", "return redis.call('move', KEYS[1], 1)",
+    "redis.call = nil", "return redis.call('get', ('k'):rep(9000))",
+    "local t, k = {}, ('k'):rep(8000) for i = 1, 3000 do t[i] = k end return redis.call('exists', unpack(t))",
+    "return redis.call('flushall')", "return redis.call('select', 16)", "return redis.call('move', KEYS[1], 1)",
     "error()", "error({})", "return {double = 1.5}", "return {map = {a = 1}}", "return {set = {a = true}}",
     "return {big_number = '1'}", "return {verbatim_string = {format = 'txt', string = 'x'}}",
 ]
+CALL = "return redis.call(unpack(ARGV))"
+# Like WordPress's object cache, this keeps the cursor as a number and uses the default COUNT.
+DELETE_MATCHING = """local cursor, count = 0, 0
+repeat
+    local page = redis.call('scan', cursor, 'match', ARGV[1])
+    for _, key in ipairs(page[2]) do count = count + redis.call('del', key) end
+    cursor = tonumber(page[1])
+until cursor == 0
+return count"""
 
 
 def connect(address, **options):
@@ -201,6 +212,48 @@ def check_permissions(_):
     assert client.execute_command('EVAL_RO', "return redis.call('get', KEYS[1])", 1, 'shared/n') is None
     for command, key in ('EVAL', 'shared/n'), ('EVAL', 'other'), ('EVAL_RO', 'other'):
         assert 'NoPermission' in error_of(client.execute_command, command, "return redis.call('incr', KEYS[1])", 1, key)
+    admin = connect(sys.argv[1], password='admin')
+    admin.mset({'shared/n': 1, 'other': 2})
+    assert client.eval(CALL, 0, 'mget', 'own/n', 'shared/n') == [b'1', b'1']
+    for command in 'get other', 'mget own/n other', 'get own/link', 'set own/link 1', 'del shared/n', 'rename own/n new':
+        assert 'NoPermission' in error_of(client.eval, CALL, 1, 'own/n', *command.split()), command
+    assert 'NoPermission' in error_of(client.eval, "redis.call('select', 1) " + CALL, 1, 'own/n', 'get', 'own/n')
+    assert sorted(client.eval(CALL, 0, 'keys', '*')) == [b'own/n', b'shared/n']
+    assert client.eval(DELETE_MATCHING, 0, 'o*') == 1 and admin.get('other') == b'2'
+
+
+def check_undeclared_keys(client):
+    other = connect(sys.argv[1], db=1)
+    client.mset({'a/k': 'a', 'b/k': 'b'})
+    assert other.eval(CALL, 1, 'a/k', 'mset', 'a/k', 1, 'a//k', 2, '', 3) == b'OK'
+    assert other.mget('a/k', 'a//k', '') == [b'1', b'2', b'3']
+    # A request with several keys remembers the parent of the previous path.
+    get_each = "local values = {} for i, key in ipairs(ARGV) do values[i] = redis.call('get', key) end return values"
+    assert client.eval(get_each, 2, 'x', 'y', 'a/k', 'a/k', 'b/k') == [b'a', b'a', b'b']
+    transaction = client.pipeline().eval("redis.call('select', 1) " + CALL, 1, 'a/k', 'get', 'a/k')
+    assert transaction.eval(CALL, 0, 'get', 'a/k').execute() == [b'1', b'a']
+    assert 'read-only' in error_of(client.execute_command, 'EVAL_RO', CALL, 0, 'del', 'a/k')
+    assert other.eval(DELETE_MATCHING, 0, 'a*') == 2
+    assert [other.eval(CALL, 0, *command.split()) for command in ('keys *', 'dbsize', 'randomkey')] == [[b''], 1, b'']
+    assert client.dbsize() == 2
+
+
+def check_only_declared_keys(client):
+    assert client.eval(CALL, 1, 'k', 'incr', 'k') == 1
+    for command in 'get other', 'scan 0', 'keys *', 'dbsize', 'randomkey', 'select 1':
+        assert 'sharded store' in error_of(client.eval, CALL, 0, *command.split())
+        assert 'sharded store' in error_of(client.pipeline().eval(CALL, 1, 'k', *command.split()).execute)
+
+
+def check_many_keys(client):
+    """There are more keys than a transaction may examine."""
+    for group in range(10):
+        client.mset({f'site:{group}:{number}': 1 for number in range(10000)})
+    assert 'after 1200 ms' in error_of(client.eval, "while true do redis.call('keys', 'none*') end", 0)
+    assert 'after 200 ms' in error_of(client.eval, ENDLESS[0], 0)
+    assert client.eval("return #redis.call('keys', 'site:3:*')", 0) == 10000
+    assert client.eval(DELETE_MATCHING, 0, 'site:3:*') == 10000
+    assert client.dbsize() == 90000
 
 
 globals()['check_' + sys.argv[2]](connect(sys.argv[1]), *sys.argv[3:])

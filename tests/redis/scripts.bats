@@ -27,6 +27,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     is 1 rcli evalsha "$digest" 1 "$here"
     is 1 rcli evalsha "$digest" 1 "$there"
     exits 0 ^CROSSSLOT rcli evalsha "$digest" 2 "$here" "$there"
+    check p only_declared_keys
     use_redis_at "$(address_of n1a)"
     exits 0 ^MOVED rcli eval 'return 1' 1 "$there"
 }
@@ -82,7 +83,34 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     echo secret | kv passwd app write=own read=shared >"$T/users"
     chmod 600 "$T/password" "$T/users"
     start_node a --password-file "$T/password" --users-file "$T/users"
+    KV_PASSWORD='admin' on a mkdir own
+    KV_PASSWORD='admin' on a ln -s ../other own/link
     check a permissions
+}
+
+@test "a script uses undeclared keys on a node, also through a proxy" {
+    start_node a
+    start_proxy p "kv://$(address_of a)"
+    check a undeclared_keys
+    check p undeclared_keys
+}
+
+@test "a script uses only declared keys on independent nodes" {
+    is_long
+    start_node a
+    start_node b
+    start_proxy p "kv+hash://$(address_of a),$(address_of b)"
+    check p only_declared_keys
+}
+
+@test "a script has the time to delete by pattern in a large store, and a mount sees the result" {
+    is_long
+    start_node a
+    mount_kvfs "kv://$(address_of a)" "$T/mnt"
+    on a set site:3:7 1
+    is 1 cat "$T/mnt/site:3:7"
+    check a many_keys
+    [ ! -e "$T/mnt/site:3:7" ]
 }
 
 @test "a script's writes are one record, and survive a restart with scripts turned off" {

@@ -59,6 +59,12 @@ static bool may_reach_divided_dir(const struct route *route)
            (route->redirects || request->options & KV_OPT_PARENT);
 }
 
+/* A node of kv+hash:// learns only from the option `map` that a script cannot reach all keys there. */
+static bool is_resp_on_hash_ring(const struct route *route)
+{
+    return kv_op_is_resp(route->request.op) && !router_in_cluster(route->router) && route->router->map->shard_count > 1;
+}
+
 static void send_to(struct route *route, struct router_shard *shard)
 {
     struct router *router = route->router;
@@ -81,7 +87,7 @@ static void send_to(struct route *route, struct router_shard *shard)
     if (!route->request.inode_count)
         keyless_on_send(route, shard);
     const struct kv_ref *target = route->pinned ? NULL : route_target(&route->request);
-    if (may_reach_divided_dir(route)) {
+    if (may_reach_divided_dir(route) || is_resp_on_hash_ring(route)) {
         route->request.options |= KV_OPT_MAP;
         route->request.map_version = router->map->version;
     }

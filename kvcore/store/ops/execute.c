@@ -5,6 +5,7 @@
 #include "kvcore/resp/keymap.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec/activity.h"
+#include "kvcore/store/exec/busy_file.h"
 #include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/authz.h"
@@ -241,20 +242,6 @@ static int reauthorize(struct exec *exec)
     return authz_check(exec);
 }
 
-static bool is_busy_file(const struct exec *exec, const struct kv_ref *ref)
-{
-    struct store_holder *holder = exec->store->holder;
-    struct lookup_result lookup = {0};
-    if (ref->kind != KV_REF_KEY)
-        lookup.inode = tree_find(exec->tree, ref->id);
-    else if (!ref->name.len || key_check(ref->name, NULL) < 0 ||
-             tree_walk(exec->tree, ref->name, true, exec->expiry_now_ns, &lookup) < 0)
-        return false;
-    if (lookup.inode && inode_is_dir(lookup.inode))
-        lookup.inode = tree_lookup(lookup.inode, ref->kind == KV_REF_NAME ? ref->name : bytes_of(RESP_VALUE_NAME));
-    return lookup.inode && holder->is_busy(holder, lookup.inode->id);
-}
-
 /* Returns whether the request must wait for an embedded mount. */
 static bool writes_busy_file(const struct exec *exec)
 {
@@ -262,9 +249,10 @@ static bool writes_busy_file(const struct exec *exec)
     if (!exec->session->may_yield || !(kv_op_info(request->op)->flags & KV_OP_W))
         return false;
     for (size_t i = 0; i < request->inode_count; i++)
-        if (is_busy_file(exec, &request->inodes[i]))
+        if (exec_is_busy_file(exec, &request->inodes[i]))
             return true;
-    return !request->inode_count && is_busy_file(exec, request->op == KV_OP_COPY ? &request->target : &request->inode);
+    return !request->inode_count &&
+           exec_is_busy_file(exec, request->op == KV_OP_COPY ? &request->target : &request->inode);
 }
 
 static int call_handler(struct exec *exec)

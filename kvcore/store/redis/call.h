@@ -27,6 +27,7 @@ struct redis_call {
     size_t argc;
     const struct kv_ref *paths; /* the path of each key, in the order of the arguments */
     size_t path_count;
+    size_t undeclared_bytes; /* the total length of `paths` if they are not the request's (eval.c), otherwise 0 */
     uint64_t database;
     bool in_transaction;
     struct resp_writer out;    /* appends to store->scratch[2]; a handler may use the other scratch buffers */

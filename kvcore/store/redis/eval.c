@@ -1,12 +1,13 @@
 /* Decides which commands a script may send, and on which keys.
  *
- * A script reaches only the keys that it has declared. Only those have passed the slot check, and have waited for a
- * migration or for an embedded mount's open file.
+ * If the node has all keys of the store, a script may use any of them, and list them. Otherwise it reaches only the
+ * keys that it has declared, because only those have been routed here, and have waited for a migration.
  */
 #include "kvcore/store/redis/eval.h"
 
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
+#include "kvcore/redis/paths.h"
 #include "kvcore/store/redis/sandbox.h"
 #include "kvcore/store/redis/script.h"
 
@@ -15,18 +16,37 @@
 
 enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100, EXCESS_SHARE = 4 };
 
+enum {
+    UNDECLARED_BYTES_MAX = 16 << 20, /* of the keys in one command, which the time limit cannot interrupt */
+    LISTING_INODES_PER_MS = 100,     /* several times fewer than a script can find and delete */
+    LISTING_CPU_MS_MAX = 5000,
+};
+
 struct eval {
     struct redis_call *call;
     redis_nested_runner *run;
     struct script_admission admission;
-    bool has_refusal; /* of a command, whose error may also become the script's reply */
-    size_t next_key;  /* where the search for a key starts, because scripts mostly use their keys in order */
+    bool has_refusal;              /* of a command, whose error may also become the script's reply */
+    uint64_t database;             /* SELECT changes it until the script ends */
+    struct redis_paths undeclared; /* of the current command */
+    size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
 };
+
+/* The nodes of kv+hash:// have no slot map, so their client sends the option `map`. */
+static bool has_all_keys(const struct exec *exec)
+{
+    return !exec->store->state.ownership.map && !(exec->request->options & KV_OPT_MAP);
+}
+
+static struct bytes key_at(const struct redis_call *call, size_t index)
+{
+    return call->argv[(size_t)call->spec->first_key + index * (size_t)call->spec->key_step];
+}
 
 static bool find_path(struct eval *eval, struct bytes key, struct kv_ref *ret_path)
 {
     const struct redis_call *call = eval->call;
-    for (size_t i = 0; i < call->path_count; i++) {
+    for (size_t i = 0; eval->database == call->database && i < call->path_count; i++) {
         size_t index = (eval->next_key + i) % call->path_count;
         if (bytes_equal(call->argv[FIRST_KEY + index], key)) {
             eval->next_key = index;
@@ -37,20 +57,60 @@ static bool find_path(struct eval *eval, struct bytes key, struct kv_ref *ret_pa
     return false;
 }
 
-/* The commands that name no key, or one in another database, would reach keys that were not declared. */
+static bool lists_keys(const struct resp_spec *spec) { return spec->id == RESP_CMD_SCAN || spec->id == RESP_CMD_KEYS; }
+
+static bool needs_all_keys(const struct resp_spec *spec)
+{
+    return lists_keys(spec) || spec->id == RESP_CMD_DBSIZE || spec->id == RESP_CMD_RANDOMKEY ||
+           spec->id == RESP_CMD_SELECT;
+}
+
+/* The admission of a script's writes does not cover MOVE, COPY and the flushes. */
 static bool is_allowed(const struct resp_spec *spec)
 {
-    return spec->executor == RESP_BY_STORE && spec->first_key && !(spec->flags & RESP_SCRIPT) &&
-           spec->id != RESP_CMD_MOVE && spec->id != RESP_CMD_COPY;
+    return needs_all_keys(spec) ||
+           (spec->executor == RESP_BY_STORE && spec->first_key && !(spec->flags & RESP_SCRIPT) &&
+            spec->id != RESP_CMD_MOVE && spec->id != RESP_CMD_COPY);
+}
+
+/* Gives the script time for one pass over all keys. Mounts must still be able to renew their leases. */
+static void extend_time_limit(const struct exec *exec)
+{
+    int64_t limit_ms = SANDBOX_CPU_MS + (int64_t)exec->tree->inode_count / LISTING_INODES_PER_MS;
+    int64_t max_ms = MIN(LISTING_CPU_MS_MAX, store_lease_ms(exec->store) / 2);
+    if (sandbox_limit_ms() == SANDBOX_CPU_MS && max_ms > SANDBOX_CPU_MS) /* the script's own keys must add no time */
+        sandbox_set_limit((int)MIN(limit_ms, max_ms));
+}
+
+/* Maps all keys of a command that has an undeclared one. Returns false after writing an error reply. */
+static bool map_paths(struct eval *eval, struct redis_call *nested)
+{
+    size_t bytes = 0;
+    for (size_t i = 0; i < nested->path_count; i++)
+        bytes += key_at(nested, i).len;
+    if (bytes > UNDECLARED_BYTES_MAX) {
+        resp_write_error(&nested->out, "ERR a script may send at most %d MiB of keys in one command",
+                         UNDECLARED_BYTES_MAX >> 20);
+        return false;
+    }
+    if (!redis_paths_add(&eval->undeclared, nested->spec, nested->argv, nested->argc, (uint32_t)nested->database, 0,
+                         &nested->out))
+        return false;
+    nested->paths = redis_paths_refs(&eval->undeclared);
+    nested->undeclared_bytes = eval->undeclared.text.len;
+    return true;
 }
 
 /* Returns false after writing an error reply. */
 static bool find_paths(struct eval *eval, struct redis_call *nested, struct kv_ref *paths)
 {
     for (size_t i = 0; i < nested->path_count; i++) {
-        struct bytes key = nested->argv[(size_t)nested->spec->first_key + i * (size_t)nested->spec->key_step];
+        struct bytes key = key_at(nested, i);
         if (!find_path(eval, key, &paths[i])) {
-            resp_write_error(&nested->out, "ERR the script uses the key '%.*s', which is not in KEYS; pass it there",
+            if (has_all_keys(nested->exec))
+                return map_paths(eval, nested);
+            resp_write_error(&nested->out,
+                             "ERR the script uses the key '%.*s', which is not in KEYS; a sharded store needs it there",
                              (int)MIN(key.len, QUOTED_KEY_BYTES), key.data);
             return false;
         }
@@ -73,7 +133,14 @@ static int run_on_keys(struct eval *eval, struct redis_call *nested)
     }
     struct kv_ref *paths = nested->path_count <= SMALL_PATHS ? small : malloc(nested->path_count * sizeof *paths);
     nested->out.failed |= !paths;
+    if (lists_keys(nested->spec))
+        extend_time_limit(nested->exec);
     int rc = paths && find_paths(eval, nested, paths) ? eval->run(nested, !eval->call->in_transaction) : 0;
+    if (nested->undeclared_bytes) {
+        exec_forget_lookups(nested->exec); /* they borrow the paths */
+        redis_paths_truncate(&eval->undeclared, 0);
+    }
+    eval->database = nested->database;
     nested->paths = NULL;
     if (paths != small)
         free(paths);
@@ -105,7 +172,7 @@ static int on_command(void *user, const struct bytes *argv, size_t argc, struct 
     struct redis_call nested = {.exec = call->exec,
                                 .argv = argv,
                                 .argc = argc,
-                                .database = call->database,
+                                .database = eval->database,
                                 .in_transaction = true,
                                 .script = &eval->admission,
                                 .out = *out,
@@ -121,6 +188,9 @@ static int on_command(void *user, const struct bytes *argv, size_t argc, struct 
         write_time(call->exec, &nested.out);
     else if (!is_allowed(spec))
         resp_write_error(&nested.out, "ERR This Redis command is not allowed from script: %s", spec->name);
+    else if (needs_all_keys(spec) && !has_all_keys(call->exec))
+        resp_write_error(&nested.out, "ERR a script cannot use '%s' in a sharded store; send it from the client",
+                         spec->name);
     else if (spec->flags & RESP_WRITE && !(call->spec->flags & RESP_WRITE))
         resp_write_error(&nested.out, "ERR Write commands are not allowed from read-only scripts.");
     else
@@ -156,7 +226,7 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     struct exec *exec = call->exec;
     struct store *store = exec->store;
     bool is_load = call->spec->id == RESP_CMD_SCRIPT_LOAD;
-    struct eval eval = {.call = call, .run = run};
+    struct eval eval = {.call = call, .run = run, .database = call->database};
     if (!call->script_limit_bytes)
         call->script_limit_bytes = limit_for_scripts(exec);
     eval.admission.limit_bytes = call->script_limit_bytes;
@@ -184,6 +254,7 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     rc = script_run(store->scripts, &request, &call->out, &cpu_us);
     if (rc == 0 && !eval.has_refusal)
         redis_call_count_refusal(call, start, refusal_classify_listed);
+    redis_paths_close(&eval.undeclared);
     exec->redis_work = work + cpu_us;
     liveness_report((size_t)cpu_us * LIVENESS_ITEM_BYTES);
     return rc;

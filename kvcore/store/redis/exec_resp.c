@@ -7,10 +7,12 @@
  * run, as in Redis.
  *
  * Handlers use the paths in the request and never map keys again, so they reach only what the authorization and the
- * slot check have seen, even if the sender has mapped the keys wrongly.
+ * slot check have seen, even if the sender has mapped the keys wrongly. A script's undeclared keys (eval.c) are
+ * checked when the script uses them.
  */
 #include "kvcore/base/zero.h"
 #include "kvcore/resp/reply_limit.h"
+#include "kvcore/store/exec/busy_file.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/redis/eval.h"
@@ -28,7 +30,10 @@ enum {
     TRANSACTION_BYTES_MAX = READ_BYTES_MAX - (COMMANDS_MAX + REFS_MAX / 8) * SHORT_REPLY_BYTES,
     VALUE_HEADER_BYTES = 16,
     SCRIPT_WRITE_BYTES_MAX = 64 << 20,
-    SCRIPT_EXCESS_BYTES = 1 << 20, /* beyond maxmemory and the size of the request */
+    SCRIPT_REMOVAL_BYTES_MAX = 128 << 20, /* about a million keys */
+    SCRIPT_SPARE_BYTES_MAX = 4 << 20,     /* log space that is admitted for later commands */
+    UNDECLARED_RECORD_FACTOR = 32,        /* for a path's parents, as in exec_admit_record */
+    SCRIPT_EXCESS_BYTES = 1 << 20,        /* beyond maxmemory and the size of the request */
 };
 
 static redis_handler *const handlers[RESP_CMD_COUNT] = {
@@ -162,13 +167,13 @@ static int check_envelope(struct exec *exec)
 
 /* --- running the commands --- */
 
-/* authz_check has verified that the user may read every key, which suffices until the tree changes. */
+/* authz_check has verified that the user may read the request's keys, which suffices until the tree changes. */
 static int authorize(struct redis_call *call)
 {
     int rc = 0;
     for (size_t i = 0; rc == 0 && i < call->path_count; i++) {
         bool writes = call->spec->flags & RESP_WRITE && !(call->spec->id == RESP_CMD_COPY && i == 0);
-        if (writes || call->exec->changed)
+        if (writes || call->exec->changed || call->undeclared_bytes)
             rc = authz_check_redis_key(call->exec, &call->paths[i], writes ? PERM_WRITE : PERM_READ);
     }
     return rc;
@@ -368,15 +373,28 @@ static int admit_script_record(struct redis_call *call)
     uint64_t bytes = exec->effect_bytes + RECORD_NAME_BYTES * call->path_count;
     for (size_t i = 0; i < call->argc; i++)
         bytes += call->argv[i].len;
-    if (bytes > SCRIPT_WRITE_BYTES_MAX + exec->request->value.len)
-        return redis_fail(call, "ERR a script may write at most %d MiB", SCRIPT_WRITE_BYTES_MAX >> 20);
+    unsigned bytes_max = grows ? SCRIPT_WRITE_BYTES_MAX : SCRIPT_REMOVAL_BYTES_MAX;
+    if (bytes > bytes_max + exec->request->value.len)
+        return redis_fail(call, "ERR a script may write at most %u MiB", bytes_max >> 20);
+    bytes += UNDECLARED_RECORD_FACTOR * call->undeclared_bytes;
     if (bytes <= call->script->record_bytes[grows])
         return 0;
-    uint64_t reserved = bytes + MIN(bytes, SCRIPT_WRITE_BYTES_MAX);
+    uint64_t reserved = bytes + MIN(bytes, SCRIPT_SPARE_BYTES_MAX);
     int rc = exec_admit_record(exec, (struct storage_need){reserved + CACHED_REPLY_BYTES_MAX, 0, !grows});
     if (rc == 0)
         call->script->record_bytes[grows] = reserved;
     return rc;
+}
+
+/* The request has waited for an embedded mount only on behalf of its own paths. */
+static bool has_busy_undeclared_key(const struct redis_call *call)
+{
+    if (!call->undeclared_bytes || !call->exec->store->holder || !call->exec->session->may_yield)
+        return false;
+    for (size_t i = 0; i < call->path_count; i++)
+        if (exec_is_busy_file(call->exec, &call->paths[i]))
+            return true;
+    return false;
 }
 
 static int run_in_script(struct redis_call *call, bool may_restart)
@@ -386,6 +404,8 @@ static int run_in_script(struct redis_call *call, bool may_restart)
     may_restart &= !exec->changed;
     exec->only_inspects = only_inspects[call->spec->id];
     int rc = exec->user ? authorize(call) : 0;
+    if (rc == 0 && writes && may_restart && has_busy_undeclared_key(call))
+        return -EINPROGRESS;
     if (rc == 0 && writes && (rc = admit_script_record(call)) == 0)
         rc = admit_script_memory(call, may_restart);
     if (rc == 0)

@@ -3,7 +3,7 @@
  * Paging: with the option `cursor`, KEYS, DBSIZE and the flushes do one page of their work, and reply with an array of
  * the next cursor, which is empty at the end, and the page's result. The sender repeats the request and joins the
  * results, so other requests run between the pages. Without the option, as in a transaction, a command that exceeds
- * REDIS_WORK_MAX fails.
+ * REDIS_WORK_MAX fails. In a script, the script's time limit applies instead.
  *
  * SCAN's cursor must be a number, so it cannot be a path. It is the next inode id to examine. Ids are the same on all
  * members and survive a slot migration, and a file keeps its id when it moves to "@value".
@@ -15,6 +15,8 @@
 #include "kvcore/resp/writer.h"
 #include "kvcore/store/redis/handlers.h"
 #include "kvcore/store/redis/key_walk.h"
+#include "kvcore/store/redis/sandbox.h"
+#include "kvcore/store/redis/script.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
@@ -37,7 +39,15 @@ enum {
 
 /* --- paging --- */
 
-static bool is_paged(const struct redis_call *call) { return call->exec->request->options & KV_OPT_CURSOR; }
+static bool is_paged(const struct redis_call *call)
+{
+    return call->exec->request->options & KV_OPT_CURSOR && !call->script;
+}
+
+static int64_t work_left(const struct redis_call *call)
+{
+    return REDIS_WORK_MAX - (call->script ? 0 : call->exec->redis_work);
+}
 
 static int fail_unpaged(struct redis_call *call)
 {
@@ -47,7 +57,7 @@ static int fail_unpaged(struct redis_call *call)
 /* Walks with a budget of at most `work`, and charges the request for it. Returns like key_walk_run. */
 static int run_walk(struct redis_call *call, struct key_walk *walk, struct bytes top, struct bytes from, int64_t work)
 {
-    int64_t left = REDIS_WORK_MAX - call->exec->redis_work;
+    int64_t left = work_left(call);
     if (left <= 0)
         return fail_unpaged(call);
     walk->exec = call->exec;
@@ -66,9 +76,28 @@ static void begin_page(struct redis_call *call, struct bytes cursor)
     resp_write_bulk(&call->out, cursor);
 }
 
+/* Walks everything, and checks the script's limits between the pages. A listing collects its keys in scratch[0]. */
+static int walk_in_script(struct redis_call *call, struct key_walk *walk, struct bytes top)
+{
+    char space[sizeof walk->path];
+    struct bytes position = {0};
+    int rc;
+    while ((rc = run_walk(call, walk, top, position, PAGE_WORK)) == 0) {
+        if (sandbox_has_timed_out())
+            return redis_fail(call, "ERR the script has run for too long");
+        if (call->spec->id == RESP_CMD_KEYS && call->exec->store->scratch[0].len > SCRIPT_REPLY_BYTES_MAX)
+            return redis_fail(call, "ERR the matching keys exceed %d MiB; use SCAN", SCRIPT_REPLY_BYTES_MAX >> 20);
+        position = bytes_make(memcpy(space, walk->path, walk->len), walk->len);
+        liveness_report(LIVENESS_STEP_BYTES);
+    }
+    return rc < 0 ? rc : 0;
+}
+
 /* Walks one page, or everything if the request is not paged, and calls begin_page. */
 static int walk_page(struct redis_call *call, struct key_walk *walk, struct bytes top)
 {
+    if (call->script)
+        return walk_in_script(call, walk, top);
     int rc = is_paged(call) ? run_walk(call, walk, top, call->exec->request->after, PAGE_WORK)
                             : run_walk(call, walk, top, (struct bytes){0}, REDIS_WORK_MAX);
     if (rc == 0 && !is_paged(call))
@@ -333,7 +362,7 @@ int redis_SCAN(struct redis_call *call)
     int rc = parse_scan_options(call, &options);
     if (rc == 0)
         rc = init_listing(call, &listing, options.pattern);
-    if (rc < 0 || call->exec->redis_work >= REDIS_WORK_MAX)
+    if (rc < 0 || work_left(call) <= 0)
         return rc < 0 ? rc : fail_unpaged(call);
     if (!options.wants_strings || (cursor == 0 && scan_at_once(call, &listing, (size_t)options.count)))
         cursor = 0;

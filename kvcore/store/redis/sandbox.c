@@ -35,7 +35,7 @@ struct sandbox {
 /* Global, because a signal handler has no context. */
 static _Thread_local struct {
     sigjmp_buf exit;
-    volatile sig_atomic_t is_running, may_jump, ticks, reported_ticks;
+    volatile sig_atomic_t is_running, may_jump, ticks, reported_ticks, ticks_max;
     timer_t timer; /* of this thread's CPU time; never deleted */
     bool has_timer;
     volatile sig_atomic_t is_timer_set;
@@ -43,7 +43,11 @@ static _Thread_local struct {
 
 /* --- the time limit --- */
 
-bool sandbox_has_timed_out(void) { return run.ticks >= SANDBOX_CPU_MS / TICK_MS; }
+void sandbox_set_limit(int cpu_ms) { run.ticks_max = cpu_ms / TICK_MS; }
+
+int sandbox_limit_ms(void) { return run.ticks_max * TICK_MS; }
+
+bool sandbox_has_timed_out(void) { return run.ticks >= run.ticks_max; }
 
 void sandbox_shield(void)
 {
@@ -199,6 +203,7 @@ static int call_until_timeout(lua_State *lua, lua_CFunction body)
 
 int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t *ret_cpu_us)
 {
+    sandbox_set_limit(SANDBOX_CPU_MS);
     int rc = run.has_timer ? 0 : create_timer();
     if (rc == 0 && !sandbox->lua)
         rc = (sandbox->lua = lua_newstate(allocate, sandbox)) ? call_protected(sandbox->lua, sandbox->set_up) : -ENOMEM;

@@ -34,6 +34,10 @@ void *sandbox_user(lua_State *lua);
 /* Postpones the handler's work. sandbox_unshield does not return if the time has run out meanwhile. */
 void sandbox_shield(void);
 void sandbox_unshield(void);
+/* Sets the time limit of the current run, counted from its start. Each run begins with SANDBOX_CPU_MS. */
+void sandbox_set_limit(int cpu_ms);
+/* Returns the time limit of the current or last run. */
+int sandbox_limit_ms(void);
 /* For a long loop behind the shield. */
 bool sandbox_has_timed_out(void);
 

@@ -403,7 +403,7 @@ int script_run(struct script_engine *engine, const struct script_request *reques
     if (rc < 0)
         discard_reply(&run);
     if (rc == -ETIMEDOUT)
-        resp_write_error(out, "ERR the script was stopped after %d ms; its writes so far remain", SANDBOX_CPU_MS);
+        resp_write_error(out, "ERR the script was stopped after %d ms; its writes so far remain", sandbox_limit_ms());
     else if (rc == -ENOMEM)
         resp_write_error(out, "ERR the script was stopped at %d MiB of memory; its writes so far remain",
                          SANDBOX_MEMORY_BYTES >> 20);

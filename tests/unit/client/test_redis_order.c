@@ -7,10 +7,12 @@
 
 #include <cmocka.h>
 
-/* A command is 'r' or 'w', and then one letter for each key. */
+/* A command is 'r' or 'w', and then one letter for each key. 'R' and 'W' are scripts. */
 static struct kv_request request_of(const char *command, struct kv_ref *keys)
 {
-    struct kv_request request = {.op = command[0] == 'w' ? KV_OP_RESP : KV_OP_RESP_READ, .inodes = keys};
+    struct kv_request request = {.op = strchr("wW", command[0]) ? KV_OP_RESP : KV_OP_RESP_READ, .inodes = keys};
+    if (strchr("RW", command[0]))
+        request.value = bytes_of("*4\r\n$4\r\neval\r\n$0\r\n\r\n$1\r\n1\r\n$1\r\na\r\n");
     while (*++command)
         keys[request.inode_count++] = kv_ref_key(bytes_make(command, 1));
     return request;
@@ -62,6 +64,14 @@ static bool may_follow_sharded(const char *first, bool may_repeat_apart, const c
     return allows(&order, second);
 }
 
+static void script_may_use_any_key_of_a_single_shard(void **state)
+{
+    (void)state;
+    assert_false(may_follow("rb", "Wa") || may_follow("Ra", "wb"));
+    assert_true(may_follow("Wa", "Wa") && may_follow("Wa", "rb") && may_follow("rb", "Ra"));
+    assert_true(may_follow_sharded("rb", false, "Wa") && may_follow_sharded("Ra", false, "wb"));
+}
+
 static void command_waits_if_another_shard_could_overtake(void **state)
 {
     (void)state;
@@ -93,6 +103,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(independent_commands_are_pipelined),
         cmocka_unit_test(command_waits_if_a_retry_could_reorder_it),
+        cmocka_unit_test(script_may_use_any_key_of_a_single_shard),
         cmocka_unit_test(command_waits_if_another_shard_could_overtake),
         cmocka_unit_test(command_without_keys_runs_alone),
         cmocka_unit_test(keys_are_forgotten_when_no_command_is_in_flight),

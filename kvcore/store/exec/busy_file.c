@@ -1,0 +1,17 @@
+#include "kvcore/store/exec/busy_file.h"
+
+#include "kvcore/containers/key.h"
+
+bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
+{
+    struct store_holder *holder = exec->store->holder;
+    struct lookup_result lookup = {0};
+    if (ref->kind != KV_REF_KEY)
+        lookup.inode = tree_find(exec->tree, ref->id);
+    else if (!ref->name.len || key_check(ref->name, NULL) < 0 ||
+             tree_walk(exec->tree, ref->name, true, exec->expiry_now_ns, &lookup) < 0)
+        return false;
+    if (lookup.inode && inode_is_dir(lookup.inode))
+        lookup.inode = tree_lookup(lookup.inode, ref->kind == KV_REF_NAME ? ref->name : bytes_of(RESP_VALUE_NAME));
+    return lookup.inode && holder->is_busy(holder, lookup.inode->id);
+}
