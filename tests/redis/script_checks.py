@@ -76,6 +76,17 @@ def check_limits(client):
     assert client.eval("for i = 1, 2000 do redis.call('set', KEYS[i], i) end return #KEYS", len(keys), *keys) == 10000
 
 
+def check_stack(client):
+    """Lua would grow its stack during a concatenation, and shrink it during a later one."""
+    nested = "local function f(n) if n == 0 then return 0 end local s = 'a' .. n return f(n - 1) + #s end "
+    assert client.eval(nested + "local n = f(999) for i = 1, 200 do local s = ARGV[1] .. i end return n",
+                       0, 'x' * 50000) == 3888
+    for body in "f(-1)", "unpack({}, 1, 200000)":
+        script = nested + "return setmetatable({}, {__concat = function() pcall(function() %s end) end}) .. 'a'" % body
+        assert 'was stopped' in error_of(client.eval, script, 0)
+    assert client.eval("return select('#', unpack({}, 1, 100000))", 0) == 100000
+
+
 def check_script_cache(client):
     def evaluate(script):
         client.eval(script, 0)

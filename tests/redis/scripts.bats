@@ -52,6 +52,11 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check a lua_5_4
 }
 
+@test "a script can concatenate at any depth of its stack, and is stopped beyond it" {
+    start_node a
+    check a stack
+}
+
 @test "EVAL evicts no loaded script, and the cache of scripts is bounded" {
     is_long
     start_node a

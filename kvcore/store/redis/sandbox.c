@@ -29,13 +29,14 @@ struct sandbox {
     lua_State *lua; /* NULL before the first run, and after the state was discarded */
     LIST_HEAD(, block) blocks;
     size_t bytes;
+    const void *stack; /* the allocation that has Lua's stack */
     void *user;
 };
 
 /* Global, because a signal handler has no context. */
 static _Thread_local struct {
     sigjmp_buf exit;
-    volatile sig_atomic_t is_running, may_jump, ticks, reported_ticks, ticks_max;
+    volatile sig_atomic_t is_running, may_jump, ticks, reported_ticks, ticks_max, has_outgrown_stack;
     timer_t timer; /* of this thread's CPU time; never deleted */
     bool has_timer;
     volatile sig_atomic_t is_timer_set;
@@ -63,7 +64,7 @@ void sandbox_unshield(void)
     }
     atomic_signal_fence(memory_order_seq_cst);
     run.may_jump = true;
-    if (sandbox_has_timed_out())
+    if (sandbox_has_timed_out() || run.has_outgrown_stack)
         siglongjmp(run.exit, 1);
 }
 
@@ -119,6 +120,8 @@ static void *resize(struct sandbox *sandbox, void *data, size_t old_bytes, size_
     bytes += bytes ? sizeof *old : 0;
     if (bytes > old_bytes && sandbox->bytes - old_bytes + bytes > SANDBOX_MEMORY_BYTES)
         return NULL;
+    if (old && data == sandbox->stack)
+        run.has_outgrown_stack = true;
     if (old)
         LIST_REMOVE(old, link);
     struct block *block = bytes ? realloc(old, bytes) : NULL;
@@ -156,6 +159,7 @@ static void discard_state(struct sandbox *sandbox)
     LIST_INIT(&sandbox->blocks);
     sandbox->bytes = 0;
     sandbox->lua = NULL;
+    sandbox->stack = NULL;
 }
 
 /* --- running --- */
@@ -189,6 +193,16 @@ static int call_protected(lua_State *lua, lua_CFunction function)
     return lua_pcall(lua, 0, 0, 0) == LUA_OK ? 0 : -ENOMEM;
 }
 
+/* The slots belong to the outermost call frame, so the garbage collector never shrinks the stack. */
+static int create_state(struct sandbox *sandbox)
+{
+    sandbox->lua = lua_newstate(allocate, sandbox);
+    if (!sandbox->lua || !lua_checkstack(sandbox->lua, SANDBOX_STACK_SLOTS))
+        return -ENOMEM;
+    sandbox->stack = LIST_FIRST(&sandbox->blocks) + 1; /* the latest allocation */
+    return call_protected(sandbox->lua, sandbox->set_up);
+}
+
 static int call_until_timeout(lua_State *lua, lua_CFunction body)
 {
     if (sigsetjmp(run.exit, false) != 0) {
@@ -206,7 +220,7 @@ int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t
     sandbox_set_limit(SANDBOX_CPU_MS);
     int rc = run.has_timer ? 0 : create_timer();
     if (rc == 0 && !sandbox->lua)
-        rc = (sandbox->lua = lua_newstate(allocate, sandbox)) ? call_protected(sandbox->lua, sandbox->set_up) : -ENOMEM;
+        rc = create_state(sandbox);
     run.ticks = run.reported_ticks = 0;
     if (rc == 0) {
         sandbox->user = user;
@@ -216,6 +230,9 @@ int sandbox_run(struct sandbox *sandbox, lua_CFunction body, void *user, int64_t
         rc = call_until_timeout(sandbox->lua, body);
         run.is_running = false;
     }
+    if (run.has_outgrown_stack)
+        rc = -EOVERFLOW;
+    run.has_outgrown_stack = false;
     *ret_cpu_us = (int64_t)run.ticks * TICK_MS * 1000;
     if (rc < 0 || sandbox->bytes > KEPT_BYTES_MAX) /* the next script must find most of the memory free */
         discard_state(sandbox);

@@ -404,6 +404,8 @@ int script_run(struct script_engine *engine, const struct script_request *reques
         discard_reply(&run);
     if (rc == -ETIMEDOUT)
         resp_write_error(out, "ERR the script was stopped after %d ms; its writes so far remain", sandbox_limit_ms());
+    else if (rc == -EOVERFLOW)
+        resp_write_error(out, "ERR the script was stopped by a stack overflow; its writes so far remain");
     else if (rc == -ENOMEM)
         resp_write_error(out, "ERR the script was stopped at %d MiB of memory; its writes so far remain",
                          SANDBOX_MEMORY_BYTES >> 20);
