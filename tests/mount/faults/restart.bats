@@ -117,6 +117,17 @@ check_open_files() {
     is value kv get after/copy
 }
 
+# Without CAP_DAC_READ_SEARCH, a repair opens a file through .kvfs, whose first lookup needs the root's lock.
+@test "removing a cached file from the root after a restart needs no repair" {
+    [ "$EUID" -ne 0 ] || local KV_MOUNT_PREFIX="setpriv --bounding-set -dac_read_search ${KV_MOUNT_PREFIX:-}"
+    start_server
+    mount_kvfs "$KV_STORE" "$M"
+    echo value >"$M/file"
+    crash_daemon "$M"
+    unlink "$M/file"
+    grep -x 'cache.unverified: 0' "$M/.kvfs/stats"
+}
+
 @test "a lock stays exclusive across restarts, and its waiter gets it after the close" {
     is_long
     mount_server
