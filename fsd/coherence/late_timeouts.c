@@ -76,9 +76,12 @@ int late_timeouts_inherit(struct fs *fs, int thread, uint64_t dir)
 void late_timeouts_poll(struct fs *fs)
 {
     state_of(fs)->polled_ms = clock_now_ms();
-    for (size_t i = count_replies(fs); i--;)
-        if (!proc_stat_is_stalled(reply_at(fs, i)->thread, &reply_at(fs, i)->goal_ticks))
+    for (size_t i = count_replies(fs); i--;) {
+        uint64_t ticks = 0;
+        char state = proc_stat_read(reply_at(fs, i)->thread, &ticks);
+        if (!proc_stat_is_stalled(state, ticks, &reply_at(fs, i)->goal_ticks))
             remove_reply(fs, i);
+    }
 }
 
 int64_t late_timeouts_on_leases_ended(struct fs *fs)

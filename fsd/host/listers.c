@@ -30,10 +30,15 @@ static void remove_at(struct listers *listers, size_t index)
 /* A thread can also sleep between two entries, in a page fault. Unless /proc rules that out, only its exit counts. */
 static bool may_add_page(struct lister *lister)
 {
-    if (!lister->has_reply || proc_stat_is_stalled(lister->thread, &lister->goal_ticks))
+    uint64_t ticks = 0;
+    if (!lister->has_reply)
         return true;
-    int state = inode_probe_thread_state(lister->thread);
-    return state < 0 || (state == 'S' && proc_syscall_classify(lister->thread) != PROC_SYSCALL_OTHER);
+    char state = proc_stat_read(lister->thread, &ticks);
+    if (!state)
+        return inode_probe_thread_state(lister->thread) != 'X';
+    if (state == 'S')
+        return proc_syscall_classify(lister->thread) != PROC_SYSCALL_OTHER;
+    return proc_stat_is_stalled(state, ticks, &lister->goal_ticks);
 }
 
 void listers_close(struct listers *listers) { buf_close(&listers->threads); }

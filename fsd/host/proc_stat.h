@@ -11,12 +11,10 @@ enum { PROC_STAT_PROGRESS_TICKS = 3 };
 /* Returns the letter of the thread's state and sets its CPU time in clock ticks, or returns 0 if /proc lacks it. */
 char proc_stat_read(int thread, uint64_t *ret_ticks);
 
-/* Returns whether a thread that has been sent a reply may not have applied it yet. `goal_ticks` starts at 0, and keeps
- * the CPU time that proves the opposite. */
-static inline bool proc_stat_is_stalled(int thread, uint64_t *goal_ticks)
+/* Returns whether a thread in this state may not have applied the reply that it has been sent. `goal_ticks` starts at
+ * 0, and keeps the CPU time that proves the opposite. */
+static inline bool proc_stat_is_stalled(char state, uint64_t ticks, uint64_t *goal_ticks)
 {
-    uint64_t ticks;
-    char state = proc_stat_read(thread, &ticks);
     if (state != 'R' && state != 'D')
         return false;
     if (!*goal_ticks)
