@@ -236,7 +236,9 @@ static void on_listing_requested(struct inode_state *state, const struct inode_e
         clear_completer(state);
     state->has_partial_listing = true;
     state->has_hidden_lister |= !event->thread;
-    state->has_safe_listing |= !event->start && (!state->has_completed || event->thread == state->safe_lister);
+    if (!event->start && !state->has_completed)
+        state->safe_lister = event->thread;
+    state->has_safe_listing |= !event->start && event->thread == state->safe_lister;
 }
 
 static unsigned on_old_listers_resumed(struct inode_state *state)
@@ -376,7 +378,7 @@ bool inode_state_may_complete(const struct inode_state *state)
 
 bool inode_state_is_safe_end(const struct inode_state *state, uint32_t thread)
 {
-    return state->has_safe_listing && (!state->has_completed || state->safe_lister == thread);
+    return state->has_safe_listing && state->safe_lister == thread;
 }
 
 bool inode_state_has_size(const struct inode_state *state, uint64_t bytes)

@@ -31,8 +31,8 @@
  *    replies for a large open file, until the additional getattrs have cost about as much as reading the file again.
  * 8. It splits a write after a partly written first page that is not cached, and keeps the lock between the parts.
  * 9. An empty READDIR reply completes the cached listing whenever its thread resumes, even if the cache has been reset
- *    and partly refilled since. Only a complete cache is reset. So the reply is safe if it is the inode's first, or if
- *    its listing began after the previous completer had resumed. Otherwise a repair waits for this thread.
+ *    and partly refilled since. Only a complete cache is reset. So the reply is safe if its thread has requested the
+ *    first page after the previous completer, if any, had resumed. Otherwise a repair waits for this thread.
  *    Nothing shows when a hidden thread has resumed, so after its request only the first such reply is sent.
  */
 #ifndef KV_FSD_CACHE_INODE_STATE_H
@@ -99,7 +99,7 @@ struct inode_state {
     bool has_partial_listing : 1; /* the kernel may have an incomplete listing, or may still get a page of one */
     bool has_mixed_listing : 1;   /* the directory has changed since such a page was requested */
     bool has_hidden_lister : 1;   /* since this mount's last change of a name */
-    bool has_safe_listing : 1;    /* `safe_lister`, or at first any thread, has then requested a first page */
+    bool has_safe_listing : 1;    /* `safe_lister` has then requested a first page */
     bool has_completed : 1;       /* an empty READDIR reply has been sent */
     bool has_late_completer : 1;  /* the last one was not safe (rule 9), and `completer` may not have resumed */
     bool has_valid_version : 1;   /* the store cannot have lost the write of `version`, and reused that number */

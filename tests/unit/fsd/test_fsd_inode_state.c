@@ -241,6 +241,16 @@ static void notifier_repairs_no_listing_beside_a_late_completer(void **state)
     assert_false(inode.has_late_completer);
 }
 
+static void first_end_is_safe_only_after_the_threads_own_first_page(void **state)
+{
+    (void)state;
+    start(S_IFDIR);
+    STEP(INODE_LISTING_REQUESTED, .thread = READER);
+    STEP(INODE_LISTING_REQUESTED, .thread = WRITER, .start = 5); /* after a seek, as by an NFS server */
+    assert_true(inode_state_is_safe_end(&inode, READER));
+    assert_false(inode_state_is_safe_end(&inode, WRITER));
+}
+
 static void hidden_thread_completes_only_the_first_listing(void **state)
 {
     (void)state;
@@ -299,6 +309,7 @@ int main(void)
         cmocka_unit_test(only_another_threads_read_of_the_page_can_overtake_a_write),
         cmocka_unit_test(listing_that_overlaps_a_change_is_dropped_first),
         cmocka_unit_test(changed_name_drops_only_a_partial_listing),
+        cmocka_unit_test(first_end_is_safe_only_after_the_threads_own_first_page),
         cmocka_unit_test(hidden_thread_completes_only_the_first_listing),
         cmocka_unit_test(notifier_repairs_no_listing_beside_a_late_completer),
         cmocka_unit_test(size_of_a_direct_write_does_not_fit_the_cached_pages),
