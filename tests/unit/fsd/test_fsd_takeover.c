@@ -617,6 +617,26 @@ static void signal_does_not_shorten_an_inherited_grant(void **state)
     assert_int_equal(store.cancelled, 0);
 }
 
+static void inherited_grant_that_is_unlocked_waits_interruptibly(void **state)
+{
+    (void)state;
+    const struct fuse_lk_in in = {.fh = 1, .owner = OWNER, .lk = {.end = 9, .type = F_WRLCK}};
+    const struct kv_request unlock = lock_release_make_posix_unlock(ID, OWNER);
+    lock_file();
+    request(FUSE_SETLKW, ID, &in, sizeof in);
+    crash();
+    store.defer_replies = false;
+    assert_int_equal(restore(false), 0);
+    store.defer_replies = true;
+    takeover_resume(&fs);
+    lock_release_record_unlock(&release, &unlock); /* by another thread */
+    deliver(&(struct kv_reply){0});
+    assert_true(store.waiting && store.requests[store.count - 1].op == KV_OP_LOCK);
+    store.disconnected = true;
+    send_message(FUSE_INTERRUPT, 0, &(struct fuse_interrupt_in){unique}, sizeof(struct fuse_interrupt_in), NULL);
+    assert_int_not_equal(store.cancelled, 0);
+}
+
 static void check_synced(struct handover *handover, bool is_idle)
 {
     handover_close(handover);
@@ -786,6 +806,7 @@ int main(void)
         TEST(unsent_unlocks_survive_a_crash_and_are_sent_once),
         TEST(lock_does_not_overtake_an_unlock_that_the_keeper_has_acknowledged),
         TEST(signal_does_not_shorten_an_inherited_grant),
+        TEST(inherited_grant_that_is_unlocked_waits_interruptibly),
         TEST(interrupted_lock_succeeds_if_its_grant_is_inherited),
         TEST(upgrade_waits_for_the_sync_of_the_recovery_file),
         TEST(stalled_revalidation_in_the_root_is_inherited),
