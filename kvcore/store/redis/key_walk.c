@@ -85,7 +85,11 @@ static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path
             return -EINVAL;
         frame->after = dir_cookie(inode_dir(frame->dir), name);
         const struct dentry *found = slash || enters_last ? dir_find(inode_dir(frame->dir), name) : NULL;
-        enum permission perm = found && inode_is_dir(dentry_inode(found)) ? check_name(walk, frame, found) : PERM_NONE;
+        bool is_dir = found && inode_is_dir(dentry_inode(found));
+        /* The previous page has only entered this directory, and its file "@value" has replaced it since. */
+        if (found && !is_dir && slash == path.data + path.len - 1)
+            frame->after--;
+        enum permission perm = is_dir ? check_name(walk, frame, found) : PERM_NONE;
         if (perm == PERM_NONE)
             return 0;
         int rc = push_frame(walk, stack, dentry_inode(found), perm >= PERM_READ);

@@ -256,16 +256,40 @@ static void a_request_runs_on_one_shard_or_not_at_all(void **state)
     resp_builder_close(&builder);
 }
 
+static const char *list_from(const char *position)
+{
+    struct kv_request request = resp_build(&builder, "KEYS *");
+    request.options |= KV_OPT_CURSOR;
+    request.after = bytes_of(position);
+    assert_int_equal(env_run(&env, env.root, request), 0);
+    return resp_reply_text(&builder, &env.reply);
+}
+
+/* The previous page has ended in the directory, before or after its entry "@value". */
+static void a_key_that_replaces_its_directory_between_pages_is_listed_once(void **state)
+{
+    (void)state;
+    EXPECT("SET a v", "+OK");
+    assert_non_null(strstr(list_from("a/"), "$1 a"));
+    assert_null(strstr(list_from("a/@value"), "$1 a"));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(any_change_of_a_watched_key_aborts),       TEST(the_expiry_of_a_watched_key_aborts),
-        TEST(a_missing_key_that_came_and_went_aborts),  TEST(a_watch_that_cannot_be_verified_aborts),
-        TEST(every_key_needs_its_permission),           TEST(links_and_modes_give_no_further_permission),
-        TEST(a_write_waits_for_the_recall_of_a_mount),  TEST(a_retransmission_has_no_second_effect),
-        TEST(long_cached_replies_are_limited_in_total), PAIR_TEST(a_request_runs_on_one_shard_or_not_at_all),
+        TEST(any_change_of_a_watched_key_aborts),
+        TEST(the_expiry_of_a_watched_key_aborts),
+        TEST(a_missing_key_that_came_and_went_aborts),
+        TEST(a_watch_that_cannot_be_verified_aborts),
+        TEST(every_key_needs_its_permission),
+        TEST(links_and_modes_give_no_further_permission),
+        TEST(a_write_waits_for_the_recall_of_a_mount),
+        TEST(a_retransmission_has_no_second_effect),
+        TEST(long_cached_replies_are_limited_in_total),
+        PAIR_TEST(a_request_runs_on_one_shard_or_not_at_all),
+        TEST(a_key_that_replaces_its_directory_between_pages_is_listed_once),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
