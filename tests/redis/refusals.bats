@@ -55,10 +55,11 @@ reports_refusals() {
     start_node a
     use_redis_at "$(address_of a)"
     is 1 rcli eval "redis.pcall('set', KEYS[1], 1, 'ifdeq', 0) return 1" 1 k
+    send "eval 'return cjson.decode(cjson.encode(string.char(200)))' 0" "eval 'return cjson.decode(\"[\")' 0"
     on a config set redis-allow-scripts no
     send 'eval "return 1" 0' multi 'eval "return 1" 0' exec 'config set save 1'
     printf '*2000000\r\n' | fails rcli --pipe
-    has_counts a 'option=1, scripts_off=2, limit=1'
+    has_counts a 'option=1, script=1, scripts_off=2, limit=1'
     on a --json info clients | is_json 'v["clients"]["unknown_commands"] == "config|set"'
 }
 
