@@ -6,6 +6,8 @@ load ../lib/expect
 load ../lib/shard
 load ../lib/sentinel
 load ../lib/cluster
+load ../lib/proxy
+load ../lib/redis
 
 setup() {
     setup_sentinels
@@ -388,6 +390,45 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
         wait_until node_has $node dir/10000 "$(printf '%085d' 1)"
         is "$keys" on $node --replica ls dir
     done
+}
+
+@test "a replica of b4058765 follows a script's undeclared keys, and a key that becomes a file again" {
+    use_release b4058765
+    tolerate_stalls
+    start_node a
+    use_redis_at "$(address_of a)"
+    is OK rcli mset one 1 one/lock v two 2 two/lock v
+    is 1 rcli del one/lock
+    is 1 rcli expire two 1000
+    KV_BIN=$NEW_BIN start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    on a failover "$(address_of b)"
+    wait_until in_sync b a
+    use_redis_at "$(address_of b)"
+    is 1 rcli eval "return redis.call('del', unpack(redis.call('keys', '*lock')))" 0
+    wait_until node_has a one 1
+    wait_until node_has a two 2
+    kill_node a
+    start_node a
+    wait_until in_sync b a
+    on b failover "$(address_of a)"
+    wait_until is_primary a
+    use_redis_at "$(address_of a)"
+    is $'one\ntwo' on a ls
+    is $'1\n2' rcli mget one two
+    [ "$(rcli ttl two)" -gt 0 ]
+}
+
+@test "a proxy of this release sends Redis commands to independent nodes of b4058765" {
+    use_release b4058765
+    start_node a
+    start_node b
+    KV_BIN=$NEW_BIN start_proxy p "$(hash_of a b)"
+    use_redis_at "$(address_of p)"
+    is OK rcli mset k{1..20}
+    is 10 rcli dbsize
+    is k2 rcli eval "return redis.call('get', KEYS[1])" 1 k1
+    is 10 rcli del k{1..20}
 }
 
 @test "a node of 5609303 is dumped with a warning" {
