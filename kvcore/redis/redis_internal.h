@@ -8,8 +8,6 @@
 #include "kvcore/resp/command.h"
 #include "kvcore/resp/spec.h"
 
-#define REDIS_VERSION "7.2.4" /* what clients are told; they choose their commands by it */
-
 /* Replies that are complete, but must wait for an earlier one. A ring, indexed by message id. */
 struct held_replies {
     struct held_reply *slots;

@@ -5,6 +5,10 @@
 #include "kvcore/resp/command_list.h"
 #include "kvcore/resp/writer.h"
 
+/* Clients and scripts choose their commands by this version. The number has a byte for each part. */
+#define REDIS_VERSION        "7.2.4"
+#define REDIS_VERSION_NUMBER 0x070204
+
 enum resp_id {
 #define X(symbol, ...) RESP_CMD_##symbol,
     RESP_COMMAND_LIST(X)

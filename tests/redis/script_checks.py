@@ -180,11 +180,39 @@ def check_lua_5_4(client):
     large = 2**53 + 1
     body = "redis.call('set', KEYS[1], ARGV[1] - 1) return {redis.call('incr', KEYS[1]), 10 / 2 .. '\\x41'}"
     native = ["local a = 7 // 2", "local a = 1 << 2", "local a = ~1", "goto a ::a::", "local a <const> = 1",
-              "local _ENV = _G", "math.type(1)", "if 1 < math.maxinteger then end", "table.unpack({})"]
+              "local _ENV = _G", "math.type(1)", "if 1 < math.maxinteger then end", "table.unpack({})",
+              "if math.maxinteger - 1 < 1 then end", "local a = ARGV[2] or math.maxinteger",
+              "local a = ARGV[2] and math.mininteger or 0", "local a = table.unpack"]
     portable = ["local a = '//' --[[ & ]]", "local a = 1 ~= 2", "local a = unpack or table.unpack",
-                "if math.type then math.type(1) end"]
+                "if math.type then math.type(1) end", "local a = type(table.unpack)", "local a = table.pack ~= nil",
+                "local a = {table = {}} a = a.table.move"]
     for start in (native + portable) * 2:
         assert client.eval(f"{start} {body}", 1, 'n', large) == [large if start in native else 2**53, b'5A'], start
+
+
+def check_feature_tests(client):
+    """A script that adapts to its server takes the branch that it takes in Valkey 9.1."""
+    for script, result in {
+        "return (math.maxinteger or 2^53) .. ''": b'9.007199254741e+15',
+        "return (math.tointeger or math.floor)(3.5)": 3,
+        "if math.type then return math.type(1) end return 'old'": b'old', "return type(table.unpack)": b'nil',
+        "return table.pack == nil": 1, "return (table.unpack or unpack)({7})": 7,
+        "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}": [b'7.2.4', 0x070204],
+    }.items():
+        assert client.eval(script, 0) == result, script
+    assert client.eval("local a = unpack or table.unpack return table.unpack({7})", 0) == 7
+
+
+def check_late_metamethods(client):
+    """A metamethod that is defined after setmetatable gets a placeholder instead of its right operand."""
+    late = ("local m = {} local o = setmetatable({}, m) "
+            "m.__concat = function(a, b) return b == 'x' end m.__mod = m.__concat ")
+    for use in ("return o .. 'x'", "return o % 'x'", "redis.call('set', 'late', o .. 'x' and 1 or 0)",
+                "pcall(tostring, o % 1)"):
+        assert 'before the call of setmetatable' in error_of(client.eval, late + use, 0), use
+    assert 'setmetatable' in error_of(client.eval, late + "local a = o .. 'x' return 1 .. 2", 0)
+    assert not client.exists('late')
+    assert client.eval(late + "return setmetatable(o, m) .. 'x'", 0) == 1
 
 
 def check_equal_checksums(client):

@@ -52,6 +52,16 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check a lua_5_4
 }
 
+@test "a script that tests for a function of Lua 5.4 does not find it" {
+    start_node a
+    check a feature_tests
+}
+
+@test "a metamethod of a rewritten operator gets its operand, or the script fails" {
+    start_node a
+    check a late_metamethods
+}
+
 @test "a script can concatenate at any depth of its stack, and is stopped beyond it" {
     start_node a
     check a stack

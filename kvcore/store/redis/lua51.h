@@ -25,6 +25,9 @@ void lua51_open_table(lua_State *lua);
 void lua51_open_operators(lua_State *lua);
 /* Call for each metatable that a script sets, so that its metamethods work with rewritten operators. */
 void lua51_adapt_metatable(lua_State *lua, int index);
+/* A metamethod that is defined after that call gets a wrong operand. If that has happened in this run, returns an error
+ * message, otherwise NULL. Call before each command and after the script, so that no wrong result leaves it. */
+const char *lua51_check_operands(lua_State *lua);
 
 /* Pushes the source to compile, which has the same line numbers. Returns whether the script is native. */
 bool lua51_rewrite(lua_State *lua, struct bytes source);

@@ -7,7 +7,6 @@ static int to_string(lua_State *lua)
 {
     luaL_checkany(lua, 1);
     lua_settop(lua, 1);
-    lua51_reject_placeholder(lua, 1);
     if (!lua51_coerce_to_string(lua, 1) && !luaL_callmeta(lua, 1, "__tostring"))
         luaL_tolstring(lua, 1, NULL);
     return 1;
@@ -37,7 +36,6 @@ static int to_number(lua_State *lua)
 static int get_type(lua_State *lua)
 {
     luaL_checkany(lua, 1);
-    lua51_reject_placeholder(lua, 1);
     bool is_view = lua_type(lua, 1) == LUA_TUSERDATA && luaL_getmetafield(lua, 1, "__index") == LUA_TTABLE;
     lua_pushstring(lua, is_view ? "table" : luaL_typename(lua, 1));
     return 1;

@@ -17,6 +17,7 @@
 
 struct lua51_script {
     bool is_native, is_seeded;
+    bool has_stored_operand; /* the placeholder has a value that no operator has loaded; see lua51_operators.c */
     uint64_t random_state;
 };
 
@@ -41,7 +42,5 @@ void lua51_wrap(lua_State *lua, const struct lua51_function *functions);
 void lua51_convert_results(lua_State *lua, int count);
 /* Runs the original in the current call frame, so that its errors name the function and the script's line. */
 int lua51_call_original(lua_State *lua);
-/* Raises an error if the value is the placeholder for a right operand; see lua51_operators.c. */
-void lua51_reject_placeholder(lua_State *lua, int index);
 
 #endif

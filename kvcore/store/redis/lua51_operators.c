@@ -15,6 +15,10 @@ static const char *const events[] = {
 
 static int store_operand(lua_State *lua)
 {
+    const char *errmsg = lua51_check_operands(lua);
+    if (errmsg)
+        return luaL_error(lua, "%s", errmsg);
+    lua51_script_of(lua)->has_stored_operand = true;
     lua_setiuservalue(lua, lua_upvalueindex(1), 1);
     lua_pushvalue(lua, lua_upvalueindex(1));
     return 1;
@@ -24,6 +28,7 @@ static int store_operand(lua_State *lua)
 static void load_operand(lua_State *lua)
 {
     luaL_checktype(lua, 2, LUA_TUSERDATA);
+    lua51_script_of(lua)->has_stored_operand = false;
     lua_getiuservalue(lua, 2, 1);
     lua_replace(lua, 2);
 }
@@ -148,10 +153,11 @@ void lua51_adapt_metatable(lua_State *lua, int index)
     }
 }
 
-void lua51_reject_placeholder(lua_State *lua, int index)
+const char *lua51_check_operands(lua_State *lua)
 {
-    if (luaL_testudata(lua, index, PLACEHOLDER))
-        luaL_error(lua, "define __concat, __mod and __pow before the call of setmetatable");
+    if (lua51_script_of(lua)->has_stored_operand)
+        return "define __concat, __mod and __pow before the call of setmetatable";
+    return NULL;
 }
 
 /* --- setup --- */

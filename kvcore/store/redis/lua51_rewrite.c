@@ -6,6 +6,7 @@
  *    a % b, a ^ b        a % OPERAND ^ b, a ^ OPERAND ^ b
  *    #a                  LENGTH ^ a
  *    for i = a, b do     for i = LOOP(a, b, nil), LOOP[1], LOOP[2] do
+ *    if math.type then   if math.type_of_lua_5_4 then
  *
  * The metamethods of these three objects are in lua51_operators.c. No parser is needed to find an operand: `..` and `^`
  * associate to the right, and the right operand of `^` extends exactly as far as that of `%` or `#`.
@@ -17,6 +18,8 @@
 #include <ctype.h>
 
 #define OBJECTS LUA51_OPERAND "," LUA51_LENGTH "," LUA51_LOOP
+/* Turns a field of a library into one that does not exist. */
+#define MISSING_SUFFIX "_of_lua_5_4"
 
 /* --- tokens --- */
 
@@ -120,7 +123,7 @@ struct lexer {
     struct bytes source;
     size_t at;
     struct bytes space;     /* before the current token, with comments */
-    struct bytes tokens[5]; /* the current one, then those before it */
+    struct bytes tokens[6]; /* the current one, then those before it */
 };
 
 /* Returns false at the end of the source. */
@@ -142,19 +145,28 @@ static bool is_native_syntax(const struct bytes *tokens)
            (is_token(tokens[2], "<") && IS_ANY(tokens[1], "const", "close") && is_token(tokens[0], ">"));
 }
 
-static bool is_native_field(struct bytes library, struct bytes name)
+/* Returns whether the current token follows a field that only 5.4's library has, such as `math.type`. */
+static bool follows_native_field(const struct bytes *tokens)
 {
-    if (is_token(library, "math"))
-        return IS_ANY(name, "type", "tointeger", "maxinteger", "mininteger", "ult");
-    return IS_ANY(library, "string", "table") && IS_ANY(name, "pack", "unpack", "move");
+    if (!is_token(tokens[2], ".") || is_token(tokens[4], "."))
+        return false;
+    if (is_token(tokens[3], "math"))
+        return IS_ANY(tokens[1], "type", "tointeger", "maxinteger", "mininteger", "ult");
+    return IS_ANY(tokens[3], "string", "table") && IS_ANY(tokens[1], "pack", "unpack", "move");
 }
 
-/* A script that tests for a field, as in `unpack or table.unpack`, also runs in Valkey. */
-static bool is_feature_test(struct bytes before, struct bytes after)
+/* Returns whether the script only tests for that field, as in `unpack or table.unpack`, and so also runs in Valkey.
+ * The two constants are mostly operands or default values, as in `ARGV[1] or math.maxinteger`. */
+static bool is_feature_test(const struct bytes *tokens)
 {
-    if (IS_ANY(after, "(", "{") || IS_ANY(before, "==", "~=", "<", "<=", ">", ">="))
+    struct bytes before = tokens[4], after = tokens[0];
+    bool is_condition = IS_ANY(after, "and", "or", "then");
+    if (IS_ANY(tokens[1], "maxinteger", "mininteger"))
+        return is_condition && IS_ANY(before, "=", "(", ",", "if", "elseif", "not", "return");
+    if (IS_ANY(after, "(", "{"))
         return false;
-    return IS_ANY(before, "if", "not", "or") || IS_ANY(after, "and", "or", "then");
+    return is_condition || IS_ANY(after, "==", "~=") || IS_ANY(before, "not", "or") ||
+           (is_token(tokens[5], "type") && is_token(before, "("));
 }
 
 static bool is_native_source(struct bytes source)
@@ -166,9 +178,9 @@ static bool is_native_source(struct bytes source)
         has_more = advance(&lexer);
         if (is_native_syntax(tokens))
             return true;
-        if (is_token(tokens[2], ".") && is_native_field(tokens[3], tokens[1])) {
+        if (follows_native_field(tokens)) {
             uses_field = true;
-            tests_field |= is_feature_test(tokens[4], tokens[0]);
+            tests_field |= is_feature_test(tokens);
         }
     }
     return uses_field && !tests_field;
@@ -241,6 +253,8 @@ bool lua51_rewrite(lua_State *lua, struct bytes source)
     luaL_addstring(&out, "local " OBJECTS "=" OBJECTS ";"); /* faster than globals, and independent of _ENV */
     while (advance(&lexer)) {
         struct bytes token = lexer.tokens[0];
+        if (!is_native && follows_native_field(lexer.tokens) && is_feature_test(lexer.tokens))
+            luaL_addstring(&out, MISSING_SUFFIX);
         luaL_addlstring(&out, lexer.space.data, lexer.space.len);
         if (is_in(byte_at(token, 0), "\"'"))
             add_quoted_string(&out, token);

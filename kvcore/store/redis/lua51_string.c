@@ -247,7 +247,6 @@ static void push_format_argument(lua_State *lua, int index, char letter)
 static void add_formatted(lua_State *lua, luaL_Buffer *out, int index, struct bytes directive)
 {
     char letter = directive.data[directive.len - 1];
-    lua51_reject_placeholder(lua, index);
     if (letter == 'q' && !lua51_is_native(lua) && lua51_coerce_to_string(lua, index)) {
         add_quoted(out, check_bytes(lua, index));
         return;

@@ -101,6 +101,9 @@ static struct bytes execute(lua_State *lua, struct script_run *run)
     int count = lua_gettop(lua);
     struct bytes small[16];
     struct bytes *argv = count <= 16 ? small : lua_newuserdatauv(lua, (size_t)count * sizeof *argv, 0);
+    const char *errmsg = lua51_check_operands(lua);
+    if (errmsg)
+        luaL_error(lua, "%s", errmsg);
     if (count == 0)
         return bytes_of("-ERR Please specify at least one argument for this redis lib call\r\n");
     for (int i = 0; i < count; i++) {
@@ -364,6 +367,8 @@ static int run_body(lua_State *lua)
         resp_write_error(run->out, "ERR Error compiling script (new function): %s", lua_tostring(lua, -1));
     else if (status != LUA_OK)
         write_raised_error(lua, run->out);
+    else if (lua51_check_operands(lua))
+        resp_write_error(run->out, "ERR %s", lua51_check_operands(lua));
     else if (request->only_compiles)
         resp_write_text(run->out, resp_sha1_of(request->source).text);
     else

@@ -1,6 +1,7 @@
 #include "kvcore/store/redis/script_library.h"
 
 #include "kvcore/resp/sha1.h"
+#include "kvcore/resp/spec.h"
 #include "kvcore/store/redis/lua51.h"
 #include "kvcore/store/redis/sandbox.h"
 #include "kvcore/store/redis/script_bit.h"
@@ -152,6 +153,10 @@ static void open_redis(lua_State *lua, const luaL_Reg *more)
         lua_pushnumber(lua, (lua_Number)i);
         lua_setfield(lua, -2, levels[i]);
     }
+    lua_pushliteral(lua, REDIS_VERSION);
+    lua_setfield(lua, -2, "REDIS_VERSION");
+    lua_pushnumber(lua, REDIS_VERSION_NUMBER);
+    lua_setfield(lua, -2, "REDIS_VERSION_NUM");
     publish(lua, "redis");
     lua_getglobal(lua, "redis");
     lua_setglobal(lua, "server");
