@@ -10,7 +10,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* An input that starts with "many" is repeated, to reach the sandbox's limits. */
+/* An input that starts with "many" is repeated, to reach the sandbox's limits. string.rep fails at 2 GiB. */
 static const char source[] =
     "local function compare(a, b)\n"
     "  assert(type(a) == type(b))\n"
@@ -20,7 +20,7 @@ static const char source[] =
     "end\n"
     "local text = ARGV[1]\n"
     "if text:sub(1, 4) == 'many' then\n"
-    "  return assert(not pcall(cjson.decode, '[[' .. text:sub(5):rep(1000):rep(1000) .. '['))\n"
+    "  return assert(not pcall(cjson.decode, '[[' .. text:sub(5, 2000):rep(1000):rep(1000) .. '['))\n"
     "end\n"
     "assert(not cjson.encode(text):find('%c'))\n"
     "local is_valid, value = pcall(cjson.decode, text)\n"
