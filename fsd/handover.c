@@ -1,6 +1,7 @@
 #include "fsd/handover.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/notify/replay.h"
 #include "fsd/restart/recorder.h"
 #include "fsd/store_events.h"
 #include "fsd/writeback/writeback.h"
@@ -20,7 +21,7 @@ void handover_close(struct handover *handover) { uv_close((uv_handle_t *)&handov
 static bool has_busy_thread(struct store_events *events)
 {
     return events->fs->barrier->busy || events->follower.state > DIR_FOLLOWER_IDLE || events->is_notifying ||
-           notifier_is_busy(&events->notifier);
+           notifier_is_busy(&events->notifier) || events->fs->replay->step;
 }
 
 /* Returns true once the recovery file is on disk. The exit for an upgrade does not wait for the thread pool. */
@@ -57,6 +58,7 @@ void handover_begin(struct handover *handover, uint32_t timeout_ms)
 {
     if (uv_is_active((uv_handle_t *)&handover->timer))
         return;
+    replay_pause(handover->events->fs, true);
     handover->pause_ms = PAUSE_MIN_MS;
     handover->switch_ms = 0;
     handover->deadline_ms = uv_now(handover->timer.loop) + timeout_ms;
@@ -67,4 +69,5 @@ void handover_cancel(struct handover *handover)
 {
     uv_timer_stop(&handover->timer);
     device_pause(handover->device, false);
+    replay_pause(handover->events->fs, false);
 }

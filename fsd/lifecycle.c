@@ -23,6 +23,8 @@ void fs_reset(struct fs *fs, struct fs_modules *modules)
                       .lease_wait = &modules->lease_wait,
                       .moved_dirs = &modules->moved_dirs,
                       .recorder = &modules->recorder,
+                      .replay = &modules->replay,
+                      .replay_gate = &modules->replay.gate,
                       .trace = &modules->trace,
                       .unleased_names = &modules->unleased_names,
                       .meter = &modules->meter,
@@ -61,6 +63,7 @@ void fs_close(struct fs *fs)
 {
     writeback_close(fs);
     recorder_close(fs);
+    replay_close(fs);
     while (fs->calls.unused) {
         struct fs_call *call = fs->calls.unused;
         fs->calls.unused = call->next;

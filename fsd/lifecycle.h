@@ -11,6 +11,7 @@
 #include "fsd/control/control_files.h"
 #include "fsd/control/trace.h"
 #include "fsd/leases/lease_wait.h"
+#include "fsd/notify/replay.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/restart/recorder.h"
 #include "fsd/state/fs.h"
@@ -25,6 +26,7 @@ struct fs_modules {
     struct lease_wait lease_wait;
     struct moved_dirs moved_dirs;
     struct recorder recorder;
+    struct replay replay;
     struct trace trace;
     struct unleased_names unleased_names;
     struct call_meter meter;

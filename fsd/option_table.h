@@ -21,6 +21,7 @@ enum option_type {
     /* With a syntax or an effect of their own: */
     OPTION_AT,
     OPTION_CONTEXT,
+    OPTION_NOTIFY,
     OPTION_PASSWORD_FILE,
     OPTION_TIMEO,
     OPTION_TLS, /* `value` says whether to skip the name check */

@@ -136,6 +136,27 @@ static int parse_context(struct parse *parse, const char *option)
     return rc;
 }
 
+/* The store matches a key literally, so the path loses its redundant parts. */
+static int parse_notify(struct parse *parse, const char *text)
+{
+    struct options *options = parse->options;
+    size_t len = 0, name_len;
+    if (!text[0] || strlen(text) >= sizeof options->notify)
+        return errmsg_set(parse->errmsg, -EINVAL, "option notify: give a path of 1 to %zu bytes, or / for all keys",
+                          sizeof options->notify - 1);
+    if (options->has_notify)
+        return errmsg_set(parse->errmsg, -EINVAL, "option notify is given twice; give a common parent directory");
+    for (const char *name = text; *name; name += name_len + (name[name_len] == '/')) {
+        name_len = strcspn(name, "/");
+        if (name_len == 2 && strncmp(name, "..", 2) == 0)
+            return errmsg_set(parse->errmsg, -EINVAL, "option notify=%s: the path must not contain ..", text);
+        if (name_len > 1 || (name_len && name[0] != '.'))
+            len += (size_t)sprintf(options->notify + len, "%s%.*s", len ? "/" : "", (int)name_len, name);
+    }
+    options->has_notify = true;
+    return 0;
+}
+
 static int parse_at(struct parse *parse, const char *text)
 {
     struct options *options = parse->options;
@@ -199,6 +220,8 @@ static int parse_value(struct parse *parse, const struct mount_option *row, cons
         return buf_append(&options->store_options, option, strlen(option) + 1);
     case OPTION_AT:
         return parse_at(parse, value);
+    case OPTION_NOTIFY:
+        return parse_notify(parse, value);
     case OPTION_CONTEXT:
         return parse_context(parse, option);
     case OPTION_PASSWORD_FILE:
@@ -501,6 +524,23 @@ static int resolve_at(struct parse *parse)
     return 0;
 }
 
+static int check_notify(const struct options *options, struct errmsg *errmsg)
+{
+    const char *mountpoint = options->mountpoint + strspn(options->mountpoint, "/");
+    size_t len = strlen(mountpoint);
+    if (options->from_replica || options->mount_flags & MS_RDONLY)
+        return errmsg_set(errmsg, -EINVAL,
+                          "options notify and %s conflict: a read-only mount cannot raise events; omit one of them, "
+                          "and use a read-only bind mount to prevent writes",
+                          options->from_replica ? "replica" : "ro");
+    /* /config is a plausible key on a mount at /config, but /mnt/kv/config on one at /mnt/kv is a mistake. */
+    if (strchr(mountpoint, '/') && strncmp(options->notify, mountpoint, len) == 0 &&
+        (!options->notify[len] || options->notify[len] == '/'))
+        return errmsg_set(errmsg, -EINVAL, "option notify takes a path inside the mount; use notify=%s",
+                          options->notify[len] ? options->notify + len + 1 : "/");
+    return 0;
+}
+
 static bool is_directory(const char *path)
 {
     struct stat file;
@@ -552,6 +592,8 @@ static int resolve_operands(struct parse *parse)
     if (rc < 0 || parse->options->remount)
         return rc;
     rc = resolve_store(parse);
+    if (rc == 0 && parse->options->has_notify)
+        rc = check_notify(parse->options, parse->errmsg);
     return rc == 0 && parse->options->at.kind ? resolve_at(parse) : rc;
 }
 
@@ -632,6 +674,8 @@ static int format_option(const struct options *options, const struct mount_optio
                           *(const uint32_t *)field);
     if (field == options->keeper && options->keeper[0])
         return buf_printf(text, "keeper: %s\n", options->keeper);
+    if (row->type == OPTION_NOTIFY && options->has_notify)
+        return buf_printf(text, "notify: /%s\n", options->notify);
     if (row->type == OPTION_TIMEO && options->timeout_ms)
         return buf_printf(text, "timeo: %u\n", options->timeout_ms / 1000);
     if (row->type == OPTION_USER && options->store.login.user[0])

@@ -562,6 +562,9 @@ static bool has_old_last_page(const struct attr_barrier *barrier, const struct a
 bool attr_barrier_awaits_writer(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
     const struct inode_state *state = attr_barrier_state(barrier, wait->attr.id);
+    /* A replayed call must be invisible. Its end is reported, and depends on no other thread (replay_gate.h). */
+    if (state->reply != REPLY_APPLIED && state->writer && state->writer == (uint32_t)barrier->fs->replay_thread)
+        return true;
     if (!inode_state_may_restore_size(state, is_read(wait) ? wait->attr.size : state->bytes))
         return false;
     int writer = inode_probe_thread_state((pid_t)state->writer);
@@ -634,28 +637,23 @@ static void serve_fetch(struct attr_repair *repair, struct kernel_request *req, 
     attr_barrier_end_waits(barrier, 0);
 }
 
-/* Querying the store would lease a directory that the worker only traverses, and other clients would have to wait for
- * its recall. The notification makes the kernel discard the reply, and check the permissions that it has cached. */
-static void serve_traversal(struct fs *fs, struct kernel_request *req, uint64_t ino, uint32_t type)
+void attr_barrier_reply_unchanged(struct kernel_request *req, uint32_t type)
 {
-    kernel_notify_attrs(fs->conn, ino);
+    kernel_notify_attrs(req->conn, req->ino);
     kernel_reply_attr(req, &(struct stat){.st_mode = type}, 0);
 }
 
 /* The kernel must discard these attributes too, or the worker could block on a page while it holds the lock of
  * .kvfs. */
-static void serve_alias(struct attr_repair *repair, struct kernel_request *req, uint64_t dir)
+void attr_barrier_reply_alias(struct kernel_request *req, uint64_t id, uint32_t type)
 {
-    struct fs *fs = repair->barrier->fs;
-    uint64_t id = repair->worker.id;
-    const struct kv_attr attr = {.id = id, .mode = repair->type};
+    struct fs *fs = fs_of(req);
+    const struct kv_attr attr = {.id = id, .mode = type};
     if (!fs_kernel_has_inode(fs, id) || kernel_notify_attrs(fs->conn, ino_of_id(id)) < 0 ||
-        lookup_counts_add(&fs->inodes, id) < 0) {
+        lookup_counts_add(&fs->inodes, id) < 0)
         kernel_reply_error(req, ENOENT);
-        return;
-    }
-    repair->worker.alias_dir = dir;
-    kernel_reply_entry(req, &(struct kernel_entry){.ino = ino_of_id(id), .attr = attr_to_stat(&attr, &fs->view)});
+    else
+        kernel_reply_entry(req, &(struct kernel_entry){.ino = ino_of_id(id), .attr = attr_to_stat(&attr, &fs->view)});
 }
 
 /* A thread in another PID namespace has the id 0. */
@@ -676,9 +674,11 @@ bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req
     if (req->opcode == FUSE_GETATTR && attr_worker_peek(&repair->worker, &cached)) {
         serve_fetch(repair, req, &cached);
     } else if (req->opcode == FUSE_GETATTR) {
-        serve_traversal(barrier->fs, req, ino, ino == ino_of_id(repair->worker.id) ? repair->type : S_IFDIR);
+        /* The store would lease a directory that the worker only traverses, and writers would wait for its recall. */
+        attr_barrier_reply_unchanged(req, ino == ino_of_id(repair->worker.id) ? repair->type : S_IFDIR);
     } else if (req->opcode == FUSE_LOOKUP && control_inodes_has_ino(ino)) {
-        serve_alias(repair, req, ino);
+        repair->worker.alias_dir = ino;
+        attr_barrier_reply_alias(req, repair->worker.id, repair->type);
     } else if (req->opcode == FUSE_LOOKUP && ino == ino_of_id(repair->worker.id)) {
         kernel_reply_error(req, ESTALE);   /* the kernel has forgotten the inode of the handle */
     } else if (req->opcode == FUSE_OPEN) { /* a FLUSH would block the exit of a killed kvfs */

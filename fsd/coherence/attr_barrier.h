@@ -161,6 +161,11 @@ bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id);
 /* Returns whether the kernel has applied the directory's last empty READDIR reply. */
 bool attr_barrier_poll_completer(struct attr_barrier *barrier, uint64_t id);
 
+/* Replies to a getattr so that the kernel discards the reply, and uses the attributes that it has. `type` is S_IFMT. */
+void attr_barrier_reply_unchanged(struct kernel_request *req, uint32_t type);
+/* Replies to a lookup in .kvfs with an inode that the kernel has, likewise without changing its attributes. */
+void attr_barrier_reply_alias(struct kernel_request *req, uint64_t id, uint32_t type);
+
 /* Replies and returns true if the request is one of a worker's, and needs no reply from the store. */
 bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req, uint64_t ino);
 

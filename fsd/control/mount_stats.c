@@ -6,6 +6,7 @@
 #include "fsd/keeper/journal.h"
 #include "fsd/leases/lease_wait.h"
 #include "fsd/leases/recalls.h"
+#include "fsd/notify/replay.h"
 #include "fsd/state/fs.h"
 #include "fsd/writeback/writeback.h"
 #include "kvcore/client/client.h"
@@ -100,6 +101,16 @@ static void add_writeback(const struct writeback *writeback, struct kv_fields *f
     fields_counter(fields, "writeback.lost_bytes", writeback->lost.bytes, "Data in the buffered changes that failed.");
 }
 
+static void add_notify(const struct replay *replay, struct kv_fields *fields)
+{
+    fields_gauge(fields, "notify.watching", !replay->feed.error,
+                 "0 if the store rejects the watch for inotify events.");
+    fields_gauge(fields, "notify.queued_bytes", replay->queue.bytes, "Memory of the inotify events that wait.");
+    fields_counter(fields, "notify.calls", replay->steps, "Attempts to raise an inotify event.");
+    fields_counter(fields, "notify.failures", replay->failures, "Changes for which no inotify event could be raised.");
+    fields_counter(fields, "notify.overflows", replay->overflows, "Times that IN_ATTRIB replaced the waiting events.");
+}
+
 void mount_stats_add(struct fs *fs, struct kv_fields *fields)
 {
     bool is_connected = backend_connected(fs->backend);
@@ -120,6 +131,8 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
                        "Files and directories whose unsynced changes the store may have lost.");
     if (fs->buffers_writes)
         add_writeback(fs->writeback, fields);
+    if (fs->replay->prefix)
+        add_notify(fs->replay, fields);
     fields_gauge(fields, "trace.readers", fs->trace->reader_count, "Programs that have .kvfs/trace open.");
 }
 

@@ -45,7 +45,7 @@ int inode_probe_enter(const char *mountpoint, const char *device)
 
 void inode_probe_leave(void) { CHECK(chdir("/") == 0); }
 
-void inode_probe_announce(void) { (void)statfs(".", &(struct statfs){0}); }
+int inode_probe_announce(void) { return statfs(".", &(struct statfs){0}) == 0 ? 0 : -errno; }
 
 int inode_probe_open_handle(uint64_t ino)
 {

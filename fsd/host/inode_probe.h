@@ -17,7 +17,7 @@ int inode_probe_enter(const char *mountpoint, const char *device);
 void inode_probe_leave(void);
 
 /* Makes the kernel send a STATFS for this thread. */
-void inode_probe_announce(void);
+int inode_probe_announce(void);
 
 /* Returns a descriptor for a FUSE inode number. Takes no lock, but needs CAP_DAC_READ_SEARCH. */
 int inode_probe_open_handle(uint64_t ino);

@@ -39,8 +39,8 @@ struct journal_header {
     _Atomic uint64_t accepted_unique; /* the last message that has moved from the buffer to a slot or to the log */
     _Atomic int64_t lease_end_ms;     /* when the keeper must call journal_expire, on clock_now_ms; 0 for never */
     _Atomic uint32_t slot_chunks;
-    _Atomic uint32_t has_faulted; /* the daemon has crashed, rather than being killed */
-    uint32_t padding;
+    _Atomic uint32_t has_faulted;   /* the daemon has crashed, rather than being killed */
+    _Atomic uint32_t replay_thread; /* a thread whose changes must not reach the store (replay_gate.h), or 0 */
     /* Only daemons use the rest. */
     uint32_t flags; /* enum journal_flag in records.h */
     uint64_t init_flags;

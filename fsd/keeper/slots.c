@@ -1,6 +1,7 @@
 #include "fsd/keeper/slots.h"
 
 #include "fsd/fuse/kernel_dispatch.h"
+#include "fsd/host/signals.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -131,6 +132,13 @@ static bool has_slot(const struct journal *journal, uint64_t unique)
     return false;
 }
 
+/* The caller may repeat the recovery much later, when another process can have the thread's id. */
+static bool is_replayed(const struct journal_header *header, const struct fuse_in_header *message)
+{
+    return message->pid && message->pid == header->replay_thread && message->opcode != FUSE_WRITE &&
+           signals_is_killed((pid_t)message->pid);
+}
+
 void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fault)
 {
     struct journal_header *header = journal->header;
@@ -147,6 +155,8 @@ void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fa
         slots_accept(journal, journal->message);
     header->accepted_unique = unique;
     for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
+        if (is_replayed(header, &slot->message) && is_pending(conn, slot->message.unique))
+            kernel_conn_reject(conn, slot->message.unique, ENOMEM); /* that thread would delay the daemon's exit */
         if (slot->is_used != SLOT_REPLIED && !is_pending(conn, slot->message.unique))
             slots_free(journal, number);
         else if (is_fault && slot->faults < SLOT_FAULTS_MAX)

@@ -178,14 +178,13 @@ static void start_probe(const struct waiting_request *waiting)
         fs_submit(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)});
 }
 
-/* Returns the errno that ends the wait, or 0. For the worker of dir_follower.h, see fs_submit. */
+/* Returns the errno that ends the wait, or 0. */
 static int check_abort(const struct fs *fs, struct waiting_request *waiting)
 {
     int64_t waited_ms = clock_now_ms() - waiting->since_ms;
-    pid_t thread = waiting->req->caller.pid;
     if (waiting->header.nodeid != FUSE_ROOT_ID && fs->lease_wait->timeout_ms && waited_ms >= fs->lease_wait->timeout_ms)
         return error_to_errno(-ETIMEDOUT);
-    if (thread && thread == fs->follower_thread && waited_ms >= FS_GRACE_MS)
+    if (fs_is_worker(fs, waiting->req->caller.pid) && waited_ms >= FS_GRACE_MS)
         return ENOMEM;
     return deadlock_timer_is_interrupted(&waiting->timer, waiting->req) ? EINTR : 0;
 }

@@ -1,6 +1,7 @@
 /* The lifecycle of a struct fs_call: submitting, waiting, interrupts and deadlines. See call.h for an overview. */
 #include "fsd/request/call.h"
 
+#include "fsd/cache/own_writes.h"
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/coherence/direct_io.h"
@@ -118,6 +119,19 @@ static void keep_value(const struct fs_call *call, const struct kv_reply *reply)
     kept_reads_add(&call->fs->kept_reads, read, reply);
 }
 
+/* An embedded store executes a write at once, even if the reply has to wait. */
+static const struct kv_reply *send_to_embedded(struct fs_call *call, const struct kv_request *request)
+{
+    struct fs *fs = call->fs;
+    const uint64_t *index = fs->own_writes ? fs->own_writes->store_index : NULL;
+    uint64_t old_index = index ? *index : 0;
+    fs->calls.requests++;
+    const struct kv_reply *reply = backend_submit(fs->backend, request, &call->call);
+    if (index && *index != old_index)
+        own_writes_add_index(fs->own_writes);
+    return reply;
+}
+
 /* Sends a request to the store. Returns the reply if it is available immediately, or NULL. While the session has
  * leases, adds KV_OPT_LEASE so that the reply can be cached. A readdir sets that option itself. */
 static const struct kv_reply *send_now(struct fs_call *call, const struct kv_request *request)
@@ -139,10 +153,8 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
         fs->request.durability = bytes_of("synced");
         request = &fs->request;
     }
-    if (!fs->backend->shared) {
-        fs->calls.requests++;
-        return backend_submit(fs->backend, request, &call->call);
-    }
+    if (!fs->backend->shared)
+        return send_to_embedded(call, request);
     if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
         releases_send(&fs->releases); /* this write may need the memory of released inodes */
     fs->request = *request;
@@ -215,6 +227,10 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
     bool missed = reply->error == -ENOENT;
     if (fs->backend->shared)
         meta_cache_on_reply(&fs->meta_cache, &call->sent, reply);
+    if (fs->own_writes && fs->backend->shared && call->sent.is_write) {
+        const struct fs_dentry *changed = call->dentry.dir ? &call->dentry : &call->target;
+        own_writes_add_reply(fs->own_writes, bytes_make(changed->name, changed->dir ? changed->name_len : 0), reply);
+    }
     advance(call, reply);
     busy_poll_served(&fs->busy);
     if (missed)
@@ -499,8 +515,7 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
     call->may_return_inode = kind == KV_REPLY_ATTR || kind == KV_REPLY_ENTRIES;
     if (call->may_return_inode)
         call->generation = inuse_replies_begin_request(&call->fs->inuse);
-    /* The worker must not keep the mount busy. After another error than ENOMEM, the kernel would drop the dentry. */
-    if (call->req->caller.pid && call->req->caller.pid == call->fs->follower_thread)
+    if (fs_is_worker(call->fs, call->req->caller.pid))
         fs_set_deadline(call, -ENOMEM);
     if (call->fs->deadlines.soft_left_ms) {
         call->soft_end_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop) + call->fs->deadlines.soft_left_ms;

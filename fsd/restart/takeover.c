@@ -9,6 +9,7 @@
 #include "fsd/keeper/slots.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/notify/replay_worker.h"
 #include "fsd/request/call.h"
 #include "fsd/restart/recorder.h"
 #include "fsd/state/control_inodes.h"
@@ -354,6 +355,8 @@ static void drop_repair_aliases(struct fs *fs)
         snprintf(name, sizeof name, ATTR_WORKER_ALIAS_PREFIX "%d", i);
         notifier_entry(fs->notifier, id_of_ino(CONTROL_INO_DIR), bytes_of(name));
     }
+    if (fs->journal->header->replay_thread)
+        notifier_entry(fs->notifier, id_of_ino(CONTROL_INO_DIR), bytes_of(REPLAY_WORKER_ALIAS));
 }
 
 unsigned takeover_resume(struct fs *fs)

@@ -6,7 +6,12 @@
 #include "fsd/fuse/kernel_reply.h"
 #include "kvcore/rpc/request.h"
 
-enum { CONTROL_INO_DIR = 2 }; /* .kvfs itself */
+enum {
+    CONTROL_INO_DIR = 2, /* .kvfs itself */
+    /* These two have no name there (fsd/notify/replay_gate.h). */
+    CONTROL_INO_PLACEHOLDER_FILE = 7,
+    CONTROL_INO_PLACEHOLDER_DIR = 8,
+};
 
 /* Returns whether the inode number belongs to .kvfs or a file in it. Number 1 is the store's root. */
 static inline bool control_inodes_has_ino(uint64_t ino) { return ino > 1 && ino < 1 << 14; }

@@ -37,6 +37,7 @@ enum {
 
 struct client;
 struct lock_release;
+struct own_writes;
 struct recalls;
 struct fs_call;
 struct writeback;
@@ -186,7 +187,9 @@ struct fs {
     struct lookup_counts inodes;
     struct open_files open_files; /* empty unless fs_has_handles */
     struct dentries dentries;
-    atomic_int follower_thread; /* the worker of dir_follower.h while it is inside the mount, or 0 */
+    atomic_int follower_thread;    /* the worker of dir_follower.h while it is inside the mount, or 0 */
+    atomic_int replay_thread;      /* likewise for replay_worker.h */
+    struct own_writes *own_writes; /* NULL without the option notify */
     struct kept_reads kept_reads;
     struct releases releases;
     struct inuse_replies inuse;
@@ -206,6 +209,8 @@ struct fs {
     struct lease_wait *lease_wait;
     struct moved_dirs *moved_dirs;
     struct recorder *recorder;
+    struct replay *replay;
+    struct replay_gate *replay_gate;
     struct trace *trace;
     struct unleased_names *unleased_names;
     struct call_meter *meter;
@@ -218,6 +223,13 @@ static inline struct fs *fs_of(struct kernel_request *req) { return req->conn->f
 static inline bool fs_has_handles(const struct fs *fs)
 {
     return fs->buffers_writes || fs->forces_direct_io || (fs->lock_release && !fs->from_replica);
+}
+
+/* Returns whether the thread is in the mount for no program's sake. It must not keep the mount busy, so its requests
+ * fail after FS_GRACE_MS, with ENOMEM: after any other error of a lookup, the kernel would drop the dentry. */
+static inline bool fs_is_worker(const struct fs *fs, pid_t thread)
+{
+    return thread && (thread == fs->follower_thread || thread == fs->replay_thread);
 }
 
 /* Returns whether a new daemon is still connecting. That is no outage, so calls wait instead of doing without the

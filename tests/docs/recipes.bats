@@ -36,6 +36,11 @@ follow_recipe() {
     follow_recipe 'Share configuration'
 }
 
+@test "inotify reports a change by another host" {
+    command -v inotifywait >/dev/null || skip "inotify-tools is not installed"
+    follow_recipe 'Reload configuration with inotify'
+}
+
 @test "a lock excludes the other host" {
     follow_recipe 'Run a job on one host at a time'
 }

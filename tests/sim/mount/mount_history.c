@@ -37,6 +37,7 @@ static struct {
     uint64_t tick;
     char writer; /* of the request that is being executed */
     struct write *last_writes['Z' + 1];
+    bool has_written['Z' + 1];        /* a host has changed a name or an inode */
     uint64_t renames['Z' + 1][NAMES]; /* when a host's last rename to the name returned */
     const struct state *names[NAMES];
     struct inode_history *inodes;
@@ -69,6 +70,7 @@ static bool add_state(const struct state **newest, struct state state)
 {
     if (*newest && memcmp(*newest, &state, offsetof(struct state, write)) == 0)
         return false;
+    past.has_written[(int)state.write->host] = true;
     state.older = *newest;
     *newest = memcpy(run_alloc(sizeof state), &state, sizeof state);
     return true;
@@ -413,6 +415,15 @@ void past_check_cells(const struct observer *observer, uint64_t id, const struct
         report(observer, kind, inode->newest,
                run_format("%s at %u", text_of_cells(cells->data, cells->count), cells->offset));
 }
+
+uint64_t past_last_change(unsigned name)
+{
+    const struct inode_history *inode = find_inode(past_id_of(name));
+    return MAX(past.names[name]->older ? past.names[name]->write->executed : 0,
+               inode ? inode->newest->write->executed : 0);
+}
+
+bool past_has_written(const struct host *host) { return past.has_written[(int)host->name]; }
 
 bool past_has_changed(const struct observer *observer, uint64_t id)
 {

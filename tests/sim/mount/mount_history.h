@@ -54,6 +54,9 @@ void past_acknowledge_all(void);
 /* Call this when a rename has succeeded, even if the store had nothing to change. */
 void past_record_rename(const struct observer *writer, unsigned target);
 
+/* Returns the tick of the last write to the name or to its inode. */
+uint64_t past_last_change(unsigned name);
+bool past_has_written(const struct host *host);
 /* Returns whether the observer's host has changed the inode. */
 bool past_has_changed(const struct observer *observer, uint64_t id);
 

@@ -9,6 +9,7 @@
 #include "tests/sim/mount/mount_faults.h"
 #include "tests/sim/mount/mount_history.h"
 #include "tests/sim/mount/mount_network.h"
+#include "tests/sim/mount/mount_notify.h"
 #include "tests/sim/mount/mount_restarts.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_threads.h"
@@ -143,6 +144,7 @@ static void open_store(struct host *host, struct disk *disk)
         mount_run.options.workload == WORKLOAD_UNRESPONSIVE || mount_run.options.workload == WORKLOAD_OUTAGES;
     struct engine_options options = {.disk = disk,
                                      .mode = "server",
+                                     .history_bytes = notify_is_enabled() ? HISTORY_BYTES_DEFAULT : 0,
                                      .cache_lease_ms = host->has_cache_lease ? CACHE_LEASE_MS_DEFAULT : 0,
                                      .lease_ms = keeps_sessions ? LONG_LEASE_MS : LEASE_MS};
     struct engine *engine = run_alloc(sizeof *engine);
@@ -257,7 +259,8 @@ static void run_kvfs(void *server)
     if (mount_run.options.workload == WORKLOAD_LAZY_TIMES)
         mode = "lazydirtimes";
     bool is_old = run_one_in(4) || mount_run.options.workload == WORKLOAD_SCRIPTED;
-    host->mount_options = strdup(run_format("%s%s%s", mode, server && !host->has_cache_lease ? ",longlease" : "",
+    host->mount_options = strdup(run_format("%s%s%s%s", mode, notify_is_enabled() ? ",notify=/" : "",
+                                            server && !host->has_cache_lease ? ",longlease" : "",
                                             !is_old && run_one_in(5) ? ",direct_io" : ""));
     vfs_init(&host->vfs, is_old, host);
     TRACE("mounts on Linux %s with -o %s", host->vfs.is_old ? "6.1" : "6.18", host->mount_options);

@@ -6,6 +6,7 @@
 #include "tests/sim/mount/mount_faults.h"
 #include "tests/sim/mount/mount_leaks.h"
 #include "tests/sim/mount/mount_network.h"
+#include "tests/sim/mount/mount_notify.h"
 #include "tests/sim/mount/mount_restarts.h"
 #include "tests/sim/mount/mount_run.h"
 
@@ -68,6 +69,8 @@ static const struct workload {
                           .names_max = FILE_NAMES},
     [WORKLOAD_MIXED] = {FILE_READS | DIR_READS | IN_PLACE | RESIZES | RENAMES | BIT(LINK) | BIT(UTIMES_DIR) | BIT(CUT),
                         IN_PLACE | RESIZES | RENAMES | BIT(SET), .names_max = FILE_NAMES},
+    [WORKLOAD_NOTIFY] = {FILE_READS | DIR_READS | BIT(CUT), IN_PLACE | RESIZES | RENAMES | BIT(SET),
+                         .names_max = FILE_NAMES},
 };
 
 /* A program, and the fiber that runs its tasks. */
@@ -236,6 +239,9 @@ static void read_after(uint64_t idle_us)
     if (restarts_finish())
         past_acknowledge_all();
     fiber_sleep(idle_us);
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        if (actor->is_first && actor->program.host->device)
+            notify_check_mount(actor->program.host);
     TRACE("--- the mounts are idle ---");
     for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
         if (actor->is_first)

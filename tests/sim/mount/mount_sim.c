@@ -90,9 +90,10 @@ void mount_sim_run(const struct mount_options *options, uint64_t first_line, str
 
 void mount_sim_report(const struct mount_options *options, const struct mount_result *result)
 {
-    printf("%s: %s\n    build/tests/sim/mount/simulate_mount --workload %s --setting %s%s%s%s%s --seed %" PRIu64 "\n",
+    printf("%s: %s\n    build/tests/sim/mount/simulate_mount --workload %s --setting %s%s%s%s%s%s --seed %" PRIu64 "\n",
            mount_violation_names[result->violation], result->text, mount_workload_names[options->workload],
            mount_setting_names[options->setting], options->has_restarts ? " --restarts" : "",
+           options->has_notify ? " --notify" : "",
            options->kill_step ? run_format(" --kill-step %u", options->kill_step) : "",
            options->bug ? run_format(" --bug %s", mount_bug_names[options->bug]) : "",
            options->wanted ? run_format(" --find %s", mount_violation_names[options->wanted]) : "", options->seed);

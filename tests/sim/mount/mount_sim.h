@@ -38,7 +38,8 @@
     X(POWER, "power")             /* see mount_power.h; always has a server */                                         \
     X(MIXED, "mixed")             /* most of the above, with broken connections */                                     \
     X(SCRIPTED, "scripted")       /* see mount_scripted.h; always has a server */                                      \
-    X(TAKEOVER, "takeover")       /* see mount_takeover.h; always has a server */
+    X(TAKEOVER, "takeover")       /* see mount_takeover.h; always has a server */                                      \
+    X(NOTIFY, "notify")           /* see mount_notify.h */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
@@ -65,6 +66,8 @@
     X(DOUBLED, "doubled-write")                                                                                        \
     X(LEAK, "leak") /* a lock, hold, handle or lookup count does not match the kernel's references */                  \
     X(SPLIT, "split-append")                                                                                           \
+    X(REPLAYED, "replayed-write") /* a call that should only raise an inotify event changes the store */               \
+    X(MISSED, "missed-event")                                                                                          \
     X(LOCK, "lock")             /* a lock has two holders, or its holder has stale data */                             \
     X(DETACHED, "detached-dir") /* changes of a file drop the dentry of its directory, so getcwd(3) fails */           \
     X(UNCACHED, "uncached")     /* a repeated read sends a request to the server */                                    \
@@ -134,7 +137,10 @@
     X(UNRECORDED_BUFFERS, "unrecorded-buffers") /* likewise the files with buffered changes */                         \
     X(BLOCKED_EXIT, "blocked-exit")             /* the keeper fails no request for which a killed daemon waits */      \
     X(LATE_INODE, "late-inode")                 /* a successor connects while the kernel is still creating an inode */ \
-    X(SHORT_READ, "short-read")                 /* a READ does not wait for the kernel's size */
+    X(CACHED_PLACEHOLDER, "cached-placeholder") /* the dentry of a replayed name has a timeout */                      \
+    X(OLD_WORKER, "old-worker") /* a successor executes the calls that its predecessor was replaying */                \
+    X(LOST_STEP, "lost-step")   /* a step that has raised no event has no successor */                                 \
+    X(SHORT_READ, "short-read") /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,
 enum mount_workload { MOUNT_WORKLOAD_LIST(X) MOUNT_WORKLOADS };
@@ -168,6 +174,7 @@ struct mount_options {
     enum mount_violation wanted;
     bool has_restarts;  /* daemons are killed and upgraded at random (mount_restarts.h) */
     unsigned kill_step; /* if set, the workload `takeover` kills its daemon once, at this step */
+    bool has_notify;    /* the mounts have the option notify, as always in the workload of that name */
 };
 
 struct mount_result {

@@ -66,7 +66,7 @@ WRAP(inode_probe_peek);
 WRAP(inode_probe_await_lock);
 WRAP(inode_probe_thread_state);
 
-static int add_descriptor(struct vfs_file *file)
+int system_add_descriptor(struct vfs_file *file)
 {
     int fd = 0;
     while (descriptors[fd])
@@ -75,6 +75,8 @@ static int add_descriptor(struct vfs_file *file)
     openers[fd] = fiber_self()->tid;
     return fd;
 }
+
+struct vfs_file *system_find_descriptor(int fd) { return descriptors[fd]; }
 
 void system_close_orphaned_files(void)
 {
@@ -92,10 +94,10 @@ int __wrap_inode_probe_enter(const char *mountpoint, const char *device)
 
 void __wrap_inode_probe_leave(void) {}
 
-void __wrap_inode_probe_announce(void)
+int __wrap_inode_probe_announce(void)
 {
-    if (FIBER_SYSCALL(vfs_access(own_vfs()->root, S_IXUSR)) == 0)
-        FIBER_SYSCALL(vfs_statfs(own_vfs()));
+    int rc = FIBER_SYSCALL(vfs_access(own_vfs()->root, S_IXUSR));
+    return rc < 0 ? rc : FIBER_SYSCALL(vfs_statfs(own_vfs()));
 }
 
 static int open_handle(uint64_t ino)
@@ -103,7 +105,7 @@ static int open_handle(uint64_t ino)
     struct vfs_file *file = NULL;
     int rc = fiber_self()->host->is_privileged ? vfs_open_handle(own_vfs(), ino, &file) : -EPERM;
     TRACE("  opens %s by handle: %s", text_of_nodeid(ino), text_of_error(rc));
-    return rc < 0 ? rc : add_descriptor(file);
+    return rc < 0 ? rc : system_add_descriptor(file);
 }
 
 int __wrap_inode_probe_open_handle(uint64_t ino) { return FIBER_SYSCALL(open_handle(ino)); }
@@ -117,7 +119,7 @@ static int open_path(const char *path, uint64_t id)
         rc = -ESTALE;
     }
     TRACE("  opens %s: %s", path, text_of_error(rc));
-    return rc < 0 ? rc : add_descriptor(file);
+    return rc < 0 ? rc : system_add_descriptor(file);
 }
 
 int __wrap_inode_probe_open_path(const char *path, uint64_t id) { return FIBER_SYSCALL(open_path(path, id)); }

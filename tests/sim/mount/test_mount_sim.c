@@ -66,6 +66,9 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_WRITEBACK, SETTING_ROOT, BUG_UNRECORDED_BUFFERS, VIOLATION_LOST, .has_restarts = true},
     {1, WORKLOAD_RESIZE, SETTING_ROOT, BUG_BLOCKED_EXIT, VIOLATION_DEADLOCK, .has_restarts = true},
     {1, WORKLOAD_TAKEOVER, SETTING_ROOT, BUG_LATE_INODE, .wanted = VIOLATION_ATTRS},
+    {1, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_CACHED_PLACEHOLDER, .wanted = VIOLATION_NAME},
+    {1, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_OLD_WORKER, VIOLATION_REPLAYED, .has_restarts = true},
+    {1, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_LOST_STEP, .wanted = VIOLATION_MISSED},
 };
 
 _Static_assert(sizeof searches / sizeof *searches == MOUNT_BUGS - 1, "each bug has a search");
@@ -110,6 +113,14 @@ static void workloads_survive_kills_and_upgrades(void **state)
         restarts +=
             expect_coherence((struct mount_options){rng_seed() + i, WORKLOAD_TAKEOVER, .setting = SETTING_USER});
     assert_true(restarts > 0);
+}
+
+static void replayed_calls_disturb_no_workload(void **state)
+{
+    (void)state;
+    for (unsigned workload = is_long_run() ? 0 : WORKLOAD_MIXED; workload <= WORKLOAD_MIXED; workload++)
+        expect_coherence((struct mount_options){rng_seed(), workload, workload % MOUNT_SETTINGS, .has_notify = true});
+    expect_coherence((struct mount_options){rng_seed(), WORKLOAD_NOTIFY, SETTING_USER, .has_restarts = true});
 }
 
 static void crash_loses_no_queued_invalidation(void **state)
@@ -185,6 +196,7 @@ int main(void)
         cmocka_unit_test(overtaken_write_causes_no_null_bytes), cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),       cmocka_unit_test(workloads_survive_kills_and_upgrades),
         cmocka_unit_test(mount_survives_a_kill_at_every_step),  cmocka_unit_test(crash_loses_no_queued_invalidation),
+        cmocka_unit_test(replayed_calls_disturb_no_workload),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

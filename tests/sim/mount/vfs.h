@@ -140,6 +140,10 @@ int vfs_fsync(struct vfs_file *file);
 int vfs_unlink(struct vfs *vfs, const char *path);
 int vfs_link(struct vfs_inode *inode, const char *path);
 int vfs_rename(struct vfs *vfs, const char *from, const char *to);
+/* These take one name in a directory that the caller has opened. */
+int vfs_mknod_at(struct vfs_inode *dir, const char *name, bool is_dir);
+int vfs_unlink_at(struct vfs_inode *dir, const char *name);
+int vfs_rename_at(struct vfs_inode *from_dir, const char *from, struct vfs_inode *to_dir, const char *to);
 
 int vfs_stat(struct vfs_inode *inode, bool forces_sync, struct fuse_attr *ret_attr);
 /* Checks permission bits of the owner, such as S_IXUSR. */

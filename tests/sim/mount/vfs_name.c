@@ -5,6 +5,8 @@
  */
 #include "tests/sim/mount/vfs_internal.h"
 
+#include <sys/param.h>
+
 enum {
     STALL_POLL_US = 10000,
     STALL_US_MAX = 60000000, /* a first lookup holds a lock for which the rest of the run may wait */
@@ -205,26 +207,29 @@ static int send_lookup(struct vfs *vfs, uint64_t dir, const char *name, struct f
     return rc < 0 && rc != -ENOENT ? rc : 0;
 }
 
-/* fuse_dentry_revalidate. It takes no lock, so a notification does not wait for it. */
-static bool revalidate(struct vfs_dentry *dentry, unsigned flags)
+/* fuse_dentry_revalidate. It takes no lock, so a notification does not wait for it. Returns 1 if the dentry is valid, 0
+ * if it has been dropped, or -ENOMEM. */
+static int revalidate(struct vfs_dentry *dentry, unsigned flags)
 {
     struct vfs *vfs = dentry->dir->vfs;
     struct vfs_versions sent = vfs_versions(vfs);
     struct fuse_entry_out entry = {0};
     char name[VFS_NAME_BYTES];
     if (is_valid(dentry) && !(flags & LOOKUP_REVALIDATE))
-        return true;
-    if (dentry->inode && dentry->epoch == vfs->epoch)
-        send_lookup(vfs, dentry->dir->nodeid, strcpy(name, dentry->name), &entry);
+        return 1;
+    if (dentry->inode && dentry->epoch == vfs->epoch &&
+        send_lookup(vfs, dentry->dir->nodeid, strcpy(name, dentry->name), &entry) == -ENOMEM)
+        return -ENOMEM;
     if (entry.nodeid && entry.nodeid == dentry->inode->nodeid) {
         apply_entry(dentry, &entry, sent);
-        return true;
+        return 1;
     }
     if (entry.nodeid)
         vfs_forget(vfs, entry.nodeid, 1);
-    vfs->has_detached_dir |= dentry->inode && S_ISDIR(dentry->inode->attr.mode);
+    /* The placeholder of a replayed name has no st_ino. */
+    vfs->has_detached_dir |= dentry->inode && S_ISDIR(dentry->inode->attr.mode) && dentry->inode->attr.ino;
     unhash_dentry(dentry);
-    return false;
+    return 0;
 }
 
 /* fuse_lookup */
@@ -249,17 +254,18 @@ static int complete_lookup(struct vfs_dentry *dentry)
 static int look_up(struct path_end end, unsigned flags, struct vfs_dentry **ret_dentry)
 {
     struct vfs_dentry *dentry = *ret_dentry = find_dentry(end.dir, end.name);
+    int rc = 0;
     if (dentry && !dentry->is_in_lookup) {
         dentry->refs++;
-        if (revalidate(dentry, flags))
-            return 0;
+        if ((rc = revalidate(dentry, flags)))
+            return MIN(rc, 0);
         vfs_put_dentry(dentry);
     }
     if (!(flags & LOOKUP_LOCKED))
         fiber_lock_shared(&end.dir->lock, "the directory's lock");
-    while (!(dentry = claim_dentry(end.dir, end.name))->is_in_lookup && !revalidate(dentry, flags))
+    while (!(dentry = claim_dentry(end.dir, end.name))->is_in_lookup && !(rc = revalidate(dentry, flags)))
         vfs_put_dentry(dentry);
-    int rc = dentry->is_in_lookup ? complete_lookup(dentry) : 0;
+    rc = dentry->is_in_lookup ? complete_lookup(dentry) : MIN(rc, 0);
     if (!(flags & LOOKUP_LOCKED))
         fiber_unlock(&end.dir->lock);
     *ret_dentry = dentry;
@@ -298,7 +304,7 @@ static int walk(struct vfs *vfs, const char *path, unsigned flags, struct path_e
 
 /* --- changes --- */
 
-/* Sends a CREATE or LINK, whose reply starts with an entry. Its attributes are applied unchecked. */
+/* Sends a CREATE, LINK, MKNOD or MKDIR, whose reply starts with an entry. Its attributes are applied unchecked. */
 static int add_name(struct vfs_dentry *dentry, const struct vfs_args *args)
 {
     struct vfs *vfs = dentry->dir->vfs;
@@ -310,7 +316,7 @@ static int add_name(struct vfs_dentry *dentry, const struct vfs_args *args)
         return rc;
     apply_entry(dentry, args->out, (struct vfs_versions){0});
     dentry->epoch = epoch;
-    if (args->opcode == FUSE_LINK)
+    if (args->opcode != FUSE_CREATE)
         hash_dentry(dentry);
     mark_dir_changed(dentry->dir);
     return 0;
@@ -409,6 +415,26 @@ int vfs_link(struct vfs_inode *inode, const char *path)
     return rc == -ESTALE ? link_once(inode, path, LOOKUP_REVALIDATE) : rc;
 }
 
+int vfs_mknod_at(struct vfs_inode *dir, const char *name, bool is_dir)
+{
+    struct vfs_dentry *dentry;
+    struct fuse_mknod_in file = {.mode = S_IFREG | 0600};
+    struct fuse_mkdir_in subdir = {.mode = 0700};
+    struct fuse_entry_out out;
+    struct vfs_args args = {is_dir ? FUSE_MKDIR : FUSE_MKNOD,
+                            dir->nodeid,
+                            {is_dir ? BYTES_OF(subdir) : BYTES_OF(file), vfs_name_bytes(name)},
+                            &out,
+                            .out_bytes = sizeof out};
+    fiber_lock(&dir->lock, "the directory's lock");
+    int rc = look_up((struct path_end){dir, name}, LOOKUP_LOCKED | LOOKUP_REVALIDATE, &dentry);
+    if (rc == 0 && (rc = dentry->inode ? -EEXIST : vfs_access(dir, S_IWUSR)) == 0)
+        rc = add_name(dentry, &args);
+    fiber_unlock(&dir->lock);
+    vfs_put_dentry(dentry);
+    return rc;
+}
+
 /* fuse_entry_unlinked. The inode is the cached one, which need not be the one that the store has unlinked. */
 static void remove_name(struct vfs_dentry *dentry)
 {
@@ -420,11 +446,11 @@ static void remove_name(struct vfs_dentry *dentry)
     unhash_dentry(dentry);
 }
 
-int vfs_unlink(struct vfs *vfs, const char *path)
+/* `rc` is the result of the path walk. */
+static int unlink_end(struct path_end end, int rc)
 {
-    struct path_end end;
+    struct vfs *vfs = end.dir->vfs;
     struct vfs_dentry *dentry = NULL;
-    int rc = walk(vfs, path, 0, &end);
     fiber_lock(&end.dir->lock, "the directory's lock");
     if (rc == 0 && (rc = look_up_positive(end, LOOKUP_LOCKED, &dentry)) == 0 &&
         (rc = vfs_access(end.dir, S_IWUSR)) == 0) {
@@ -438,9 +464,19 @@ int vfs_unlink(struct vfs *vfs, const char *path)
     }
     fiber_unlock(&end.dir->lock);
     vfs_put_dentry(dentry);
+    return rc;
+}
+
+int vfs_unlink(struct vfs *vfs, const char *path)
+{
+    struct path_end end;
+    int rc = walk(vfs, path, 0, &end);
+    rc = unlink_end(end, rc);
     vfs_put_inode(end.dir);
     return rc;
 }
+
+int vfs_unlink_at(struct vfs_inode *dir, const char *name) { return unlink_end((struct path_end){dir, name}, 0); }
 
 /* `b` may be NULL, or equal to `a`. */
 static void lock_pair(struct vfs_inode *a, struct vfs_inode *b)
@@ -484,13 +520,10 @@ static int move_name(struct vfs_dentry *from, struct vfs_dentry *to)
     return rc;
 }
 
-static int rename_once(struct vfs *vfs, const char *from, const char *to, unsigned flags)
+/* `rc` is the result of the path walks. */
+static int rename_ends(struct path_end source, struct path_end target, unsigned flags, int rc)
 {
-    struct path_end source, target = {0};
     struct vfs_dentry *old = NULL, *new = NULL;
-    int rc = walk(vfs, from, flags, &source);
-    if (rc == 0)
-        rc = walk(vfs, to, flags, &target);
     lock_pair(source.dir, target.dir);
     if (rc == 0 && (rc = look_up_positive(source, LOOKUP_LOCKED | flags, &old)) == 0)
         rc = look_up(target, LOOKUP_LOCKED | LOOKUP_REVALIDATE, &new);
@@ -500,9 +533,24 @@ static int rename_once(struct vfs *vfs, const char *from, const char *to, unsign
     unlock_pair(source.dir, target.dir);
     vfs_put_dentry(old);
     vfs_put_dentry(new);
+    return rc;
+}
+
+static int rename_once(struct vfs *vfs, const char *from, const char *to, unsigned flags)
+{
+    struct path_end source, target = {0};
+    int rc = walk(vfs, from, flags, &source);
+    if (rc == 0)
+        rc = walk(vfs, to, flags, &target);
+    rc = rename_ends(source, target, flags, rc);
     vfs_put_inode(source.dir);
     vfs_put_inode(target.dir);
     return rc;
+}
+
+int vfs_rename_at(struct vfs_inode *from_dir, const char *from, struct vfs_inode *to_dir, const char *to)
+{
+    return rename_ends((struct path_end){from_dir, from}, (struct path_end){to_dir, to}, 0, 0);
 }
 
 int vfs_rename(struct vfs *vfs, const char *from, const char *to)

@@ -1,0 +1,44 @@
+#include "fsd/cache/own_writes.h"
+
+#include <sys/param.h>
+#include <xxhash.h>
+
+static uint64_t hash_write(uint64_t time_or_index, struct bytes name)
+{
+    return XXH3_64bits_withSeed(name.data, name.len, time_or_index) | 1;
+}
+
+static void add(struct own_writes *writes, uint64_t hash)
+{
+    uint64_t *oldest = &writes->hashes[writes->next++ % OWN_WRITES_MAX];
+    if (*oldest)
+        hash_set_remove(&writes->set, *oldest);
+    *oldest = hash_set_add(&writes->set, hash) ? hash : 0;
+}
+
+void own_writes_close(struct own_writes *writes) { hash_set_free(&writes->set); }
+
+void own_writes_add_index(struct own_writes *writes) { add(writes, hash_write(*writes->store_index, bytes_of(""))); }
+
+void own_writes_add_reply(struct own_writes *writes, struct bytes name, const struct kv_reply *reply)
+{
+    if (reply->error)
+        return;
+    int64_t time_ns = reply->kind == KV_REPLY_ATTR ? reply->attr.ctime_ns : 0;
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        time_ns = MAX(time_ns, reply->post_op_attrs[i].ctime_ns);
+    add(writes, hash_write((uint64_t)time_ns, name));
+}
+
+static bool is_kind(const struct event *event, const char *kind) { return bytes_equal(event->kind, bytes_of(kind)); }
+
+bool own_writes_has(const struct own_writes *writes, const struct event *event)
+{
+    if (is_kind(event, "expire") || is_kind(event, "evict")) /* a write can cause these, but the kernel sees neither */
+        return false;
+    const char *slash = memrchr(event->key.data, '/', event->key.len), *name = slash ? slash + 1 : event->key.data;
+    bool has_name = !writes->store_index && !is_kind(event, "change") && !is_kind(event, "attr");
+    size_t len = has_name ? (size_t)(event->key.data + event->key.len - name) : 0;
+    return hash_set_has(writes->set,
+                        hash_write(writes->store_index ? event->index : event->time_ns, bytes_make(name, len)));
+}

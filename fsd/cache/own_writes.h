@@ -1,0 +1,34 @@
+/* Remembers this mount's recent writes, so that their events in the change feed are not raised a second time
+ * (fsd/notify/replay.h). Does no I/O.
+ *
+ * An embedded store shows the index of each write. A server does not, but gives each write its own time, which becomes
+ * the ctime in the reply. A reply can also have the ctime of another client's write, as for a spread directory, so the
+ * name must match too. A write that is not recognized only causes a second event.
+ */
+#ifndef KV_FSD_CACHE_OWN_WRITES_H
+#define KV_FSD_CACHE_OWN_WRITES_H
+
+#include "kvcore/base/hash_set.h"
+#include "kvcore/client/watch/events.h"
+
+enum { OWN_WRITES_MAX = 4096 };
+
+/* A zeroed struct is empty, and suits a server. */
+struct own_writes {
+    const uint64_t *store_index; /* borrowed: the index of an embedded store's last write */
+    /* The fields below are private. */
+    struct hash_set *set;
+    uint64_t hashes[OWN_WRITES_MAX]; /* a ring */
+    size_t next;
+};
+
+void own_writes_close(struct own_writes *writes);
+
+/* Records the last write of an embedded store. */
+void own_writes_add_index(struct own_writes *writes);
+/* Records a server's reply. `name` is the first name that the request has changed, or empty if it has changed none. */
+void own_writes_add_reply(struct own_writes *writes, struct bytes name, const struct kv_reply *reply);
+
+bool own_writes_has(const struct own_writes *writes, const struct event *event);
+
+#endif

@@ -1,0 +1,75 @@
+/* The option notify: raises inotify events for the changes of other clients.
+ *
+ * No FUSE notification raises such events, so a thread repeats each change as a system call on the mount, which the
+ * mount then accepts without passing it to the store:
+ *
+ *   change_feed.h ──> replay_queue.h ──> replay_worker.h ──> the kernel ──> replay_gate.h
+ *                                                                └──> watchers
+ *
+ * One step runs at a time, and no writer waits for it. The store sends an event only after it has invalidated all
+ * caches, so a watcher that reads after an event sees that change.
+ *
+ * Changes are unknown after an overflow, a gap in the feed or a restart. A scan then raises IN_ATTRIB on every inode
+ * that the kernel has below the prefix, which includes each watched one. After the loss of leases, a scan only finds
+ * the inodes that were deleted without an in-use query.
+ *
+ * Rejected: IN_CLOSE_WRITE. The store knows no closes, so the event would announce half-written files, and the open
+ * would make exec(2) fail with ETXTBSY.
+ */
+#ifndef KV_FSD_NOTIFY_REPLAY_H
+#define KV_FSD_NOTIFY_REPLAY_H
+
+#include "fsd/cache/own_writes.h"
+#include "fsd/notify/change_feed.h"
+#include "fsd/notify/replay_gate.h"
+
+enum {
+    REPLAY_RETRY_MS = 100,
+    REPLAY_BATCH_STEPS = 1024, /* steps without the worker in one iteration of the event loop */
+    REPLAY_LOG_MS = 60000,     /* the minimum interval between warnings of one kind */
+};
+
+struct replay_scan {
+    struct buf ids;        /* the inodes that remain */
+    struct buf path, to;   /* the scan covers both */
+    enum replay_kind kind; /* REPLAY_ATTRIB or REPLAY_VERIFY */
+};
+
+/* A zeroed struct raises no events. */
+struct replay {
+    const char *prefix; /* borrowed; relative to the mount point; NULL without the option */
+    struct own_writes own_writes;
+    uint64_t steps, failures, overflows;
+    struct replay_queue queue;
+    struct change_feed feed;
+    struct replay_gate gate;
+    struct replay_step *step; /* the worker's, or NULL */
+    /* The fields below are private. */
+    struct fs *fs;
+    bool is_running, is_paused;
+    bool awaits_notifier;
+    struct replay_scan scan;
+    uv_work_t work;
+    uv_timer_t timer; /* starts the next step */
+    uint64_t next_failure_log_ms, next_overflow_log_ms;
+};
+
+/* Call this after fs_init. `store_index` is as in struct own_writes. */
+void replay_enable(struct fs *fs, const char *prefix, const uint64_t *store_index);
+/* Call this when the notifier runs, even without the option: the previous daemon may have had it. */
+void replay_start(struct fs *fs, uv_loop_t *loop);
+/* Starts no step while the mount is paused for an upgrade. */
+void replay_pause(struct fs *fs, bool is_paused);
+/* Starts no further step. */
+void replay_stop(struct fs *fs);
+/* Call this after the backend has been closed. */
+void replay_close(struct fs *fs);
+
+/* Call this when another client has removed the last link of an inode that the kernel has. */
+void replay_on_unlinked(struct fs *fs, uint64_t id);
+/* Call this when the mount has leases again. */
+void replay_on_leases(struct fs *fs);
+/* Call this when the notifier has drained its queue. */
+void replay_on_notified(struct fs *fs);
+
+#endif

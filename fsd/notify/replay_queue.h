@@ -1,0 +1,78 @@
+/* Turns the store's events into the steps that raise them (replay.h), and chooses what follows each step. Does no I/O.
+ *
+ * A step does not describe a past state: it checks the store when it runs, and is dropped if a later change has
+ * superseded it. So a step that equals a waiting one is merged into it, and a failed step may be repeated in any order.
+ */
+#ifndef KV_FSD_NOTIFY_REPLAY_QUEUE_H
+#define KV_FSD_NOTIFY_REPLAY_QUEUE_H
+
+#include "kvcore/base/hash_set.h"
+#include "kvcore/client/watch/events.h"
+
+#include <sys/queue.h>
+
+enum { REPLAY_QUEUE_BYTES_MAX = 2 << 20 }; /* about as many steps as inotify queues events by default */
+
+enum replay_kind {
+    REPLAY_ATTRIB, /* IN_ATTRIB */
+    REPLAY_MODIFY, /* IN_MODIFY, or else IN_ATTRIB */
+    REPLAY_CREATE, /* IN_CREATE */
+    REPLAY_DELETE, /* IN_DELETE */
+    REPLAY_MOVE,   /* IN_MOVED_FROM and IN_MOVED_TO */
+    REPLAY_SELF,   /* IN_ATTRIB on the inode `id`, and IN_DELETE_SELF if it has no link */
+    REPLAY_VERIFY, /* no event; only checks that the path leads to the inode `id` */
+    REPLAY_SCAN,   /* stands for a REPLAY_ATTRIB of each inode that the kernel has below `path` or `to` */
+};
+
+/* What to raise. Paths are relative to the mount point, whose own path is empty. */
+struct replay_target {
+    enum replay_kind kind;
+    bool is_dir;
+    uint64_t id; /* if not 0, the inode that the path should lead to */
+    struct bytes path, to;
+};
+
+struct replay_step {
+    struct replay_target target; /* both paths are in `text`, and end with a null byte */
+    uint64_t hash;
+    TAILQ_ENTRY(replay_step) link;
+    char text[];
+};
+
+struct replay_queue {
+    size_t bytes;
+    bool has_overflowed; /* a step was dropped; the caller clears this */
+    /* The fields below are private. */
+    TAILQ_HEAD(, replay_step) steps;
+    struct hash_set *hashes;
+    uint64_t seed;
+};
+
+/* `seed` randomizes the hashes, because other hosts choose the names. */
+void replay_queue_init(struct replay_queue *queue, uint64_t seed);
+/* Drops all steps, and frees the queue's memory. Accepts a zeroed struct. */
+void replay_queue_clear(struct replay_queue *queue);
+
+/* These append copies. */
+void replay_queue_add(struct replay_queue *queue, struct replay_target target);
+void replay_queue_add_event(struct replay_queue *queue, const struct event *event);
+
+/* Removes the first step, or returns NULL. Pass it to replay_queue_finish. */
+struct replay_step *replay_queue_take(struct replay_queue *queue);
+
+enum replay_result {
+    REPLAY_DONE,
+    REPLAY_SUPERSEDED, /* the name or its directory has changed again */
+    REPLAY_DENIED,     /* the step lacks a permission, or would disturb programs */
+    REPLAY_POSTPONED,  /* the store is unreachable */
+    REPLAY_FAILED,
+};
+
+/* Queues the steps that follow from the result, and frees the step. Returns false if an event is lost. */
+bool replay_queue_finish(struct replay_queue *queue, struct replay_step *step, enum replay_result result);
+
+/* Splits a path at its last slash. */
+struct bytes replay_path_parent(struct bytes path);
+const char *replay_path_name(struct bytes path);
+
+#endif

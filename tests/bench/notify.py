@@ -1,0 +1,106 @@
+"""Measures the delay of the inotify events that the option notify raises, and the mount's memory during a burst."""
+import argparse
+import contextlib
+import ctypes
+import os
+import select
+import socket
+import statistics
+import struct
+import time
+
+import harness
+from filesystems import Kvfs
+from harness import Runner, Subject, progress
+from leases import MIB, read_number
+from network import DelayedLink
+from report import Report
+
+IN_MODIFY, IN_MOVED_TO, IN_CREATE, IN_DELETE = 0x2, 0x80, 0x100, 0x200
+EVENT = struct.Struct("iIII")  # struct inotify_event, without its name
+ROUND_TRIPS_US = (200, 20_000)
+DELAY_BAR_MS, DELAY_BAR_TRIPS = 20, 3
+CHANGES, BURST, PIPELINE, TIMEOUT_S = 30, 100_000, 1000, 60
+STEPS = (("create", IN_CREATE, "SET config/new 1"), ("modify", IN_MODIFY, "SET config/app 22"),
+         ("rename", IN_MOVED_TO, "RENAME config/new config/old"), ("delete", IN_DELETE, "DEL config/old"))
+
+
+class Writer:
+    """A Redis client on the server's host."""
+
+    def __init__(self, server: Kvfs) -> None:
+        self.socket = server.host.new_socket()
+        self.socket.connect((server.host.address, server.PORT))
+        self.replies = self.socket.makefile("rb")
+        self.run([f"AUTH {server.PASSWORD}", "SET config/app 1"])
+
+    def run(self, commands: list[str]) -> None:
+        requests = ([f"*{len(words)}", *(f"${len(word)}\r\n{word}" for word in words), ""]
+                    for words in map(str.split, commands))
+        self.socket.sendall("".join("\r\n".join(request) for request in requests).encode())
+        for command in commands:
+            if (reply := self.replies.readline())[:1] not in (b"+", b":"):
+                raise SystemExit(f"bench: {command}: {reply!r}")
+
+
+def await_event(events: int, mask: int) -> None:
+    while select.select([events], [], [], TIMEOUT_S)[0]:
+        data = os.read(events, 1 << 16)
+        while data:
+            _, found, _, name_bytes = EVENT.unpack_from(data)
+            if found & mask:
+                return
+            data = data[EVENT.size + name_bytes:]
+    raise SystemExit(f"bench: no inotify event {mask:#x} within {TIMEOUT_S} s")
+
+
+def await_idle(mount: Subject) -> None:
+    calls = -1
+    while calls != (calls := read_number(f"{mount.path}/.kvfs/stats", "notify.calls")):
+        time.sleep(0.1)
+
+
+def measure_delays(writer: Writer, mount: Subject, link: DelayedLink, changes: int, report: Report) -> None:
+    libc, trip_ms = ctypes.CDLL(None), link.measure_ms()
+    delays_ms: dict[str, list[float]] = {name: [] for name, _, _ in STEPS}
+    events = libc.inotify_init()
+    libc.inotify_add_watch(events, f"{mount.path}/config".encode(), IN_MODIFY | IN_MOVED_TO | IN_CREATE | IN_DELETE)
+    for _ in range(changes):
+        for name, mask, command in STEPS:
+            await_idle(mount)
+            while select.select([events], [], [], 0)[0]:
+                os.read(events, 1 << 16)
+            writer.run([command])
+            start_s = time.monotonic()
+            await_event(events, mask)
+            delays_ms[name].append((time.monotonic() - start_s) * 1000)
+    os.close(events)
+    for name, delays in delays_ms.items():
+        report.at_most(f"{name}, round trip {trip_ms:.1f} ms: from the write's reply to the event, ms",
+                       statistics.median(delays), DELAY_BAR_MS + DELAY_BAR_TRIPS * trip_ms, note=f"at most {max(delays):.1f}")
+
+
+def measure_bursts(writer: Writer, mount: Subject, count: int, report: Report) -> None:
+    for what, key in ("one key", "config/app"), ("new keys", "config/burst/{}"):
+        before = harness.resident_bytes(mount.pid, "VmHWM")
+        for first in range(0, count, PIPELINE):
+            writer.run([f"SET {key.format(number)} {number}" for number in range(first, first + PIPELINE)])
+        await_idle(mount)
+        report.at_most(f"{count:,} changes of {what}: growth of the mount's peak memory, MiB",
+                       (harness.resident_bytes(mount.pid, "VmHWM") - before) / MIB, None)
+
+
+def run(runner: Runner, options: argparse.Namespace, report: Report) -> None:
+    first = len(report.rows)
+    for round_trip_us in ROUND_TRIPS_US:
+        progress(f"inotify events across {round_trip_us} us")
+        with contextlib.closing(Runner(runner.pinned)) as private:
+            link = DelayedLink(private, round_trip_us)
+            server = Kvfs(private, link.server)
+            writer, mount = Writer(server), server.mount("watcher", link.client, "-o", "notify=config")
+            measure_delays(writer, mount, link, max(1, int(CHANGES * options.scale)), report)
+            if round_trip_us == ROUND_TRIPS_US[0]:
+                measure_bursts(writer, mount, int(BURST * options.scale), report)
+            writer.socket.close()
+    progress("")
+    report.table("inotify events for the changes of a Redis client", first)

@@ -1,0 +1,153 @@
+#!/usr/bin/env bats
+# The option notify misses no last change during outages, failovers, migrations and restarts.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/mounts
+load ../../lib/restart
+load ../../lib/shard
+load ../../lib/cluster
+load ../../lib/inotify
+
+setup() {
+    setup_nodes
+    needs_mount
+    M=$T/mnt
+}
+
+teardown() {
+    stop_watchers
+    teardown_nodes
+}
+
+# watch_config STORE: mounts the store, and watches the directory config and its file app.
+watch_config() {
+    kv set config/app 1
+    mount_kvfs "$1" "$M" -o notify=config
+    start_watcher config
+    start_watcher config/app
+    forget_events config
+}
+
+while_stopped() {
+    local daemon
+    daemon=$(daemon_of "$M")
+    kill -STOP "$daemon"
+    "$@"
+    kill -CONT "$daemon"
+}
+
+@test "events continue after the server restarts" {
+    start_server --dir "$T/data"
+    watch_config "$KV_STORE"
+    change() { kill_server && start_server --dir "$T/data" && kv set config/new 2; }
+    while_stopped change
+    events_are config 'CREATE config/new' 'MODIFY config/new'
+}
+
+@test "a file that is replaced just before a crash of the server raises an event on its own watch" {
+    start_server --dir "$T/data"
+    watch_config "$KV_STORE"
+    kill "${WATCHERS[0]}"
+    change() { kv set --replace config/app 2 && kill_server && start_server --dir "$T/data"; }
+    while_stopped change
+    await_events '\(ATTRIB\|DELETE_SELF\) config/app'
+}
+
+@test "changes that the store no longer has raise IN_ATTRIB" {
+    start_server --watch-history 64k
+    watch_config "$KV_STORE"
+    seq 5000 | sed 's|.*|other/&,x|' >"$T/other.csv"
+    change() { kv set config/first 1 && kv set config/app 2 && kv import --quiet --csv "$T/other.csv"; }
+    while_stopped change
+    await_events 'ATTRIB config/app' 'ATTRIB,ISDIR config'
+    forget_events config
+}
+
+@test "a store without a history is logged and shown" {
+    start_server --watch-history 0
+    mkdir "$M"
+    kvfs -f -o notify=/ "$KV_STORE" "$M" 2>"$T/mount.log" </dev/null 3>&- &
+    wait_until grep -q 'cannot watch the store: .*watch-history' "$T/mount.log"
+    [ "$(notify_stat watching)" -eq 0 ]
+}
+
+@test "a change during a crash of the daemon raises IN_ATTRIB, and events continue after an upgrade" {
+    local daemon
+    start_server
+    watch_config "$KV_STORE"
+    daemon=$(daemon_of "$M")
+    kill -STOP "$daemon"
+    kv set config/app 2
+    crash_daemon "$M"
+    await_events 'ATTRIB config/app'
+    upgrade_daemon "$M"
+    wait_until has_event 'ATTRIB,ISDIR config'
+    kv set config/app 3
+    await_events '\(MODIFY\|ATTRIB\) config/app'
+}
+
+@test "no replayed call reaches the store when the daemon is killed during a burst" {
+    local index writer
+    start_server
+    watch_config "$KV_STORE"
+    index=$(kv watch --index)
+    while [ ! -e "$T/end" ]; do
+        printf '%s\n' 'set config/a 1' 'rename config/a config/b' 'del config/b' 'ping' | redis-cli -s "$T/s.sock"
+    done >"$T/replies" 3>&- &
+    writer=$!
+    for _ in {1..8}; do
+        await_more_lines "$T/replies" 40
+        crash_daemon "$M"
+    done
+    touch "$T/end"
+    wait "$writer"
+    drain_events config
+    kv watch --since "$index" --count $(($(wc -l <"$T/replies") / 4 * 3 + 1)) >"$T/changes"
+    is "create config/marker$MARKERS" sed -n '$s/^[0-9]* //p' "$T/changes"
+    fails grep -vx 'OK\|1\|PONG' "$T/replies"
+}
+
+@test "a mounted subdirectory keeps its events when it is renamed" {
+    start_server --listen 127.0.0.1:0
+    kv set part/config/app 1
+    mount_kvfs "$(tcp_address)/part" "$M" -o notify=config
+    start_watcher config
+    kv set part/config/before 1
+    await_events '.* config/before'
+    : >"$T/events"
+    kv mv part renamed
+    await_events 'ATTRIB,ISDIR config'
+    kv set renamed/config/after 1
+    await_events 'CREATE config/after'
+}
+
+@test "a cluster reports changes across a migration and a failover" {
+    local primary
+    start_cluster 2 1
+    watch_config "$KV_STORE"
+    move_key config $((3 - $(shard_of config)))
+    kv set config/migrated 1
+    await_events 'CREATE config/migrated'
+    primary=$(primary_of "$(shard_of config)")
+    kill_node "$primary"
+    kv set config/promoted 1
+    await_events 'CREATE config/promoted'
+}
+
+@test "an eviction raises IN_DELETE" {
+    start_server --maxmemory 16mb --maxmemory-policy allkeys-lru
+    watch_config "$KV_STORE"
+    random_file "$T/value" 1000000
+    for number in {1..40}; do kv set "config/large$number" <"$T/value" >/dev/null; done
+    await_events 'DELETE config/large[0-9]*'
+}
+
+@test "the mount can be unmounted while events wait for the server" {
+    start_server
+    watch_config "$KV_STORE"
+    change() { kv set config/new 2 && kill -STOP "$SERVER_PID"; }
+    while_stopped change
+    stop_watchers
+    kill -CONT "$SERVER_PID"
+}
