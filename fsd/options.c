@@ -148,8 +148,9 @@ static int parse_notify(struct parse *parse, const char *text)
         return errmsg_set(parse->errmsg, -EINVAL, "option notify is given twice; give a common parent directory");
     for (const char *name = text; *name; name += name_len + (name[name_len] == '/')) {
         name_len = strcspn(name, "/");
-        if (name_len == 2 && strncmp(name, "..", 2) == 0)
-            return errmsg_set(parse->errmsg, -EINVAL, "option notify=%s: the path must not contain ..", text);
+        if (name_len > NAME_BYTES_MAX || (name_len == 2 && strncmp(name, "..", 2) == 0))
+            return errmsg_set(parse->errmsg, -EINVAL, "option notify: a name must not be .. or longer than %d bytes",
+                              NAME_BYTES_MAX);
         if (name_len > 1 || (name_len && name[0] != '.'))
             len += (size_t)sprintf(options->notify + len, "%s%.*s", len ? "/" : "", (int)name_len, name);
     }

@@ -38,13 +38,14 @@ static void read_events(struct change_feed *feed, const struct kv_reply *reply)
     bool is_first = !feed->request.options;
     struct event event;
     for (size_t at = 0; events_next(reply, &at, &event);) {
+        bool is_own = event.kind.data && own_writes_has(feed->fs->own_writes, &event);
         if (!event.kind.data) {
             event_continue(&feed->request, &event, &feed->cursor);
         } else if (moves_subdir(subdir, &event)) {
             reset_position(feed);
             return;
-        } else if (!own_writes_has(feed->fs->own_writes, &event) && subdir_translate_event(subdir, &event)) {
-            feed->on_event(feed, &event);
+        } else if (subdir_translate_event(subdir, &event)) {
+            feed->on_event(feed, &event, is_own);
         }
     }
     if (is_first)

@@ -13,8 +13,8 @@ enum { CHANGE_FEED_RETRY_MS = 1000 };
 struct change_feed {
     struct fs *fs;
     struct bytes prefix; /* borrowed; relative to the mount point */
-    /* Gets each event of another client, with keys that are relative to the mount point. */
-    void (*on_event)(struct change_feed *feed, const struct event *event);
+    /* Gets each event, with keys that are relative to the mount point. `is_own` marks a write by this mount. */
+    void (*on_event)(struct change_feed *feed, const struct event *event, bool is_own);
     /* Called when the feed has a new position. Earlier changes may be missing. */
     void (*on_start)(struct change_feed *feed);
 

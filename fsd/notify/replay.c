@@ -38,20 +38,15 @@ static int set_path(struct buf *out, struct bytes path)
     return buf_append(out, path.data, path.len);
 }
 
-/* A scan that interrupts another one must cover both. */
 static void start_scan(struct replay *replay, enum replay_kind kind, struct bytes path, struct bytes to)
 {
     struct replay_scan *scan = &replay->scan;
     const struct lookup_counts *inodes = &replay->fs->inodes;
     const uint64_t root = ROOT_ID;
-    if (scan->ids.len)
-        path = to = bytes_of(replay->prefix);
-    if (!scan->ids.len || kind == REPLAY_ATTRIB)
-        scan->kind = kind;
-    scan->ids.len = 0;
+    scan->kind = kind;
     if (set_path(&scan->path, path) < 0 || set_path(&scan->to, to) < 0 ||
         buf_reserve(&scan->ids, (inodes->count + 1) * sizeof root) < 0) {
-        replay->queue.has_overflowed = true;
+        replay->failures++;
         return;
     }
     (void)buf_append(&scan->ids, &root, sizeof root);
@@ -60,10 +55,19 @@ static void start_scan(struct replay *replay, enum replay_kind kind, struct byte
             (void)buf_append(&scan->ids, &inodes->entries[i].id, sizeof root);
 }
 
-static void scan_prefix(struct replay *replay, enum replay_kind kind)
+/* The prefix itself may have been created or removed, which concerns the watchers of the directories above it. */
+static void start_due_scan(struct replay *replay)
 {
-    start_scan(replay, kind, bytes_of(replay->prefix), bytes_of(replay->prefix));
-    schedule(replay, 0);
+    struct replay_scan *scan = &replay->scan;
+    struct bytes path = bytes_of(replay->prefix);
+    start_scan(replay, scan->is_attrib_due ? REPLAY_ATTRIB : REPLAY_VERIFY, path, path);
+    while (scan->is_attrib_due && path.len) {
+        replay_queue_add_first(&replay->queue, (struct replay_target){REPLAY_ATTRIB, .path = path});
+        path = replay_path_parent(path);
+    }
+    if (scan->is_attrib_due && replay->prefix[0])
+        replay_queue_add_first(&replay->queue, (struct replay_target){REPLAY_ATTRIB, .path = path});
+    scan->is_attrib_due = scan->is_verify_due = false;
 }
 
 /* Returns the inode's last known path, whose `data` is NULL if there is none. */
@@ -81,8 +85,8 @@ static struct bytes find_path(const struct fs *fs, uint64_t id, char out[KEY_BYT
 
 static bool is_below(const struct buf *dir, struct bytes path) { return subdir_strip(buf_bytes(dir), &path); }
 
-/* Queues the step for the next inode, if the scan covers it. */
-static void continue_scan(struct replay *replay)
+/* Returns whether the scan covers its next inode, whose step is then the first in the queue. */
+static bool continue_scan(struct replay *replay)
 {
     struct replay_scan *scan = &replay->scan;
     char text[KEY_BYTES_MAX];
@@ -92,12 +96,13 @@ static void continue_scan(struct replay *replay)
     if (!scan->ids.len)
         buf_close(&scan->ids);
     if (!fs_kernel_has_inode(replay->fs, id))
-        return;
+        return false;
     struct bytes path = find_path(replay->fs, id, text);
-    if (!path.data)
-        replay_queue_add(&replay->queue, (struct replay_target){REPLAY_SELF, .id = id, .path = bytes_of("")});
-    else if (is_below(&scan->path, path) || is_below(&scan->to, path))
-        replay_queue_add(&replay->queue, (struct replay_target){scan->kind, .id = id, .path = path});
+    if (path.data && !is_below(&scan->path, path) && !is_below(&scan->to, path))
+        return false;
+    replay_queue_add_first(&replay->queue,
+                           (struct replay_target){path.data ? scan->kind : REPLAY_SELF, .id = id, .path = path});
+    return true;
 }
 
 static void handle_overflow(struct replay *replay)
@@ -105,7 +110,7 @@ static void handle_overflow(struct replay *replay)
     replay->overflows++;
     replay->queue.has_overflowed = false;
     replay_queue_clear(&replay->queue);
-    start_scan(replay, REPLAY_ATTRIB, bytes_of(replay->prefix), bytes_of(replay->prefix));
+    replay->scan.is_attrib_due = true;
     if (may_log(replay, &replay->next_overflow_log_ms))
         log_warning("notify: changes arrive faster than their events can be raised, so watchers get only IN_ATTRIB for "
                     "some; choose a prefix without busy directories");
@@ -113,8 +118,11 @@ static void handle_overflow(struct replay *replay)
 
 /* --- steps --- */
 
-static enum replay_result classify(int error)
+/* A path fails with ESTALE while the kernel cannot move the dentry of a renamed directory. */
+static enum replay_result classify(const struct replay_target *target, int error)
 {
+    if (error == -ESTALE && target->kind != REPLAY_SELF)
+        return target->attempts < REPLAY_STALE_ATTEMPTS_MAX ? REPLAY_POSTPONED : REPLAY_FAILED;
     switch (-error) {
     case 0:
         return REPLAY_DONE;
@@ -150,7 +158,7 @@ static const char *describe_failure(int error)
 
 static void finish_step(struct replay *replay, struct replay_step *step, int error)
 {
-    if (replay_queue_finish(&replay->queue, step, classify(error)))
+    if (replay_queue_finish(&replay->queue, step, classify(&step->target, error)))
         return;
     replay->failures++;
     if (may_log(replay, &replay->next_failure_log_ms))
@@ -170,8 +178,9 @@ static void on_worked(uv_work_t *work, int status)
         return;
     }
     int error = replay_gate_end(&replay->gate);
+    bool is_postponed = classify(&step->target, error) == REPLAY_POSTPONED;
     finish_step(replay, step, error);
-    schedule(replay, classify(error) == REPLAY_POSTPONED ? REPLAY_RETRY_MS : 0);
+    schedule(replay, is_postponed ? REPLAY_RETRY_MS : 0);
 }
 
 /* Only an inode that the kernel has can be watched. An alias must have the inode's exact type, and would replace the
@@ -198,7 +207,9 @@ static int prepare_step(struct fs *fs, struct replay_target *target)
 static void start_step(struct replay *replay, struct replay_step *step)
 {
     int error = prepare_step(replay->fs, &step->target);
-    if (step->target.kind == REPLAY_SCAN)
+    if (step->target.kind == REPLAY_SCAN && replay->scan.ids.len)
+        replay->scan.is_attrib_due = true;
+    else if (step->target.kind == REPLAY_SCAN)
         start_scan(replay, REPLAY_ATTRIB, step->target.path, step->target.to);
     if (error || step->target.kind == REPLAY_SCAN) {
         finish_step(replay, step, error);
@@ -213,15 +224,18 @@ static void start_step(struct replay *replay, struct replay_step *step)
 /* Continues until a step needs the worker. A scan and the queue take turns, so that neither starves the other. */
 static void advance(struct replay *replay)
 {
+    const struct replay_scan *scan = &replay->scan;
     for (int i = 0; !replay->step && !replay->is_paused && i < REPLAY_BATCH_STEPS; i++) {
         if (replay->queue.has_overflowed)
             handle_overflow(replay);
-        if (replay->scan.ids.len && (!replay->queue.bytes || replay->steps % 2))
-            continue_scan(replay);
+        if (!scan->ids.len && (scan->is_attrib_due || scan->is_verify_due))
+            start_due_scan(replay);
+        if (scan->ids.len && (!replay->queue.bytes || replay->steps % 2) && !continue_scan(replay))
+            continue;
         struct replay_step *step = replay_queue_take(&replay->queue);
         if (step)
             start_step(replay, step);
-        else if (!replay->scan.ids.len)
+        else if (!scan->ids.len)
             return;
     }
     schedule(replay, 1); /* without a delay, libuv would run the timer again before any I/O */
@@ -233,7 +247,7 @@ static void on_timer(uv_timer_t *timer)
 {
     struct replay *replay = container_of(timer, struct replay, timer);
     struct fs *fs = replay->fs;
-    bool has_old_thread = replay_gate_poll_old_thread(&replay->gate);
+    bool has_old_thread = replay_gate_poll_old_thread(&replay->gate, fs);
     if (has_old_thread || (replay->prefix && !backend_connected(fs->backend)))
         schedule(replay, REPLAY_RETRY_MS);
     else if (replay->prefix && notifier_is_busy(fs->notifier))
@@ -244,16 +258,18 @@ static void on_timer(uv_timer_t *timer)
 
 /* --- events --- */
 
-static void on_event(struct change_feed *feed, const struct event *event)
+static void on_event(struct change_feed *feed, const struct event *event, bool is_own)
 {
     struct replay *replay = container_of(feed, struct replay, feed);
-    replay_queue_add_event(&replay->queue, event);
+    replay_queue_add_event(&replay->queue, event, is_own);
     schedule(replay, 0);
 }
 
 static void on_feed_start(struct change_feed *feed)
 {
-    scan_prefix(container_of(feed, struct replay, feed), REPLAY_ATTRIB);
+    struct replay *replay = container_of(feed, struct replay, feed);
+    replay->scan.is_attrib_due = true;
+    schedule(replay, 0);
 }
 
 void replay_on_unlinked(struct fs *fs, uint64_t id)
@@ -266,8 +282,10 @@ void replay_on_unlinked(struct fs *fs, uint64_t id)
 
 void replay_on_leases(struct fs *fs)
 {
-    if (fs->replay->prefix && fs->replay->is_running)
-        scan_prefix(fs->replay, REPLAY_VERIFY);
+    if (!fs->replay->prefix || !fs->replay->is_running)
+        return;
+    fs->replay->scan.is_verify_due = true;
+    schedule(fs->replay, 0);
 }
 
 void replay_on_notified(struct fs *fs)

@@ -6,8 +6,9 @@
  *   change_feed.h ──> replay_queue.h ──> replay_worker.h ──> the kernel ──> replay_gate.h
  *                                                                └──> watchers
  *
- * One step runs at a time, and no writer waits for it. The store sends an event only after it has invalidated all
- * caches, so a watcher that reads after an event sees that change.
+ * One step runs at a time. Writers do not wait for steps, but a step leases its key, as a program's stat(2) does. The
+ * store sends an event only after it has invalidated all caches, so a watcher that reads after an event sees that
+ * change.
  *
  * Changes are unknown after an overflow, a gap in the feed or a restart. A scan then raises IN_ATTRIB on every inode
  * that the kernel has below the prefix, which includes each watched one. After the loss of leases, a scan only finds
@@ -25,14 +26,16 @@
 
 enum {
     REPLAY_RETRY_MS = 100,
+    REPLAY_STALE_ATTEMPTS_MAX = 50,
     REPLAY_BATCH_STEPS = 1024, /* steps without the worker in one iteration of the event loop */
     REPLAY_LOG_MS = 60000,     /* the minimum interval between warnings of one kind */
 };
 
 struct replay_scan {
-    struct buf ids;        /* the inodes that remain */
-    struct buf path, to;   /* the scan covers both */
-    enum replay_kind kind; /* REPLAY_ATTRIB or REPLAY_VERIFY */
+    struct buf ids;                    /* the inodes that remain */
+    struct buf path, to;               /* the scan covers both */
+    enum replay_kind kind;             /* REPLAY_ATTRIB or REPLAY_VERIFY */
+    bool is_attrib_due, is_verify_due; /* such a scan of the prefix follows this one */
 };
 
 /* A zeroed struct raises no events. */

@@ -2,19 +2,21 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/fuse/kernel_dispatch.h"
-#include "fsd/host/inode_probe.h"
 #include "fsd/host/signals.h"
+#include "fsd/keeper/journal.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/error.h"
 
 #include <errno.h>
+#include <signal.h>
 
 enum { PLACEHOLDER_TIMEOUT_S = 3600 }; /* of its attributes, so that a permission check sends no getattr */
 
 void replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct replay_target *target)
 {
     *gate = (struct replay_gate){.worker = {.fs = fs, .target = *target}};
+    gate->worker.journaled_thread = fs->journal ? &fs->journal->header->replay_thread : NULL;
 }
 
 int replay_gate_end(struct replay_gate *gate)
@@ -27,12 +29,17 @@ int replay_gate_end(struct replay_gate *gate)
 }
 
 /* A thread of an ended process has a fatal signal. Any other thread merely has the same id. */
-bool replay_gate_poll_old_thread(struct replay_gate *gate)
+bool replay_gate_poll_old_thread(struct replay_gate *gate, struct fs *fs)
 {
-    if (gate->old_thread &&
-        (inode_probe_thread_state(gate->old_thread) == 'X' || signals_check_fatal(gate->old_thread, false) == 0))
-        gate->old_thread = 0;
-    return gate->old_thread;
+    if (!gate->old_thread)
+        return false;
+    int is_killed = signals_check_fatal(gate->old_thread, false);
+    if (is_killed > 0 || (is_killed < 0 && is_killed != -ENOENT && kill(gate->old_thread, 0) == 0))
+        return true;
+    gate->old_thread = 0;
+    if (fs->journal)
+        fs->journal->header->replay_thread = 0;
+    return false;
 }
 
 /* --- IN_MODIFY --- */
@@ -52,6 +59,40 @@ static const struct kv_request *finish_setattr(struct fs_call *call, const struc
     call->fs->replay_gate->modified_id = call->id;
     fs_reply_setattr(call->req, &reply->attr, fs_is_leased(call, &attr), false);
     return NULL;
+}
+
+/* --- path walks --- */
+
+/* A directory that is newer than the change is not the one that has changed. Its own IN_CREATE is still to come, and
+ * needs the kernel not to have it. */
+static const struct kv_request *finish_walk(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct replay_gate *gate = call->fs->replay_gate;
+    struct kernel_request *req = call->req;
+    if (reply->error && reply->error != -ENOENT)
+        return finish_none(call, reply);
+    if (!reply->error && S_ISDIR(reply->attr.mode) && reply->attr.btime_ns > gate->worker.target.time_ns &&
+        !fs_kernel_has_inode(call->fs, reply->attr.id)) {
+        gate->error = -ENOENT;
+        kernel_reply_error(req, ENOMEM);
+    } else {
+        req->conn->driver->ops->lookup(req, req->ino, call->second_bytes.data);
+    }
+    return NULL;
+}
+
+/* Returns false for the lookup of the changed file itself. */
+static bool serve_walk(const struct replay_target *target, struct kernel_request *req, const char *name)
+{
+    if (!target->time_ns || (!target->is_dir && strcmp(name, replay_path_name(target->path)) == 0))
+        return false;
+    struct fs_call *call = fs_call(req, finish_walk, 0);
+    if (call && buf_append(&call->second_bytes, name, strlen(name) + 1) < 0)
+        fs_resume(call, NULL, -ENOMEM);
+    else if (call)
+        fs_submit(call,
+                  &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(id_of_ino(req->ino), bytes_of(name))});
+    return true;
 }
 
 /* --- names --- */
@@ -92,6 +133,7 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
     const struct fs_dentry *dentry = &call->dentry;
     enum replay_name name = (enum replay_name)call->flags;
     gate->error = -error_to_errno(check_name(fs, name, gate->worker.target.is_dir, reply));
+    gate->is_checked[name] = !gate->error;
     if (gate->error) {
         kernel_reply_error(call->req, ENOMEM);
         return NULL;
@@ -99,7 +141,6 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
     /* The new dentry pins its directory, so it needs a record. */
     if (!dentries_find(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
         fs_record_dentry(fs, dentry, 0);
-    gate->is_checked[name] = true;
     reply_lookup(gate, call->req, name);
     return NULL;
 }
@@ -110,7 +151,8 @@ static void serve_lookup(const struct replay_gate *gate, struct kernel_request *
     bool is_old = req->ino == worker->dirs[REPLAY_OLD_NAME] &&
                   strcmp(text, replay_path_name(*replay_worker_path(worker, REPLAY_OLD_NAME))) == 0;
     enum replay_name name = is_old ? REPLAY_OLD_NAME : REPLAY_NEW_NAME;
-    if (gate->is_checked[name]) {
+    /* A call on a directory may have released its lock for a retry, if the kernel could not move a dentry. */
+    if (gate->is_checked[name] && !worker->target.is_dir) {
         reply_lookup(gate, req, name);
         return;
     }
@@ -153,6 +195,8 @@ static bool serve_worker(struct replay_gate *gate, struct kernel_request *req, c
         attr_barrier_reply_alias(req, target->id, target->is_dir ? S_IFDIR : S_IFREG);
     else if (req->opcode == FUSE_LOOKUP && changes_names)
         serve_lookup(gate, req, body);
+    else if (req->opcode == FUSE_LOOKUP)
+        return serve_walk(target, req, body);
     else if (req->opcode == FUSE_GETATTR && changes_names) /* must not wait, because it holds the directory's lock */
         attr_barrier_reply_unchanged(req, S_IFDIR);
     else if (!kernel_dispatch_is_write(req->opcode))
@@ -174,7 +218,7 @@ bool replay_gate_serve(struct replay_gate *gate, struct kernel_request *req, con
     pid_t thread = req->caller.pid;
     if (!thread || req->opcode == FUSE_WRITE || !kernel_dispatch_needs_reply(req->opcode))
         return false;
-    if (thread == gate->old_thread && replay_gate_poll_old_thread(gate)) {
+    if (thread == gate->old_thread && replay_gate_poll_old_thread(gate, fs_of(req))) {
         kernel_reply_error(req, ENOMEM);
         return true;
     }

@@ -33,7 +33,7 @@ void replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct rep
 int replay_gate_end(struct replay_gate *gate);
 
 /* Returns whether the previous daemon's worker still exists. */
-bool replay_gate_poll_old_thread(struct replay_gate *gate);
+bool replay_gate_poll_old_thread(struct replay_gate *gate, struct fs *fs);
 
 /* Returns true if the request is a worker's, and must not be dispatched. */
 bool replay_gate_serve(struct replay_gate *gate, struct kernel_request *req, const struct fuse_in_header *message);

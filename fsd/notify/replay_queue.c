@@ -71,6 +71,11 @@ void replay_queue_init(struct replay_queue *queue, uint64_t seed)
 
 void replay_queue_add(struct replay_queue *queue, struct replay_target target) { insert(queue, NULL, target); }
 
+void replay_queue_add_first(struct replay_queue *queue, struct replay_target target)
+{
+    insert(queue, TAILQ_FIRST(&queue->steps), target);
+}
+
 struct replay_step *replay_queue_take(struct replay_queue *queue)
 {
     struct replay_step *step = TAILQ_FIRST(&queue->steps);
@@ -79,23 +84,25 @@ struct replay_step *replay_queue_take(struct replay_queue *queue)
     TAILQ_REMOVE(&queue->steps, step, link);
     hash_set_remove(&queue->hashes, step->hash);
     queue->bytes -= step_bytes(&step->target);
+    queue->taken++;
     return step;
 }
 
 void replay_queue_clear(struct replay_queue *queue)
 {
-    for (struct replay_step *step; (step = replay_queue_take(queue));)
+    for (struct replay_step *step; (step = replay_queue_take(queue)); queue->taken--)
         free(step);
 }
 
 /* --- decisions --- */
 
-static struct replay_target target_of(enum replay_kind kind, bool is_dir, struct bytes path)
+static struct replay_target derive(const struct replay_target *origin, enum replay_kind kind, bool is_dir,
+                                   struct bytes path)
 {
-    return (struct replay_target){.kind = kind, .is_dir = is_dir, .path = path};
+    return (struct replay_target){.kind = kind, .is_dir = is_dir, .path = path, .time_ns = origin->time_ns};
 }
 
-void replay_queue_add_event(struct replay_queue *queue, const struct event *event)
+void replay_queue_add_event(struct replay_queue *queue, const struct event *event, bool is_own)
 {
     static const struct {
         const char *name;
@@ -104,7 +111,8 @@ void replay_queue_add_event(struct replay_queue *queue, const struct event *even
     } kinds[] = {{"change", REPLAY_MODIFY, false}, {"create", REPLAY_CREATE, false}, {"exchange", REPLAY_CREATE, true},
                  {"rename", REPLAY_MOVE, true},    {"remove", REPLAY_DELETE, false}, {"evict", REPLAY_DELETE, false},
                  {"expire", REPLAY_DELETE, true}};
-    struct replay_target target = {REPLAY_ATTRIB, event->dir, .path = event->key, .to = event->to};
+    struct replay_target target = {REPLAY_ATTRIB, event->dir, .path = event->key, .to = event->to,
+                                   .time_ns = (int64_t)event->time_ns};
     bool moves_contents = false;
     for (size_t i = 0; event->key.len && i < sizeof kinds / sizeof kinds[0]; i++) {
         if (bytes_equal(event->kind, bytes_of(kinds[i].name))) {
@@ -113,15 +121,16 @@ void replay_queue_add_event(struct replay_queue *queue, const struct event *even
         }
     }
     bool is_exchange = target.kind == REPLAY_CREATE && event->to.len;
-    if (!is_exchange)
+    if (!is_own && !is_exchange)
         replay_queue_add(queue, target);
     /* The event has only one type. The steps with the wrong type count as superseded. */
-    for (int i = 0; is_exchange && i < 4; i++)
-        replay_queue_add(queue, target_of(REPLAY_CREATE, i % 2, i < 2 ? event->key : event->to));
-    /* A change inside the directory may have been replayed under a path that was gone already. */
-    if (moves_contents && event->dir)
+    for (int i = 0; !is_own && is_exchange && i < 4; i++)
+        replay_queue_add(queue, derive(&target, REPLAY_CREATE, i % 2, i < 2 ? event->key : event->to));
+    /* An earlier change inside the directory may be replayed under a path that is gone. */
+    if (moves_contents && event->dir && (!is_own || queue->bytes || queue->taken || queue->has_superseded))
         replay_queue_add(queue, (struct replay_target){REPLAY_SCAN, .path = event->key,
                                                        .to = event->to.len ? event->to : event->key});
+    queue->has_superseded &= !(is_own && moves_contents && event->dir);
 }
 
 /* Returns false if no step can replace one that has not raised its event. */
@@ -131,18 +140,21 @@ static bool add_successors(struct replay_queue *queue, const struct replay_targe
     switch (target->kind) {
     case REPLAY_MOVE:
         if (result == REPLAY_DONE) { /* in place of IN_MOVE_SELF */
-            insert(queue, next, target_of(REPLAY_ATTRIB, target->is_dir, target->to));
+            insert(queue, next, derive(target, REPLAY_ATTRIB, target->is_dir, target->to));
             return true;
         }
-        insert(queue, next, target_of(REPLAY_DELETE, target->is_dir, target->path));
-        insert(queue, next, target_of(REPLAY_CREATE, target->is_dir, target->to));
+        insert(queue, next, derive(target, REPLAY_DELETE, target->is_dir, target->path));
+        insert(queue, next, derive(target, REPLAY_CREATE, target->is_dir, target->to));
         return true;
     case REPLAY_CREATE:
     case REPLAY_DELETE:
         if (result == REPLAY_DENIED || result == REPLAY_FAILED)
-            insert(queue, next, target_of(REPLAY_ATTRIB, true, replay_path_parent(target->path)));
-        if (target->kind == REPLAY_CREATE && (result == REPLAY_DONE ? !target->is_dir : result != REPLAY_SUPERSEDED))
-            insert(queue, next, target_of(REPLAY_MODIFY, target->is_dir, target->path));
+            insert(queue, next, derive(target, REPLAY_ATTRIB, true, replay_path_parent(target->path)));
+        if (target->kind != REPLAY_CREATE || result == REPLAY_SUPERSEDED)
+            return true;
+        /* Either lookup also drops the placeholder's dentry, which the kernel would have to move for its next use. */
+        bool is_complete = result == REPLAY_DONE && target->is_dir;
+        insert(queue, next, derive(target, is_complete ? REPLAY_VERIFY : REPLAY_MODIFY, target->is_dir, target->path));
         return true;
     default:
         if (result == REPLAY_SUPERSEDED && target->id && target->kind != REPLAY_SELF)
@@ -154,6 +166,9 @@ static bool add_successors(struct replay_queue *queue, const struct replay_targe
 bool replay_queue_finish(struct replay_queue *queue, struct replay_step *step, enum replay_result result)
 {
     bool is_covered = true;
+    queue->taken--;
+    queue->has_superseded |= result == REPLAY_SUPERSEDED && step->target.kind != REPLAY_SELF;
+    step->target.attempts++;
     if (result == REPLAY_POSTPONED) /* the other steps may concern reachable shards */
         replay_queue_add(queue, step->target);
     else

@@ -30,6 +30,8 @@ struct replay_target {
     bool is_dir;
     uint64_t id; /* if not 0, the inode that the path should lead to */
     struct bytes path, to;
+    int64_t time_ns;   /* of the change, on the store's clock; 0 in a scan */
+    unsigned attempts; /* those that were postponed */
 };
 
 struct replay_step {
@@ -46,6 +48,8 @@ struct replay_queue {
     TAILQ_HEAD(, replay_step) steps;
     struct hash_set *hashes;
     uint64_t seed;
+    unsigned taken;      /* steps that are not finished */
+    bool has_superseded; /* a step, since this mount last renamed a directory */
 };
 
 /* `seed` randomizes the hashes, because other hosts choose the names. */
@@ -53,9 +57,11 @@ void replay_queue_init(struct replay_queue *queue, uint64_t seed);
 /* Drops all steps, and frees the queue's memory. Accepts a zeroed struct. */
 void replay_queue_clear(struct replay_queue *queue);
 
-/* These append copies. */
+/* These queue copies. */
 void replay_queue_add(struct replay_queue *queue, struct replay_target target);
-void replay_queue_add_event(struct replay_queue *queue, const struct event *event);
+void replay_queue_add_first(struct replay_queue *queue, struct replay_target target);
+/* `is_own` means that the kernel has raised the event itself. */
+void replay_queue_add_event(struct replay_queue *queue, const struct event *event, bool is_own);
 
 /* Removes the first step, or returns NULL. Pass it to replay_queue_finish. */
 struct replay_step *replay_queue_take(struct replay_queue *queue);

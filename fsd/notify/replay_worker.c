@@ -2,7 +2,6 @@
 
 #include "fsd/host/event_calls.h"
 #include "fsd/host/inode_probe.h"
-#include "fsd/keeper/journal.h"
 #include "fsd/state/control_inodes.h"
 
 #include <errno.h>
@@ -133,21 +132,21 @@ static int raise_event(struct replay_worker *worker)
     return worker->target.kind == REPLAY_SELF ? raise_by_alias(worker) : raise_by_path(&worker->target);
 }
 
-static void publish_thread(struct fs *fs, int thread)
+static void publish_thread(struct replay_worker *worker, int thread)
 {
-    if (fs->journal)
-        fs->journal->header->replay_thread = (uint32_t)thread;
-    fs->replay_thread = thread;
+    if (worker->journaled_thread)
+        *worker->journaled_thread = (uint32_t)thread;
+    worker->fs->replay_thread = thread;
 }
 
 void replay_worker_run(struct replay_worker *worker)
 {
     worker->thread = gettid();
-    publish_thread(worker->fs, worker->thread);
+    publish_thread(worker, worker->thread);
     worker->error = inode_probe_enter(worker->fs->mountpoint, worker->fs->device_number);
     if (worker->error == 0) {
         worker->error = raise_event(worker);
         inode_probe_leave();
     }
-    publish_thread(worker->fs, 0);
+    publish_thread(worker, 0);
 }

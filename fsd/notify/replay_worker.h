@@ -12,7 +12,8 @@ enum replay_name { REPLAY_OLD_NAME, REPLAY_NEW_NAME, REPLAY_NAMES };
 struct replay_worker {
     /* Set before replay_worker_run, and constant until it returns. */
     struct fs *fs;
-    struct replay_target target; /* borrows the paths */
+    _Atomic(uint32_t) *journaled_thread; /* where the next daemon finds the thread's id; may be NULL */
+    struct replay_target target;         /* borrows the paths */
 
     /* Shared with the event loop. */
     atomic_bool is_recognized;            /* the loop has got a STATFS of the root with this thread's id */

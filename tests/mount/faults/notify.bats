@@ -64,6 +64,15 @@ while_stopped() {
     forget_events config
 }
 
+@test "a directory that is removed and created again raises IN_CREATE" {
+    start_server
+    kv set config/sub/file 1
+    watch_config "$KV_STORE"
+    change() { kv del config/sub/file && kv rmdir config/sub && kv mkdir config/sub; }
+    while_stopped change
+    await_events 'CREATE,ISDIR config/sub'
+}
+
 @test "a store without a history is logged and shown" {
     start_server --watch-history 0
     mkdir "$M"
@@ -73,18 +82,45 @@ while_stopped() {
 }
 
 @test "a change during a crash of the daemon raises IN_ATTRIB, and events continue after an upgrade" {
-    local daemon
     start_server
     watch_config "$KV_STORE"
-    daemon=$(daemon_of "$M")
-    kill -STOP "$daemon"
+    kill -STOP "$(daemon_of "$M")"
     kv set config/app 2
     crash_daemon "$M"
     await_events 'ATTRIB config/app'
+    forget_events config
     upgrade_daemon "$M"
-    wait_until has_event 'ATTRIB,ISDIR config'
+    await_events 'ATTRIB,ISDIR config'
     kv set config/app 3
-    await_events '\(MODIFY\|ATTRIB\) config/app'
+    await_events 'MODIFY config/app'
+}
+
+@test "a prefix that is created during a crash raises an event on its parent" {
+    start_server
+    kv mkdir apps
+    mount_kvfs "$KV_STORE" "$M" -o notify=apps/config
+    start_watcher apps
+    kill -STOP "$(daemon_of "$M")"
+    kv set apps/config 1
+    crash_daemon "$M"
+    await_events 'ATTRIB apps/config'
+}
+
+@test "a change is reported while another directory keeps overflowing the queue" {
+    local number
+    start_server
+    watch_config "$KV_STORE"
+    seq 30000 | sed 's|.*|config/burst/a-long-name-that-fills-the-queue-sooner-&,x|' >"$T/burst.csv"
+    while [ ! -e "$T/end" ]; do kv import --quiet --csv "$T/burst.csv"; done 3>&- &
+    wait_until grep -q '^notify.overflows: [1-9]' "$M/.kvfs/stats"
+    for number in 2 3; do
+        : >"$T/events"
+        kv set config/app $number
+        await_events '\(MODIFY\|ATTRIB\) config/app'
+    done
+    touch "$T/end"
+    wait $!
+    [ "$(notify_stat queued_bytes)" -le $((2 << 20)) ]
 }
 
 @test "no replayed call reaches the store when the daemon is killed during a burst" {

@@ -148,6 +148,18 @@ PYTHON
     umount "$M/config/sub"
 }
 
+@test "a read-only bind mount gets the events, and the mount itself cannot become read-only" {
+    needs_root 'for a bind mount'
+    watch_config
+    mkdir "$T/bound"
+    mount --bind -o ro "$M/config" "$T/bound" || skip "cannot make a bind mount here"
+    M=$T start_watcher bound
+    kv set config/app 2
+    wait_until grep -qx "MODIFY $T/bound/app" "$T/events"
+    umount "$T/bound"
+    exits 1 'must stay writable' kvfs -o remount,ro "$KV_STORE" "$M"
+}
+
 @test "a file system on top of the mount point is never changed" {
     needs_root 'to mount a tmpfs'
     watch_config
@@ -196,16 +208,4 @@ PYTHON
     both_print 'created file' 'rename sub'
     kv del config/marker1
     both_print 'deleted marker1' 'rename marker1'
-}
-
-@test "the last change of a burst that overflows the queue is reported" {
-    is_long
-    watch_config
-    start_watcher config/app
-    seq 60000 | sed 's|.*|config/burst/a-long-name-that-fills-the-queue-sooner-&,x|' >"$T/burst.csv"
-    kv import --quiet --csv "$T/burst.csv"
-    kv set config/app 2
-    await_events '\(MODIFY\|ATTRIB\) config/app'
-    [ "$(notify_stat overflows)" -gt 0 ]
-    [ "$(notify_stat queued_bytes)" -le $((2 << 20)) ]
 }

@@ -129,7 +129,8 @@ bool __wrap_replay_queue_finish(struct replay_queue *queue, struct replay_step *
 static bool is_replaying(const struct host *host)
 {
     const struct fs *fs = host->device->conn.fs;
-    return fs->replay->step || fs->replay->queue.bytes || fs->replay->scan.ids.len;
+    return fs->replay->step || fs->replay->queue.bytes || fs->replay->scan.ids.len || fs->replay->scan.is_attrib_due ||
+           fs->replay->scan.is_verify_due;
 }
 
 /* A successor raises events only for the inodes that the kernel has. Returns FILE_NAMES if no event is missing. */

@@ -34,7 +34,7 @@ static struct event event_of(const char *kind, const char *key, const char *to, 
 static void add_event(const char *kind, const char *key, const char *to, bool is_dir)
 {
     const struct event event = event_of(kind, key, to, is_dir);
-    replay_queue_add_event(&queue, &event);
+    replay_queue_add_event(&queue, &event, false);
 }
 
 /* Takes the next step, checks it, and finishes it with the result. */
@@ -103,6 +103,19 @@ static void exchange_creates_both_names_and_scans_a_directory(void **state)
     run_step(REPLAY_SCAN, "a", REPLAY_DONE);
 }
 
+static void own_rename_of_a_directory_scans_only_after_a_missed_change(void **state)
+{
+    (void)state;
+    const struct event rename = event_of("rename", "d", "e", true);
+    replay_queue_add_event(&queue, &rename, true);
+    assert_int_equal(queue.bytes, 0);
+    add_event("change", "d/a", NULL, false);
+    run_step(REPLAY_MODIFY, "d/a", REPLAY_SUPERSEDED);
+    replay_queue_add_event(&queue, &rename, true);
+    run_step(REPLAY_SCAN, "d", REPLAY_DONE);
+    assert_int_equal(queue.bytes, 0);
+}
+
 static void inode_whose_path_is_gone_gets_its_own_event(void **state)
 {
     (void)state;
@@ -165,6 +178,7 @@ int main(void)
         QUEUE_TEST(superseded_create_has_no_successor),
         QUEUE_TEST(postponed_step_lets_the_others_pass),
         QUEUE_TEST(exchange_creates_both_names_and_scans_a_directory),
+        QUEUE_TEST(own_rename_of_a_directory_scans_only_after_a_missed_change),
         QUEUE_TEST(inode_whose_path_is_gone_gets_its_own_event),
         QUEUE_TEST(full_queue_drops_steps_and_says_so),
         cmocka_unit_test(own_write_needs_the_same_time_and_name),
