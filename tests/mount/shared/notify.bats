@@ -65,12 +65,13 @@ watch_config() {
     mkdir "$M/config/dir"
     echo 2 >>"$M/config/app"
     chmod 600 "$M/config/app"
+    events_are config 'CREATE,ISDIR config/dir' 'MODIFY config/app' 'CLOSE_WRITE,CLOSE config/app' 'ATTRIB config/app'
     mv "$M/config/app" "$M/config/old"
     ln "$M/config/old" "$M/config/link"
+    events_are config 'MOVED_FROM config/app' 'MOVED_TO config/old' 'CREATE config/link'
     rm "$M/config/old"
     rmdir "$M/config/dir"
-    events_are config 'CREATE,ISDIR config/dir' 'MODIFY config/app' 'CLOSE_WRITE,CLOSE config/app' 'ATTRIB config/app' \
-        'MOVED_FROM config/app' 'MOVED_TO config/old' 'CREATE config/link' 'DELETE config/old' 'DELETE,ISDIR config/dir'
+    events_are config 'DELETE config/old' 'DELETE,ISDIR config/dir'
 }
 
 @test "the watch of a file or directory ends when another client removes it" {
