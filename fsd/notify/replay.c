@@ -118,11 +118,12 @@ static void handle_overflow(struct replay *replay)
 
 /* --- steps --- */
 
-/* A path fails with ESTALE while the kernel cannot move the dentry of a renamed directory. */
+/* A path fails with ESTALE while the kernel cannot move the dentry of a renamed directory. A rename holds the lock
+ * that this needs, so it leaves the retries to its successors. */
 static enum replay_result classify(const struct replay_target *target, int error)
 {
-    if (error == -ESTALE && target->kind != REPLAY_SELF)
-        return target->attempts < REPLAY_STALE_ATTEMPTS_MAX ? REPLAY_POSTPONED : REPLAY_FAILED;
+    if (error == -ESTALE && target->kind != REPLAY_SELF && target->kind != REPLAY_MOVE)
+        return target->stale_attempts < REPLAY_STALE_ATTEMPTS_MAX ? REPLAY_POSTPONED : REPLAY_FAILED;
     switch (-error) {
     case 0:
         return REPLAY_DONE;
@@ -178,6 +179,7 @@ static void on_worked(uv_work_t *work, int status)
         return;
     }
     int error = replay_gate_end(&replay->gate);
+    step->target.stale_attempts += error == -ESTALE;
     bool is_postponed = classify(&step->target, error) == REPLAY_POSTPONED;
     finish_step(replay, step, error);
     schedule(replay, is_postponed ? REPLAY_RETRY_MS : 0);

@@ -84,7 +84,8 @@ static const struct kv_request *finish_walk(struct fs_call *call, const struct k
 /* Returns false for the lookup of the changed file itself. */
 static bool serve_walk(const struct replay_target *target, struct kernel_request *req, const char *name)
 {
-    if (!target->time_ns || (!target->is_dir && strcmp(name, replay_path_name(target->path)) == 0))
+    const char *last = replay_path_name(target->path);
+    if (!target->time_ns || (!target->is_dir && strcmp(name, last) == 0 && strstr(target->path.data, name) == last))
         return false;
     struct fs_call *call = fs_call(req, finish_walk, 0);
     if (call && buf_append(&call->second_bytes, name, strlen(name) + 1) < 0)

@@ -1,7 +1,10 @@
 #include "fsd/notify/replay_queue.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 #include <xxhash.h>
+
+#define MISSED_CHANGE_NS INT64_C(60000000000) /* how long a change may precede the rename that hides it */
 
 /* --- paths --- */
 
@@ -127,10 +130,10 @@ void replay_queue_add_event(struct replay_queue *queue, const struct event *even
     for (int i = 0; !is_own && is_exchange && i < 4; i++)
         replay_queue_add(queue, derive(&target, REPLAY_CREATE, i % 2, i < 2 ? event->key : event->to));
     /* An earlier change inside the directory may be replayed under a path that is gone. */
-    if (moves_contents && event->dir && (!is_own || queue->bytes || queue->taken || queue->has_superseded))
+    bool may_have_missed = queue->bytes || queue->taken || target.time_ns - queue->superseded_ns < MISSED_CHANGE_NS;
+    if (moves_contents && event->dir && (!is_own || may_have_missed))
         replay_queue_add(queue, (struct replay_target){REPLAY_SCAN, .path = event->key,
                                                        .to = event->to.len ? event->to : event->key});
-    queue->has_superseded &= !(is_own && moves_contents && event->dir);
 }
 
 /* Returns false if no step can replace one that has not raised its event. */
@@ -167,8 +170,8 @@ bool replay_queue_finish(struct replay_queue *queue, struct replay_step *step, e
 {
     bool is_covered = true;
     queue->taken--;
-    queue->has_superseded |= result == REPLAY_SUPERSEDED && step->target.kind != REPLAY_SELF;
-    step->target.attempts++;
+    if (result == REPLAY_SUPERSEDED)
+        queue->superseded_ns = MAX(queue->superseded_ns, step->target.time_ns);
     if (result == REPLAY_POSTPONED) /* the other steps may concern reachable shards */
         replay_queue_add(queue, step->target);
     else

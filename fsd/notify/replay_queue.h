@@ -30,8 +30,8 @@ struct replay_target {
     bool is_dir;
     uint64_t id; /* if not 0, the inode that the path should lead to */
     struct bytes path, to;
-    int64_t time_ns;   /* of the change, on the store's clock; 0 in a scan */
-    unsigned attempts; /* those that were postponed */
+    int64_t time_ns;         /* of the change, on the store's clock; 0 in a scan */
+    unsigned stale_attempts; /* those that have failed with ESTALE */
 };
 
 struct replay_step {
@@ -48,8 +48,8 @@ struct replay_queue {
     TAILQ_HEAD(, replay_step) steps;
     struct hash_set *hashes;
     uint64_t seed;
-    unsigned taken;      /* steps that are not finished */
-    bool has_superseded; /* a step, since this mount last renamed a directory */
+    unsigned taken;        /* steps that are not finished */
+    int64_t superseded_ns; /* the time of the latest change whose step was superseded, or 0 */
 };
 
 /* `seed` randomizes the hashes, because other hosts choose the names. */

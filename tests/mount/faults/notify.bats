@@ -66,9 +66,9 @@ while_stopped() {
 
 @test "a directory that is removed and created again raises IN_CREATE" {
     start_server
-    kv set config/sub/file 1
+    kv set config/sub/sub 1
     watch_config "$KV_STORE"
-    change() { kv del config/sub/file && kv rmdir config/sub && kv mkdir config/sub; }
+    change() { kv del config/sub/sub && kv rmdir config/sub && kv mkdir config/sub; }
     while_stopped change
     await_events 'CREATE,ISDIR config/sub'
 }

@@ -58,6 +58,9 @@ watch_config() {
     fails has_event '.* ./other'
     kv mv other config/moved
     await_events 'MOVED_TO config/moved'
+    kv set staging/file x
+    kv mv staging config/release
+    await_events 'MOVED_TO,ISDIR config/release'
 }
 
 @test "the mount's own changes are reported once" {

@@ -27,8 +27,11 @@ static int clear_queue(void **state)
 
 static struct event event_of(const char *kind, const char *key, const char *to, bool is_dir)
 {
-    return (struct event){
-        .kind = bytes_of(kind), .key = bytes_of(key), .to = to ? bytes_of(to) : (struct bytes){0}, .dir = is_dir};
+    return (struct event){.time_ns = UINT64_C(1) << 60,
+                          .kind = bytes_of(kind),
+                          .key = bytes_of(key),
+                          .to = to ? bytes_of(to) : (struct bytes){0},
+                          .dir = is_dir};
 }
 
 static void add_event(const char *kind, const char *key, const char *to, bool is_dir)
