@@ -635,6 +635,9 @@ static void inherited_grant_that_is_unlocked_waits_interruptibly(void **state)
     store.disconnected = true;
     send_message(FUSE_INTERRUPT, 0, &(struct fuse_interrupt_in){unique}, sizeof(struct fuse_interrupt_in), NULL);
     assert_int_not_equal(store.cancelled, 0);
+    store.defer_replies = false;
+    deliver(&(struct kv_reply){.error = -EINTR});
+    assert_int_equal(kernel.error, EINTR);
 }
 
 static void check_synced(struct handover *handover, bool is_idle)
