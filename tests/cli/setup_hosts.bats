@@ -149,6 +149,29 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     is 600 stat -c %a a/kvfs/password
 }
 
+@test "a repeated command accepts the user's further lines in fstab" {
+    kv setup init a
+    start_server_host a
+    installs 0 'changed the permissions of /etc/kvfs/password' a client setup client /run/kv
+    echo 'kvs://a/part /run/part kvfs password-file=/etc/kvfs/password,uid=1000' >>a/fstab
+    installs 0 'kept the mount' a client setup client /run/kv
+    installs 4 'earlier choice' a client setup client --root-only /run/kv
+    installs 4 'earlier choice' a client setup client '/run/a b'
+}
+
+@test "a member gets its configuration back after a loss, or a reset to the package's default" {
+    kv setup init a,b:7401,c:7402
+    for host in a b c; do start_server_host $host; done
+    wait_until on-a kv set key value
+    wait_until on-a test -e /var/lib/kvfs/shard.conf
+    mv a/kvfs/kvcored.conf expected.conf
+    installs 0 'wrote /etc/kvfs/kvcored.conf$' a a.server setup server --no-start
+    cmp a/kvfs/kvcored.conf expected.conf
+    cp "$KV_TOP/scripts/kvcored.conf" a/kvfs
+    installs 0 'wrote /etc/kvfs/kvcored.conf$' a a.server setup server --no-start
+    cmp a/kvfs/kvcored.conf expected.conf
+}
+
 @test "a conflict or a wrong input changes no file" {
     kv setup init a,unknown
     start_host a
@@ -179,7 +202,8 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     kv setup init --dir kvfs-setup/cache --cache 1gb a
     kv setup init a,b,c
     installs 4 'already has keys' a cache/a.server setup server
-    installs 4 'already has keys' a a.server setup server
+    # Without -s, the suggested commands would empty the store in this host's client.conf.
+    installs 4 'already has keys.* -s kv://127.0.0.1:7400 dump.* -s kv://127.0.0.1:7400 rm' a a.server setup server
     is kvcored.conf ls a/kvfs
     mv a/kvfs/kvcored.conf saved.conf
     installs 4 'already has keys' a cache/a.server setup server --no-start

@@ -18,7 +18,9 @@ struct client_mount {
     gid_t gid;
     mode_t password_mode;
     bool is_mounted, is_in_fstab;
-    bool fstab_has_store; /* at any mount point */
+    bool fstab_has_store;     /* at any mount point */
+    bool is_repeated;         /* fstab has this mount, with the same `access` */
+    const char *conflict_dir; /* a mount point of the store in fstab with another `access` */
 };
 
 static int choose_access(struct setup *setup, struct client_mount *mount)
@@ -66,17 +68,23 @@ static bool is_same_dir(const char *dir, const char *listed)
     return strncmp(dir, listed, len) == 0 && !listed[len + strspn(listed + len, "/")];
 }
 
-/* All mounts share the password file, so a command that omits --group must not widen an earlier choice. */
-static int check_access(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
+static bool has_same_access(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
 {
     const char *access =
         setup_format(setup, "%s%s", find_option(setup, entry, "gid"), find_option(setup, entry, "umask"));
-    if (strcmp(access, mount->access) == 0)
+    return strcmp(access, mount->access) == 0;
+}
+
+/* All mounts share the password file, so a command that omits --group must not widen an earlier choice. Repeating an
+ * installed line widens nothing, whatever other lines the user has added. */
+static int check_access(struct setup *setup, const struct client_mount *mount)
+{
+    if (!mount->conflict_dir || mount->is_repeated)
         return 0;
     return errmsg_set(&setup->errmsg, -EEXIST,
                       FSTAB " mounts the store at %s for other users; repeat the earlier choice of --group or "
                             "--root-only, or unmount it and remove its line",
-                      entry->mnt_dir);
+                      mount->conflict_dir);
 }
 
 /* Searches fstab or the kernel's mount table for the mount. Anything else at the mount point is an error. */
@@ -96,7 +104,10 @@ static int search_table(struct setup *setup, struct client_mount *mount, const c
                             entry->mnt_fsname, mount->dir);
         } else if (is_fstab && (is_same || hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE))) {
             mount->fstab_has_store = true;
-            rc = check_access(setup, mount, entry);
+            if (has_same_access(setup, mount, entry))
+                mount->is_repeated |= is_here;
+            else
+                mount->conflict_dir = setup_format(setup, "%s", entry->mnt_dir);
         }
     }
     endmntent(table);
@@ -111,7 +122,7 @@ static int prepare_mount_point(struct setup *setup, struct client_mount *mount)
     if (!realpath(setup->operand, dir))
         return setup_fail_errno(setup, "use the mount point", setup->operand);
     mount->dir = setup_format(setup, "%s", dir);
-    if (search_table(setup, mount, FSTAB, &mount->is_in_fstab) < 0 ||
+    if (search_table(setup, mount, FSTAB, &mount->is_in_fstab) < 0 || check_access(setup, mount) < 0 ||
         search_table(setup, mount, "/proc/self/mounts", &mount->is_mounted) < 0)
         return -EINVAL;
     if (mount->is_mounted && !mount->is_in_fstab) /* its options are unknown */

@@ -186,12 +186,13 @@ int setup_commit(struct setup *setup)
 {
     for (int i = 0; i < setup->file_count; i++) {
         const struct setup_file *file = &setup->files[i];
-        bool is_current = file->old_text && strcmp(file->old_text, file->text) == 0 &&
-                          file->mode == (file->old.st_mode & 07777) && file->gid == file->old.st_gid;
+        bool has_text = file->old_text && strcmp(file->old_text, file->text) == 0;
+        bool is_current = has_text && file->mode == (file->old.st_mode & 07777) && file->gid == file->old.st_gid;
         int rc = is_current ? 0 : replace_file(setup, file);
         if (rc < 0)
             return rc;
-        setup_report(setup, "%s %s", is_current ? "kept" : "wrote", file->path);
+        const char *change = has_text ? "changed the permissions of" : "wrote";
+        setup_report(setup, "%s %s", is_current ? "kept" : change, file->path);
     }
     setup->file_count = 0;
     return 0;

@@ -94,9 +94,11 @@ static int check_default_store_is_empty(struct setup *setup)
             setup->errmsg.text);
     if (kv_reply_number(reply, "keyspace.nodes") <= 1)
         return 0;
+    /* Without -s, these commands would use the store in client.conf. */
     return errmsg_set(&setup->errmsg, -EEXIST,
-                      "the store on this host already has keys, so no file was changed. Save them with `kv dump`, "
-                      "remove them with `kv rm -r`, and repeat the command");
+                      "the store on this host already has keys, so no file was changed. Save them with `kv -s %s dump "
+                      "FILE`, remove them with `kv -s %s rm -r KEY...`, and repeat the command",
+                      store, store);
 }
 
 static int plan_config(struct setup *setup, int port, bool *ret_is_new)
@@ -106,9 +108,9 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new)
     if (!file)
         return -EINVAL;
     *ret_is_new = !file->text || is_default_config(setup, file->text);
-    /* A member that has only lost its configuration has the keys of this store. */
-    bool is_installed = !file->text && access(IDENTITY_FILE, F_OK) == 0 && access(DATA_DIR "/shard.conf", F_OK) == 0;
-    if (*ret_is_new && !is_installed && (*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
+    /* A member whose configuration was lost, or reset by a package upgrade, has the keys of this store. */
+    bool is_member = *members && access(IDENTITY_FILE, F_OK) == 0 && access(DATA_DIR "/shard.conf", F_OK) == 0;
+    if (*ret_is_new && !is_member && (*members || setup->bundle.cache) && check_default_store_is_empty(setup) < 0)
         return -EINVAL;
     if (*ret_is_new && file->text) {
         /* The user may have added comments, so a copy is written first. */
