@@ -158,9 +158,10 @@ form_store() {
     wait_until cluster_check_passes
 }
 
-@test "a member that has lost shard.conf does not start as a second primary" {
+@test "a member cannot become a second primary by leaving its shard, or by losing shard.conf" {
     is_long
     form_store
+    exits 4 'cannot be standalone' on a replicaof none
     stop_node b
     rm "$T/b/shard.conf"
     fails start_members b
