@@ -37,6 +37,9 @@ is_unmounted() { ! grep fuse.kvfs /proc/mounts; }
 has_no_process() { ! pgrep -a '^(kvfs|kvcored|writer)$'; }
 daemon_pid() { pgrep -f '^kvfs -f'; }
 
+# `kv cluster check` only warns of a member that is down, and `kv sentinel check` always fails on a single machine.
+has_all_members() { [ "$(in_node kv cluster status | grep -cE ' (serving|following) +yes *$|:27400 +up *$')" = 6 ]; }
+
 # expect_writer [MAX_FAILED]: the application still writes to its open file, and no acknowledged write is lost.
 expect_writer() {
     eventually has_more_writes_than $(($(count_writes acknowledged) + 3))
@@ -49,6 +52,7 @@ expect_writer() {
     [ -z "$(sed -n 's/^acknowledged //p' writer.log | grep -vxFf stored)" ]
     in_writer writer check <writer.log
     eventually in_node kv cluster check
+    eventually has_all_members
 }
 
 # expect_protected HOST: the application cannot log in at that node, which demands TLS if it is enabled.
