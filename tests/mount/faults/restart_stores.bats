@@ -247,7 +247,7 @@ check_restarts() {
 }
 
 @test "a successor reports the loss of its predecessor's unsynced writes" {
-    start_node a --durability memory
+    start_node a --durability memory --save "" # on a slow machine, a snapshot would keep the writes
     mount_logged "kv://$(address_of a)"
     echo old | tee "$M/kept" "$M/lost" "$M/later"
     sync "$M/kept"
