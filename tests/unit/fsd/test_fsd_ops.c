@@ -1,4 +1,5 @@
 /* Tests the FUSE operations from the kernel's request to the daemon's reply, against a fake store (fsd_fixture.h). */
+#include "fsd/coherence/attr_barrier.h"
 #include "tests/support/fsd_fixture.h"
 
 #include <linux/falloc.h>
@@ -576,6 +577,20 @@ static void readdirplus_counts_lookups_only_for_returned_entries(void **state)
     assert_int_equal(lookup_counts_get(&fs.inodes, 100 + returned), 0);
 }
 
+static void page_is_old_if_a_change_overtakes_its_reply(void **state)
+{
+    (void)state;
+    struct kv_entry entry = {bytes_of("name"), true, 10, {.id = 100, .mode = S_IFREG}};
+    store.defer_replies = true;
+    caller_pid = (uint32_t)getpid(); /* runnable, like a stalled thread */
+    send_message(FUSE_READDIR, ROOT_ID, &(struct fuse_read_in){.size = 4096}, sizeof(struct fuse_read_in), NULL);
+    caller_pid = 0;
+    attr_barrier_note(fs.barrier, ROOT_ID, INODE_DROP_QUEUED);
+    deliver(&(struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = &entry, .count = 1});
+    uint32_t generation = attr_barrier_state(fs.barrier, ROOT_ID)->generation;
+    assert_int_equal(listers_find_pending(&fs.listers, ROOT_ID, generation), PAGE_OLD);
+}
+
 static void xattr_larger_than_the_buffer_fails_with_erange(void **state)
 {
     (void)state;
@@ -688,6 +703,7 @@ int main(void)
         TEST(readdir_starts_with_dot_entries_and_resumes_after_the_last_entry),
         TEST(entries_with_equal_cookies_are_not_split),
         TEST(readdirplus_counts_lookups_only_for_returned_entries),
+        TEST(page_is_old_if_a_change_overtakes_its_reply),
         TEST(xattr_larger_than_the_buffer_fails_with_erange),
         TEST(chown_sends_the_credentials_of_the_caller),
         TEST(setattr_on_control_files_is_rejected_locally),
