@@ -49,3 +49,11 @@ bool pending_names_reject(struct pending_names *pending, const struct kv_ref *na
     *unused = (struct pending_retry){thread, hash, now_ms + PENDING_NAMES_RETRY_MS};
     return true;
 }
+
+bool pending_names_awaits_retry(const struct pending_names *pending, uint64_t now_ms)
+{
+    for (size_t i = 0; i < PENDING_NAMES_RETRIES_MAX; i++)
+        if (pending->retries[i].until_ms > now_ms + PENDING_NAMES_RETRY_MS - PENDING_NAMES_HANDOVER_MS)
+            return true;
+    return false;
+}

@@ -19,7 +19,8 @@
 enum {
     PENDING_NAMES_DIRS_MAX = 32,
     PENDING_NAMES_RETRIES_MAX = 64,
-    PENDING_NAMES_RETRY_MS = 10000, /* a retry ends without a request if its lookup fails */
+    PENDING_NAMES_RETRY_MS = 10000,   /* a retry ends without a request if its lookup fails */
+    PENDING_NAMES_HANDOVER_MS = 1000, /* how long an upgrade waits for one */
 };
 
 struct pending_names {
@@ -47,5 +48,7 @@ uint64_t pending_names_take_own(struct pending_names *pending);
 
 /* Returns whether the thread's call on this name must fail with ESTALE. */
 bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms);
+/* Returns whether such a call is about to be repeated. Another daemon could reject it again, which would be final. */
+bool pending_names_awaits_retry(const struct pending_names *pending, uint64_t now_ms);
 
 #endif

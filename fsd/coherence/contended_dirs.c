@@ -264,7 +264,7 @@ bool contended_dirs_is_end(struct fs *fs, uint64_t id, uint64_t cookie)
 
 /* --- path walks --- */
 
-static void unblock_by_epoch(struct fs *fs, const char *cause)
+void contended_dirs_begin_epoch(struct fs *fs, const char *cause)
 {
     notifier_begin_epoch(fs->notifier, cause);
     for (unsigned i = 0; i < fs->contended_dirs->count; i++)
@@ -288,7 +288,7 @@ static bool may_resume(struct fs *fs, struct deferred_walk *walk)
     deadlock_timer_tick(&walk->timer, fs, CONTENDED_DIRS_POLL_MS);
     if (walk->timer.elapsed_ms < CONTENDED_DIRS_WAIT_MS)
         return false;
-    unblock_by_epoch(fs, "a directory has stayed locked during a recall");
+    contended_dirs_begin_epoch(fs, "a directory has stayed locked during a recall");
     return true;
 }
 
@@ -323,7 +323,7 @@ bool contended_dirs_defer(struct kernel_request *req, const struct fuse_in_heade
         return false;
     struct deferred_walk walk = {req, *message, .body = *(const struct fuse_getattr_in *)(message + 1)};
     if (buf_append(&contended->deferred, &walk, sizeof walk) < 0) {
-        unblock_by_epoch(fs, "memory has run out");
+        contended_dirs_begin_epoch(fs, "memory has run out");
         return false;
     }
     if (!uv_is_active((uv_handle_t *)&contended->timer))

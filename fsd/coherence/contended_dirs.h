@@ -74,6 +74,8 @@ void contended_dirs_on_recall(struct fs *fs, uint64_t id);
 
 /* Ensures that no new call uses the directory's dentries until notification `seq` is sent. Returns false on failure. */
 bool contended_dirs_block(struct fs *fs, uint64_t id, uint64_t seq);
+/* Invalidates all names, which ends the blocked state of every directory. `cause` is as in notifier_begin_epoch. */
+void contended_dirs_begin_epoch(struct fs *fs, const char *cause);
 /* Call this before the kernel moves a valid dentry, which keeps its inode and timeout. Returns false on failure. */
 bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_dentry *to, bool may_be_stale);
 

@@ -1,5 +1,6 @@
 #include "fsd/coherence/unleased_names.h"
 
+#include "fsd/coherence/contended_dirs.h"
 #include "fsd/state/fs.h"
 #include "kvcore/client/client.h"
 
@@ -44,7 +45,7 @@ static void set_all(struct fs *fs, bool is_unleased)
 
 void unleased_names_abort(struct fs *fs, const char *reason)
 {
-    notifier_begin_epoch(fs->notifier, reason);
+    contended_dirs_begin_epoch(fs, reason);
     fs->unleased_names->moved_seq = 0;
     set_all(fs, false);
     revalidations_clear(fs);

@@ -123,6 +123,20 @@ static void replayed_calls_disturb_no_workload(void **state)
     expect_coherence((struct mount_options){rng_seed(), WORKLOAD_NOTIFY, SETTING_USER, .has_restarts = true});
 }
 
+static void one_epoch_ends_every_wait_for_a_locked_directory(void **state)
+{
+    (void)state;
+    expect_coherence(
+        (struct mount_options){200465, WORKLOAD_NAMES, SETTING_USER, .has_restarts = true, .has_notify = true});
+}
+
+static void upgrade_awaits_the_retry_of_a_rename(void **state)
+{
+    (void)state;
+    expect_coherence(
+        (struct mount_options){200898, WORKLOAD_OUTAGES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
+}
+
 static void crash_loses_no_queued_invalidation(void **state)
 {
     (void)state;
@@ -192,10 +206,16 @@ static void every_omitted_rule_is_detected(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_workload_is_coherent),           cmocka_unit_test(embedded_mapping_gets_no_kept_data),
-        cmocka_unit_test(overtaken_write_causes_no_null_bytes), cmocka_unit_test(seed_repeats_its_run),
-        cmocka_unit_test(every_omitted_rule_is_detected),       cmocka_unit_test(workloads_survive_kills_and_upgrades),
-        cmocka_unit_test(mount_survives_a_kill_at_every_step),  cmocka_unit_test(crash_loses_no_queued_invalidation),
+        cmocka_unit_test(every_workload_is_coherent),
+        cmocka_unit_test(embedded_mapping_gets_no_kept_data),
+        cmocka_unit_test(overtaken_write_causes_no_null_bytes),
+        cmocka_unit_test(seed_repeats_its_run),
+        cmocka_unit_test(every_omitted_rule_is_detected),
+        cmocka_unit_test(workloads_survive_kills_and_upgrades),
+        cmocka_unit_test(mount_survives_a_kill_at_every_step),
+        cmocka_unit_test(crash_loses_no_queued_invalidation),
+        cmocka_unit_test(one_epoch_ends_every_wait_for_a_locked_directory),
+        cmocka_unit_test(upgrade_awaits_the_retry_of_a_rename),
         cmocka_unit_test(replayed_calls_disturb_no_workload),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -20,6 +20,8 @@ static void call_on_a_pending_name_is_rejected_only_once(void **state)
     assert_true(pending_names_reject(&pending, &name, OTHER_THREAD, 1));
     assert_false(pending_names_reject(&pending, &name, THREAD, 2));
     assert_true(pending_names_reject(&pending, &name, THREAD, 3));
+    assert_true(pending_names_awaits_retry(&pending, 3));
+    assert_false(pending_names_awaits_retry(&pending, 3 + PENDING_NAMES_HANDOVER_MS));
     pending_names_clear(&pending);
 }
 
