@@ -17,6 +17,12 @@ teardown() { teardown_sentinels; }
 # check SERVER NAME [ARGUMENT...]
 check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" "$(address_of "$1")" "${@:2}"; }
 
+@test "a script with a #! line gets an error that names it" {
+    start_node a
+    use_redis_at "$(address_of a)"
+    exits 0 'does not support a #! line' rcli eval $'#!lua\nreturn 1' 0
+}
+
 @test "scripts work through the proxy of a cluster, on the shard of their keys" {
     is_long
     start_cluster 2

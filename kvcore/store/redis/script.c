@@ -316,6 +316,11 @@ static int compile(lua_State *lua, struct script_engine *engine, struct bytes so
         lua_rawgeti(lua, cache, key + 1);
         return LUA_OK;
     }
+    if (source.len >= 2 && memcmp(source.data, "#!", 2) == 0) {
+        *ret_is_native = false;
+        lua_pushliteral(lua, "kvfs does not support a #! line; remove it");
+        return LUA_ERRSYNTAX;
+    }
     *ret_is_native = lua51_rewrite(lua, source);
     struct bytes rewritten = bytes_at(lua, -1);
     int status = luaL_loadbufferx(lua, rewritten.data, rewritten.len, "@user_script", "t");
