@@ -137,6 +137,12 @@ static void upgrade_awaits_the_retry_of_a_rename(void **state)
         (struct mount_options){200898, WORKLOAD_OUTAGES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
 }
 
+static void late_lookup_restores_no_attributes_of_an_evicted_inode(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){301638, WORKLOAD_NOTIFY, .setting = SETTING_EMBEDDED});
+}
+
 static void crash_loses_no_queued_invalidation(void **state)
 {
     (void)state;
@@ -216,6 +222,7 @@ int main(void)
         cmocka_unit_test(crash_loses_no_queued_invalidation),
         cmocka_unit_test(one_epoch_ends_every_wait_for_a_locked_directory),
         cmocka_unit_test(upgrade_awaits_the_retry_of_a_rename),
+        cmocka_unit_test(late_lookup_restores_no_attributes_of_an_evicted_inode),
         cmocka_unit_test(replayed_calls_disturb_no_workload),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
