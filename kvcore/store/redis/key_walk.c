@@ -74,6 +74,15 @@ static enum permission check_name(const struct key_walk *walk, const struct fram
     return perm == PERM_TRAVERSE && !inode_is_dir(inode) ? PERM_NONE : perm;
 }
 
+/* Returns whether a walk that stopped at `rest` below a directory has yet to visit "@value" there. All directories of a
+ * tree use the same cookies. */
+static bool precedes_value(const struct dir *any, struct bytes rest)
+{
+    const char *slash = memchr(rest.data, '/', rest.len);
+    struct bytes name = bytes_make(rest.data, slash ? (size_t)(slash - rest.data) : rest.len);
+    return !name.len || dir_cookie(any, name) < dir_cookie(any, bytes_of(RESP_VALUE_NAME));
+}
+
 /* Opens the directories on a path, as far as they exist. The deepest one continues after the path's next name. */
 static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path, bool enters_last)
 {
@@ -86,8 +95,9 @@ static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path
         frame->after = dir_cookie(inode_dir(frame->dir), name);
         const struct dentry *found = slash || enters_last ? dir_find(inode_dir(frame->dir), name) : NULL;
         bool is_dir = found && inode_is_dir(dentry_inode(found));
-        /* The previous page has only entered this directory, and its file "@value" has replaced it since. */
-        if (found && !is_dir && slash == path.data + path.len - 1)
+        at += name.len + 1;
+        /* The previous page has ended in this directory, and its file "@value" has replaced it since. */
+        if (found && !is_dir && slash && precedes_value(inode_dir(frame->dir), bytes_make(slash + 1, path.len - at)))
             frame->after--;
         enum permission perm = is_dir ? check_name(walk, frame, found) : PERM_NONE;
         if (perm == PERM_NONE)
@@ -95,7 +105,6 @@ static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path
         int rc = push_frame(walk, stack, dentry_inode(found), perm >= PERM_READ);
         if (rc < 0)
             return rc;
-        at += name.len + 1;
     }
     return 0;
 }

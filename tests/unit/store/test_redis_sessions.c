@@ -272,6 +272,11 @@ static void a_key_that_replaces_its_directory_between_pages_is_listed_once(void 
     EXPECT("SET a v", "+OK");
     assert_non_null(strstr(list_from("a/"), "$1 a"));
     assert_null(strstr(list_from("a/@value"), "$1 a"));
+    const struct dir *root = inode_dir(env.store.state.tree->root);
+    for (char position[] = "a/a/x"; position[2] <= 'z'; position[2]++) {
+        bool is_before = dir_cookie(root, bytes_make(position + 2, 1)) < dir_cookie(root, bytes_of("@value"));
+        assert_int_equal(strstr(list_from(position), "$1 a") != NULL, is_before);
+    }
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
