@@ -197,6 +197,9 @@ def check_feature_tests(client):
         "return (math.tointeger or math.floor)(3.5)": 3,
         "if math.type then return math.type(1) end return 'old'": b'old', "return type(table.unpack)": b'nil',
         "return table.pack == nil": 1, "return (table.unpack or unpack)({7})": 7,
+        "local table = {move = 'e4'} if table.move == 'e4' then return 1 end return 0": 1,
+        "local function f(a, math) return math.type or 0 end return f(1, {type = 7})": 7,
+        "local math = math return math.type == nil": 1,
         "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}": [b'7.2.4', 0x070204],
     }.items():
         assert client.eval(script, 0) == result, script

@@ -124,7 +124,20 @@ struct lexer {
     size_t at;
     struct bytes space;     /* before the current token, with comments */
     struct bytes tokens[6]; /* the current one, then those before it */
+    unsigned own_names;     /* the bit of each library whose name the script has declared for its own variable */
 };
+
+static unsigned library_bit(struct bytes name)
+{
+    return is_token(name, "math") ? 1 : is_token(name, "string") ? 2 : is_token(name, "table") ? 4 : 0;
+}
+
+/* Returns whether tokens[2] seems to be a new variable or parameter. `local math = math` only copies a library. */
+static bool is_declaration(const struct bytes *tokens)
+{
+    return IS_ANY(tokens[3], "local", "for", "(", ",") && IS_ANY(tokens[1], "=", ",", ")", "in") &&
+           !bytes_equal(tokens[0], tokens[2]);
+}
 
 /* Returns false at the end of the source. */
 static bool advance(struct lexer *lexer)
@@ -134,6 +147,8 @@ static bool advance(struct lexer *lexer)
     lexer->at = skip_token(lexer->source, start);
     memmove(lexer->tokens + 1, lexer->tokens, sizeof lexer->tokens - sizeof *lexer->tokens);
     lexer->tokens[0] = bytes_make(lexer->source.data + start, lexer->at - start);
+    if (is_declaration(lexer->tokens))
+        lexer->own_names |= library_bit(lexer->tokens[2]);
     return lexer->at > start;
 }
 
@@ -146,9 +161,10 @@ static bool is_native_syntax(const struct bytes *tokens)
 }
 
 /* Returns whether the current token follows a field that only 5.4's library has, such as `math.type`. */
-static bool follows_native_field(const struct bytes *tokens)
+static bool follows_native_field(const struct lexer *lexer)
 {
-    if (!is_token(tokens[2], ".") || is_token(tokens[4], "."))
+    const struct bytes *tokens = lexer->tokens;
+    if (!is_token(tokens[2], ".") || is_token(tokens[4], ".") || lexer->own_names & library_bit(tokens[3]))
         return false;
     if (is_token(tokens[3], "math"))
         return IS_ANY(tokens[1], "type", "tointeger", "maxinteger", "mininteger", "ult");
@@ -178,7 +194,7 @@ static bool is_native_source(struct bytes source)
         has_more = advance(&lexer);
         if (is_native_syntax(tokens))
             return true;
-        if (follows_native_field(tokens)) {
+        if (follows_native_field(&lexer)) {
             uses_field = true;
             tests_field |= is_feature_test(tokens);
         }
@@ -253,7 +269,7 @@ bool lua51_rewrite(lua_State *lua, struct bytes source)
     luaL_addstring(&out, "local " OBJECTS "=" OBJECTS ";"); /* faster than globals, and independent of _ENV */
     while (advance(&lexer)) {
         struct bytes token = lexer.tokens[0];
-        if (!is_native && follows_native_field(lexer.tokens) && is_feature_test(lexer.tokens))
+        if (!is_native && follows_native_field(&lexer) && is_feature_test(lexer.tokens))
             luaL_addstring(&out, MISSING_SUFFIX);
         luaL_addlstring(&out, lexer.space.data, lexer.space.len);
         if (is_in(byte_at(token, 0), "\"'"))
