@@ -47,6 +47,8 @@ static void start_scan(struct replay *replay, enum replay_kind kind, struct byte
     if (set_path(&scan->path, path) < 0 || set_path(&scan->to, to) < 0 ||
         buf_reserve(&scan->ids, (inodes->count + 1) * sizeof root) < 0) {
         replay->failures++;
+        if (may_log(replay, &replay->next_failure_log_ms))
+            log_error("notify: cannot raise the events of a directory tree: out of memory");
         return;
     }
     (void)buf_append(&scan->ids, &root, sizeof root);
