@@ -1,126 +1,12 @@
-/* Tests what a successor restores. A crash is a copy of the journal and of the mock kernel's state. */
+/* Tests what a successor restores. */
 #include "fsd/handover.h"
 #include "fsd/keeper/keeper_mount.h"
 #include "fsd/keeper/records.h"
-#include "fsd/keeper/slots.h"
-#include "fsd/locks/lock_release.h"
-#include "fsd/restart/takeover.h"
 #include "fsd/store_events.h"
 #include "fsd/store_resume.h"
-#include "fsd/writeback/writeback.h"
-#include "tests/support/fsd_fixture.h"
+#include "tests/support/takeover_fixture.h"
 
-#include <sys/mman.h>
-
-enum { ID = 42, OTHER_ID = 43, OWNER = 1001, COPY_BYTES = 23 << 16 /* up to the first chunk of slots */ };
-
-static struct journal journal;
-static struct lock_release release;
-static struct writeback writeback;
-static struct notifier notifier;
-static struct errmsg errmsg;
-static struct mock_kernel {
-    uint64_t pending, lookups[2];
-    uint64_t completed; /* a request to which the keeper has replied */
-    uint32_t opcode;
-    size_t handles, notifications;
-    int error;
-} kernel, crashed_kernel;
-static int crashed_fd, steps_left;
-
-static int on_kernel_message(struct kernel_conn *sender, const struct iovec *parts, int count)
-{
-    const struct fuse_out_header *header = parts[0].iov_base;
-    kernel.notifications += !header->unique;
-    if (!header->unique)
-        return 0;
-    if (header->unique == kernel.completed)
-        return -ENOENT;
-    if (header->unique & 1)
-        return header->unique - 1 == kernel.pending ? -EINVAL : -ENOENT;
-    assert_int_equal(header->unique, kernel.pending);
-    on_send(sender, parts, count);
-    kernel.pending = 0;
-    kernel.error = -header->error;
-    if (!kernel.error && (kernel.opcode == FUSE_LOOKUP || kernel.opcode == FUSE_CREATE))
-        kernel.lookups[id_of_ino(((const struct fuse_entry_out *)reply_body())->nodeid) - ID]++;
-    kernel.handles += !kernel.error && (kernel.opcode == FUSE_OPEN || kernel.opcode == FUSE_CREATE);
-    kernel.handles -= kernel.opcode == FUSE_RELEASE;
-    return 0;
-}
-
-static void request(uint32_t opcode, uint64_t id, const void *body, size_t len)
-{
-    unique = (unique + 2) & ~1ull;
-    *journal.message =
-        (struct fuse_in_header){(uint32_t)(sizeof *journal.message + len), opcode, unique, .nodeid = ino_of_id(id)};
-    memcpy(journal.message + 1, body, len);
-    kernel.pending = kernel_dispatch_needs_reply(opcode) ? unique : 0;
-    kernel.opcode = opcode;
-    kernel_dispatch(&conn, journal.message);
-}
-
-static void start_daemon(void)
-{
-    begin(NULL);
-    store.backend.shared = true;
-    lock_release_init(&release, &loop, &(struct lock_mount){fs.backend, &fs.open_files, .dentries = &fs.dentries});
-    fs.lock_release = &release;
-    writeback_init(&writeback, &loop, &fs);
-    conn.send = on_kernel_message;
-    conn.state = KERNEL_CONN_NEW;
-    attr_barrier_stop(fs.barrier); /* no worker could reach this kernel */
-}
-
-static int stop_daemon(void **state)
-{
-    if (store.waiting)
-        deliver(&(struct kv_reply){.error = -ECANCELED});
-    lock_release_close(&release);
-    int rc = end(state);
-    buf_close(&notifier.queue);
-    journal_close(&journal);
-    return rc;
-}
-
-static int begin_mount(void **state)
-{
-    const struct abi_init_in init = {.major = 7, .minor = 31};
-    (void)state;
-    kernel = (struct mock_kernel){0};
-    start_daemon();
-    assert_int_equal(journal_create(&journal, &errmsg), 0);
-    recorder_start(&fs, &journal);
-    request(FUSE_INIT, 0, &init, sizeof init);
-    return 0;
-}
-
-static char image[COPY_BYTES];
-
-static void write_image(void)
-{
-    crashed_fd = memfd_create("copy", MFD_CLOEXEC);
-    assert_int_equal(write(crashed_fd, image, sizeof image), sizeof image);
-    crashed_kernel = kernel;
-}
-
-static void crash(void)
-{
-    assert_int_equal(pread(journal.fd, image, sizeof image, 0), sizeof image);
-    write_image();
-}
-
-static int restore(bool is_fault)
-{
-    uint64_t last_unique = unique;
-    assert_int_equal(stop_daemon(NULL), 0);
-    start_daemon();
-    kernel = crashed_kernel;
-    unique = last_unique;
-    assert_int_equal(journal_open(&journal, crashed_fd, JOURNAL_DAEMON, &errmsg), 0);
-    slots_recover(&journal, &conn, is_fault);
-    return takeover_restore(&fs, &journal, &errmsg);
-}
+static int steps_left;
 
 static void restart(void)
 {
@@ -695,95 +581,6 @@ static void keeper_expires_a_large_cache_once_for_each_lease(void **state)
     assert_int_equal(kernel.notifications, INODES + 1);
 }
 
-/* --- the format --- */
-
-static void unknown_record_is_rejected(void **state)
-{
-    (void)state;
-    journal_append(&journal, (struct journal_record){.kind = 200}, bytes_of(""));
-    crash();
-    assert_int_equal(restore(false), -EPROTO);
-}
-
-static void other_fuse_features_are_rejected(void **state)
-{
-    (void)state;
-    journal.header->init_flags ^= FUSE_POSIX_LOCKS;
-    crash();
-    assert_int_equal(restore(false), -EINVAL);
-}
-
-/* Running mounts have journals like this one, so these numbers must never change. */
-static void write_version_1(void)
-{
-    /* clang-format off */
-    static const uint64_t log[] = {
-        0x0000000500000203, 0xa8000, 3,                  /* inode 42, a held file with three lookups */
-        0x0000000600000008, 0xa8000, 5,                  /* its owner and group */
-        0x0000000000000001, 0xa8000, 1,                  /* a FORGET */
-        0x0000014200080102, 0xac000, 1, 77,              /* a lookup of directory 43, which thread 77 has listed */
-        0x0000000000010005, 1, 42, 'f',                  /* a name */
-        0x0000000000010020, 0xac000, 0, 'n',             /* a missing name */
-        0x0000000700040125, 0xa8000, 7, 99,              /* handle 7, direct and for writing */
-        0x0000000100200027, 0, 7, 1001, 0, 9, 99,        /* its lock owner */
-        0x0000000100200029, 0xa8000, 0, 1001, 0, 9, 99,  /* a POSIX lock */
-        0x0000000700200029, 0xa8000, 0, 1001, 20, 29, 99, /* a lost one */
-        0x000000010000002d, 0xac000, 1002,               /* an unlock in flight */
-        0x0000000000100030, 0, 7, 0xffffffe400000000, 0, /* the handle's truncation has failed with ENOSPC */
-        0x000000000020002f, 0xa8000, 0, 0, 0, 0, 0xffffffe4, /* the file's error */
-        0x0000000000010031, 0, 1, 's',                   /* a client's record */
-        0x0000000100200032, 0xa8000, 0, 1001, 0, 4, 0,   /* a deferred unlock */
-        0x0000000400000034, 0xa8000, 4096,               /* a write whose pages are not dropped yet */
-    };
-    static const uint64_t header[] = {
-        0x6c6e726a7366766b, 0x100000001, /* the magic and the versions */
-        0x200000000, 0, sizeof log,      /* the phase, and the ends of the logs */
-        0, 0, 0, 0, 1, 0,                /* one chunk of slots */
-        0x100094f453, 8,                 /* the INIT flags and the last handle */
-        0x400000011, 0x5000041e8, 6,     /* features, 4 restarts, and the root's mode, owner and group */
-    };
-    /* clang-format on */
-    static const uint64_t slot[] = {1, 0xa0000002a, 100, 1, 0, 0, 'f'}; /* request 100, an UNLINK */
-    memset(image, 0, sizeof image);
-    memcpy(image, header, sizeof header);
-    memcpy(image + 0x130000, log, sizeof log);
-    memcpy(image + 0x150000, slot, sizeof slot);
-    kernel.pending = 100;
-    write_image();
-}
-
-static void version_1_is_restored(void **state)
-{
-    (void)state;
-    if (__BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__)
-        skip();
-    write_version_1();
-    assert_int_equal(restore(false), 0);
-    assert_int_equal(takeover_resume(&fs), 1);
-    assert_int_equal(journal.header->restarts, 5);
-    assert_true(conn.features.can_expire_entries && conn.features.can_map_direct && !conn.features.can_skip_flush);
-    assert_true(fs.root.mode == (S_IFDIR | 0750) && fs.root.uid == 5 && fs.root.gid == 6);
-    assert_int_equal(lookup_counts_get(&fs.inodes, ID), 2);
-    assert_true(lookup_counts_is_held(&fs.inodes, ID));
-    assert_true(lookup_counts_owner(&fs.inodes, ID).uid == 5 && lookup_counts_owner(&fs.inodes, ID).gid == 6);
-    assert_int_equal(inode_state_stale(attr_barrier_state(fs.barrier, ID)),
-                     INODE_PERMS | INODE_SIZE | INODE_CONTENTS | INODE_REPLY);
-    assert_true(attr_barrier_state(fs.barrier, OTHER_ID)->has_late_completer);
-    assert_int_equal(attr_barrier_state(fs.barrier, OTHER_ID)->completer, 77);
-    assert_int_equal(dentries_find(&fs.dentries, ROOT_ID, bytes_of("f")), ID);
-    assert_int_equal(fs.dentries.retained_count, 1);
-    assert_true(open_files_is_direct(&fs.open_files, 7));
-    assert_int_equal(fs.open_files.last_fh, 8);
-    assert_true(locks_has(&release.held.locks, ID) && held_locks_has_lost(&release.held, ID, OWNER));
-    assert_true(store.requests[0].op == KV_OP_UNLOCK && store.requests[0].owner == 1002);
-    assert_true(lock_release_has_deferred(&release, ID) && fs.direct_io->pending.oldest);
-    assert_int_equal(write_buffer_write_error(&writeback.buffer, ID), -ENOSPC);
-    assert_int_equal(write_buffer_peek_error(&writeback.buffer, ID), -ENOSPC);
-}
-
-#undef TEST
-#define TEST(name) cmocka_unit_test_setup_teardown(name, begin_mount, stop_daemon)
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -814,9 +611,6 @@ int main(void)
         TEST(upgrade_waits_for_the_sync_of_the_recovery_file),
         TEST(stalled_revalidation_in_the_root_is_inherited),
         TEST(keeper_expires_a_large_cache_once_for_each_lease),
-        TEST(unknown_record_is_rejected),
-        TEST(other_fuse_features_are_rejected),
-        TEST(version_1_is_restored),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
