@@ -126,6 +126,8 @@ static enum replay_result classify(const struct replay_target *target, int error
 {
     if (error == -ESTALE && target->kind != REPLAY_SELF && target->kind != REPLAY_MOVE)
         return target->stale_attempts < REPLAY_STALE_ATTEMPTS_MAX ? REPLAY_POSTPONED : REPLAY_FAILED;
+    if (error == -EAGAIN && target->kind == REPLAY_MODIFY && target->early_attempts <= REPLAY_EARLY_ATTEMPTS_MAX)
+        return REPLAY_TOO_EARLY;
     switch (-error) {
     case 0:
         return REPLAY_DONE;
@@ -182,9 +184,11 @@ static void on_worked(uv_work_t *work, int status)
     }
     int error = replay_gate_end(&replay->gate);
     step->target.stale_attempts += error == -ESTALE;
-    bool is_postponed = classify(&step->target, error) == REPLAY_POSTPONED;
+    step->target.early_attempts += error == -EAGAIN;
+    enum replay_result result = classify(&step->target, error);
+    uint64_t delay_ms = result == REPLAY_TOO_EARLY ? 1u << (step->target.early_attempts - 1) : 0;
     finish_step(replay, step, error);
-    schedule(replay, is_postponed ? REPLAY_RETRY_MS : 0);
+    schedule(replay, result == REPLAY_POSTPONED ? REPLAY_RETRY_MS : delay_ms);
 }
 
 /* Only an inode that the kernel has can be watched. An alias must have the inode's exact type, and would replace the

@@ -174,6 +174,8 @@ bool replay_queue_finish(struct replay_queue *queue, struct replay_step *step, e
         queue->superseded_ns = MAX(queue->superseded_ns, step->target.time_ns);
     if (result == REPLAY_POSTPONED) /* the other steps may concern reachable shards */
         replay_queue_add(queue, step->target);
+    else if (result == REPLAY_TOO_EARLY)
+        replay_queue_add_first(queue, step->target);
     else
         is_covered = add_successors(queue, &step->target, result);
     free(step);

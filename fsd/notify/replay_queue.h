@@ -24,6 +24,8 @@ enum replay_kind {
     REPLAY_SCAN,   /* stands for a REPLAY_ATTRIB of each inode that the kernel has below `path` or `to` */
 };
 
+enum { REPLAY_EARLY_ATTEMPTS_MAX = 9 }; /* their delays double from 1 ms */
+
 /* What to raise. Paths are relative to the mount point, whose own path is empty. */
 struct replay_target {
     enum replay_kind kind;
@@ -32,6 +34,7 @@ struct replay_target {
     struct bytes path, to;
     int64_t time_ns;         /* of the change, on the store's clock; 0 in a scan */
     unsigned stale_attempts; /* those that have failed with ESTALE */
+    unsigned early_attempts; /* those that have failed with EAGAIN */
 };
 
 struct replay_step {
@@ -71,6 +74,7 @@ enum replay_result {
     REPLAY_SUPERSEDED, /* the name or its directory has changed again */
     REPLAY_DENIED,     /* the step lacks a permission, or would disturb programs */
     REPLAY_POSTPONED,  /* the store is unreachable */
+    REPLAY_TOO_EARLY,  /* the kernel's inode is not current yet; the step keeps its place */
     REPLAY_FAILED,
 };
 

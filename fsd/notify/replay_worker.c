@@ -24,13 +24,14 @@ static int open_path(struct bytes path, struct stat *ret_attr)
 
 /* --- inodes --- */
 
-/* The gate accepts the setattr only for a current inode, and a fetch waits until the barrier has repaired it. */
-static int raise_modify(int fd)
+/* The gate fails the setattr with EAGAIN until the barrier has repaired the inode. */
+static int raise_modify(const struct replay_target *target, int fd)
 {
-    int rc = -EAGAIN;
-    for (int i = 0; rc == -EAGAIN && i < ATTEMPTS_MAX; i++)
-        if ((rc = inode_probe_fetch(fd)) == 0)
-            rc = event_calls_modify(fd);
+    int rc = inode_probe_fetch(fd);
+    if (rc == 0)
+        rc = event_calls_modify(fd);
+    if (rc == -EAGAIN && target->early_attempts < REPLAY_EARLY_ATTEMPTS_MAX)
+        return rc;
     return rc == 0 || rc == -ENOMEM || rc == -ETIMEDOUT ? rc : event_calls_attrib(fd);
 }
 
@@ -41,7 +42,7 @@ static int raise_by_path(const struct replay_target *target)
     if (fd < 0)
         return fd;
     if (target->kind == REPLAY_MODIFY && S_ISREG(attr.st_mode))
-        rc = raise_modify(fd);
+        rc = raise_modify(target, fd);
     else if (target->kind != REPLAY_VERIFY)
         rc = event_calls_attrib(fd);
     inode_probe_close(fd);

@@ -97,6 +97,16 @@ static void postponed_step_lets_the_others_pass(void **state)
     run_step(REPLAY_MODIFY, "a", REPLAY_DONE);
 }
 
+static void early_step_keeps_its_place(void **state)
+{
+    (void)state;
+    add_event("change", "a", NULL, false);
+    add_event("evict", "b", NULL, false);
+    run_step(REPLAY_MODIFY, "a", REPLAY_TOO_EARLY);
+    run_step(REPLAY_MODIFY, "a", REPLAY_DONE);
+    run_step(REPLAY_DELETE, "b", REPLAY_DONE);
+}
+
 static void exchange_creates_both_names_and_scans_a_directory(void **state)
 {
     (void)state;
@@ -180,6 +190,7 @@ int main(void)
         QUEUE_TEST(denied_rename_falls_back_to_attrib_before_later_changes),
         QUEUE_TEST(superseded_create_has_no_successor),
         QUEUE_TEST(postponed_step_lets_the_others_pass),
+        QUEUE_TEST(early_step_keeps_its_place),
         QUEUE_TEST(exchange_creates_both_names_and_scans_a_directory),
         QUEUE_TEST(own_rename_of_a_directory_scans_only_after_a_missed_change),
         QUEUE_TEST(inode_whose_path_is_gone_gets_its_own_event),
