@@ -199,7 +199,11 @@ def check_feature_tests(client):
         "return table.pack == nil": 1, "return (table.unpack or unpack)({7})": 7,
         "local table = {move = 'e4'} if table.move == 'e4' then return 1 end return 0": 1,
         "local function f(a, math) return math.type or 0 end return f(1, {type = 7})": 7,
+        "local function f(table) table.n = 1 return table.move or 0 end return f({move = 7})": 7,
+        "local table = {move = 7} local move = table.move or 0 return move": 7,
         "local math = math return math.type == nil": 1,
+        "local math, table = math, table return math.type == nil and table.pack == nil": 1,
+        "local t = {a = 1, math = 2} return type(math) and math.type == nil": 1,
         "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}": [b'7.2.4', 0x070204],
     }.items():
         assert client.eval(script, 0) == result, script

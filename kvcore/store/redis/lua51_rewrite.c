@@ -125,6 +125,8 @@ struct lexer {
     struct bytes space;     /* before the current token, with comments */
     struct bytes tokens[6]; /* the current one, then those before it */
     unsigned own_names;     /* the bit of each library whose name the script has declared for its own variable */
+    unsigned earlier_names; /* those before the current declaration */
+    enum { OUTSIDE_DECLARATION, BEFORE_PARAMETERS, IN_NAMES, IN_VALUES } place;
 };
 
 static unsigned library_bit(struct bytes name)
@@ -132,11 +134,26 @@ static unsigned library_bit(struct bytes name)
     return is_token(name, "math") ? 1 : is_token(name, "string") ? 2 : is_token(name, "table") ? 4 : 0;
 }
 
-/* Returns whether tokens[2] seems to be a new variable or parameter. `local math = math` only copies a library. */
-static bool is_declaration(const struct bytes *tokens)
+/* Updates `own_names` for the current token. Scopes are ignored, and `local math = math` only copies a library. */
+static void track_declarations(struct lexer *lexer)
 {
-    return IS_ANY(tokens[3], "local", "for", "(", ",") && IS_ANY(tokens[1], "=", ",", ")", "in") &&
-           !bytes_equal(tokens[0], tokens[2]);
+    struct bytes token = lexer->tokens[0];
+    bool is_item = is_name_byte(byte_at(token, 0)) && IS_ANY(lexer->tokens[1], "local", "for", "(", ",", "=");
+    if (IS_ANY(token, "local", "for", "function")) {
+        lexer->place = is_token(token, "function") ? BEFORE_PARAMETERS : IN_NAMES;
+        lexer->earlier_names = lexer->own_names;
+        return;
+    }
+    if (lexer->place == BEFORE_PARAMETERS)
+        lexer->place = is_token(token, "(") ? IN_NAMES : BEFORE_PARAMETERS;
+    else if (lexer->place == IN_NAMES && is_token(token, "="))
+        lexer->place = IN_VALUES;
+    else if (lexer->place == IN_NAMES && is_item)
+        lexer->own_names |= library_bit(token);
+    else if (lexer->place == IN_VALUES && is_item)
+        lexer->own_names &= ~library_bit(token) | lexer->earlier_names;
+    else if (!is_token(token, ","))
+        lexer->place = OUTSIDE_DECLARATION;
 }
 
 /* Returns false at the end of the source. */
@@ -147,8 +164,7 @@ static bool advance(struct lexer *lexer)
     lexer->at = skip_token(lexer->source, start);
     memmove(lexer->tokens + 1, lexer->tokens, sizeof lexer->tokens - sizeof *lexer->tokens);
     lexer->tokens[0] = bytes_make(lexer->source.data + start, lexer->at - start);
-    if (is_declaration(lexer->tokens))
-        lexer->own_names |= library_bit(lexer->tokens[2]);
+    track_declarations(lexer);
     return lexer->at > start;
 }
 
