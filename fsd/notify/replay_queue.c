@@ -174,6 +174,8 @@ bool replay_queue_finish(struct replay_queue *queue, struct replay_step *step, e
         queue->superseded_ns = MAX(queue->superseded_ns, step->target.time_ns);
     if (result == REPLAY_POSTPONED) /* the other steps may concern reachable shards */
         replay_queue_add(queue, step->target);
+    else if (result == REPLAY_TOO_EARLY && hash_set_has(queue->hashes, step->hash)) /* it may never stop changing */
+        replay_queue_add_first(queue, derive(&step->target, REPLAY_ATTRIB, false, step->target.path));
     else if (result == REPLAY_TOO_EARLY)
         replay_queue_add_first(queue, step->target);
     else

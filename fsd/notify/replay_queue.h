@@ -74,7 +74,7 @@ enum replay_result {
     REPLAY_SUPERSEDED, /* the name or its directory has changed again */
     REPLAY_DENIED,     /* the step lacks a permission, or would disturb programs */
     REPLAY_POSTPONED,  /* the store is unreachable */
-    REPLAY_TOO_EARLY,  /* the kernel's inode is not current yet; the step keeps its place */
+    REPLAY_TOO_EARLY,  /* the kernel's inode is not current yet */
     REPLAY_FAILED,
 };
 

@@ -107,6 +107,17 @@ static void early_step_keeps_its_place(void **state)
     run_step(REPLAY_DELETE, "b", REPLAY_DONE);
 }
 
+static void early_step_raises_attrib_if_its_file_has_changed_again(void **state)
+{
+    (void)state;
+    add_event("change", "a", NULL, false);
+    struct replay_step *running = replay_queue_take(&queue);
+    add_event("change", "a", NULL, false);
+    replay_queue_finish(&queue, running, REPLAY_TOO_EARLY);
+    run_step(REPLAY_ATTRIB, "a", REPLAY_DONE);
+    run_step(REPLAY_MODIFY, "a", REPLAY_DONE);
+}
+
 static void exchange_creates_both_names_and_scans_a_directory(void **state)
 {
     (void)state;
@@ -191,6 +202,7 @@ int main(void)
         QUEUE_TEST(superseded_create_has_no_successor),
         QUEUE_TEST(postponed_step_lets_the_others_pass),
         QUEUE_TEST(early_step_keeps_its_place),
+        QUEUE_TEST(early_step_raises_attrib_if_its_file_has_changed_again),
         QUEUE_TEST(exchange_creates_both_names_and_scans_a_directory),
         QUEUE_TEST(own_rename_of_a_directory_scans_only_after_a_missed_change),
         QUEUE_TEST(inode_whose_path_is_gone_gets_its_own_event),
