@@ -139,6 +139,8 @@ static void track_declarations(struct lexer *lexer)
 {
     struct bytes token = lexer->tokens[0];
     bool is_item = is_name_byte(byte_at(token, 0)) && IS_ANY(lexer->tokens[1], "local", "for", "(", ",", "=");
+    int next = byte_at(lexer->source, skip_space_and_comments(lexer->source, lexer->at));
+    bool is_field = (is_item && is_in(next, ".[")) || is_token(token, ".") || is_token(lexer->tokens[1], ".");
     if (IS_ANY(token, "local", "for", "function")) {
         lexer->place = is_token(token, "function") ? BEFORE_PARAMETERS : IN_NAMES;
         lexer->earlier_names = lexer->own_names;
@@ -150,6 +152,8 @@ static void track_declarations(struct lexer *lexer)
         lexer->place = IN_VALUES;
     else if (lexer->place == IN_NAMES && is_item)
         lexer->own_names |= library_bit(token);
+    else if (lexer->place == IN_VALUES && is_field)
+        return;
     else if (lexer->place == IN_VALUES && is_item)
         lexer->own_names &= ~library_bit(token) | lexer->earlier_names;
     else if (!is_token(token, ","))
