@@ -101,13 +101,13 @@ static bool may_be_read(const struct fs *fs, uint64_t id)
 }
 
 /* Returns whether a stat may give the kernel a new size for a file that a program may be reading. A READ may then need
- * the value of that size (ops_read.c). */
+ * the value of that size (ops_read.c). That includes a leased file, because a recall may precede the reply. */
 static bool needs_value(struct fs *fs, const struct kv_ref *ref)
 {
     if (!fs->lease.is_held)
         return false;
     uint64_t id = ref->kind == KV_REF_NAME ? dentries_find(&fs->dentries, ref->id, ref->name) : ref->id;
-    return id && may_be_read(fs, id) && !attr_barrier_state(fs->barrier, id)->is_leased;
+    return id && may_be_read(fs, id);
 }
 
 static void keep_value(const struct fs_call *call, const struct kv_reply *reply)

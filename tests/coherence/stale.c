@@ -201,6 +201,19 @@ static bool set_and_read(int client, struct file *file)
     return is_new(file->fd);
 }
 
+/* Prints each null byte as a dot. */
+static void report_read(const char *data, ssize_t len)
+{
+    if (len < 0) {
+        perror("read");
+        return;
+    }
+    fprintf(stderr, "read %zd bytes: ", len);
+    for (ssize_t i = 0; i < len; i++)
+        fputc(data[i] ? data[i] : '.', stderr);
+    fputc('\n', stderr);
+}
+
 static bool read_whole(int client, struct file *file)
 {
     enum { READS = 20 };
@@ -210,7 +223,10 @@ static bool read_whole(int client, struct file *file)
         char data[64];
         ssize_t len = pread(file->fd, data, sizeof data, 0);
         struct bytes value = bytes_make(data, len < 0 ? 0 : (size_t)len);
-        is_whole &= bytes_equal(value, bytes_of(OLD)) || bytes_equal(value, bytes_of(NEW NEW));
+        if (!bytes_equal(value, bytes_of(OLD)) && !bytes_equal(value, bytes_of(NEW NEW))) {
+            report_read(data, len);
+            is_whole = false;
+        }
         sched_yield();
     }
     return is_whole;

@@ -169,6 +169,34 @@ static void getattr_of_a_recalled_open_file_waits_for_the_barrier(void **state)
     assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
 }
 
+/* Without that value, a READ fails while a stalled worker is still storing the new size. */
+static void refresh_of_a_leased_file_keeps_the_value_of_a_new_size(void **state)
+{
+    (void)state;
+    const struct bytes value = bytes_of("short");
+    struct kv_reply file = attr_of(8, S_IFREG | 0644);
+    store.backend.shared = fs.lease.is_held = fs.forces_direct_io = file.attr.leased = true;
+    fs.lease.session_end_ms = INT64_MAX;
+    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
+    store.replies[0] = file;
+    send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
+    attr_barrier_note(fs.barrier, 8, INODE_MISWRITTEN);
+    store.defer_replies = true;
+    send_message(FUSE_OPEN, 8, &(struct fuse_open_in){.flags = O_RDONLY}, sizeof(struct fuse_open_in), NULL);
+    loop_until(&loop, store.waiting);
+    assert_true(attr_barrier_state(fs.barrier, 8)->is_leased);
+    assert_true(store.requests[1].options & KV_OPT_VALUE);
+    attr_barrier_note(fs.barrier, 8, INODE_LEASE_ENDED);
+    file.attr.version++;
+    file.attr.size = value.len;
+    file.pieces = &value;
+    file.count = 1;
+    deliver(&file);
+    const struct buf *kept = kept_reads_find_value(&fs.kept_reads, 8, value.len);
+    assert_non_null(kept);
+    assert_memory_equal(kept->data, value.data, value.len);
+}
+
 /* The kernel reports pid 0 for a process in another pid namespace, which is also the thread id of a worker that has not
  * started yet. */
 static void caller_without_a_pid_is_not_mistaken_for_a_worker(void **state)
@@ -242,6 +270,7 @@ int main(void)
         TEST(create_that_truncates_does_not_cache_the_name),
         TEST(post_op_attributes_save_requests),
         TEST(getattr_of_a_recalled_open_file_waits_for_the_barrier),
+        TEST(refresh_of_a_leased_file_keeps_the_value_of_a_new_size),
         TEST(caller_without_a_pid_is_not_mistaken_for_a_worker),
         TEST(getattr_fails_at_the_deadline_of_the_barrier),
         TEST(deadlock_timer_stops_only_for_earlier_requests),
