@@ -35,7 +35,8 @@ struct eval {
 /* The nodes of kv+hash:// have no slot map, so their client sends the option `map`. */
 static bool has_all_keys(const struct exec *exec)
 {
-    return !exec->store->state.ownership.map && !(exec->request->options & KV_OPT_MAP);
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    return (!ownership->map || ownership->is_only_shard) && !(exec->request->options & KV_OPT_MAP);
 }
 
 static struct bytes key_at(const struct redis_call *call, size_t index)
