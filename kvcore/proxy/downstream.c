@@ -167,9 +167,8 @@ static bool try_forward_redis(struct reply_target target, const struct kv_reques
         !reply_bound_admit(&downstream->reply_bound, request, &kind))
         return false;
     redis_order_add(downstream->redis_order, request, shard, is_first);
-    const struct slot_map *map = shard == REDIS_ORDER_ALONE ? NULL : client_map(downstream_client(downstream));
-    if (map)
-        redis_order_add_sharded(downstream->redis_order, map, request,
+    if (shard != REDIS_ORDER_ALONE && client_map(downstream_client(downstream)))
+        redis_order_add_sharded(downstream->redis_order, request,
                                 kind == REPLY_LIMITED && shard == REDIS_ORDER_ANY_SHARD);
     struct kv_request split;
     if (request->resp_flags & KV_RESP_EXEC && downstream->proxy->settings->splits_transactions) {

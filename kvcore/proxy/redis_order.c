@@ -74,11 +74,9 @@ void redis_order_add(struct redis_order *order, const struct kv_request *request
     }
 }
 
-void redis_order_add_sharded(struct redis_order *order, const struct slot_map *map, const struct kv_request *request,
-                             bool may_repeat_apart)
+void redis_order_add_sharded(struct redis_order *order, const struct kv_request *request, bool may_repeat_apart)
 {
-    if (map->shard_count > 1)
-        order->has_reads = order->has_reading_script = false;
+    order->has_reads = order->has_reading_script = false;
     if (request->op != KV_OP_RESP && !(may_repeat_apart && has_several_keys(request)))
         return;
     uint64_t *delays = request->op == KV_OP_RESP ? order->delays_multi_key : order->delays_reads;

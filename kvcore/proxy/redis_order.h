@@ -13,8 +13,8 @@
  *   it reads a key of an earlier multi-key read that   with split pipelines, it could overtake the repeated one
  *   has a limit (reply_bound.h)
  *
- * Keys are compared by a hash, so a command sometimes waits needlessly. In a store of one shard, a script may use any
- * key.
+ * Keys are compared by a hash, so a command sometimes waits needlessly. In a store without a slot map, a script may use
+ * any key.
  */
 #ifndef KV_PROXY_REDIS_ORDER_H
 #define KV_PROXY_REDIS_ORDER_H
@@ -28,7 +28,7 @@ enum { REDIS_ORDER_BITS = 4096, REDIS_ORDER_ANY_SHARD = 0, REDIS_ORDER_ALONE = S
 struct redis_order {
     uint32_t shard;                     /* of the last command */
     bool has_keys;                      /* the bitmaps may have bits set */
-    bool has_reads, has_reading_script; /* only in a store of one shard */
+    bool has_reads, has_reading_script; /* only in a store without a slot map */
     uint64_t delays_writes[REDIS_ORDER_BITS / 64], delays_reads[REDIS_ORDER_BITS / 64];
     uint64_t delays_multi_key[REDIS_ORDER_BITS / 64];
 };
@@ -45,7 +45,6 @@ void redis_order_add(struct redis_order *order, const struct kv_request *request
 
 /* Call this after redis_order_add if the store has a slot map. `may_repeat_apart` means that the request has a limit on
  * its reply, and that its keys may be on several shards. */
-void redis_order_add_sharded(struct redis_order *order, const struct slot_map *map, const struct kv_request *request,
-                             bool may_repeat_apart);
+void redis_order_add_sharded(struct redis_order *order, const struct kv_request *request, bool may_repeat_apart);
 
 #endif

@@ -116,19 +116,6 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check p undeclared_keys
 }
 
-@test "a script uses undeclared keys in a cluster until it gets a second shard" {
-    is_long
-    start_cluster 1
-    start_proxy p "$KV_STORE"
-    check p undeclared_keys
-    start_shard 2
-    kv cluster add --quiet "$(members_of 2)"
-    check p only_declared_keys
-    kv cluster remove --quiet 2
-    use_redis_at "$(address_of p)"
-    exits 0 'sharded store' rcli eval "return redis.call('dbsize')" 0
-}
-
 @test "a script uses only declared keys on independent nodes" {
     is_long
     start_node a

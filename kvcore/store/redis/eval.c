@@ -32,13 +32,10 @@ struct eval {
     size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
 };
 
-/* A cluster must never have had a second shard: a proxy with an old slot map of several shards would repeat scripts
- * without keys. The nodes of kv+hash:// have no slot map, so their client sends the option `map`. */
+/* The nodes of kv+hash:// have no slot map, so their client sends the option `map`. */
 static bool has_all_keys(const struct exec *exec)
 {
-    enum { SECOND_SHARD = 2 };
-    const struct slot_map *map = exec->store->state.ownership.map;
-    return (!map || map->next_number == SECOND_SHARD) && !(exec->request->options & KV_OPT_MAP);
+    return !exec->store->state.ownership.map && !(exec->request->options & KV_OPT_MAP);
 }
 
 static struct bytes key_at(const struct redis_call *call, size_t index)

@@ -54,19 +54,14 @@ static void command_waits_if_a_retry_could_reorder_it(void **state)
     assert_false(may_follow("wab", "rb") || may_follow("wab", "wa"));
 }
 
-static bool may_follow_in_cluster(uint32_t shard_count, const char *first, bool may_repeat_apart, const char *second)
+static bool may_follow_sharded(const char *first, bool may_repeat_apart, const char *second)
 {
     struct redis_order order = {0};
     struct kv_ref keys[4];
     const struct kv_request request = request_of(first, keys);
     add(&order, first, true);
-    redis_order_add_sharded(&order, &(struct slot_map){.shard_count = shard_count}, &request, may_repeat_apart);
+    redis_order_add_sharded(&order, &request, may_repeat_apart);
     return allows(&order, second);
-}
-
-static bool may_follow_sharded(const char *first, bool may_repeat_apart, const char *second)
-{
-    return may_follow_in_cluster(2, first, may_repeat_apart, second);
 }
 
 static void script_may_use_any_key_of_a_single_shard(void **state)
@@ -74,7 +69,6 @@ static void script_may_use_any_key_of_a_single_shard(void **state)
     (void)state;
     assert_false(may_follow("rb", "Wa") || may_follow("Ra", "wb"));
     assert_true(may_follow("Wa", "Wa") && may_follow("Wa", "rb") && may_follow("rb", "Ra"));
-    assert_false(may_follow_in_cluster(1, "rb", false, "Wa") || may_follow_in_cluster(1, "Ra", false, "wb"));
     assert_true(may_follow_sharded("rb", false, "Wa") && may_follow_sharded("Ra", false, "wb"));
 }
 
