@@ -116,6 +116,21 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check p undeclared_keys
 }
 
+# That proxy would repeat a slow script without keys at another shard.
+@test "a script writes no undeclared key through a proxy that has the slot map of a dissolved cluster" {
+    is_long
+    start_cluster 2
+    start_proxy p "$KV_STORE"
+    use_redis_at "$(address_of p)"
+    is 1 rcli eval 'return 1' 0
+    move_slots 0-9 2
+    is 1 rcli eval 'return 1' 0
+    kv cluster remove --quiet 2
+    kv -s "kv://$(address_of n1a)" cluster dissolve
+    exits 0 'sharded store' rcli eval "return redis.call('incr', 'n')" 0
+    fails on n1a exists n
+}
+
 @test "a script uses only declared keys on independent nodes" {
     is_long
     start_node a

@@ -65,6 +65,14 @@ static bool is_resp_on_hash_ring(const struct route *route)
     return kv_op_is_resp(route->request.op) && !router_in_cluster(route->router) && route->router->map->shard_count > 1;
 }
 
+/* A script without keys may be repeated at another shard, so it must not write even if the cluster has been dissolved.
+ * A retry updates the option's version. */
+static bool is_repeatable_resp(const struct route *route)
+{
+    return route->request.op == KV_OP_RESP && !route->parent && !route->pinned &&
+           (route->suits_any_shard || route->request.options & KV_OPT_MAP);
+}
+
 static void send_to(struct route *route, struct router_shard *shard)
 {
     struct router *router = route->router;
@@ -87,7 +95,7 @@ static void send_to(struct route *route, struct router_shard *shard)
     if (!route->request.inode_count)
         keyless_on_send(route, shard);
     const struct kv_ref *target = route->pinned ? NULL : route_target(&route->request);
-    if (may_reach_divided_dir(route) || is_resp_on_hash_ring(route)) {
+    if (may_reach_divided_dir(route) || is_resp_on_hash_ring(route) || is_repeatable_resp(route)) {
         route->request.options |= KV_OPT_MAP;
         route->request.map_version = router->map->version;
     }
