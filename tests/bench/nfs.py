@@ -229,6 +229,17 @@ def boot_guest(runner: Runner, **settings: object) -> dict[str, dict[str, float]
     return json.loads(Path(harness.TOP, "build/kernel", KERNEL, "logs", RESULTS).read_text("utf-8"))
 
 
+def report_totals(results: dict[str, dict[str, float]], report: Report) -> None:
+    """Adds the round trips of both hosts together for each job. The note names the peer's stale results."""
+    for job in (job.label for job in SHARED_JOBS if f"{job.label}: writer" in results):
+        writer, reader, stale = (results[f"{job}: {metric}"] for metric in ("writer", "reader", "% stale"))
+        ours = writer[KVFS] + reader[KVFS]
+        for peer in NFS, UNCACHED_NFS:
+            theirs = writer[peer] + reader[peer]
+            report.append(f"{job}: both hosts: {KVFS} / {peer}", ours, theirs, theirs / ours if ours else None, None,
+                          note=f"NFS: {stale[peer]:.0f} % stale" if stale[peer] else "")
+
+
 def run(runner: Runner, options: Namespace, report: Report) -> None:
     if reason := reason_to_skip(runner, options.rows):
         print(f"Skipping the part nfs: {reason}")
@@ -236,9 +247,11 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
     ours = [KVFS, LAZY] if has_mount_option(runner, "lazydirtimes") else [KVFS]
     columns = [*ours, NFS, UNCACHED_NFS]
     cells = [["", *columns]]
-    for row, values in boot_guest(runner, subjects=[*ours, NFS], pattern=options.rows, scale=options.scale).items():
+    results = boot_guest(runner, subjects=[*ours, NFS], pattern=options.rows, scale=options.scale)
+    for row, values in results.items():
         cells.append([row, *(f"{values[subject]:.2f}" if subject in values else "" for subject in columns)])
         for subject, peer in [(subject, NFS) for subject in ours] + [(KVFS, UNCACHED_NFS)]:
             if peer in values:
                 report.beside(f"{row}: {subject} / {peer}", values[subject], values[peer], 0 if "stale" in row else None)
+    report_totals(results, report)
     print_table(f"Sequential round trips per operation, and stale results, on Linux {KERNEL}", cells)
