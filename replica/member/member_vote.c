@@ -11,6 +11,13 @@ enum {
     NO_LEASE_MS = 2000, /* lasts until the next poll has ended */
 };
 
+/* A restarted primary has no role until its election, which an outdated disk or a missing member may block. */
+static bool is_unelected_primary(const struct member *member)
+{
+    return member->shard.role == ROLE_NONE && member->file.membership.config.primary == member->file.node &&
+           !member->host->is_loading(member->host) && member->now_ms >= member->shard.lease_until_ms;
+}
+
 bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
 {
     struct member_vote *vote = &member->vote;
@@ -23,7 +30,7 @@ bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
     if (epoch < shard->promised + ELECTION_GAP_EPOCHS || epoch - shard->promised > UINT32_MAX)
         return false;
     /* A lease does not protect the primary from itself, and a candidate has waited for the lease that it granted. */
-    if (candidate == config->primary || candidate == member->file.node) {
+    if (candidate == config->primary || candidate == member->file.node || is_unelected_primary(member)) {
         shard->promised = epoch;
         member_save(member);
     } else {

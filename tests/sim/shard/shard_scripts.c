@@ -129,11 +129,26 @@ static void restart_isolated_winner(void)
     sim_end_process(winner, false, sim.now_ms + 1);
 }
 
+/* The restarted primary waits for n2, so it serves nothing, and must not block the promotion of n1. */
+static void promote_beside_waiting_primary(void)
+{
+    await_writes();
+    sim_end_process(2, false, FAULT_PHASE_MS);
+    lose_records_after(0, sim.top);
+    lose_records_after(1, sim.top);
+    AWAIT(sim.nodes[0].member.poll.awaited[0]);
+    pass(SHARD_LEASE_MS);
+    sim.is_forced = true;
+    sim_promote(1, true);
+    AWAIT(sim_node_serves(1));
+}
+
 const struct shard_script shard_scripts[] = {
     {"a new member disconnects before its admission", 0, disconnect_before_admission},
     {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion},
     {"all members are outdated, but a former member is not", 3, outdate_all_members},
     {"the in-sync members lose power in turn", 0, cut_power_in_turn},
     {"a promoted member restarts in isolation", 0, restart_isolated_winner},
+    {"a replica is promoted while the restarted primary waits for a member", 0, promote_beside_waiting_primary},
     {0},
 };
