@@ -252,6 +252,11 @@ static bool is_allowed(const struct state *state, uint64_t start, struct claim c
     return state;
 }
 
+bool past_may_end_at(const struct observer *observer, uint64_t id, unsigned offset)
+{
+    return is_allowed(find_inode(id)->newest, observer->start, (struct claim){CLAIM_END, .offset = offset});
+}
+
 static const struct state *oldest_allowed(const struct state *state, uint64_t start)
 {
     while (next_allowed(state, start))
