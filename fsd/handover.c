@@ -40,8 +40,7 @@ static void on_check(uv_timer_t *timer)
     uint64_t now_ms = uv_now(timer->loop);
     writeback_send_all(handover->events->fs);
     bool has_write = recorder_has_pending_write(handover->events->fs);
-    if (!has_write && !pending_names_awaits_retry(&handover->events->fs->pending_names, now_ms) &&
-        sync_recovery_file(handover->events->fs->writeback) &&
+    if (!has_write && sync_recovery_file(handover->events->fs->writeback) &&
         !(handover->awaits_threads && has_busy_thread(handover->events))) {
         handover->on_done(handover, true);
     } else if (now_ms >= handover->deadline_ms) {

@@ -25,6 +25,7 @@ void fs_reset(struct fs *fs, struct fs_modules *modules)
                       .recorder = &modules->recorder,
                       .replay = &modules->replay,
                       .replay_gate = &modules->replay.gate,
+                      .tables = &fs->own_tables,
                       .trace = &modules->trace,
                       .unleased_names = &modules->unleased_names,
                       .meter = &modules->meter,

@@ -292,6 +292,8 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         return add_contents(state);
     case INODE_PAGES_WRITTEN:
         return on_pages_written(state, event);
+    case INODE_PAGES_ZEROED:
+        return mark_contents_stale(state);
     case INODE_OLD_LISTERS_RESUMED:
         return on_old_listers_resumed(state);
     case INODE_LISTING_COMPLETED:

@@ -113,6 +113,7 @@ enum inode_event_kind {
     INODE_MISWRITTEN,          /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
     INODE_PAGES_READ,          /* the kernel is reading from `start` to `end` into its page cache */
     INODE_PAGES_WRITTEN,       /* a write has put its data there, from `start` to `end` */
+    INODE_PAGES_ZEROED,        /* a worker may have zeroed valid data in the last page */
     INODE_DIRECT_WRITE,        /* a write has started that bypasses the page cache */
     INODE_APPEND_SPLIT,        /* an append has filled the rest of a page, and may continue in another request */
     INODE_END_SEEN,            /* a read has shown that the file ends at `end` */

@@ -28,11 +28,12 @@ uint64_t pending_names_take_own(struct pending_names *pending)
     return pending->own_dir_count ? pending->own_dirs[--pending->own_dir_count] : 0;
 }
 
-bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms)
+bool pending_names_reject(const struct pending_names *pending, struct pending_retries *retries,
+                          const struct kv_ref *name, uint32_t thread, uint64_t now_ms)
 {
     uint64_t hash = hash_of(0, name->name); /* the retry may find another parent */
     struct pending_retry *unused = NULL;
-    for (struct pending_retry *retry = pending->retries; retry < pending->retries + PENDING_NAMES_RETRIES_MAX;
+    for (struct pending_retry *retry = retries->entries; retry < retries->entries + PENDING_NAMES_RETRIES_MAX;
          retry++) {
         if (retry->until_ms > now_ms && retry->thread == thread && retry->hash == hash) {
             if (thread) /* hidden threads all have the id 0, so another may be the one that retries */
@@ -48,12 +49,4 @@ bool pending_names_reject(struct pending_names *pending, const struct kv_ref *na
         return false;
     *unused = (struct pending_retry){thread, hash, now_ms + PENDING_NAMES_RETRY_MS};
     return true;
-}
-
-bool pending_names_awaits_retry(const struct pending_names *pending, uint64_t now_ms)
-{
-    for (size_t i = 0; i < PENDING_NAMES_RETRIES_MAX; i++)
-        if (pending->retries[i].until_ms > now_ms + PENDING_NAMES_RETRY_MS - PENDING_NAMES_HANDOVER_MS)
-            return true;
-    return false;
 }

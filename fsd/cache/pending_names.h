@@ -19,19 +19,21 @@
 enum {
     PENDING_NAMES_DIRS_MAX = 32,
     PENDING_NAMES_RETRIES_MAX = 64,
-    PENDING_NAMES_RETRY_MS = 10000,   /* a retry ends without a request if its lookup fails */
-    PENDING_NAMES_HANDOVER_MS = 1000, /* how long an upgrade waits for one */
+    PENDING_NAMES_RETRY_MS = 10000, /* a retry ends without a request if its lookup fails */
+};
+
+/* The calls that have been rejected once. A second ESTALE would reach the program. Part of journaled_tables.h. */
+struct pending_retries {
+    struct pending_retry {
+        uint64_t thread, hash;
+        uint64_t until_ms; /* in the past in a free entry */
+    } entries[PENDING_NAMES_RETRIES_MAX];
 };
 
 struct pending_names {
     bool has_changes;        /* another client has changed a name, and the notifier has not drained since */
     struct buf changed_ids;  /* the inodes that other clients have changed since; the caller frees it */
     struct hash_set *hashes; /* NULL if no name is pending */
-    struct pending_retry {
-        uint32_t thread;
-        uint64_t hash;
-        uint64_t until_ms; /* in the past in a free entry */
-    } retries[PENDING_NAMES_RETRIES_MAX];
     uint64_t own_dirs[PENDING_NAMES_DIRS_MAX]; /* oldest first */
     size_t own_dir_count;
 };
@@ -47,8 +49,7 @@ void pending_names_add_own(struct pending_names *pending, uint64_t dir);
 uint64_t pending_names_take_own(struct pending_names *pending);
 
 /* Returns whether the thread's call on this name must fail with ESTALE. */
-bool pending_names_reject(struct pending_names *pending, const struct kv_ref *name, uint32_t thread, uint64_t now_ms);
-/* Returns whether such a call is about to be repeated. Another daemon could reject it again, which would be final. */
-bool pending_names_awaits_retry(const struct pending_names *pending, uint64_t now_ms);
+bool pending_names_reject(const struct pending_names *pending, struct pending_retries *retries,
+                          const struct kv_ref *name, uint32_t thread, uint64_t now_ms);
 
 #endif

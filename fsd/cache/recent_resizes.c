@@ -29,6 +29,28 @@ void recent_resizes_cancel(struct recent_resizes *resizes, uint64_t id, uint64_t
         *entry = (struct recent_resize){0};
 }
 
+static struct resizing_worker *find_worker(struct recent_resizes *resizes, uint32_t thread)
+{
+    for (size_t i = 0; i < RECENT_RESIZES_WORKERS_MAX; i++)
+        if (resizes->workers[i].thread == thread)
+            return &resizes->workers[i];
+    return NULL;
+}
+
+void recent_resizes_add_worker(struct recent_resizes *resizes, uint32_t thread, uint64_t id, uint64_t size)
+{
+    struct resizing_worker *worker = find_worker(resizes, 0);
+    if (worker)
+        *worker = (struct resizing_worker){id, size, .thread = thread};
+}
+
+void recent_resizes_remove_worker(struct recent_resizes *resizes, uint32_t thread)
+{
+    struct resizing_worker *worker = find_worker(resizes, thread);
+    if (worker)
+        *worker = (struct resizing_worker){0};
+}
+
 void recent_resizes_on_write_start(struct recent_resizes *resizes, uint64_t id, uint32_t thread)
 {
     for (size_t i = 0; i < count_of(resizes); i++)

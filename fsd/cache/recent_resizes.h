@@ -6,7 +6,7 @@
  *
  * A zeroing that overlaps the copy of the WRITE to kvfs may leave a part of the data, and is then not detected.
  *
- * A zeroed struct is empty.
+ * A zeroed struct is empty. It is part of journaled_tables.h.
  */
 #ifndef KV_FSD_CACHE_RECENT_RESIZES_H
 #define KV_FSD_CACHE_RECENT_RESIZES_H
@@ -15,7 +15,7 @@
 
 #include <stdint.h>
 
-enum { RECENT_RESIZES_MAX = 64 };
+enum { RECENT_RESIZES_MAX = 64, RECENT_RESIZES_WORKERS_MAX = 32 };
 
 struct recent_resizes {
     struct recent_resize {
@@ -23,13 +23,22 @@ struct recent_resizes {
         uint64_t start, end;       /* the zeroed range */
         uint64_t safe_threads;     /* those whose write has started after the zeroing, as bits modulo 64 */
     } entries[RECENT_RESIZES_MAX]; /* a ring */
-    size_t added;
+    uint64_t added;
+    /* The workers that may still zero a page. A killed daemon's worker does so before it exits. */
+    struct resizing_worker {
+        uint64_t id, size;
+        uint32_t thread;       /* 0 in a free entry */
+        uint32_t is_inherited; /* the worker belongs to an earlier daemon */
+    } workers[RECENT_RESIZES_WORKERS_MAX];
 };
 
 /* Records that a worker is about to zero this range. Returns false if the range was recorded before. */
 bool recent_resizes_add(struct recent_resizes *resizes, uint64_t id, uint64_t start, uint64_t end);
 /* Records that the kernel has discarded the new size. */
 void recent_resizes_cancel(struct recent_resizes *resizes, uint64_t id, uint64_t start);
+/* Records that a worker of this daemon is about to store the size. Omits the worker if the table is full. */
+void recent_resizes_add_worker(struct recent_resizes *resizes, uint32_t thread, uint64_t id, uint64_t size);
+void recent_resizes_remove_worker(struct recent_resizes *resizes, uint32_t thread);
 /* Records that the thread starts a write while no worker may zero the file. */
 void recent_resizes_on_write_start(struct recent_resizes *resizes, uint64_t id, uint32_t thread);
 /* Returns whether a part of the write consists of null bytes that may be from a resize. */

@@ -3,6 +3,7 @@
 #include "fsd/cache/logged_path.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/host/proc_stat.h"
+#include "fsd/host/signals.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -152,16 +153,46 @@ static bool may_zero(const struct attr_repair *repair, uint64_t id)
     return repair->worker.id == id && repair->is_resizing && repair->sent_size % getpagesize();
 }
 
+/* Likewise for a worker of an earlier daemon, until its thread has exited. A thread that is not killed merely has the
+ * same id. */
+static const struct resizing_worker *find_old_worker(const struct attr_barrier *barrier, uint64_t id, size_t index)
+{
+    struct resizing_worker *worker = &barrier->fs->tables->resizes.workers[index];
+    if (!worker->is_inherited || worker->id != id)
+        return NULL;
+    if (signals_is_killed((pid_t)worker->thread))
+        return worker;
+    *worker = (struct resizing_worker){0};
+    return NULL;
+}
+
+void attr_barrier_inherit_workers(struct attr_barrier *barrier)
+{
+    for (size_t i = 0; i < RECENT_RESIZES_WORKERS_MAX; i++) {
+        struct resizing_worker *worker = &barrier->fs->tables->resizes.workers[i];
+        worker->is_inherited = worker->thread != 0;
+        barrier->has_old_workers |= find_old_worker(barrier, worker->id, i) != NULL;
+    }
+}
+
 bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
 {
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
         if (may_zero(&barrier->repairs[i], id))
+            return true;
+    for (size_t i = 0; barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++)
+        if (find_old_worker(barrier, id, i))
             return true;
     return false;
 }
 
 static bool is_behind_resize(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
+    for (size_t i = 0; is_drop(wait) && barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {
+        const struct resizing_worker *worker = find_old_worker(barrier, wait->attr.id, i);
+        if (worker && inode_probe_thread_state((pid_t)worker->thread) == 'R')
+            return true;
+    }
     for (size_t i = 0; is_drop(wait) && i < ATTR_BARRIER_THREADS; i++)
         if (may_zero(&barrier->repairs[i], wait->attr.id) && barrier->repairs[i].sent_after < wait->number &&
             !is_blocked(&barrier->repairs[i].worker, age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS))
@@ -520,6 +551,11 @@ static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, 
         if (may_zero(repair, id) && repair->sent_size == size)
             return true;
     }
+    for (size_t i = 0; barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {
+        const struct resizing_worker *worker = find_old_worker(barrier, id, i);
+        if (worker && worker->size == (uint64_t)size)
+            return true;
+    }
     return false;
 }
 
@@ -531,9 +567,12 @@ static void record_resize(struct attr_repair *repair, const struct stat *cached)
     uint64_t size = (uint64_t)repair->sent_size, page_bytes = (uint64_t)getpagesize();
     bool is_own = state->reply != REPLY_APPLIED && state->reply != REPLY_OVERTAKEN && state->reply_bytes == size &&
                   cached->st_size < repair->sent_size;
+    struct recent_resizes *resizes = &repair->barrier->fs->tables->resizes;
     repair->previous_size = -1;
-    if (may_zero(repair, repair->worker.id) && !is_own &&
-        recent_resizes_add(&repair->barrier->resizes, repair->worker.id, size, roundup(size, page_bytes)))
+    if (!may_zero(repair, repair->worker.id))
+        return;
+    recent_resizes_add_worker(resizes, (uint32_t)repair->worker.thread, repair->worker.id, size);
+    if (!is_own && recent_resizes_add(resizes, repair->worker.id, size, roundup(size, page_bytes)))
         repair->previous_size = cached->st_size;
 }
 
@@ -542,12 +581,15 @@ static void end_resize(struct attr_repair *repair, const struct stat *cached)
 {
     struct fs *fs = repair->barrier->fs;
     off_t size = MAX(cached->st_size, (off_t)attr_barrier_state(repair->barrier, repair->worker.id)->bytes);
-    if (repair->is_resizing && !fs->backend->shared && fs->notifier && size > repair->sent_size)
+    if (repair->is_resizing && !fs->backend->shared && fs->notifier && size > repair->sent_size) {
         notifier_inode(fs->notifier, repair->worker.id, true);
+        attr_barrier_note(repair->barrier, repair->worker.id, INODE_PAGES_ZEROED);
+    }
+    recent_resizes_remove_worker(&fs->tables->resizes, (uint32_t)repair->worker.thread);
     bool is_discarded = repair->is_resizing && cached->st_size == repair->previous_size;
     repair->is_resizing = false;
     if (is_discarded && !may_truncate_pages(repair->barrier, repair->worker.id, repair->sent_size))
-        recent_resizes_cancel(&repair->barrier->resizes, repair->worker.id, (uint64_t)repair->sent_size);
+        recent_resizes_cancel(&fs->tables->resizes, repair->worker.id, (uint64_t)repair->sent_size);
 }
 
 /* Returns whether the kernel's size ends in a stale page other than those of the READ. */

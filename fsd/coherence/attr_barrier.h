@@ -30,7 +30,6 @@
 #define KV_FSD_COHERENCE_ATTR_BARRIER_H
 
 #include "fsd/cache/inode_state.h"
-#include "fsd/cache/recent_resizes.h"
 #include "fsd/coherence/attr_worker.h"
 #include "fsd/coherence/deadlock_timer.h"
 #include "kvcore/base/buf.h"
@@ -115,9 +114,9 @@ struct attr_barrier {
     unsigned busy;                 /* the number of workers that are running */
     TAILQ_HEAD(, attr_wait) waits; /* oldest first */
     struct buf dropping;           /* the ids of the inodes whose contents the notifier is dropping */
-    struct recent_resizes resizes;
-    uv_timer_t timer;       /* runs while replies wait */
-    bool doubts_thread_ids; /* another program has mounted, perhaps in another PID namespace */
+    uv_timer_t timer;              /* runs while replies wait */
+    bool doubts_thread_ids;        /* another program has mounted, perhaps in another PID namespace */
+    bool has_old_workers;          /* an earlier daemon has left a worker in recent_resizes.h */
     bool is_stopped;
     uint64_t wait_count, unverified_count;
     uint64_t next_warning_ms;
@@ -131,6 +130,8 @@ struct attr_barrier {
 
 /* Borrows the loop and `fs`. */
 void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs *fs);
+/* Call this when `fs` has got the tables of an earlier daemon. */
+void attr_barrier_inherit_workers(struct attr_barrier *barrier);
 /* Ends all waits, now and later. Accepts a zeroed struct. */
 void attr_barrier_stop(struct attr_barrier *barrier);
 /* Call this after attr_barrier_stop. The loop must run once more afterwards. */

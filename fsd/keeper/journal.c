@@ -25,7 +25,9 @@ enum {
 static const char MAGIC[8] = {'k', 'v', 'f', 's', 'j', 'r', 'n', 'l'};
 
 static_assert(MESSAGE_OFFSET + KERNEL_MESSAGE_BYTES <= CHUNKS_OFFSET, "the request buffer precedes the chunks");
+static_assert(sizeof(struct journal_header) <= MESSAGE_OFFSET, "the header precedes the request buffer");
 static_assert(offsetof(struct journal_header, init_flags) == 88, "the header has no padding");
+static_assert(offsetof(struct journal_header, tables) == 128, "the header has no padding");
 
 /* --- the file --- */
 

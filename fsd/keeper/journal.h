@@ -48,6 +48,8 @@ struct journal_header {
     uint32_t features;
     uint32_t restarts; /* the takeovers so far */
     uint32_t root_mode, root_uid, root_gid;
+    uint32_t padding;
+    uint64_t tables[1024]; /* struct journaled_tables */
 };
 
 /* When a keeper expires the attributes of a record's inode. */

@@ -12,9 +12,9 @@ bool paged_write_begin(struct kernel_request *req, uint64_t id, uint64_t offset,
     struct fs *fs = fs_of(req);
     const struct inode_event written = {
         .kind = INODE_PAGES_WRITTEN, .thread = (uint32_t)req->caller.pid, .start = offset, .end = offset + data.len};
-    bool is_zeroed = recent_resizes_has_zeroed(&fs->barrier->resizes, id, written.thread, offset, data);
+    bool is_zeroed = recent_resizes_has_zeroed(&fs->tables->resizes, id, written.thread, offset, data);
     if (!attr_barrier_may_zero(fs->barrier, id))
-        recent_resizes_drop(&fs->barrier->resizes, id);
+        recent_resizes_drop(&fs->tables->resizes, id);
     if (is_zeroed) {
         fs_drop_unwritten(fs, id, offset, data.len);
         kernel_reply_error(req, EINTR);

@@ -92,7 +92,7 @@ static void record_write_request(struct fs_call *call)
     if (call->req && !call->is_mapped && (call->req->opcode == FUSE_WRITE || call->req->opcode == FUSE_SETATTR))
         attr_barrier_record(fs->barrier, call->id, &locked);
     if (call->req && !call->is_mapped && !attr_barrier_may_zero(fs->barrier, call->id))
-        recent_resizes_drop(&fs->barrier->resizes, call->id);
+        recent_resizes_drop(&fs->tables->resizes, call->id);
 }
 
 static bool may_be_read(const struct fs *fs, uint64_t id)

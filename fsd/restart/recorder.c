@@ -323,7 +323,10 @@ void recorder_poll(struct fs *fs)
 void recorder_start(struct fs *fs, struct journal *journal)
 {
     static const struct kernel_recorder hooks = {on_message, send_reply};
+    static_assert(sizeof *fs->tables == 4360, "the size is part of the format");
+    static_assert(sizeof *fs->tables <= sizeof journal->header->tables, "the header has room for the tables");
     fs->conn->recorder = &hooks;
+    fs->tables = (struct journaled_tables *)journal->header->tables;
     fs->journal = fs->inodes.journal = fs->releases.journal = fs->open_files.journal = journal;
     if (fs->lock_release)
         fs->lock_release->held.journal = journal;
@@ -342,6 +345,7 @@ void recorder_close(struct fs *fs)
         return;
     fs->conn->recorder = NULL;
     fs->journal = NULL;
+    fs->tables = &fs->own_tables;
     buf_close(&fs->recorder->unsaved_ids);
     uv_close((uv_handle_t *)&fs->recorder->timer, NULL);
 }

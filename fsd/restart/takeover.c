@@ -232,6 +232,7 @@ int takeover_restore(struct fs *fs, struct journal *journal, struct errmsg *errm
     fs->root.gid = header->root_gid;
     header->restarts++;
     recorder_start(fs, journal);
+    attr_barrier_inherit_workers(fs->barrier);
     writeback_fail_inherited(fs);
     return 0;
 }

@@ -7,6 +7,7 @@
 #include "fsd/cache/cache_lease.h"
 #include "fsd/cache/dentries.h"
 #include "fsd/cache/inuse_replies.h"
+#include "fsd/cache/journaled_tables.h"
 #include "fsd/cache/kept_reads.h"
 #include "fsd/cache/lookup_counts.h"
 #include "fsd/cache/meta_cache.h"
@@ -158,6 +159,8 @@ struct fs {
     /* borrowed; if NULL, nothing is invalidated and the kernel may show stale data for a while */
     struct notifier *notifier;
     struct pending_names pending_names;
+    struct journaled_tables *tables; /* in the journal, or else `own_tables` */
+    struct journaled_tables own_tables;
     struct cache_lease lease;
     bool caches_entries; /* the kernel may cache dentries (recalls.h) */
     /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply

@@ -130,11 +130,20 @@ static void one_epoch_ends_every_wait_for_a_locked_directory(void **state)
         (struct mount_options){200465, WORKLOAD_NAMES, SETTING_USER, .has_restarts = true, .has_notify = true});
 }
 
-static void upgrade_awaits_the_retry_of_a_rename(void **state)
+static void successor_accepts_the_retry_of_a_rename(void **state)
 {
     (void)state;
     expect_coherence(
-        (struct mount_options){200898, WORKLOAD_OUTAGES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
+        (struct mount_options){71000370, WORKLOAD_NAMES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
+    expect_coherence(
+        (struct mount_options){71100690, WORKLOAD_NAMES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
+}
+
+static void killed_worker_zeroes_no_write(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){71500368, WORKLOAD_UNRESPONSIVE, SETTING_ROOT, .has_restarts = true,
+                                            .has_notify = true});
 }
 
 static void late_lookup_restores_no_attributes_of_an_evicted_inode(void **state)
@@ -175,6 +184,7 @@ static void overtaken_write_causes_no_null_bytes(void **state)
     (void)state;
     expect_coherence((struct mount_options){92401260, WORKLOAD_SLOW_WRITE, .setting = SETTING_ROOT});
     expect_coherence((struct mount_options){83001279, WORKLOAD_SLOW_WRITE, .setting = SETTING_EMBEDDED_USER});
+    expect_coherence((struct mount_options){61300446, WORKLOAD_SLOW_WRITE, .setting = SETTING_EMBEDDED});
 }
 
 static void seed_repeats_its_run(void **state)
@@ -221,7 +231,8 @@ int main(void)
         cmocka_unit_test(mount_survives_a_kill_at_every_step),
         cmocka_unit_test(crash_loses_no_queued_invalidation),
         cmocka_unit_test(one_epoch_ends_every_wait_for_a_locked_directory),
-        cmocka_unit_test(upgrade_awaits_the_retry_of_a_rename),
+        cmocka_unit_test(successor_accepts_the_retry_of_a_rename),
+        cmocka_unit_test(killed_worker_zeroes_no_write),
         cmocka_unit_test(late_lookup_restores_no_attributes_of_an_evicted_inode),
         cmocka_unit_test(replayed_calls_disturb_no_workload),
     };
