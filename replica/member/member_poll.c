@@ -253,12 +253,13 @@ static void on_promises(struct member *member)
         bool has_voted = promised + (needs_votes(member) ? ELECTION_GAP_EPOCHS - 1 : 0) >= poll->epoch;
         if (has_voted && promised != poll->epoch)
             member->vote.requested = 0;
-        snprintf(text, sizeof text,
-                 poll->replies[i].disk_health >= DISK_FAILING
-                     ? "%s cannot write to its disk; stop that node, and try again"
-                 : has_voted ? "%s has voted in another election; try again"
-                             : "%s still receives heartbeats from the primary",
-                 membership_address(&member->file.membership, poll->replies[i].node));
+        snprintf(
+            text, sizeof text,
+            poll->replies[i].disk_health >= DISK_FAILING ? "%s cannot write to its disk; stop that node, and try again"
+            : has_voted                                  ? "%s has voted in another election; try again"
+            : poll->replies[i].role == ROLE_NONE ? "%s has restarted, and has no role yet; try again, or stop that node"
+                                                 : "%s still receives heartbeats from the primary",
+            membership_address(&member->file.membership, poll->replies[i].node));
         retry_promotion(member, text);
         return;
     }

@@ -11,7 +11,8 @@ enum {
     NO_LEASE_MS = 2000, /* lasts until the next poll has ended */
 };
 
-/* A restarted primary has no role until its election, which an outdated disk or a missing member may block. */
+/* A restarted primary has no role until its election, which an outdated disk or a missing member may block. It serves
+ * nothing and acknowledges nothing meanwhile, so it may vote. */
 static bool is_unelected_primary(const struct member *member)
 {
     return member->shard.role == ROLE_NONE && member->file.membership.config.primary == member->file.node &&
@@ -32,6 +33,8 @@ bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
     /* A lease does not protect the primary from itself, and a candidate has waited for the lease that it granted. */
     if (candidate == config->primary || candidate == member->file.node || is_unelected_primary(member)) {
         shard->promised = epoch;
+        if (candidate != member->file.node)
+            vote->won = 0;
         member_save(member);
     } else {
         (void)member_promise(member, epoch);
