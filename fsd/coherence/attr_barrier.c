@@ -153,14 +153,14 @@ static bool may_zero(const struct attr_repair *repair, uint64_t id)
     return repair->worker.id == id && repair->is_resizing && repair->sent_size % getpagesize();
 }
 
-/* Likewise for a worker of an earlier daemon, until its thread has exited. A thread that is not killed merely has the
- * same id. */
+/* Returns the entry at `index` if it is an earlier daemon's worker that may still zero this file, or NULL. Frees the
+ * entry once that thread has exited. */
 static const struct resizing_worker *find_old_worker(const struct attr_barrier *barrier, uint64_t id, size_t index)
 {
     struct resizing_worker *worker = &barrier->fs->tables->resizes.workers[index];
     if (!worker->is_inherited || worker->id != id)
         return NULL;
-    if (signals_is_killed((pid_t)worker->thread))
+    if (signals_is_exiting((pid_t)worker->thread))
         return worker;
     *worker = (struct resizing_worker){0};
     return NULL;
@@ -711,6 +711,8 @@ bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req
 {
     struct attr_repair *repair = find_repair(barrier, req->caller.pid);
     struct stat cached;
+    if (!repair && barrier->has_old_workers) /* an earlier daemon's worker sends a request only after its zeroing */
+        recent_resizes_remove_worker(&barrier->fs->tables->resizes, (uint32_t)req->caller.pid);
     if (!repair)
         return false;
     if (req->opcode == FUSE_GETATTR && attr_worker_peek(&repair->worker, &cached)) {

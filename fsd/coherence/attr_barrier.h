@@ -116,7 +116,7 @@ struct attr_barrier {
     struct buf dropping;           /* the ids of the inodes whose contents the notifier is dropping */
     uv_timer_t timer;              /* runs while replies wait */
     bool doubts_thread_ids;        /* another program has mounted, perhaps in another PID namespace */
-    bool has_old_workers;          /* an earlier daemon has left a worker in recent_resizes.h */
+    bool has_old_workers;          /* a worker of an earlier daemon was resizing a file at the takeover */
     bool is_stopped;
     uint64_t wait_count, unverified_count;
     uint64_t next_warning_ms;

@@ -2,6 +2,7 @@
 
 #include "fsd/host/proc_status.h"
 
+#include <errno.h>
 #include <signal.h>
 
 static uint64_t bit(int signal) { return UINT64_C(1) << (signal - 1); }
@@ -23,3 +24,9 @@ int signals_check_fatal(pid_t thread, bool include_handled)
 }
 
 bool signals_is_killed(pid_t thread) { return signals_check_fatal(thread, false) > 0; }
+
+bool signals_is_exiting(pid_t thread)
+{
+    int rc = signals_check_fatal(thread, false);
+    return rc > 0 || (rc < 0 && rc != -ENOENT && kill(thread, 0) == 0);
+}

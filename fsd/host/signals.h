@@ -11,5 +11,8 @@
 int signals_check_fatal(pid_t thread, bool include_handled);
 /* Returns whether the thread is known to be exiting because of a signal, or about to. */
 bool signals_is_killed(pid_t thread);
+/* Returns whether a thread of an ended process has yet to exit. Such a thread has a fatal signal; any other merely has
+ * the same id. If /proc cannot be read, every thread with that id counts. */
+bool signals_is_exiting(pid_t thread);
 
 #endif

@@ -21,6 +21,7 @@
 enum {
     JOURNAL_LAYOUT_VERSION = 1,
     JOURNAL_VERSION = 1, /* of records.h, and of all else that only daemons read */
+    JOURNAL_TABLES_BYTES = 8 << 10,
     JOURNAL_CHUNK_BYTES = 128 << 10,
     JOURNAL_LOG_CHUNKS_MAX = 1 << 16,
     JOURNAL_SLOT_CHUNKS_MAX = 1 << 10,
@@ -49,7 +50,7 @@ struct journal_header {
     uint32_t restarts; /* the takeovers so far */
     uint32_t root_mode, root_uid, root_gid;
     uint32_t padding;
-    uint64_t tables[1024]; /* struct journaled_tables */
+    uint64_t tables[JOURNAL_TABLES_BYTES / sizeof(uint64_t)]; /* struct journaled_tables */
 };
 
 /* When a keeper expires the attributes of a record's inode. */

@@ -9,7 +9,6 @@
 #include "kvcore/base/error.h"
 
 #include <errno.h>
-#include <signal.h>
 
 enum { PLACEHOLDER_TIMEOUT_S = 3600 }; /* of its attributes, so that a permission check sends no getattr */
 
@@ -28,13 +27,11 @@ int replay_gate_end(struct replay_gate *gate)
     return gate->worker.error && gate->error ? gate->error : gate->worker.error;
 }
 
-/* A thread of an ended process has a fatal signal. Any other thread merely has the same id. */
 bool replay_gate_poll_old_thread(struct replay_gate *gate, struct fs *fs)
 {
     if (!gate->old_thread)
         return false;
-    int is_killed = signals_check_fatal(gate->old_thread, false);
-    if (is_killed > 0 || (is_killed < 0 && is_killed != -ENOENT && kill(gate->old_thread, 0) == 0))
+    if (signals_is_exiting(gate->old_thread))
         return true;
     gate->old_thread = 0;
     if (fs->journal)

@@ -166,8 +166,7 @@ static void read_mapping(struct program *program, struct vfs_file *file, enum mo
     call.kind = kind;
     int rc = vfs_read_mapping(file, &cells);
     /* A local disk raises SIGBUS too, if a truncation removes the whole page during the fault. */
-    if (rc == -EINTR && past_has_changed(&call, id_of(file)) &&
-        past_may_end_at(&call, id_of(file), cells.count / PAGE_CELLS * PAGE_CELLS))
+    if (rc == -EINTR && past_has_truncated(&call, id_of(file), cells.count / PAGE_CELLS * PAGE_CELLS))
         end_call(&call, rc, true);
     else if (end_io(&call, file, rc) && kind)
         past_check_cells(&call, id_of(file), &cells);

@@ -33,6 +33,7 @@ WRAP(event_calls_delete);
 WRAP(event_calls_move);
 WRAP(signals_check_fatal);
 WRAP(signals_is_killed);
+WRAP(signals_is_exiting);
 
 static int record_event(int rc, const char *event, const struct vfs_inode *dir, const char *name)
 {
@@ -104,6 +105,7 @@ int __wrap_signals_check_fatal(pid_t thread, bool include_handled)
 }
 
 bool __wrap_signals_is_killed(pid_t thread) { return __wrap_signals_check_fatal(thread, false) > 0; }
+bool __wrap_signals_is_exiting(pid_t thread) { return __wrap_signals_is_killed(thread); }
 
 /* --- bugs --- */
 

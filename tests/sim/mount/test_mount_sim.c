@@ -134,6 +134,8 @@ static void successor_accepts_the_retry_of_a_rename(void **state)
 {
     (void)state;
     expect_coherence(
+        (struct mount_options){200898, WORKLOAD_OUTAGES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
+    expect_coherence(
         (struct mount_options){71000370, WORKLOAD_NAMES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
     expect_coherence(
         (struct mount_options){71100690, WORKLOAD_NAMES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});

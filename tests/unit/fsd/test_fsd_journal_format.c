@@ -46,10 +46,17 @@ static void write_version_1(void)
         0x100094f453, 8,                 /* the INIT flags and the last handle */
         0x400000011, 0x5000041e8, 6,     /* features, 4 restarts, and the root's mode, owner and group */
     };
+    static const uint64_t tables[] = {
+        [0] = 42, 10, 4096, 2,           /* a resize of inode 42, after which thread 1 has started a write */
+        [256] = 1,                       /* the number of resizes */
+        [257] = 42, 10, 0x7fffffff,      /* its worker, which has exited */
+        [353] = 77, 0xabc, 1000,         /* thread 77 is about to repeat a call */
+    };
     /* clang-format on */
     static const uint64_t slot[] = {1, 0xa0000002a, 100, 1, 0, 0, 'f'}; /* request 100, an UNLINK */
     memset(image, 0, sizeof image);
     memcpy(image, header, sizeof header);
+    memcpy(image + sizeof header, tables, sizeof tables);
     memcpy(image + 0x130000, log, sizeof log);
     memcpy(image + 0x150000, slot, sizeof slot);
     kernel.pending = 100;
@@ -81,6 +88,11 @@ static void version_1_is_restored(void **state)
     assert_true(locks_has(&release.held.locks, ID) && held_locks_has_lost(&release.held, ID, OWNER));
     assert_true(store.requests[0].op == KV_OP_UNLOCK && store.requests[0].owner == 1002);
     assert_true(lock_release_has_deferred(&release, ID) && fs.direct_io->pending.oldest);
+    assert_true(recent_resizes_has_zeroed(&fs.tables->resizes, ID, 2, 10, bytes_make("", 1)));
+    assert_false(recent_resizes_has_zeroed(&fs.tables->resizes, ID, 1, 10, bytes_make("", 1)));
+    assert_true(fs.tables->resizes.workers[0].thread == 0 && fs.tables->resizes.added == 1);
+    assert_memory_equal(fs.tables->retries.entries, (&(struct pending_retry){77, 0xabc, 1000}),
+                        sizeof(struct pending_retry));
     assert_int_equal(write_buffer_write_error(&writeback.buffer, ID), -ENOSPC);
     assert_int_equal(write_buffer_peek_error(&writeback.buffer, ID), -ENOSPC);
 }
