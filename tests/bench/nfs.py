@@ -236,8 +236,9 @@ def report_totals(results: dict[str, dict[str, float]], report: Report) -> None:
         ours = writer[KVFS] + reader[KVFS]
         for peer in NFS, UNCACHED_NFS:
             theirs = writer[peer] + reader[peer]
-            report.append(f"{job}: both hosts: {KVFS} / {peer}", ours, theirs, theirs / ours if ours and theirs else None,
-                          None, note=f"NFS: {stale[peer]:.0f} % stale" if stale[peer] else "")
+            ratio = theirs / ours if ours and theirs else None
+            report.append(f"{job}: both hosts: {KVFS} / {peer}", ours, theirs, ratio, None,
+                          note=f"NFS: {stale[peer]:.0f} % stale" if stale[peer] else "")
 
 
 def run(runner: Runner, options: Namespace, report: Report) -> None:
