@@ -161,14 +161,17 @@ void latency_begin_recalls(struct client_conn *client, const struct kv_request *
     request_times_end_phase(&wait->timing.times, PHASE_RUN, read_clock(client->server));
 }
 
-static void log_if_slow(struct server *server, const struct session *holder, const struct wait *wait)
+static void report_if_slow(struct server *server, const struct session *holder, const struct wait *wait)
 {
     struct latency *latency = &server->latency;
     int64_t now_ms = clock_mono_ms(server->store->options.clock), waited_ms = now_ms - wait->since_ms;
     int64_t *next_ms = &latency->next_warning_ms[holder->id % (sizeof latency->next_warning_ms / sizeof *next_ms)];
     /* A cache lease ends relative to the holder's last message, so a wait that times out may be short. */
     bool is_slow = waited_ms >= SLOW_RECALL_MS || now_ms - holder->lease_client.last_recv_ms >= SLOW_RECALL_MS;
-    if (!is_slow || now_ms < *next_ms || holder->lease_client.awaits_reclaim)
+    if (!is_slow || holder->lease_client.awaits_reclaim)
+        return;
+    server->store->activity.slow_recalls++;
+    if (now_ms < *next_ms)
         return;
     *next_ms = now_ms + WARNING_INTERVAL_MS;
     log_warning("the mount %s (%s, session %llu) delayed a write by %lld ms: it did not acknowledge a recall in time; "
@@ -195,7 +198,7 @@ void latency_on_last_ack(struct waits *waits, struct wait *wait, struct wait_que
     struct server *server = container_of(waits, struct coherence, waits)->owner;
     const struct session *holder = container_of(queue->owner, struct session, lease_client);
     wait->timing.holder = holder->id;
-    log_if_slow(server, holder, wait);
+    report_if_slow(server, holder, wait);
     activity_save_label(server->store, holder);
 }
 

@@ -199,13 +199,10 @@ groups:
           description: kv slowlog shows what the requests waited for.
 
       - alert: KvfsMountDelaysWriters
-        expr: >-
-          increase(kvfs_leases_timeouts_total[10m]) > 0
-          or increase(kvfs_leases_wait_seconds_count[10m])
-          > ignoring (le) increase(kvfs_leases_wait_seconds_bucket{le="0.5"}[10m]) + 0.5
+        expr: increase(kvfs_leases_slow_recalls_total[10m]) > 0 or increase(kvfs_leases_timeouts_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: 'A mount of {{ $labels.instance }} has delayed a write by over half a second, or lost its lease'
+          summary: 'A mount of {{ $labels.instance }} has delayed a write, or lost its lease'
           description: Its host may be stopped, overloaded or cut off. kv slowlog names the mount.
 
       - alert: KvfsLeaseTableFull

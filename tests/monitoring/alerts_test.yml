@@ -239,10 +239,8 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'kvfs_leases_wait_seconds_count{instance="bad"}', values: 0+9x39 361+9x20}
-      - {series: 'kvfs_leases_wait_seconds_count{instance="good"}', values: 1+9x60}
-      - {series: 'kvfs_leases_wait_seconds_bucket{instance="bad",le="0.5"}', values: 0+9x60}
-      - {series: 'kvfs_leases_wait_seconds_bucket{instance="good",le="0.5"}', values: 0+9x60}
+      - {series: 'kvfs_leases_slow_recalls_total{instance="bad"}', values: 0x40 1x20}
+      - {series: 'kvfs_leases_slow_recalls_total{instance="good"}', values: 1x60}
     promql_expr_test:
       - <<: *firing
         exp_samples: [{labels: '{alertname="KvfsMountDelaysWriters",instance="bad"}', value: 1}]

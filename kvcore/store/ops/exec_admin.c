@@ -113,6 +113,8 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "locks.waiting", store->locks.waiting, "Requests waiting for a lock.");
     if (store->coherence) {
         coherence_info(store->coherence, fields);
+        fields_counter(fields, "leases.slow_recalls", store->activity.slow_recalls,
+                       "Writes that an unresponsive mount has delayed.");
         fields_histogram(fields, "leases.wait", &store->activity.recall_waits,
                          "Time that replies waited for mounts to acknowledge recalls.");
     }
