@@ -51,8 +51,8 @@ SCRIPT
 }
 
 # The container's root has only this machine's /usr, so no image is needed. It runs the commands from a FIFO.
-@test "a running Podman container keeps its volume through a crash and an upgrade" {
-    type podman runc || skip "podman or runc is not installed"
+@test "a running Podman container keeps its volume and its inotify watch through a crash and an upgrade" {
+    type podman runc inotifywait || skip "podman, runc or inotify-tools is not installed"
     kv set app/setting old
     mkdir -p "$T/root/usr"
     ln -s usr/{bin,lib,lib64} "$T/root"
@@ -71,11 +71,12 @@ trap 'echo exit 1<>"$T/root/commands"; wait_until is_idle' EXIT
 run_container --rootfs "$T/root" true 2>"$T/probe.log" || exit 0
 touch "$T/supported"
 
-mount_kvfs "$KV_STORE" "$T/mnt"
+mount_kvfs "$KV_STORE" "$T/mnt" -o notify=app
 run_container -v "$T/mnt/app:/srv" --workdir /srv --rootfs "$T/root" sh -e /commands &
 exec 5<>"$T/root/commands"
 log_is() { [ "$(kv get app/log 2>&1)" = "$1" ]; }
-echo 'exec >>log; flock 1; cat setting' >&5
+echo 'inotifywait -m -e create --format %f /srv >/events 2>&1 & exec >>log; flock 1; cat setting' >&5
+wait_until grep -q established "$T/root/events"
 expected=old
 wait_until log_is $expected
 for restart in crash_daemon upgrade_daemon; do
@@ -85,6 +86,8 @@ for restart in crash_daemon upgrade_daemon; do
     expected+=$restart
     wait_until log_is $expected
     kv locks | grep flock
+    has_event() { kv set "app/$restart$((++keys))" 1 && grep -q "^$restart" "$T/root/events"; }
+    wait_until has_event
 done
 echo exit >&5
 wait $!

@@ -179,6 +179,22 @@ while_stopped() {
     await_events 'DELETE config/large[0-9]*'
 }
 
+@test "a full store raises events, and none for a rejected write" {
+    start_server --maxmemory 16mb --maxmemory-policy noeviction
+    watch_config "$KV_STORE"
+    kv set config/old 1
+    forget_events config
+    random_file "$T/value" 1000000
+    for number in {1..10}; do kv set "large$number" <"$T/value" >/dev/null; done
+    kv config set maxmemory 8mb
+    fails kv set config/rejected 1
+    kv mv config/app config/moved
+    kv del config/old
+    await_events 'MOVED_TO config/moved' 'DELETE config/old'
+    fails has_event '.* config/rejected'
+    [ "$(notify_stat failures)" = 0 ]
+}
+
 @test "the mount can be unmounted while events wait for the server" {
     start_server
     watch_config "$KV_STORE"
