@@ -247,12 +247,12 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
 @test "with an outside keeper, SIGTERM and a new daemon keep open files and buffered writes" {
     start_outside -o writeback
     mkfifo "$T/go"
-    { echo 1 && : >"$T/written" && read -r <"$T/go" && echo 2; } >>"$M/file" 3>&- &
+    { echo 1 && read -r <"$T/go" && echo 2; } >>"$M/file" 3>&- &
     writer=$!
-    wait_until test -e "$T/written"
+    exec 5>"$T/go" # returns after the first write
     kill "$PID"
     ends_with 0 "$PID"
-    echo >"$T/go"
+    echo >&5
     wait_until waits_for_mount $writer
     start_mount -o "keeper=$T/k.sock,writeback"
     wait $writer
