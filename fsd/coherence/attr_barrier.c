@@ -346,11 +346,14 @@ static void on_failed(struct attr_repair *repair)
 
 /* --- scheduling --- */
 
-/* A worker that has stored a size waits for the page of the READ, and cannot store another. */
+/* A worker that has stored a size waits for the page of the READ, and cannot store another. One in state S only waits
+ * for kvfs, which reads no requests during parts of an upgrade. */
 static bool may_await_page(const struct attr_repair *repair, const struct attr_wait *read)
 {
-    bool is_silent = uv_now(repair->barrier->timer.loop) - repair->sent_ms >= ATTR_BARRIER_OPTIONAL_MS;
-    return repair->blocking || (repair->sent_size >= 0 && (is_silent || repair->sent_size != (off_t)read->attr.size));
+    bool is_silent = repair->sent_size >= 0 &&
+                     uv_now(repair->barrier->timer.loop) - repair->sent_ms >= ATTR_BARRIER_OPTIONAL_MS &&
+                     inode_probe_thread_state(repair->worker.thread) != 'S';
+    return repair->blocking || is_silent || (repair->sent_size >= 0 && repair->sent_size != (off_t)read->attr.size);
 }
 
 /* A program that keeps writing to one page may lock it again before the worker gets it. A worker for each write would

@@ -164,11 +164,7 @@ static void read_mapping(struct program *program, struct vfs_file *file, enum mo
     struct observer call = begin_file_call(program, "mapped read", file);
     struct cells cells = {.wanted = program->host->vfs.flags & FUSE_FLOCK_LOCKS ? FILE_CELLS : vfs_size(file->inode)};
     call.kind = kind;
-    int rc = vfs_read_mapping(file, &cells);
-    /* A local disk raises SIGBUS too, if a truncation removes the whole page during the fault. */
-    if (rc == -EINTR && past_has_truncated(&call, id_of(file), cells.count / PAGE_CELLS * PAGE_CELLS))
-        end_call(&call, rc, true);
-    else if (end_io(&call, file, rc) && kind)
+    if (end_io(&call, file, vfs_read_mapping(file, &cells)) && kind)
         past_check_cells(&call, id_of(file), &cells);
 }
 

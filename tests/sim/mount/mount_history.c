@@ -252,15 +252,6 @@ static bool is_allowed(const struct state *state, uint64_t start, struct claim c
     return state;
 }
 
-bool past_has_truncated(const struct observer *observer, uint64_t id, unsigned offset)
-{
-    for (const struct state *state = find_inode(id)->newest; state; state = next_allowed(state, observer->start))
-        if (state->write->host == observer->host->name && state->older && size_of(state) <= offset &&
-            size_of(state->older) > offset)
-            return true;
-    return false;
-}
-
 static const struct state *oldest_allowed(const struct state *state, uint64_t start)
 {
     while (next_allowed(state, start))

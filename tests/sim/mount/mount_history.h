@@ -59,8 +59,6 @@ uint64_t past_last_change(unsigned name);
 bool past_has_written(const struct host *host);
 /* Returns whether the observer's host has changed the inode. */
 bool past_has_changed(const struct observer *observer, uint64_t id);
-/* Returns whether the call may see a truncation by its own host that has removed the cell. */
-bool past_has_truncated(const struct observer *observer, uint64_t id, unsigned offset);
 
 /* `id` is 0 for a missing name. */
 void past_check_name(const struct observer *observer, unsigned name, uint64_t id);

@@ -141,6 +141,13 @@ static void successor_accepts_the_retry_of_a_rename(void **state)
         (struct mount_options){71100690, WORKLOAD_NAMES, SETTING_EMBEDDED, .has_restarts = true, .has_notify = true});
 }
 
+static void upgrade_fails_no_page_fault(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){84000433, WORKLOAD_UNRESPONSIVE, SETTING_USER, .has_restarts = true,
+                                            .has_notify = true});
+}
+
 static void killed_worker_zeroes_no_write(void **state)
 {
     (void)state;
@@ -234,6 +241,7 @@ int main(void)
         cmocka_unit_test(crash_loses_no_queued_invalidation),
         cmocka_unit_test(one_epoch_ends_every_wait_for_a_locked_directory),
         cmocka_unit_test(successor_accepts_the_retry_of_a_rename),
+        cmocka_unit_test(upgrade_fails_no_page_fault),
         cmocka_unit_test(killed_worker_zeroes_no_write),
         cmocka_unit_test(late_lookup_restores_no_attributes_of_an_evicted_inode),
         cmocka_unit_test(replayed_calls_disturb_no_workload),
