@@ -350,10 +350,11 @@ static void on_failed(struct attr_repair *repair)
  * for kvfs, which reads no requests during parts of an upgrade. */
 static bool may_await_page(const struct attr_repair *repair, const struct attr_wait *read)
 {
-    bool is_silent = repair->sent_size >= 0 &&
-                     uv_now(repair->barrier->timer.loop) - repair->sent_ms >= ATTR_BARRIER_OPTIONAL_MS &&
-                     inode_probe_thread_state(repair->worker.thread) != 'S';
-    return repair->blocking || is_silent || (repair->sent_size >= 0 && repair->sent_size != (off_t)read->attr.size);
+    if (repair->blocking || repair->sent_size < 0)
+        return repair->blocking;
+    bool is_silent = uv_now(repair->barrier->timer.loop) - repair->sent_ms >= ATTR_BARRIER_OPTIONAL_MS;
+    return repair->sent_size != (off_t)read->attr.size ||
+           (is_silent && inode_probe_thread_state(repair->worker.thread) != 'S');
 }
 
 /* A program that keeps writing to one page may lock it again before the worker gets it. A worker for each write would
@@ -474,7 +475,7 @@ void attr_barrier_start_workers(struct attr_barrier *barrier)
         if (is_drop(wait))
             reserved = 1;
         if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
-            !attr_barrier_find_worker(barrier, wait) && !is_behind_read(barrier, wait) &&
+            !is_behind_read(barrier, wait) && !attr_barrier_find_worker(barrier, wait) &&
             !is_behind_resize(barrier, wait) && !wait->awaits_path && !is_behind_completer(barrier, wait))
             start_worker(barrier, wait);
     }
