@@ -174,7 +174,7 @@ struct store_activity {
     struct slowlog slowlog;
     struct op_stats ops;
     struct histogram recall_waits;
-    uint64_t slow_recalls; /* the writes that an unresponsive mount has delayed */
+    uint64_t slow_recalls; /* the replies that an unresponsive mount has delayed */
     struct prefix_counts prefixes;
     struct session_label labels[ACTIVITY_LABELS]; /* indexed by session id, modulo the size */
 };

@@ -114,7 +114,7 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     if (store->coherence) {
         coherence_info(store->coherence, fields);
         fields_counter(fields, "leases.slow_recalls", store->activity.slow_recalls,
-                       "Writes that an unresponsive mount has delayed.");
+                       "Replies that an unresponsive mount has delayed.");
         fields_histogram(fields, "leases.wait", &store->activity.recall_waits,
                          "Time that replies waited for mounts to acknowledge recalls.");
     }
