@@ -249,7 +249,8 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     mkfifo "$T/go"
     { echo 1 && read -r <"$T/go" && echo 2; } >>"$M/file" 3>&- &
     writer=$!
-    exec 5>"$T/go" # returns after the first write
+    exec 5<>"$T/go"
+    wait_until test /proc/$writer/fd/0 -ef "$T/go"
     kill "$PID"
     ends_with 0 "$PID"
     echo >&5
