@@ -8,6 +8,7 @@
 WRAP(fs_await_kernel_briefly);
 
 enum { POLL_US = 50, STALL_US = 200000, WRITE_US_MAX = 100000, DEADLOCK_US = 10000000, DOTS = 2 };
+enum { RECLAIMS = 32 }; /* each evicts half of the unused dentries */
 
 struct lister {
     const char *path;
@@ -137,6 +138,23 @@ static void list_beside_late_completer(const char *path)
     expect_empty(&newer);
 }
 
+/* The file's inode is created, changed and evicted before a stalled thread applies its entry in a listing. */
+static void evict_beside_stalled_lister(void)
+{
+    struct lister page = {"h", .calls_max = 1};
+    struct fuse_attr attr;
+    write_key((struct kv_request){.op = KV_OP_SET}, "h/file");
+    start_lister(&page, "A1");
+    CHECK(vfs_close(open_path("h/file", O_PATH)) == 0);
+    write_key((struct kv_request){KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = S_IRWXU}, "h/file");
+    for (unsigned i = 0; i < RECLAIMS; i++)
+        vfs_reclaim(&sim.mount->vfs);
+    finish_lister(&page);
+    fiber_sleep(STALL_US);
+    if (vfs_stat(open_path("h/file", O_PATH)->inode, false, &attr) < 0 || attr.mode != (S_IFREG | S_IRWXU))
+        run_fail(VIOLATION_ATTRS, "a listing has restored the old mode of an evicted inode");
+}
+
 bool __wrap_fs_await_kernel_briefly(struct fs_call *call)
 {
     if (sim.locked_dir)
@@ -184,16 +202,25 @@ static void run_scripts(void *user)
     run_exit();
 }
 
+/* Before Linux 6.16, only the mount of an embedded store lets the kernel cache names. */
+static void run_embedded_scripts(void *user)
+{
+    (void)user;
+    evict_beside_stalled_lister();
+    run_exit();
+}
+
 static void on_step(void) {}
 
 void scripted_run(void)
 {
     bool is_privileged = mount_run.options.setting == SETTING_ROOT || mount_run.options.setting == SETTING_EMBEDDED;
     fiber_init(on_step);
-    struct host *server = host_start_server(disk_sim_new(mount_run.options.seed));
-    sim.writer = host_start_client('K', server);
+    bool is_embedded = mount_run.options.setting >= SETTING_EMBEDDED;
+    struct host *server = is_embedded ? NULL : host_start_server(disk_sim_new(mount_run.options.seed));
     sim.mount = host_start_mount('A', server, is_privileged, false);
-    fiber_start(sim.mount, "A0", run_scripts, NULL)->is_program = true;
+    sim.writer = host_start_client('K', server ? server : sim.mount);
+    fiber_start(sim.mount, "A0", is_embedded ? run_embedded_scripts : run_scripts, NULL)->is_program = true;
     fiber_sleep(DEADLOCK_US);
     run_fail(VIOLATION_DEADLOCK, "the scripts have not ended");
 }

@@ -159,6 +159,7 @@ static void late_lookup_restores_no_attributes_of_an_evicted_inode(void **state)
 {
     (void)state;
     expect_coherence((struct mount_options){301638, WORKLOAD_NOTIFY, .setting = SETTING_EMBEDDED});
+    expect_coherence((struct mount_options){rng_seed(), WORKLOAD_SCRIPTED, .setting = SETTING_EMBEDDED});
 }
 
 static void crash_loses_no_queued_invalidation(void **state)
