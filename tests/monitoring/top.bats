@@ -108,7 +108,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
     eventually_shows "^[0-9]+s ago +The mount [^ ]*:$T/mnt .* delayed writers" \
         "set +config +kv .* recall by [^ ]*:$T/mnt"
     grep "the mount [^ ]*:$T/mnt .* delayed a write" "$T/a.log"
-    on a --json info leases | jq -e '.leases.slow_recalls == 1'
+    on a --json info leases | jq -en 'input | .leases.slow_recalls == 1'
 }
 
 @test "top shows a replica that lags because it is stopped" {
