@@ -313,7 +313,12 @@ static void a_promotion_needs_the_promise_of_every_member_that_replies(void **st
     assert_true(member_is_primary(&f.member));
     request_promises(false);
     f.statuses[C].granted = false;
+    f.statuses[C].role = ROLE_REPLICA;
     assert_not_promoted("c:1 still receives heartbeats");
+    request_promises(false);
+    f.statuses[C].granted = false;
+    f.statuses[C].role = ROLE_NONE;
+    assert_not_promoted("c:1 has restarted, and has no role yet");
     request_promises(false);
     f.statuses[C].granted = false;
     f.statuses[C].disk_health = DISK_FAILING;

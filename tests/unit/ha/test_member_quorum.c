@@ -44,6 +44,7 @@ static void a_refused_candidate_can_still_follow_the_primary(void **state)
     struct ack ack;
     start(B, false);
     f.statuses[C].granted = false;
+    f.statuses[C].role = ROLE_REPLICA;
     member_promote(&f.member, false, false, f.now_ms);
     assert_result(-EBUSY, "c:1 still receives heartbeats");
     assert_true(member_accept_append(&f.member, &(struct append){.epoch = EPOCH}, f.now_ms, &ack));
