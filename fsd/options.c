@@ -206,7 +206,7 @@ static int parse_value(struct parse *parse, const struct mount_option *row, cons
             return errmsg_set(parse->errmsg, -EINVAL, "option %s: longer than %zu bytes", name, row->bytes - 1);
         return 0;
     case OPTION_PATH:
-        if (!value[0])
+        if (!value[0] && field == options->keeper) /* an empty mountpoint is the working directory */
             return errmsg_set(parse->errmsg, -EINVAL, "option %s: the path is missing", option);
         return make_absolute(value, field, row->bytes, parse->errmsg);
     case OPTION_SET_FLAG:

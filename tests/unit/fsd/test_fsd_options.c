@@ -299,6 +299,7 @@ static void notify_takes_a_path_in_a_writable_mount(void **state)
     assert_true(options.has_notify && !options.notify[0]);
     assert_int_equal(parse("kvfs /d /m -o notify="), -EINVAL);
     assert_int_equal(parse("kvfs /d /m -o keeper="), -EINVAL);
+    assert_int_equal(parse("kvfs /d /dev/fd/3 -o mountpoint="), 0);
     assert_int_equal(parse("kvfs /d /m -o notify=a/../b"), -EINVAL);
     assert_int_equal(parse("kvfs /d /m -o notify=a,notify=b"), -EINVAL);
     assert_int_equal(parse("kvfs /d /m -o notify=a,ro"), -EINVAL);
