@@ -423,6 +423,31 @@ static void a_list_with_one_node_of_another_store_does_not_join_it(void **state)
     assert_non_null(strstr(step.text, "must be the same"));
 }
 
+static void a_node_joins_only_if_it_lists_more_than_half_of_the_members(void **state)
+{
+    static const struct {
+        const char *list;
+        enum formation_action action;
+    } cases[] = {
+        {"a:2,b:2,c:2,d:2", FORMATION_WAIT},
+        {"a:2,c:2", FORMATION_WAIT},
+        {"a:2,b:2,c:2", FORMATION_FOLLOW},
+    };
+    static struct formation formation;
+    struct formation_step step;
+    (void)state;
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        formation_init(&formation, "x:2,a:2,b:2", 1);
+        formation.reports[0] = formation.own = (struct formation_report){.list = "x:2,a:2,b:2", .process = 1};
+        formation.reports[1] =
+            (struct formation_report){.process = 2, .shard = 1, .cluster = 1, .address = "a:2", .primary = "a:2"};
+        strcpy(formation.reports[1].list, cases[i].list);
+        formation.reports[2] = (struct formation_report){.error = "no reply"};
+        formation_plan(&formation, &step);
+        assert_int_equal(step.action, cases[i].action);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -430,6 +455,7 @@ int main(void)
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(an_outdated_dns_record_does_not_rename_a_member),
         cmocka_unit_test(a_list_with_one_node_of_another_store_does_not_join_it),
+        cmocka_unit_test(a_node_joins_only_if_it_lists_more_than_half_of_the_members),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

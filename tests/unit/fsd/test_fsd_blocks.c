@@ -4,6 +4,7 @@
 #include "kvcore/rpc/notifications.h"
 #include "tests/support/rng.h"
 
+#include <errno.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <sys/param.h>
@@ -268,6 +269,23 @@ static void retained_blocks_end_with_any_write_or_a_reconnect(void **state)
     assert_int_equal(cache.values.bytes, 0);
 }
 
+/* The write fails, so the next lease has the data version from before it. */
+static void blocks_with_a_write_in_flight_are_not_retained(void **state)
+{
+    (void)state;
+    const struct kv_request write = {KV_OP_WRITE, .inode = kv_ref_id(ID), .value = bytes_of("never stored")};
+    read_and_recall_attr();
+    lease_file();
+    assert_true(read_file(0, PAGE, 0));
+    struct meta_cache_request sent = meta_cache_on_request(&cache, &write);
+    attr.version++;
+    meta_cache_recall(&cache, &(struct kv_invalidation){.id = ID, .kind = KV_INVAL_ATTR});
+    assert_int_equal(cache.values.bytes, 0);
+    meta_cache_on_reply(&cache, &sent, &(struct kv_reply){.error = -ENOSPC});
+    lease_file();
+    assert_false(read_file(0, PAGE, 0));
+}
+
 static void slow_link_limits_read_ahead_but_not_the_read(void **state)
 {
     (void)state;
@@ -294,6 +312,7 @@ int main(void)
         cmocka_unit_test(quiet_time_follows_from_the_timestamps),
         cmocka_unit_test_setup_teardown(blocks_return_with_a_lease_on_the_same_data, setup, teardown),
         cmocka_unit_test_setup_teardown(retained_blocks_end_with_any_write_or_a_reconnect, setup, teardown),
+        cmocka_unit_test_setup_teardown(blocks_with_a_write_in_flight_are_not_retained, setup, teardown),
         cmocka_unit_test_setup_teardown(slow_link_limits_read_ahead_but_not_the_read, setup, teardown),
     };
     return cmocka_run_group_tests_name("fsd_blocks", tests, NULL, NULL);
