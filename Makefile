@@ -459,6 +459,7 @@ $(BIN)/kvsentinel $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
 # tests/sim/shard/shard_bugs.c injects bugs into the replication code by wrapping these functions.
 $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap,--wrap=switchover_to_better_link \
 	-Wl,--wrap=quorum_advance,--wrap=election_promote,--wrap=vote_claim_epoch \
+	-Wl,--wrap=quorum_can_elect,--wrap=vote_grant \
 	$(foreach name,promise handle_ack switch_over tick set_config,-Wl,--wrap=shard_$(name))
 
 # The cluster simulator replaces each function that its sources declare with WRAPPED. With glibc's allocator, a store's

@@ -14,7 +14,9 @@ WRAPPED(shard_set_config);
 WRAPPED(register_client_swap);
 WRAPPED(switchover_to_better_link);
 WRAPPED(quorum_advance);
+WRAPPED(quorum_can_elect);
 WRAPPED(election_promote);
+WRAPPED(vote_grant);
 WRAPPED(vote_claim_epoch);
 
 void sim_bugs_on_start(struct member *member)
@@ -106,6 +108,15 @@ bool __wrap_quorum_advance(struct membership *membership, struct quorum wanted, 
                                  departed);
 }
 
+bool __wrap_quorum_can_elect(const struct membership *membership, uint32_t set)
+{
+    if (!sim_has_bug(SHARD_ELECTS_BY_OLD_QUORUM))
+        return __real_quorum_can_elect(membership, set);
+    struct membership altered = *membership;
+    altered.next_quorum = (struct quorum){0};
+    return __real_quorum_can_elect(&altered, set);
+}
+
 void __wrap_election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
                              uint64_t random, struct election_result *ret_result)
 {
@@ -114,6 +125,15 @@ void __wrap_election_promote(const struct member_status *members, size_t count, 
     for (size_t i = 0; sim_has_bug(SHARD_PROMOTES_BY_SETTING) && i < count; i++)
         altered[i].membership.quorum = altered[i].membership.next_quorum = (struct quorum){0};
     __real_election_promote(altered, count, min_in_sync, forced, random, ret_result);
+}
+
+bool __wrap_vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
+{
+    bool is_unverified = member->identity.is_unverified;
+    member->identity.is_unverified &= !sim_has_bug(SHARD_VOTES_UNVERIFIED);
+    bool granted = __real_vote_grant(member, epoch, candidate);
+    member->identity.is_unverified |= is_unverified;
+    return granted;
 }
 
 bool __wrap_vote_claim_epoch(struct member *member, const struct membership *latest)

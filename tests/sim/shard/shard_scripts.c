@@ -33,6 +33,20 @@ static void await_writes(void)
     AWAIT(sim.written_ms > start_ms + 300 && (!sim.sentinel_count || sim_sentinels_agree()));
 }
 
+static int most_recent_replica(void)
+{
+    return log_position_is_after(sim.nodes[2].member.shard.tail, sim.nodes[1].member.shard.tail) ? 2 : 1;
+}
+
+/* Runs a `kv promote` that must fail. If it succeeds, the invariants report the second primary or the lost write. */
+static void attempt_promotion(int at)
+{
+    sim_promote(at, false);
+    if (!member_is_promoting(&sim.nodes[at].member))
+        sim_fail("the script cannot start a promotion at n%d", at);
+    AWAIT(!member_is_promoting(&sim.nodes[at].member));
+}
+
 /* The primary removes n2 from the membership, because n1 connects from the address of n2. */
 static void displace_n2(void)
 {
@@ -120,7 +134,7 @@ static void restart_isolated_winner(void)
     await_writes();
     sim_cut_off(0, 1, 3, sim.now_ms + 4000);
     pass(2 * SHARD_LEASE_MS);
-    int winner = log_position_is_after(sim.nodes[2].member.shard.tail, sim.nodes[1].member.shard.tail) ? 2 : 1;
+    int winner = most_recent_replica();
     sim_promote(winner, false);
     AWAIT(member_is_primary(&sim.nodes[winner].member));
     sim_cut_off(winner, 0, ENDPOINTS, FAULT_PHASE_MS);
@@ -143,12 +157,59 @@ static void promote_beside_waiting_primary(void)
     AWAIT(sim_node_serves(1));
 }
 
+/* n1 and n2 are isolated after they have saved the joint change that adds n3. n0 and n3 complete that change, lower
+ * min-in-sync and commit writes. n1 and n2 are enough for an election among the old voters, but not among the new. */
+static void promote_during_joint_change(void)
+{
+    const struct node *primary = &sim.nodes[0];
+    await_writes();
+    sim_set_min_in_sync(0, 3);
+    AWAIT(sim.membership->quorum.size == 3);
+    sim_disk_slow_down(0, 20, false, FAULT_PHASE_MS); /* so that the script sees each save before it ends */
+    sim_add_member(0);
+    AWAIT(__builtin_popcount(primary->saving.file.membership.quorum.voters) == 4);
+    for (int at = 1; at <= 2; at++) {
+        sim_cut_off(at, 0, 1, FAULT_PHASE_MS);
+        sim_cut_off(at, 3, ENDPOINTS, FAULT_PHASE_MS);
+    }
+    sim_set_min_in_sync(0, 2);
+    await_writes();
+    pass(2 * SHARD_LEASE_MS);
+    attempt_promotion(most_recent_replica());
+}
+
+/* n1 is isolated with a clone of the primary, which has the former address of n2. The clone's request to its original
+ * has not timed out yet. Its vote would elect n1, while n0 and n2 commit writes. */
+static void promote_beside_unverified_clone(void)
+{
+    await_writes();
+    sim_take_image(0);
+    await_writes();
+    kill_node(2);
+    sim_swap_addresses(2, CLONE);
+    for (int at = 0; at <= 2; at += 2) {
+        sim_cut_off(at, 1, 2, FAULT_PHASE_MS);
+        sim_cut_off(at, CLONE, CLONE + 1, FAULT_PHASE_MS);
+    }
+    start_node(2);
+    await_writes();
+    sim_start_clone(IMAGE_STOPPED);
+    pass(2 * SHARD_LEASE_MS);
+    attempt_promotion(1);
+    sim_end_process(CLONE, true, HORIZON_MS);
+}
+
 const struct shard_script shard_scripts[] = {
-    {"a new member disconnects before its admission", 0, disconnect_before_admission},
-    {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion},
-    {"all members are outdated, but a former member is not", 3, outdate_all_members},
-    {"the in-sync members lose power in turn", 0, cut_power_in_turn},
-    {"a promoted member restarts in isolation", 0, restart_isolated_winner},
-    {"a replica is promoted while the restarted primary waits for a member", 0, promote_beside_waiting_primary},
+    {"a new member disconnects before its admission", 0, disconnect_before_admission, SHARD_NO_BUG},
+    {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion, SHARD_NO_BUG},
+    {"all members are outdated, but a former member is not", 3, outdate_all_members, SHARD_NO_BUG},
+    {"the in-sync members lose power in turn", 0, cut_power_in_turn, SHARD_NO_BUG},
+    {"a promoted member restarts in isolation", 0, restart_isolated_winner, SHARD_NO_BUG},
+    {"a replica is promoted while the restarted primary waits for a member", 0, promote_beside_waiting_primary,
+     SHARD_NO_BUG},
+    {"a replica is promoted by the old voters of a joint change", 0, promote_during_joint_change,
+     SHARD_ELECTS_BY_OLD_QUORUM},
+    {"a replica is promoted beside an unverified clone of the primary", 0, promote_beside_unverified_clone,
+     SHARD_VOTES_UNVERIFIED},
     {0},
 };

@@ -272,10 +272,12 @@ void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_
     sim_sentinels_close();
 }
 
-void shard_sim_run_script(const struct shard_script *script, uint64_t seed, struct shard_result *ret_result)
+void shard_sim_run_script(const struct shard_script *script, uint64_t seed, enum shard_bug bug,
+                          struct shard_result *ret_result)
 {
     *ret_result = (struct shard_result){0};
     sim_reset(seed);
+    sim.bug = bug;
     sim.result = ret_result;
     choose_settings(0, true);
     sim.node_count = 3;

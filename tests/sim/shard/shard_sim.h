@@ -30,6 +30,7 @@
 
 /* Injected bugs. Each omits one rule of the protocol, either in a model or by altering the input of the real code, and
  * the simulator must detect each. The number is a seed that detects the bug; `simulate --bugs` prints new seeds.
+ * A bug with the seed 0 is too rare for random faults, and a script in shard_scripts.c detects it.
  *
  * Two partial rules have no bug, because omitting them has no observable effect. "No node serves before it has read the
  * register" (start): a primary that trusted its saved membership would still need a new epoch, which takes a swap. "The
@@ -91,6 +92,8 @@
     X(CHANGES_QUORUM_UNSAVED, "quorums", 3766, "the old quorum is dropped before it has saved the change")             \
     X(PROMOTES_BY_SETTING, "quorums", 8170, "a candidate relies on its own min-in-sync")                               \
     X(OVERTAKES_CANDIDATE, "quorums", 10138, "a primary passes a candidate's epoch without votes")                     \
+    X(ELECTS_BY_OLD_QUORUM, "quorums", 0, "an election ignores the new voters during a joint change")                  \
+    X(VOTES_UNVERIFIED, "copies", 0, "a node votes before it has checked for its original")                            \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \
@@ -143,12 +146,14 @@ struct shard_script {
     const char *name;
     int sentinel_count;
     void (*run)(void);
+    enum shard_bug detected_bug; /* the bug with the seed 0 that the script detects, if any */
 };
 
 extern const struct shard_script shard_scripts[]; /* ends with a zeroed entry */
 
 /* Runs a script with default settings. The seed varies only the timing. */
-void shard_sim_run_script(const struct shard_script *script, uint64_t seed, struct shard_result *ret_result);
+void shard_sim_run_script(const struct shard_script *script, uint64_t seed, enum shard_bug bug,
+                          struct shard_result *ret_result);
 
 const struct shard_bug_info *shard_bug_info(enum shard_bug bug);
 

@@ -157,7 +157,7 @@ int main(int argc, char **argv)
     if (argc > 1 && strcmp(argv[1], "--bugs") == 0) {
         bool finds_all = true;
         for (enum shard_bug bug = SHARD_NO_BUG + 1; bug < SHARD_BUGS; bug++)
-            if (!named || bug == named)
+            if (named ? bug == named : shard_bug_info(bug)->seed != 0)
                 finds_all &= find_seed(bug, argc > 2 ? strtoull(argv[2], NULL, 0) : 1000);
         return !finds_all;
     }

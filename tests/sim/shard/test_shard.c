@@ -32,11 +32,23 @@ static void a_shard_recovers_from_each_script(void **state)
     (void)state;
     for (const struct shard_script *script = shard_scripts; script->name; script++) {
         for (int i = 0; i < SCRIPT_SEEDS; i++) {
-            shard_sim_run_script(script, rng_next(&rng), &result);
+            shard_sim_run_script(script, rng_next(&rng), SHARD_NO_BUG, &result);
             if (result.violation[0])
                 fail_msg("%s: %s", script->name, result.violation);
         }
     }
+}
+
+static void detect_by_script(enum shard_bug bug)
+{
+    const struct shard_bug_info *info = shard_bug_info(bug);
+    struct shard_result result = {0};
+    for (const struct shard_script *script = shard_scripts; script->name; script++)
+        if (script->detected_bug == bug)
+            shard_sim_run_script(script, rng_seed(), bug, &result);
+    if (!result.violation[0])
+        fail_msg("no script detected this bug: %s", info->text);
+    print_message("# rule %s, scripted, %s: %s\n", info->rule, info->text, result.violation);
 }
 
 /* A change to the code may invalidate a bug's seed, so later seeds of the same profile are tried too. */
@@ -46,6 +58,10 @@ static void every_injected_bug_is_detected(void **state)
     (void)state;
     for (enum shard_bug bug = SHARD_NO_BUG + 1; bug < SHARD_BUGS; bug++) {
         const struct shard_bug_info *info = shard_bug_info(bug);
+        if (!info->seed) {
+            detect_by_script(bug);
+            continue;
+        }
         uint64_t seed = info->seed, end = seed + BUG_SEEDS * SHARD_PROFILES;
         do
             shard_sim_run(seed, bug, false, &result);
