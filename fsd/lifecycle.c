@@ -18,6 +18,7 @@ void fs_reset(struct fs *fs, struct fs_modules *modules)
     *fs = (struct fs){.barrier = &modules->barrier,
                       .contended_dirs = &modules->contended_dirs,
                       .control = &modules->control,
+                      .deferred = &modules->deferred,
                       .direct_io = &modules->direct_io,
                       .refresh = &modules->refresh,
                       .lease_wait = &modules->lease_wait,
@@ -49,8 +50,7 @@ int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct b
     fs->deadlines.timer.data = &fs->deadlines;
     busy_poll_init(&fs->busy, loop);
     trace_init(fs->trace, loop);
-    contended_dirs_init(fs, loop);
-    moved_dirs_init(fs, loop);
+    deferred_requests_init(fs, loop);
     inode_refresh_init(fs->refresh, loop, fs);
     lease_wait_init(fs, loop);
     fs->calls.awaits_store = lease_wait_awaits_store;
@@ -85,8 +85,7 @@ void fs_close(struct fs *fs)
     lookup_counts_close(&fs->inodes);
     open_files_close(&fs->open_files);
     dentries_close(&fs->dentries);
-    contended_dirs_close(fs);
-    moved_dirs_close(fs);
+    deferred_requests_close(fs);
     lease_wait_close(fs);
     unleased_names_close(fs);
     inode_refresh_close(fs->refresh);

@@ -4,6 +4,7 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/deferred_requests.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/moved_dirs.h"
 #include "fsd/coherence/unleased_names.h"
@@ -21,6 +22,7 @@ struct fs_modules {
     struct attr_barrier barrier;
     struct contended_dirs contended_dirs;
     struct control_files control;
+    struct deferred_requests deferred;
     struct direct_io direct_io;
     struct inode_refresh refresh;
     struct lease_wait lease_wait;

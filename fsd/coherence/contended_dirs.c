@@ -1,6 +1,7 @@
 #include "fsd/coherence/contended_dirs.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/deferred_requests.h"
 #include "fsd/coherence/revalidations.h"
 #include "fsd/host/proc_stack.h"
 #include "fsd/state/fs.h"
@@ -9,28 +10,7 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
-struct deferred_walk {
-    struct kernel_request *req;
-    struct fuse_in_header header;
-    struct fuse_getattr_in body;
-    struct deadlock_timer timer;
-    uint64_t sent_seq; /* the notifier's progress when the timer started */
-    bool is_path_walk; /* the thread's stack has been checked */
-};
-
-void contended_dirs_init(struct fs *fs, uv_loop_t *loop)
-{
-    uv_timer_init(loop, &fs->contended_dirs->timer);
-    fs->contended_dirs->timer.data = fs;
-}
-
-void contended_dirs_close(struct fs *fs)
-{
-    buf_close(&fs->contended_dirs->deferred);
-    uv_close((uv_handle_t *)&fs->contended_dirs->timer, NULL);
-}
-
-static uint64_t now_ms(const struct fs *fs) { return uv_now(fs->contended_dirs->timer.loop); }
+static uint64_t now_ms(const struct fs *fs) { return uv_now(fs->deadlines.timer.loop); }
 
 static bool is_sent(const struct fs *fs, uint64_t seq) { return notifier_sent_seq(fs->notifier) >= seq; }
 
@@ -271,16 +251,10 @@ void contended_dirs_begin_epoch(struct fs *fs, const char *cause)
         fs->contended_dirs->dirs[i].blocked_seq = 0;
 }
 
-static bool may_resume(struct fs *fs, struct deferred_walk *walk)
+static bool may_resume(struct fs *fs, struct deferred_request *walk)
 {
-    if (!contended_dirs_is_blocked(fs, id_of_ino(walk->header.nodeid)))
+    if (!contended_dirs_is_blocked(fs, id_of_ino(walk->header.nodeid)) || deferred_requests_holds_dir_lock(walk))
         return true;
-    if (!walk->is_path_walk && !fs->barrier->doubts_thread_ids) {
-        enum proc_stack_call call = proc_stack_classify(walk->req->caller.pid);
-        if (call == PROC_STACK_LOCKED_DIR)
-            return true;
-        walk->is_path_walk = call == PROC_STACK_PATH_WALK;
-    }
     uint64_t sent_seq = notifier_sent_seq(fs->notifier);
     if (walk->sent_seq != sent_seq)
         walk->timer.elapsed_ms = 0;
@@ -292,41 +266,20 @@ static bool may_resume(struct fs *fs, struct deferred_walk *walk)
     return true;
 }
 
-static void on_poll(uv_timer_t *timer)
+static void on_due(struct fs *fs, struct deferred_request *walk)
 {
-    struct fs *fs = timer->data;
-    struct contended_dirs *contended = fs->contended_dirs;
-    struct deferred_walk *walks = (void *)contended->deferred.data;
-    size_t kept = 0;
-    for (size_t i = 0; i < contended->deferred.len / sizeof *walks && fs->conn->state == KERNEL_CONN_READY; i++) {
-        if (may_resume(fs, &walks[i])) {
-            contended->resumed = walks[i].req;
-            fs->conn->driver->on_request(walks[i].req, &walks[i].header);
-        } else if (deadlock_timer_is_interrupted(&walks[i].timer, walks[i].req)) {
-            kernel_reply_error(walks[i].req, EINTR);
-        } else {
-            walks[kept++] = walks[i];
-        }
-    }
-    contended->resumed = NULL;
-    contended->deferred.len = kept * sizeof *walks;
-    if (!kept)
-        uv_timer_stop(timer);
+    if (may_resume(fs, walk))
+        deferred_requests_resume(fs, walk);
+    else
+        deferred_requests_add(walk, CONTENDED_DIRS_POLL_MS, on_due);
 }
 
 bool contended_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
-    struct fs *fs = fs_of(req);
-    struct contended_dirs *contended = fs->contended_dirs;
-    if (req->opcode != FUSE_GETATTR || req == contended->resumed ||
-        !contended_dirs_is_blocked(fs, id_of_ino(message->nodeid)))
+    if (req->opcode != FUSE_GETATTR || deferred_requests_has_passed(req, DEFERRED_CONTENDED_DIRS) ||
+        !contended_dirs_is_blocked(fs_of(req), id_of_ino(message->nodeid)))
         return false;
-    struct deferred_walk walk = {req, *message, .body = *(const struct fuse_getattr_in *)(message + 1)};
-    if (buf_append(&contended->deferred, &walk, sizeof walk) < 0) {
-        contended_dirs_begin_epoch(fs, "memory has run out");
-        return false;
-    }
-    if (!uv_is_active((uv_handle_t *)&contended->timer))
-        uv_timer_start(&contended->timer, on_poll, CONTENDED_DIRS_POLL_MS, CONTENDED_DIRS_POLL_MS);
+    struct deferred_request walk = deferred_requests_copy(DEFERRED_CONTENDED_DIRS, req, message);
+    deferred_requests_add(&walk, CONTENDED_DIRS_POLL_MS, on_due);
     return true;
 }

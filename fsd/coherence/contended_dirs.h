@@ -21,8 +21,6 @@
 #include "fsd/fuse/kernel_conn.h"
 #include "kvcore/base/buf.h"
 
-#include <uv.h>
-
 enum {
     CONTENDED_DIRS_MAX = 256,
     CONTENDED_DIRS_NAMES_MAX = 1 << 14, /* a larger directory keeps its dentries, until they are recalled */
@@ -56,14 +54,7 @@ struct contended_dirs {
         uint64_t id, at_ms;
         uint64_t large_until_ms;   /* until then, it is assumed to exceed CONTENDED_DIRS_NAMES_MAX */
     } changed[CONTENDED_DIRS_MAX]; /* this mount's last changes, indexed by a hash of the id */
-    struct buf deferred;           /* an array of struct deferred_walk */
-    struct kernel_request *resumed;
-    uv_timer_t timer; /* runs while getattrs are deferred */
 };
-
-void contended_dirs_init(struct fs *fs, uv_loop_t *loop);
-/* The loop must run once more afterwards. */
-void contended_dirs_close(struct fs *fs);
 
 /* Call this when the kernel gets a recorded dentry with a timeout. */
 void contended_dirs_on_cached(struct fs *fs, uint64_t dir, struct bytes name);
@@ -100,7 +91,7 @@ bool contended_dirs_is_blocked(struct fs *fs, uint64_t id);
 uint64_t contended_dirs_expiry_seq(struct fs *fs, uint64_t dir, struct bytes name);
 /* Returns whether the kernel may use the dentry without a lookup. */
 bool contended_dirs_may_be_valid(struct fs *fs, const struct fs_dentry *dentry);
-/* Returns true if the request is deferred, and will be passed to kernel_driver.on_request again. */
+/* Returns true if the request is deferred (deferred_requests.h). */
 bool contended_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message);
 
 #endif

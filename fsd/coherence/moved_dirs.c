@@ -1,5 +1,6 @@
 #include "fsd/coherence/moved_dirs.h"
 
+#include "fsd/coherence/deferred_requests.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
@@ -12,18 +13,6 @@ struct lookup {
     uint64_t dir;
     unsigned old_names;
 };
-
-void moved_dirs_init(struct fs *fs, uv_loop_t *loop)
-{
-    uv_timer_init(loop, &fs->moved_dirs->timer);
-    fs->moved_dirs->timer.data = fs;
-}
-
-void moved_dirs_close(struct fs *fs)
-{
-    buf_close(&fs->moved_dirs->deferred);
-    uv_close((uv_handle_t *)&fs->moved_dirs->timer, NULL);
-}
 
 static struct bytes name_of(const struct old_name *old) { return bytes_make(old->name, old->name_len); }
 
@@ -98,40 +87,14 @@ static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *req
     return is_queued;
 }
 
-struct deferred_request {
-    struct kernel_request *req;
-    struct fuse_in_header header;
-    struct fuse_getattr_in body;
-};
-
-static void on_timer(uv_timer_t *timer)
-{
-    struct fs *fs = timer->data;
-    struct buf deferred = fs->moved_dirs->deferred;
-    fs->moved_dirs->deferred = (struct buf){0};
-    for (size_t at = 0; at < deferred.len && fs->conn->state == KERNEL_CONN_READY;
-         at += sizeof(struct deferred_request)) {
-        const struct deferred_request *getattr = (const void *)(deferred.data + at);
-        fs->conn->driver->on_request(getattr->req, &getattr->header);
-    }
-    buf_close(&deferred);
-}
-
 bool moved_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
-    struct moved_dirs *moved = fs_of(req)->moved_dirs;
-    if ((req->opcode != FUSE_LOOKUP && req->opcode != FUSE_GETATTR) || !invalidate_old_names(fs_of(req), message))
+    if ((req->opcode != FUSE_LOOKUP && req->opcode != FUSE_GETATTR) ||
+        deferred_requests_has_passed(req, DEFERRED_MOVED_DIRS) || !invalidate_old_names(fs_of(req), message))
         return false;
-    struct deferred_request getattr = {req, *message, *(const struct fuse_getattr_in *)(message + 1)};
-    if (buf_append(&moved->deferred, &getattr, sizeof getattr) < 0)
-        return false;
-    if (!uv_is_active((uv_handle_t *)&moved->timer) || !uv_timer_get_due_in(&moved->timer))
-        uv_timer_start(&moved->timer, on_timer, MOVED_DIRS_WAIT_MS, 0);
+    struct deferred_request getattr = deferred_requests_copy(DEFERRED_MOVED_DIRS, req, message);
+    deferred_requests_add(&getattr, MOVED_DIRS_WAIT_MS, deferred_requests_resume);
     return true;
 }
 
-void moved_dirs_on_notified(struct fs *fs)
-{
-    if (fs->moved_dirs->deferred.len)
-        uv_timer_start(&fs->moved_dirs->timer, on_timer, 0, 0);
-}
+void moved_dirs_on_notified(struct fs *fs) { deferred_requests_wake(fs, DEFERRED_MOVED_DIRS); }

@@ -17,10 +17,7 @@
 #define KV_FSD_COHERENCE_MOVED_DIRS_H
 
 #include "fsd/fuse/kernel_conn.h"
-#include "kvcore/base/buf.h"
 #include "kvcore/base/limits.h"
-
-#include <uv.h>
 
 enum {
     MOVED_DIRS_MAX = 16,      /* a further old name replaces the oldest */
@@ -37,18 +34,12 @@ struct moved_dirs {
         uint8_t name_len;
         char name[NAME_BYTES_MAX];
     } names[MOVED_DIRS_MAX];
-    unsigned next;       /* the entry to use next */
-    struct buf deferred; /* an array of struct deferred_request */
-    uv_timer_t timer;    /* resumes the deferred requests */
+    unsigned next; /* the entry to use next */
 };
-
-void moved_dirs_init(struct fs *fs, uv_loop_t *loop);
-/* The loop must run once more afterwards. */
-void moved_dirs_close(struct fs *fs);
 
 /* Call this before replying to a lookup in `dir` that has found the directory `id`. */
 void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id);
-/* Returns true if the request is deferred, and will be passed to kernel_driver.on_request again. */
+/* Returns true if the request is deferred (deferred_requests.h). */
 bool moved_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message);
 /* Call this when the notifier has drained its queue. */
 void moved_dirs_on_notified(struct fs *fs);

@@ -1,28 +1,13 @@
 #include "fsd/leases/lease_wait.h"
 
-#include "fsd/coherence/attr_barrier.h"
-#include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/deferred_requests.h"
 #include "fsd/coherence/unleased_names.h"
-#include "fsd/host/proc_stack.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
 
 #include <sys/param.h>
-
-struct waiting_request {
-    struct kernel_request *req;
-    struct fuse_in_header header;
-    char body[32]; /* of a getattr, statx or open */
-    int64_t since_ms;
-    bool is_reachable;     /* the directory's shard has replied */
-    bool is_path_walk;     /* the thread's stack has been checked */
-    uint64_t sent_entries; /* the notifier's progress when `timer` was last reset */
-    uint64_t tick_ms;      /* when `timer` last advanced, in loop time */
-    bool was_outage;       /* at that time */
-    struct deadlock_timer timer;
-};
 
 struct recent_open {
     uint64_t fh, due_ms;
@@ -34,16 +19,13 @@ enum wait_step { STEP_DISPATCH, STEP_AWAIT_LEASE, STEP_PROBE, STEP_AWAIT_NAMES }
 
 void lease_wait_init(struct fs *fs, uv_loop_t *loop)
 {
-    uv_timer_init(loop, &fs->lease_wait->timer);
     uv_timer_init(loop, &fs->lease_wait->open_timer);
-    fs->lease_wait->timer.data = fs->lease_wait->open_timer.data = fs;
+    fs->lease_wait->open_timer.data = fs;
 }
 
 void lease_wait_close(struct fs *fs)
 {
-    buf_close(&fs->lease_wait->requests);
     buf_close(&fs->lease_wait->opens);
-    uv_close((uv_handle_t *)&fs->lease_wait->timer, NULL);
     uv_close((uv_handle_t *)&fs->lease_wait->open_timer, NULL);
 }
 
@@ -73,28 +55,19 @@ static bool may_stay_locked(const struct fs *fs, uint64_t dir)
     return false;
 }
 
-static bool holds_dir_lock(const struct fs *fs, struct waiting_request *waiting)
-{
-    if (waiting->is_path_walk || fs->barrier->doubts_thread_ids)
-        return false;
-    enum proc_stack_call call = proc_stack_classify(waiting->req->caller.pid);
-    waiting->is_path_walk = call == PROC_STACK_PATH_WALK;
-    return call == PROC_STACK_LOCKED_DIR;
-}
-
 /* A request in another directory, or for a file, matters only while the notifier is blocked on its lock or page. */
-static bool is_blocked_by_outage(const struct fs *fs, const struct waiting_request *waiting)
+static bool is_blocked_by_outage(const struct fs *fs, const struct deferred_request *waiting)
 {
     uint64_t id = id_of_ino(waiting->header.nodeid);
-    if (fs->notifier->unsent_entries && notifier_sent_seq(fs->notifier) == waiting->sent_entries)
+    if (fs->notifier->unsent_entries && notifier_sent_seq(fs->notifier) == waiting->sent_seq)
         return may_stay_locked(fs, ANY_DIR);
     return unleased_names_is_top_dir(fs, id) && may_stay_locked(fs, id);
 }
 
 /* The root and the reachable shards must not wait for an outage to end, so their timers do not stop during one. */
-static bool is_stuck(const struct fs *fs, struct waiting_request *waiting)
+static bool is_stuck(const struct fs *fs, struct deferred_request *waiting)
 {
-    uint64_t now_ms = uv_now(fs->lease_wait->timer.loop);
+    uint64_t now_ms = uv_now(fs->lease_wait->open_timer.loop);
     uint64_t sent = notifier_sent_seq(fs->notifier);
     if (now_ms - waiting->tick_ms < LEASE_WAIT_POLL_MS)
         return false;
@@ -105,16 +78,16 @@ static bool is_stuck(const struct fs *fs, struct waiting_request *waiting)
     waiting->was_outage = is_outage;
     if (is_outage)
         waiting->timer.elapsed_ms += LEASE_WAIT_POLL_MS;
-    else if (sent != waiting->sent_entries || !fs->notifier->unsent_entries)
+    else if (sent != waiting->sent_seq || !fs->notifier->unsent_entries)
         waiting->timer.elapsed_ms = 0;
     else
         deadlock_timer_tick(&waiting->timer, fs, LEASE_WAIT_POLL_MS);
-    waiting->sent_entries = sent;
+    waiting->sent_seq = sent;
     return waiting->timer.elapsed_ms >=
            (is_outage || waiting->is_path_walk ? LEASE_WAIT_STUCK_MS : LEASE_WAIT_LOCKED_MS);
 }
 
-static enum wait_step advance(struct fs *fs, struct waiting_request *waiting)
+static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
 {
     uint64_t id = id_of_ino(waiting->header.nodeid);
     if (!fs->client) /* the mount is stopping, and its requests fail */
@@ -134,39 +107,35 @@ static enum wait_step advance(struct fs *fs, struct waiting_request *waiting)
     revalidations_verify(fs, id, waiting->since_ms);
     if (!is_top || !may_stay_locked(fs, id))
         unleased_names_expire(fs, id);
-    if (waiting->tick_ms && holds_dir_lock(fs, waiting))
+    if (waiting->tick_ms && deferred_requests_holds_dir_lock(waiting))
         return STEP_DISPATCH;
     if (is_stuck(fs, waiting))
         unleased_names_abort(fs, "the leases have ended, and a directory stays locked");
     return unleased_names_must_wait(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
 }
 
-static void on_poll(uv_timer_t *timer);
+static void on_due(struct fs *fs, struct deferred_request *waiting);
 
-static void enqueue(struct fs *fs, const struct waiting_request *waiting, enum wait_step step)
+static void enqueue(struct fs *fs, struct deferred_request *waiting, enum wait_step step, unsigned delay_ms)
 {
     waiting->req->on_interrupt = step == STEP_AWAIT_LEASE ? on_interrupt : NULL;
     waiting->req->user = fs;
-    if (buf_append(&fs->lease_wait->requests, waiting, sizeof *waiting) < 0)
-        kernel_reply_error(waiting->req, ENOMEM);
-    else if (!uv_is_active((uv_handle_t *)&fs->lease_wait->timer))
-        uv_timer_start(&fs->lease_wait->timer, on_poll, LEASE_WAIT_POLL_MS, 0);
+    deferred_requests_add(waiting, delay_ms, on_due);
 }
 
 static const struct kv_request *finish_probe(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct waiting_request *waiting = (void *)call->second_bytes.data;
+    struct deferred_request *waiting = (void *)call->second_bytes.data;
     if (reply->error)
         return finish_none(call, reply);
     waiting->is_reachable = true;
-    enqueue(call->fs, waiting, STEP_AWAIT_NAMES);
-    lease_wait_wake(call->fs);
+    enqueue(call->fs, waiting, STEP_AWAIT_NAMES, 0);
     return NULL;
 }
 
 /* Waits for the directory's shard, because the notifier must not wait for a lock during an outage. The mount's cache
  * keeps the reply for the getattr. */
-static void start_probe(const struct waiting_request *waiting)
+static void start_probe(const struct deferred_request *waiting)
 {
     uint64_t id = id_of_ino(waiting->header.nodeid);
     struct fs_call *call = fs_call(waiting->req, finish_probe, id);
@@ -178,74 +147,49 @@ static void start_probe(const struct waiting_request *waiting)
         fs_submit(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)});
 }
 
-/* Returns the errno that ends the wait, or 0. */
-static int check_abort(const struct fs *fs, struct waiting_request *waiting)
+static void continue_waiting(struct fs *fs, struct deferred_request *waiting, enum wait_step step)
 {
     int64_t waited_ms = clock_now_ms() - waiting->since_ms;
     if (waiting->header.nodeid != FUSE_ROOT_ID && fs->lease_wait->timeout_ms && waited_ms >= fs->lease_wait->timeout_ms)
-        return error_to_errno(-ETIMEDOUT);
-    if (fs_is_worker(fs, waiting->req->caller.pid) && waited_ms >= FS_GRACE_MS)
-        return ENOMEM;
-    return deadlock_timer_is_interrupted(&waiting->timer, waiting->req) ? EINTR : 0;
-}
-
-static void continue_waiting(struct fs *fs, struct waiting_request *waiting, enum wait_step step)
-{
-    int error = check_abort(fs, waiting);
-    if (error)
-        kernel_reply_error(waiting->req, error);
+        kernel_reply_error(waiting->req, error_to_errno(-ETIMEDOUT));
+    else if (fs_is_worker(fs, waiting->req->caller.pid) && waited_ms >= FS_GRACE_MS)
+        kernel_reply_error(waiting->req, ENOMEM);
     else if (step == STEP_PROBE)
         start_probe(waiting);
     else
-        enqueue(fs, waiting, step);
+        enqueue(fs, waiting, step, LEASE_WAIT_POLL_MS);
 }
 
-static void on_poll(uv_timer_t *timer)
+static void on_due(struct fs *fs, struct deferred_request *waiting)
 {
-    struct fs *fs = timer->data;
-    struct buf due = fs->lease_wait->requests;
-    fs->lease_wait->requests = (struct buf){0};
-    for (size_t at = 0; at < due.len && fs->conn->state == KERNEL_CONN_READY; at += sizeof(struct waiting_request)) {
-        struct waiting_request *waiting = (void *)(due.data + at);
-        kernel_request_set_interrupt(waiting->req, NULL, NULL);
-        enum wait_step step = advance(fs, waiting);
-        bool is_soft = fs->lease_wait->timeout_ms && waiting->header.nodeid != FUSE_ROOT_ID;
-        fs->deadlines.soft_left_ms =
-            is_soft ? MAX(1, waiting->since_ms + fs->lease_wait->timeout_ms - clock_now_ms()) : 0;
-        if (step != STEP_DISPATCH) {
-            continue_waiting(fs, waiting, step);
-            continue;
-        }
-        fs->lease_wait->resumed = waiting->req;
-        fs->conn->driver->on_request(waiting->req, &waiting->header);
-        fs->lease_wait->resumed = NULL;
-    }
+    kernel_request_set_interrupt(waiting->req, NULL, NULL);
+    enum wait_step step = advance(fs, waiting);
+    if (fs->lease_wait->timeout_ms && waiting->header.nodeid != FUSE_ROOT_ID)
+        fs->deadlines.soft_left_ms = MAX(1, waiting->since_ms + fs->lease_wait->timeout_ms - clock_now_ms());
+    if (step == STEP_DISPATCH)
+        deferred_requests_resume(fs, waiting);
+    else
+        continue_waiting(fs, waiting, step);
     fs->deadlines.soft_left_ms = 0;
-    buf_close(&due);
 }
 
 bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
     struct fs *fs = fs_of(req);
     if ((req->opcode != FUSE_GETATTR && req->opcode != FUSE_STATX && req->opcode != FUSE_OPEN) || !fs->client ||
-        req == fs->lease_wait->resumed || req == fs->contended_dirs->resumed || control_inodes_has_call(message))
+        deferred_requests_has_passed(req, DEFERRED_LEASE_WAIT) || control_inodes_has_call(message))
         return false;
     late_timeouts_on_request(fs, req->caller.pid);
-    struct waiting_request waiting = {req, *message, .since_ms = clock_now_ms()};
+    struct deferred_request waiting = deferred_requests_copy(DEFERRED_LEASE_WAIT, req, message);
     enum wait_step step = advance(fs, &waiting);
     if (step == STEP_DISPATCH)
         return false;
-    memcpy(waiting.body, message + 1, MIN(message->len - sizeof *message, sizeof waiting.body));
     fs->lease_wait->count += step == STEP_AWAIT_LEASE;
     continue_waiting(fs, &waiting, step);
     return true;
 }
 
-void lease_wait_wake(struct fs *fs)
-{
-    if (fs->lease_wait->requests.len)
-        uv_timer_start(&fs->lease_wait->timer, on_poll, 0, 0);
-}
+void lease_wait_wake(struct fs *fs) { deferred_requests_wake(fs, DEFERRED_LEASE_WAIT); }
 
 /* --- open files --- */
 

@@ -31,17 +31,15 @@ struct lease_wait {
     uint32_t timeout_ms; /* with the option soft; otherwise 0 */
     uint64_t count;      /* requests that have waited for the cache lease */
     /* The fields below are private. */
-    struct buf requests; /* an array of struct waiting_request */
-    struct buf opens;    /* an array of struct recent_open, oldest first */
-    const struct kernel_request *resumed;
-    uv_timer_t timer, open_timer;
+    struct buf opens; /* an array of struct recent_open, oldest first */
+    uv_timer_t open_timer;
 };
 
 void lease_wait_init(struct fs *fs, uv_loop_t *loop);
 /* The loop must run once more afterwards. */
 void lease_wait_close(struct fs *fs);
 
-/* Returns true if the request is deferred. It then fails, or is passed to kernel_driver.on_request again. */
+/* Returns true if the request is deferred (deferred_requests.h). */
 bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *message);
 /* Checks the waiting requests in the next loop iteration. Call it when the notifier has drained its queue. */
 void lease_wait_wake(struct fs *fs);

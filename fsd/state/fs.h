@@ -207,6 +207,7 @@ struct fs {
     struct attr_barrier *barrier;
     struct contended_dirs *contended_dirs;
     struct control_files *control;
+    struct deferred_requests *deferred;
     struct direct_io *direct_io;
     struct inode_refresh *refresh;
     struct lease_wait *lease_wait;
