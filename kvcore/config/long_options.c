@@ -83,6 +83,10 @@ static const struct released_options {
     {"set", "replace"},
     {"policy", "set"},
     {"import", "verify redis-skip-name-check db files"},
+
+    /* 5eb34997 */
+    {"kvcored", "members cache-lease"},
+    {"setup", "dir days cache group root-only no-start skip-host-check"},
 };
 
 /* Rewritten arguments must live as long as argv, so they are never freed. The list keeps them reachable. */

@@ -50,6 +50,8 @@ opens_intact() {
 
 @test "a store that was upgraded to b4058765 loads" { opens_intact b4058765 upgraded lease/token moved; }
 
+@test "a store that was upgraded to 5eb34997 loads" { opens_intact 5eb34997 upgraded lease/token moved; }
+
 @test "a server loads the policies, TTLs and Redis keys of 5609303" {
     unpack 5609303 upgraded
     start_server --dir "$DATA"

@@ -8,6 +8,7 @@ load ../lib/sentinel
 load ../lib/cluster
 load ../lib/proxy
 load ../lib/redis
+load ../lib/restart
 
 setup() {
     setup_sentinels
@@ -159,6 +160,65 @@ upgrade_monitored_shard() {
     stop_load
 }
 
+@test "a cluster of 5eb34997 with a spread directory is upgraded node by node under load" {
+    use_release 5eb34997 --mount
+    upgrade_cluster cache
+}
+
+@test "a shard and its sentinels of 5eb34997 are upgraded one by one under load" {
+    use_release 5eb34997 --mount
+    upgrade_monitored_shard
+}
+
+runs_kvfs_of() { [ "$(readlink "/proc/$1/exe")" = "$(realpath "$2/kvfs")" ]; }
+
+# upgrade_mount STORE [ARGUMENT...]: mounts with the selected release, and installs this release at the same path. The
+# old keeper must then start the new daemon, first for `kvfs --restart` and then after a crash.
+upgrade_mount() {
+    local keeper restart
+    mkdir "$T/installed"
+    ln -s "$OLD_BIN/kvfs" "$T/installed/kvfs"
+    KV_BIN=$T/installed mount_kvfs "$1" "$T/mnt" "${@:2}"
+    keeper=$(keeper_of "$T/mnt")
+    runs_kvfs_of "$(daemon_of "$T/mnt")" "$OLD_BIN"
+    echo unlinked >"$T/mnt/file"
+    ln -sf "$NEW_BIN/kvfs" "$T/installed/kvfs"
+    PATH=$NEW_BIN:$PATH
+    {
+        rm "$T/mnt/file"
+        flock 5
+        printf . >&5
+        for restart in upgrade_daemon crash_daemon upgrade_daemon; do
+            $restart "$T/mnt"
+            runs_kvfs_of "$(daemon_of "$T/mnt")" "$NEW_BIN"
+            is unlinked dd if=/dev/fd/6 iflag=direct status=none
+            fails flock -n "$T/mnt/log" true
+            printf . >&5
+            sync "$T/mnt/log"
+        done
+    } 5>>"$T/mnt/log" 6<"$T/mnt/file"
+    is .... cat "$T/mnt/log"
+    [ "$(keeper_of "$T/mnt")" = "$keeper" ]
+    runs_kvfs_of "$keeper" "$OLD_BIN"
+}
+
+@test "a running mount of 5eb34997 is upgraded, and keeps its keeper, locks and open files" {
+    use_release 5eb34997 --mount
+    start_node a
+    upgrade_mount "kv://$(address_of a)"
+}
+
+@test "a running mount of 5eb34997 with writeback and notify is upgraded" {
+    use_release 5eb34997 --mount
+    KV_BIN=$NEW_BIN start_node a
+    upgrade_mount "kv://$(address_of a)" -o writeback,notify=/
+}
+
+@test "a running mount of 5eb34997 with an embedded store is upgraded" {
+    use_release 5eb34997 --mount
+    upgrade_mount "$T/data"
+}
+
 @test "a cluster of b4058765 with a spread directory is upgraded node by node under load" {
     use_release b4058765 --mount
     upgrade_cluster cache
@@ -255,6 +315,11 @@ downgrades_in_place() {
     fails runs_new_program a kvcored
     is 1 on a get in-snapshot
     is 2 on a get in-log
+}
+
+@test "a node is downgraded to 5eb34997 on its data directory" {
+    use_release 5eb34997
+    downgrades_in_place
 }
 
 @test "a node is downgraded to b4058765 on its data directory" {
