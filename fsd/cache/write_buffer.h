@@ -35,6 +35,9 @@
  * are then rejected until the program has seen the error. Later ones require that the file reaches their offset,
  * until the file is emptied or the handles that it had at the loss are released. A mount without handles sees no close,
  * so there a rejected write counts as the report, and the condition lasts until the file is emptied or forgotten.
+ *
+ * Crashes: a successor knows only which files had changes, so it treats those as after a failed truncation. An append
+ * does not depend on the earlier contents, so it fails only once for each handle, and a log that stays open continues.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H
@@ -74,13 +77,14 @@ struct write_buffer_change {
 struct write_buffer_handle {
     uint64_t fh;           /* the FUSE handle, by which the journal refers to this one */
     int error;             /* the first error since the file was opened or last synced, or 0 */
-    bool fails_next_write; /* `error` is from write_buffer_mark_lost, and no write has returned it */
+    bool fails_next_write; /* `error` is from lost writes or a crash, and no write has returned it */
     uint32_t opener;       /* the thread that opened the file */
     bool has_truncated;    /* the last change through this handle was a truncation */
     uint32_t truncator;    /* if so, the calling thread */
     /* The fields below are private. */
     int truncation_error, gap_error;
     bool predates_loss;
+    bool allows_appends; /* truncation_error is only from a crash */
     struct write_buffer_file *file;
     LIST_ENTRY(write_buffer_handle) link;
 };
@@ -158,7 +162,7 @@ int write_buffer_report_error(struct write_buffer *buffer, uint64_t id);
 /* Returns the file's error, or 0, and changes nothing. */
 int write_buffer_peek_error(const struct write_buffer *buffer, uint64_t id);
 /* Returns the error with which a write to the file must fail because of a failed truncation, or 0. */
-int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id);
+int write_buffer_write_error(const struct write_buffer *buffer, uint64_t id, bool is_append);
 /* Call this before adding a change to a file that is not dirty. `size` is its size in the store, or 0 if unknown. */
 void write_buffer_set_stored_size(struct write_buffer *buffer, uint64_t id, uint64_t size);
 /* Returns the error with which a request must fail because it skips a gap of the file `id`. Otherwise returns 0, and
@@ -195,7 +199,7 @@ void write_buffer_record_if_failed(struct write_buffer *buffer, uint64_t id);
 void write_buffer_save(struct write_buffer *buffer);
 int write_buffer_restore_file(struct write_buffer *buffer, const struct journal_record *record);
 void write_buffer_restore_handle(struct write_buffer_handle *handle, const struct journal_record *record);
-/* Treats each restored file that had changes as after a failed truncation. */
+/* Fails each restored file that had changes; see "Crashes" above. */
 void write_buffer_fail_inherited(struct write_buffer *buffer, void (*on_loss)(void *user, uint64_t id), void *user);
 
 #endif

@@ -22,7 +22,8 @@ static void record_handles(struct journal *journal, const struct write_buffer_fi
     LIST_FOREACH(handle, &file->handles, link) {
         const struct record_handle_errors errors = {handle->error, handle->truncation_error, handle->gap_error,
                                                     handle->fails_next_write, handle->predates_loss};
-        journal_append(journal, (struct journal_record){RECORD_HANDLE_ERRORS, .value = handle->fh},
+        uint32_t flags = handle->allows_appends ? RECORD_ALLOWS_APPENDS : 0;
+        journal_append(journal, (struct journal_record){RECORD_HANDLE_ERRORS, .flags = flags, .value = handle->fh},
                        bytes_make(&errors, sizeof errors));
     }
 }
@@ -95,6 +96,7 @@ void write_buffer_restore_handle(struct write_buffer_handle *handle, const struc
     handle->gap_error = errors.gap_error;
     handle->fails_next_write = errors.fails_next_write;
     handle->predates_loss = errors.predates_loss;
+    handle->allows_appends = record->flags & RECORD_ALLOWS_APPENDS;
 }
 
 static void fail_file(struct write_buffer_file *file)
@@ -102,8 +104,11 @@ static void fail_file(struct write_buffer_file *file)
     struct write_buffer_handle *handle;
     file->error = -EIO;
     file->is_reported = file->has_lost_changes = false;
-    LIST_FOREACH(handle, &file->handles, link)
+    LIST_FOREACH(handle, &file->handles, link) {
+        handle->allows_appends |= !handle->truncation_error;
+        handle->fails_next_write = true;
         handle->error = handle->truncation_error = -EIO;
+    }
 }
 
 void write_buffer_fail_inherited(struct write_buffer *buffer, void (*on_loss)(void *user, uint64_t id), void *user)

@@ -1,5 +1,5 @@
-/* The records of JOURNAL_VERSION 1. Any change to this file needs a new version, and takeover.c must keep reading the
- * older ones. */
+/* The records of JOURNAL_VERSION 1. Any change to this file needs a new version, except for a flag that older daemons
+ * can ignore. takeover.c must keep reading the older versions. */
 #ifndef KV_FSD_KEEPER_RECORDS_H
 #define KV_FSD_KEEPER_RECORDS_H
 
@@ -65,6 +65,7 @@ enum record_name_flag { RECORD_IS_REPLACED = 1 };
 enum record_open_flag { RECORD_MAY_WRITE = 1, RECORD_MAY_BE_DIRTY = 2, RECORD_IS_DIRECT = 4 };
 enum record_lock_flag { RECORD_IS_POSIX = 1, RECORD_IS_SHARED = 2, RECORD_IS_LOST = 4 };
 enum record_file_flag { RECORD_HAS_CHANGES = 1 };
+enum record_handle_flag { RECORD_ALLOWS_APPENDS = 1 };
 
 struct record_completer {
     uint32_t thread, ticks;

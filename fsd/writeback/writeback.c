@@ -192,7 +192,7 @@ static uint64_t written_id(const struct kv_request *request)
 static int write_error(struct writeback *writeback, const struct kv_request *request)
 {
     uint64_t id = written_id(request);
-    int error = id ? write_buffer_write_error(&writeback->buffer, id) : 0;
+    int error = id ? write_buffer_write_error(&writeback->buffer, id, request->op == KV_OP_APPEND) : 0;
     return error ? error : write_buffer_check_gap(&writeback->buffer, id ? id : request->inode.id, request);
 }
 
@@ -341,7 +341,7 @@ static int take_request_error(struct fs_call *call, const struct kv_request *req
     ids[0] = written_id(request);
     /* The kernel would discard a rejected page, and skip the FSYNC that reports and clears a loss. */
     if (call->is_mapped)
-        return write_buffer_write_error(buffer, call->id);
+        return write_buffer_write_error(buffer, call->id, false);
     if (ids[0] && take_loss(call, ids[0]))
         return -EIO;
     bool may_pad = (request->op == KV_OP_COPY && request->target_offset) ||

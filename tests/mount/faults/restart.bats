@@ -211,6 +211,39 @@ PY
     is complete kv get report
 }
 
+@test "a crash fails one append of each open log, also across an upgrade, and the log cannot be renamed unnoticed" {
+    is_long
+    mount_server -o writeback
+    exec 5>>"$M/log" 6>>"$M/log"
+    timeout 60 /usr/bin/python3 - "$M" "$(daemon_of "$M")" "$SERVER_PID" <<'PY'
+import errno, os, signal, subprocess, sys
+mount, daemon, server = sys.argv[1], *map(int, sys.argv[2:])
+
+def fails(call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        return error.errno == errno.EIO
+
+os.write(5, b"synced ")
+os.fsync(5)
+os.kill(server, signal.SIGSTOP)
+os.write(5, b"buffered ")
+os.kill(daemon, signal.SIGKILL)
+os.kill(server, signal.SIGCONT)
+os.statvfs(mount)
+assert fails(os.write, 5, b"rejected ")
+os.write(5, b"one ")
+subprocess.run(["kvfs", "--restart", mount], check=True)
+os.write(5, b"two ")
+assert fails(os.write, 6, b"rejected ")
+os.write(6, b"three")
+assert fails(os.rename, f"{mount}/log", f"{mount}/published")
+PY
+    kv get log | grep -Ex 'synced (buffered )?one two three'
+    grep 'log.*may have been lost' "$T/kvfs.log"
+}
+
 @test "upgrades run the new program, and a writer with writeback sees no error" {
     is_long
     install_program "$KV_BIN/kvfs"

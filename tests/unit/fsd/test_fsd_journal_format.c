@@ -93,7 +93,7 @@ static void version_1_is_restored(void **state)
     assert_true(fs.tables->resizes.workers[0].thread == 0 && fs.tables->resizes.added == 1);
     assert_memory_equal(fs.tables->retries.entries, (&(struct pending_retry){77, 0xabc, 1000}),
                         sizeof(struct pending_retry));
-    assert_int_equal(write_buffer_write_error(&writeback.buffer, ID), -ENOSPC);
+    assert_int_equal(write_buffer_write_error(&writeback.buffer, ID, false), -ENOSPC);
     assert_int_equal(write_buffer_peek_error(&writeback.buffer, ID), -ENOSPC);
 }
 

@@ -366,7 +366,7 @@ static void lose_buffered_write(void)
     open_file();
     assert_true(write_buffer_add(&writeback.buffer, &change, 0, 0));
     restart();
-    assert_int_equal(write_buffer_write_error(&writeback.buffer, ID), -EIO);
+    assert_int_equal(write_buffer_write_error(&writeback.buffer, ID, false), -EIO);
 }
 
 static void check_reported_once(void)
