@@ -200,5 +200,6 @@ void restarter_stop(struct restarter *restarter)
 void restarter_close(struct restarter *restarter)
 {
     crash_set_flag(NULL);
+    crash_set_callback(NULL, NULL);
     journal_close(&restarter->journal);
 }

@@ -188,7 +188,10 @@ static void on_message(struct keeper *keeper, struct keeper_peer *peer, struct k
     uint32_t type = message->header.type;
     if (type == KEEPER_HELLO && peer->state == PEER_CONNECTED) {
         set_state(peer, PEER_WAITING, 0);
-        if (!message->fd_count || liveness_watch(message->fds[0], peer->fd) < 0)
+        int stat_fd = message->fd_count > 1 ? message->fds[1] : -1;
+        if (!peer->is_child && !keeper->policy.is_outside) /* root in a container can reach an abstract socket */
+            drop_peer(keeper, peer, "this keeper gives its mount only to a daemon that it has started");
+        else if (!message->fd_count || liveness_watch(message->fds[0], stat_fd, peer->fd) < 0)
             drop_peer(keeper, peer, "the keeper cannot monitor the daemon");
     } else if (type == KEEPER_RESTART && peer->state == PEER_CONNECTED) {
         set_state(peer, PEER_QUEUED, 0);

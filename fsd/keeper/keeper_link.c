@@ -3,6 +3,7 @@
 #include "fsd/keeper/keeper_socket.h"
 #include "fsd/keeper/liveness.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/crash.h"
 
 #include <string.h>
 #include <unistd.h>
@@ -14,13 +15,15 @@ void keeper_link_send(struct keeper_link *link, enum keeper_message_type type, c
     if (type == KEEPER_MOUNTED) {
         link->mount.header.type = type;
         (void)keeper_message_send(link->fd, &link->mount);
-    } else if (type == KEEPER_HELLO || type == KEEPER_READY) {
-        int fd = type == KEEPER_HELLO ? link->liveness_fd
-                 : link->path         ? -1
-                                      : open("/proc/self/exe", O_PATH | O_CLOEXEC);
+    } else if (type == KEEPER_HELLO) {
+        (void)keeper_message_send(link->fd, &(struct keeper_message){.header.type = type,
+                                                                     .fds = {link->liveness_fd, link->stat_fd},
+                                                                     .fd_count = link->stat_fd < 0 ? 1 : 2});
+    } else if (type == KEEPER_READY) {
+        int fd = link->path ? -1 : open("/proc/self/exe", O_PATH | O_CLOEXEC);
         (void)keeper_message_send(link->fd,
                                   &(struct keeper_message){.header.type = type, .fds = {fd}, .fd_count = fd >= 0});
-        if (type == KEEPER_READY && fd >= 0)
+        if (fd >= 0)
             close(fd);
     } else {
         keeper_message_send_text(link->fd, type, text);
@@ -39,6 +42,12 @@ static int await_message(int fd, enum keeper_message_type type, struct keeper_me
     return 0;
 }
 
+static void on_crash(void *user)
+{
+    const struct keeper_link *link = user;
+    liveness_report_crash(link->stat_fd, link->fd);
+}
+
 int keeper_link_open(struct keeper_link *link, uint32_t timeout_ms, struct errmsg *errmsg)
 {
     for (uint32_t waited_ms = 0; link->path && (link->fd = keeper_socket_connect(link->path)) < 0;
@@ -55,6 +64,10 @@ int keeper_link_open(struct keeper_link *link, uint32_t timeout_ms, struct errms
     if ((link->liveness_fd = liveness_create()) < 0)
         return errmsg_set(errmsg, link->liveness_fd, "cannot share memory with the keeper: %s",
                           strerror(-link->liveness_fd));
+    if ((link->stat_fd = liveness_open_stat()) < 0)
+        log_warning("cannot open /proc/thread-self/stat: %s; if the daemon crashes, the mount may hang",
+                    strerror(errno));
+    crash_set_callback(on_crash, link);
     keeper_link_send(link, KEEPER_HELLO, NULL);
     return await_message(link->fd, KEEPER_OFFER, &link->mount, errmsg);
 }

@@ -17,12 +17,13 @@ struct keeper_link {
     void (*on_message)(struct keeper_link *link, enum keeper_message_type type);
     struct keeper_message mount; /* the keeper's offer, and later this daemon's KEEPER_MOUNTED */
 
-    int liveness_fd;
+    int liveness_fd, stat_fd; /* see liveness.h */
     uv_poll_t poll;
     uv_timer_t timer;
 };
 
-/* Waits for a keeper on `path` for up to timeout_ms, and stores its offer. Blocks. Call it in the main thread. */
+/* Waits for a keeper on `path` for up to timeout_ms, and stores its offer. Blocks. Call it in the main thread. A
+ * crash uses the link until crash_set_callback(NULL, NULL). */
 int keeper_link_open(struct keeper_link *link, uint32_t timeout_ms, struct errmsg *errmsg);
 /* Accepts the offer, and blocks until the predecessor has stopped serving. */
 int keeper_link_accept(struct keeper_link *link, uint32_t flags, uint32_t timeout_ms, struct errmsg *errmsg);

@@ -14,7 +14,7 @@
 #include <stdint.h>
 
 enum keeper_message_type {
-    KEEPER_HELLO = 1, /* with a memfd that contains a robust mutex, which the loop's thread holds */
+    KEEPER_HELLO = 1, /* with the memfd and, optionally, the stat file of liveness.h */
     KEEPER_OFFER,     /* a copy of MOUNTED, or empty if the daemon must mount */
     KEEPER_MOUNTED,   /* with the device, the journal, timeo, and the fields of fsd/inherited.h */
     KEEPER_ACCEPT,    /* the successor can take over; with the timeout for the handover */

@@ -2,15 +2,28 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/close_range.h>
+#include <poll.h>
 #include <pthread.h>
+#include <sched.h>
+#include <signal.h>
+#include <stdbool.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
+#include <time.h>
 #include <unistd.h>
+
+enum { KEEPER_POLL_S = 1, REPORTER_POLL_MS = 1, REPORTER_STACK_BYTES = 64 << 10 };
+enum { PF_EXITING = 0x4, PF_SIGNALED = 0x400 }; /* the kernel's flags of a thread, in include/linux/sched.h */
 
 struct watch {
     pthread_mutex_t *mutex;
-    int socket;
+    int stat_fd, socket;
 };
 
 static pthread_mutex_t *map(int memfd)
@@ -38,10 +51,28 @@ int liveness_create(void)
     return fd;
 }
 
+int liveness_open_stat(void) { return open("/proc/thread-self/stat", O_RDONLY | O_CLOEXEC); }
+
+/* get_signal sets PF_SIGNALED in a thread that will never return to user space. The thread that dumps core sets it
+ * before it kills the others, and sleeps afterwards. */
+static bool has_ended(int stat_fd)
+{
+    char text[512], state;
+    unsigned flags;
+    ssize_t len = pread(stat_fd, text, sizeof text - 1, 0);
+    if (len < 0)
+        return errno == ESRCH;
+    text[len] = '\0';
+    const char *fields = strrchr(text, ')'); /* the thread's name may contain any character */
+    return fields && sscanf(fields, ") %c %*s %*s %*s %*s %*s %u", &state, &flags) == 2 && state != 'R' &&
+           flags & (PF_SIGNALED | PF_EXITING);
+}
+
 static void watch_free(struct watch *watch)
 {
     if (watch->mutex != MAP_FAILED)
         munmap(watch->mutex, sizeof(pthread_mutex_t));
+    close(watch->stat_fd);
     close(watch->socket);
     free(watch);
 }
@@ -49,24 +80,54 @@ static void watch_free(struct watch *watch)
 static void *await_holder(void *user)
 {
     struct watch *watch = user;
-    if (pthread_mutex_lock(watch->mutex) == EOWNERDEAD)
+    int error;
+    do {
+        struct timespec deadline;
+        clock_gettime(CLOCK_REALTIME, &deadline);
+        deadline.tv_sec += KEEPER_POLL_S;
+        error = pthread_mutex_timedlock(watch->mutex, &deadline);
+    } while (error == ETIMEDOUT && !has_ended(watch->stat_fd));
+    if (error == EOWNERDEAD || error == ETIMEDOUT)
         shutdown(watch->socket, SHUT_RD);
-    pthread_mutex_unlock(watch->mutex);
+    if (error != ETIMEDOUT)
+        pthread_mutex_unlock(watch->mutex);
     watch_free(watch);
     return NULL;
 }
 
-int liveness_watch(int memfd, int socket)
+int liveness_watch(int memfd, int stat_fd, int socket)
 {
     pthread_t thread;
     struct watch *watch = malloc(sizeof *watch);
     if (!watch)
         return -ENOMEM;
-    *watch = (struct watch){map(memfd), fcntl(socket, F_DUPFD_CLOEXEC, 0)};
+    *watch = (struct watch){map(memfd), fcntl(stat_fd, F_DUPFD_CLOEXEC, 0), fcntl(socket, F_DUPFD_CLOEXEC, 0)};
     int rc =
         watch->mutex == MAP_FAILED || watch->socket < 0 ? -errno : -pthread_create(&thread, NULL, await_holder, watch);
     if (rc == 0)
         return -pthread_detach(thread);
     watch_free(watch);
     return rc;
+}
+
+static int run_reporter(void *user)
+{
+    const struct watch *watch = user;
+    prctl(PR_SET_NAME, "kvcrash");
+    while (!has_ended(watch->stat_fd))
+        poll(NULL, 0, REPORTER_POLL_MS);
+    shutdown(watch->socket, SHUT_WR);
+    /* An exit frees the memory first, and a successor may be waiting for the data directory or a port. */
+    syscall(SYS_close_range, 0, ~0u, CLOSE_RANGE_UNSHARE);
+    return 0;
+}
+
+/* fork(2) would take locks that the crashed thread may hold. It would also duplicate the descriptors that workers have
+ * on the mount, and closing each duplicate waits for a FLUSH. */
+void liveness_report_crash(int stat_fd, int socket)
+{
+    static _Alignas(16) char stack[REPORTER_STACK_BYTES];
+    struct watch watch = {.stat_fd = stat_fd, .socket = socket};
+    if (stat_fd >= 0 && socket >= 0)
+        clone(run_reporter, stack + sizeof stack, CLONE_FILES | SIGCHLD, &watch);
 }

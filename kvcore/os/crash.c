@@ -36,6 +36,8 @@ enum { CRASH_SIGNALS = sizeof crash_signals / sizeof crash_signals[0] };
 static char executable[PATH_MAX];
 static _Atomic int first_signal;
 static _Thread_local bool is_reporting;
+static void (*_Atomic end_callback)(void *user);
+static void *_Atomic end_user;
 
 /* --- the report --- */
 
@@ -119,6 +121,9 @@ static void unblock_crash_signals(void)
 static void __attribute__((noreturn)) end_process(int unused)
 {
     (void)unused;
+    void (*on_end)(void *user) = atomic_exchange(&end_callback, NULL); /* the callback may crash or block too */
+    if (on_end)
+        on_end(end_user);
     signal(first_signal, SIG_DFL);
     unblock(first_signal);
     raise(first_signal);
@@ -148,20 +153,36 @@ static void on_crash(int number, siginfo_t *info, void *context)
     end_process(0);
 }
 
+static void install_handler(int number, bool overrides_ignored)
+{
+    struct sigaction action = {.sa_sigaction = on_crash, .sa_flags = SA_SIGINFO | SA_ONSTACK}, previous;
+    sigfillset(&action.sa_mask); /* the timer of a script would jump out of the handler */
+    sigaction(number, NULL, &previous);
+    if (previous.sa_handler == SIG_DFL || (overrides_ignored && previous.sa_handler == SIG_IGN))
+        sigaction(number, &action, NULL);
+}
+
+void crash_set_callback(void (*on_end)(void *user), void *user)
+{
+    static const int other_core_signals[] = {SIGQUIT, SIGXCPU, SIGXFSZ};
+    end_callback = NULL;
+    if (!on_end)
+        return;
+    end_user = user;
+    end_callback = on_end;
+    for (size_t i = 0; i < sizeof other_core_signals / sizeof *other_core_signals; i++)
+        install_handler(other_core_signals[i], false);
+}
+
 void crash_init(const char *name)
 {
     static char stack[HANDLER_STACK_BYTES];
-    struct sigaction action = {.sa_sigaction = on_crash, .sa_flags = SA_SIGINFO | SA_ONSTACK}, previous;
     log_open(name, LOG_LEVEL_INFO);
     if (readlink("/proc/self/exe", executable, sizeof executable - 1) < 0)
         snprintf(executable, sizeof executable, "%s", name);
     sigaltstack(&(stack_t){.ss_sp = stack, .ss_size = sizeof stack}, NULL);
-    sigfillset(&action.sa_mask); /* the timer of a script would jump out of the handler */
-    for (int i = 0; i < CRASH_SIGNALS; i++) {
-        sigaction(crash_signals[i], NULL, &previous);
-        if (previous.sa_handler == SIG_DFL || previous.sa_handler == SIG_IGN)
-            sigaction(crash_signals[i], &action, NULL);
-    }
+    for (int i = 0; i < CRASH_SIGNALS; i++)
+        install_handler(crash_signals[i], true);
     unblock_crash_signals();
 }
 

@@ -15,4 +15,8 @@ void crash_init(const char *name);
 /* Makes a crash set *flag, for another process that shares the memory. Accepts NULL. */
 void crash_set_flag(_Atomic unsigned *flag);
 
+/* Makes a crash call `on_end` after the report, in the signal handler. SIGQUIT, SIGXCPU and SIGXFSZ then count as
+ * crashes too, because they also dump core. Accepts NULL. */
+void crash_set_callback(void (*on_end)(void *user), void *user);
+
 #endif

@@ -6,7 +6,7 @@
     link      a mount's network link goes down for a while; the mount runs in its own network namespace
     server    the server is killed and restarts from its data directory
     mount     a mount is killed with its keeper, and mounted again
-    crash     the daemons of some mounts are killed, and their keepers restart them; only their changes may fail
+    crash     the daemons of some mounts get SIGSEGV, SIGABRT or SIGKILL, and are restarted; only their changes may fail
     upgrade   the daemons of some mounts are replaced with kvfs --restart; no call may fail
     proxy     kvproxy is killed and restarted
 
@@ -31,6 +31,7 @@ If crash or upgrade is selected, one of them also overlaps each handover, primar
 With sentinels, the sentinels promote the replica instead of this module.
 """
 import collections
+import os
 import random
 import signal
 import time
@@ -48,6 +49,7 @@ STOP_DAEMON = ("stop", "daemon", "frozen")  # a stopped daemon misses its deadli
 NEED_ROOT = ("cut", "link")
 FAILOVER_S = 0.8
 LONG_LEASE_S = 5
+STABLE_S = 11  # a keeper delays the next daemon by up to 2 s if the previous crash is more recent
 PAUSES_S = (0.5, 0.7, 0.9, 1.2, 2, 4, 9.5, 12)  # around the default cache lease and the default lease
 
 
@@ -55,7 +57,7 @@ class Faults:
     def __init__(self, harness, kinds, seed):
         self.harness, self.kinds, self.rng = harness, kinds, random.Random(f"{seed} faults")
         self.unused, self.unused_pauses_s, self.pauses_s = set(kinds), [], []
-        self.restarts = collections.Counter()
+        self.restarts, self.last_crash_s = collections.Counter(), {}
 
     def inject(self, prefers_unused):
         """Injects a random fault and returns its description."""
@@ -89,9 +91,21 @@ class Faults:
         mounts = rng.sample(self.harness.mounts, rng.choice((1, len(self.harness.mounts), len(self.harness.mounts))))
         for mount in mounts:
             time.sleep(rng.uniform(0, within_s / len(mounts)))
-            getattr(mount, kind)()
+            if kind == "crash":
+                mount.crash(self.choose_crash_signal(mount, rng))
+            else:
+                mount.upgrade()
             self.restarts[kind] += 1
         return "".join(mount.name for mount in mounts)
+
+    def choose_crash_signal(self, mount, rng):
+        """Returns SIGKILL if the keeper's delay could outlast the lease, or if a sanitizer would report the signal."""
+        number = rng.choice((signal.SIGSEGV, signal.SIGABRT, signal.SIGKILL))
+        is_recent = time.monotonic() - self.last_crash_s.get(mount.name, -STABLE_S) < STABLE_S
+        if number == signal.SIGKILL or os.environ.get("SAN") or (is_recent and self.harness.lease_s < LONG_LEASE_S):
+            return signal.SIGKILL
+        self.last_crash_s[mount.name] = time.monotonic()
+        return number
 
     def crash(self, _):
         return self.restart("crash", self.rng)

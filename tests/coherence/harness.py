@@ -4,6 +4,7 @@ import json
 import multiprocessing
 import os
 import re
+import resource
 import shutil
 import signal
 import socket
@@ -81,9 +82,10 @@ class Mount:
         self.process.wait()
         subprocess.run(["fusermount3", "-u", "-z", self.path], check=True)
 
-    def crash(self):
+    def crash(self, number):
         with self.restarting():
-            os.kill(self.pid, signal.SIGKILL)
+            resource.prlimit(self.pid, resource.RLIMIT_CORE, (0, 0))
+            os.kill(self.pid, number)
 
     def upgrade(self):
         with self.restarting():

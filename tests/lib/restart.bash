@@ -7,11 +7,23 @@ has_new_daemon() {
     [[ $daemon =~ ^[0-9]+$ && $daemon != "$2" && $daemon != "$3" ]]
 }
 
+# crash_process PID [SIGNAL]: by default, successive calls send SIGSEGV, SIGABRT and SIGKILL in turn. A stopped process
+# would not handle the first two, and a sanitizer's report would fail the test.
+crash_process() {
+    local signals=(SEGV ABRT KILL)
+    local signal=${2:-${signals[(KV_TEST_SEED + ${BATS_TEST_NUMBER:-0} + ${CRASH_COUNT:=0}) % 3]}}
+    CRASH_COUNT=$((${CRASH_COUNT:-0} + 1))
+    if [ -n "${SAN:-}" ] || grep -q '^State:.T' "/proc/$1/status"; then signal=KILL; fi
+    prlimit --pid "$1" --core=0: || true
+    echo "sending SIG$signal to process $1"
+    kill "-$signal" "$1"
+}
+
 # Returns once another daemon has started, and sends no request to the mount.
 kill_daemon() {
     local daemon keeper
     daemon=$(daemon_of "$1") keeper=$(keeper_of "$1")
-    kill -KILL "$daemon" && wait_until has_new_daemon "$1" "$daemon" "$keeper"
+    crash_process "$daemon" && wait_until has_new_daemon "$1" "$daemon" "$keeper"
 }
 
 # Returns once another daemon serves the mount.

@@ -89,7 +89,7 @@ check_open_files() {
     else
         check_open_files upgrade_daemon
         cd /
-        kill -KILL "$(daemon_of "$M")"
+        crash_process "$(daemon_of "$M")"
         wait_until process_ended $!
         mount_kvfs "$KV_STORE" "$M"
     fi
@@ -281,7 +281,7 @@ PY
     mount_server
     keeper=$(keeper_of "$M")
     kill -STOP "$keeper"
-    kill -KILL "$(daemon_of "$M")"
+    crash_process "$(daemon_of "$M")"
     start_job kvfs "$KV_STORE" "$M" 2>"$T/second.log"
     wait_until waits_for_mount $! || true
     kill -CONT "$keeper"

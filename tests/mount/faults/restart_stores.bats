@@ -6,6 +6,7 @@ load ../../lib/expect
 load ../../lib/shard
 load ../../lib/cluster
 load ../../lib/proxy
+load ../../lib/restart
 load ../../lib/sentinel
 
 setup() {
@@ -41,7 +42,7 @@ metric() { awk -v name="$1:" '$1 == name { print $2 }' "$M/.kvfs/stats"; }
 crash() {
     local pid
     pid=$(daemon_of "$M")
-    kill -KILL "$pid"
+    crash_process "$pid"
     wait_until all_threads_ended "$pid"
 }
 

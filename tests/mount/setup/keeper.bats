@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/restart
 
 setup() {
     setup_kvfs
@@ -71,7 +72,7 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
 
 @test "SIGTERM unmounts after a crash and an upgrade, and leaves no process" {
     start_mount
-    kill -KILL "$(serving_pid)"
+    crash_process "$(serving_pid)"
     wait_until grep -q 'restarted as' "$T/kvfs.log"
     kvfs --restart "$M/"
     children=$(pgrep -P "$PID")
@@ -107,7 +108,7 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     unshare --pid --fork true || skip "cannot create a PID namespace"
     install_script 'exec unshare --pid --fork "$KV_BIN/kvfs" "$@"'
     start_mount
-    kill -KILL "$(daemon_of "$M")"
+    crash_process "$(daemon_of "$M")"
     wait_until grep -q 'restarted as' "$T/kvfs.log"
     is value cat "$M/file"
     kill "$(keeper_of "$M")"
@@ -134,7 +135,7 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     install_script 'exit 3'
     exits 1 'bin/kvfs has exited.*old program keeps serving' kvfs --restart "$M"
     [ "$(serving_pid)" = "$daemon" ]
-    kill -KILL "$daemon"
+    crash_process "$daemon"
     wait_until process_ended "$daemon"
     is kvfs cat "/proc/$(serving_pid)/comm"
 }
@@ -437,6 +438,20 @@ signal.pause()" "$M/file" >>"$T/$1" 3>&- &
     exits 1 'only its own user and root' "${as_nobody[@]}" kvfs --restart "$T/second"
 }
 
+@test "a keeper gives its mount to no daemon that it has not started" {
+    start_mount
+    daemon=$(serving_pid)
+    name=$(grep -o "kvfs-keeper/$(mountpoint -d "$M")/.*" /proc/net/unix | sed -n 1p)
+    is "0 this keeper gives its mount only to a daemon that it has started" python3 -c '
+import os, socket, struct, sys
+keeper = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+keeper.connect("\0" + sys.argv[1])
+socket.send_fds(keeper, [struct.pack("III", 1, 0, 0)], [os.memfd_create("mutex")])  # KEEPER_HELLO
+reply, fds, _, _ = socket.recv_fds(keeper, 65536, 2)
+print(len(fds), reply[12:].decode())' "$name"
+    [ "$(serving_pid)" = "$daemon" ]
+}
+
 @test "a keeper in a user namespace rejects unmapped users" {
     unshare --user true || skip "cannot create a user namespace"
     install_script 'exec unshare --user "$KV_BIN/kvfs" "$@"'
@@ -467,7 +482,12 @@ block_thread() {
     BLOCKED_THREAD_PATH=$M/missing LD_PRELOAD=$T/blocked.so "$@"
     mkdir "$T/bound"
     mount --bind "$M" "$T/bound"
+    block_next_thread
+}
+
+block_next_thread() {
     DAEMON=$(serving_pid)
+    prlimit --pid "$DAEMON" --core=0:
     kill -STOP "$SERVER_PID"
     wait_until is_stopped "$SERVER_PID"
     kill -USR2 "$DAEMON"
@@ -484,26 +504,74 @@ block_thread() {
     exits 1 'not connected|connection abort' stat -f "$T/bound"
 }
 
-@test "a successor serves the blocked thread of a killed daemon" {
-    block_thread start_mount
-    kill -KILL "$DAEMON"
+# end_blocked_daemon SIGNAL: the server stays stopped until the daemon has a successor, so that the thread stays blocked.
+end_blocked_daemon() {
+    : >"$T/kvfs.log"
+    kill "-$1" "$DAEMON"
     wait_until grep -q 'restarted as' "$T/kvfs.log"
+    kill -CONT "$SERVER_PID"
     wait_until all_threads_ended "$DAEMON"
+    is value cat "$M/file"
+}
+
+@test "a successor serves the blocked thread of a daemon that any signal has ended" {
+    block_thread start_mount
+    for signal in SEGV ABRT BUS QUIT XCPU; do
+        end_blocked_daemon $signal
+        grep "crash: .*signal SIG$signal" "$T/kvfs.log"
+        block_next_thread
+    done
+    end_blocked_daemon KILL
+}
+
+@test "a successor serves the blocked thread after a worker's stack overflow" {
+    BLOCKED_THREAD_CRASH=overflow block_thread start_mount
+    end_blocked_daemon USR1
+    grep 'crash: #0 blocked.so' "$T/kvfs.log"
+}
+
+@test "a successor serves the blocked thread after a crash that runs no handler" {
+    BLOCKED_THREAD_CRASH=unhandled block_thread start_mount
+    end_blocked_daemon USR1
+    fails grep 'crash:' "$T/kvfs.log"
+}
+
+@test "a keeper of release 0.3.0 replaces a new daemon whose worker aborts" {
+    is_long
+    local old status=0
+    old=$("$KV_TOP/tests/released/programs" 5eb34997 3>&-) || status=$?
+    [ $status -ne 77 ] || skip "$old"
+    start_upgraded() {
+        ln -sf "$old/kvfs" "$PROGRAM"
+        start_mount
+        ln -sf "$KV_BIN/kvfs" "$PROGRAM"
+        kvfs --restart "$M"
+    }
+    BLOCKED_THREAD_CRASH=abort block_thread start_upgraded
+    end_blocked_daemon USR1
+    ln -sf "$old/kvfs" "$PROGRAM"
+    kvfs --restart "$M"
+    is value cat "$M/file"
 }
 
 @test "the keeper fails the request of a blocked thread if the successor needs the HTTP port" {
     block_thread start_mount -o http=127.0.0.1:0
-    kill -KILL "$DAEMON"
+    kill -SEGV "$DAEMON"
     wait_until all_threads_ended "$DAEMON"
     kill -CONT "$SERVER_PID"
     wait_until grep -q 'restarted as' "$T/kvfs.log"
     is value cat "$M/file"
 }
 
-@test "an outside keeper lets a killed daemon with a blocked thread exit" {
+@test "an outside keeper lets a killed or crashed daemon with a blocked thread exit" {
     block_thread start_outside
     kill -KILL "$DAEMON"
     ends_with 137 "$DAEMON"
+    kill -CONT "$SERVER_PID"
+    BLOCKED_THREAD_PATH=$M/absent LD_PRELOAD=$T/blocked.so start_mount -o "keeper=$T/k.sock"
+    block_next_thread
+    kill -ABRT "$DAEMON"
+    ends_with 134 "$DAEMON"
     kill -CONT "$SERVER_PID"
     start_mount -o "keeper=$T/k.sock"
     is value cat "$T/bound/file"
