@@ -16,8 +16,8 @@ setup() {
     CLEAN=(env -i "PATH=${PATH//"$BATS_LIBEXEC:"/}" "TMPDIR=$T")
 }
 
-# bats would take a sample's "@test" for one of this file, even in a here-document.
-write_sample() { sed 's/^TEST/@test/' >tests/sample.bats; }
+# bats would take a sample's "@test" for one of this file, even in a here-document. tests/run-one does so with is_long.
+write_sample() { sed 's/^TEST/@test/; s/^LONG$/    is_long/' >tests/sample.bats; }
 
 @test "a failure ends with a command that repeats only that test" {
     write_sample <<'SAMPLE'
@@ -49,6 +49,35 @@ SAMPLE
     exits 1 '^0 passed, 3 failed$' "${CLEAN[@]}" tests/run tests/sample.bats
     grep 'sample.bats, line 8)' last.out
     grep 'helper.*sample.bats, line 4,' last.out
+}
+
+@test "without LONG, a long test is reported as skipped and does not start" {
+    write_sample <<'SAMPLE'
+setup() { echo "$BATS_TEST_DESCRIPTION" >>started; }
+TEST "it's \"a\" (b|c) [d]* \$e \\ ^.+?" { true; }
+TEST "it's" {
+    local unused
+LONG
+}
+is_long() { :; }
+TEST "last" { true; }
+SAMPLE
+    exits 0 '^2 passed, 0 failed$' "${CLEAN[@]}" tests/run tests/sample.bats
+    grep -E '^ +1 +takes seconds' last.out
+    is 2 grep -c '' started
+    exits 0 '^3 passed, 0 failed$' "${CLEAN[@]}" LONG=yes tests/run tests/sample.bats
+}
+
+@test "without LONG, a file whose setup is long does not start" {
+    write_sample <<<$'touch started\nsetup() {\n    is_long\n}\nTEST "one" { true; }\nTEST "two" { true; }'
+    exits 1 '^0 passed, 0 failed$' "${CLEAN[@]}" tests/run tests/sample.bats
+    grep -E '^ +2 +takes seconds' last.out
+    [ ! -e started ]
+}
+
+@test "a file fails if the selection of its short tests misses one" {
+    write_sample <<<$'TEST "long" {\n    is_long\n}\nTEST "short" { true; }\nTEST \'single quotes\' { true; }'
+    exits 1 'ended after 2 of 3 tests' "${CLEAN[@]}" tests/run tests/sample.bats
 }
 
 @test "a failure outside the tests repeats the whole file" {
