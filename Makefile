@@ -340,7 +340,8 @@ clean:
 
 # $(call for_goals,GOALS,TEXT) is TEXT if one of GOALS is being made.
 for_goals = $(if $(filter $1,$(MAKECMDGOALS)),$2)
-PACKAGE_GROUPS := $(sort $(call for_goals,check check-kernel coverage-run coherence crash differ failover cluster-faults stress soak,test) \
+PACKAGE_GROUPS := $(sort $(call for_goals,check coverage-run,$(if $(LONG)$(TESTS),test,short)) \
+	$(call for_goals,check-kernel coherence crash differ failover cluster-faults stress soak,test) \
 	$(filter bench stress soak,$(MAKECMDGOALS)) $(call for_goals,lint fmt,lint) $(call for_goals,fuzz% check-clang,fuzz) \
 	$(call for_goals,check coverage-run,$(if $(LONG),long)) $(call for_goals,coverage-run,coverage) \
 	$(call for_goals,check-kernel,kernel) $(call for_goals,deb check-packages check-containers,packages))
