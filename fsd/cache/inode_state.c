@@ -411,3 +411,8 @@ bool inode_state_may_restore_size(const struct inode_state *state, uint64_t byte
 }
 
 bool inode_state_hides_reply(const struct inode_state *state) { return state->is_file && state->size == PART_STALE; }
+
+bool inode_state_hides_perms(const struct inode_state *state)
+{
+    return inode_state_hides_reply(state) && state->perms == PART_STALE;
+}

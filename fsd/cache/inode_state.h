@@ -174,4 +174,7 @@ bool inode_state_may_restore_size(const struct inode_state *state, uint64_t byte
  * thread would zero the rest of the last page at an unknown time. */
 bool inode_state_hides_reply(const struct inode_state *state);
 
+/* Returns whether the kernel must discard a lookup's new permissions, although chmod(2) uses them without a getattr. */
+bool inode_state_hides_perms(const struct inode_state *state);
+
 #endif

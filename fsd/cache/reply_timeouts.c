@@ -1,0 +1,53 @@
+#include "fsd/cache/reply_timeouts.h"
+
+#include "fsd/fuse/abi.h"
+
+bool reply_timeouts_is_unchecked(uint32_t opcode)
+{
+    return opcode != FUSE_LOOKUP && opcode != FUSE_READDIRPLUS && opcode != FUSE_GETATTR && opcode != FUSE_STATX;
+}
+
+/* Returns whether the kernel may have the file by another reference than this dentry: a link, or a descriptor whose
+ * dentry is gone. That inode can get an invalidation and be evicted before the kernel applies this reply. */
+static bool may_be_evicted(const struct reply_facts *facts)
+{
+    if (facts->detects_evictions || S_ISDIR(facts->attr->mode))
+        return false;
+    if (facts->attr->nlink > 1)
+        return true;
+    if (facts->is_new)
+        return false;
+    if (facts->has_notify) /* that option drops dentries that keep their records */
+        return true;
+    return facts->opcode == FUSE_LOOKUP ? !facts->had_name : !facts->has_handles || facts->is_open;
+}
+
+/* Returns whether the attributes that come with a name may be outdated by the time that the kernel applies them. */
+static bool may_be_old(const struct reply_facts *facts)
+{
+    /* An embedded store's clients wait until the kernel has created a new inode, and has then invalidated it. */
+    if (reply_timeouts_is_unchecked(facts->opcode) &&
+        (facts->is_shared || facts->state->reply != REPLY_APPLIED || !facts->state->is_leased))
+        return true;
+    /* No notification reaches an inode that a stalled thread has yet to create. Without an OPEN to expire the
+     * attributes, that thread's fstat(2) could use them after their lease has ended. */
+    if (facts->lease->is_held && facts->opcode == FUSE_LOOKUP && facts->is_new &&
+        (S_ISDIR(facts->attr->mode) || !facts->has_handles))
+        return true;
+    return inode_state_stale(facts->state) || may_be_evicted(facts);
+}
+
+struct reply_timeouts reply_timeouts_decide(const struct reply_facts *facts)
+{
+    struct reply_timeouts timeouts = {facts->attr_limit_s, facts->name_limit_s};
+    enum cache_lease_item item = S_ISDIR(facts->attr->mode)              ? CACHE_LEASE_DIRECTORY
+                                 : !facts->has_handles || facts->is_open ? CACHE_LEASE_OPEN_FILE
+                                                                         : CACHE_LEASE_OTHER;
+    if (facts->is_uncacheable || (facts->state && may_be_old(facts)))
+        timeouts.attr_s = 0;
+    else if (facts->lease->is_held)
+        timeouts.attr_s = cache_lease_limit_timeout(facts->lease, item, timeouts.attr_s, facts->now_ms);
+    if (facts->state && inode_state_hides_perms(facts->state))
+        timeouts.name_s = 0;
+    return timeouts;
+}
