@@ -452,7 +452,8 @@ $(call test_programs,test_key_memory): EXTRA_LIBS += $(MALLOC_LIBS)
 # Injects allocation failures.
 $(call test_programs,test_server): EXTRA_LIBS += -Wl,--wrap=calloc
 # Replaces what /proc shows of a thread.
-$(call test_programs,test_fsd_listers): EXTRA_LIBS += -Wl,--wrap=proc_stat_read,--wrap=proc_syscall_classify
+$(call test_programs,test_fsd_sent_replies): EXTRA_LIBS += \
+	-Wl,--wrap=inode_probe_thread_state,--wrap=proc_stat_read,--wrap=proc_syscall_classify
 # Replaces the name service.
 $(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 # Only these talk to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.

@@ -50,6 +50,7 @@ int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct b
     fs->deadlines.timer.data = &fs->deadlines;
     busy_poll_init(&fs->busy, loop);
     trace_init(fs->trace, loop);
+    sent_replies_init(&fs->sent_replies, loop, late_timeouts_on_applied, fs);
     deferred_requests_init(fs, loop);
     inode_refresh_init(fs->refresh, loop, fs);
     lease_wait_init(fs, loop);
@@ -93,7 +94,7 @@ void fs_close(struct fs *fs)
     pending_names_clear(&fs->pending_names);
     buf_close(&fs->pending_names.changed_ids);
     buf_close(&fs->scratch);
-    listers_close(&fs->listers);
+    sent_replies_close(&fs->sent_replies);
     buf_close(&fs->groups);
     uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);
     busy_poll_close(&fs->busy);

@@ -52,6 +52,7 @@ static void on_request(struct kernel_request *req, const struct fuse_in_header *
 {
     struct fs *fs = fs_of(req);
     struct fuse_out_header no_reply = {.unique = message->unique};
+    sent_replies_on_request(&fs->sent_replies, req->caller.pid, req->opcode);
     if (replay_gate_serve(fs->replay_gate, req, message) || attr_barrier_serve(fs->barrier, req, message->nodeid) ||
         lease_wait_defer(req, message) || moved_dirs_defer(req, message) || contended_dirs_defer(req, message))
         return;

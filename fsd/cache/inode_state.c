@@ -258,7 +258,6 @@ static unsigned on_listing_completed(struct inode_state *state, const struct ino
     state->has_safe_listing = false;
     state->safe_lister = event->thread;
     state->completer = event->thread;
-    state->completer_ticks = event->ticks;
     state->has_partial_listing = event->has_pending_page || state->has_late_completer;
     return add_contents(state);
 }

@@ -73,10 +73,7 @@ struct inode_state {
     uint64_t version, bytes; /* from the newest reply */
     union {
         uint64_t reply_bytes; /* the size that a file's last unchecked reply sets, or to which it raises the size */
-        struct {
-            uint32_t completer;       /* the thread of the empty reply (rule 9); 0 if hidden or resumed */
-            uint32_t completer_ticks; /* its CPU time at that reply */
-        };
+        uint32_t completer;   /* the thread of the empty reply (rule 9); 0 if hidden or resumed */
     };
     uint32_t perm_hash, mtime_hash;
     uint32_t writer; /* the thread of the last unchecked reply, or 0 if unknown */
@@ -140,8 +137,7 @@ struct inode_event {
     uint64_t start, end; /* `end` is 0 for a write that leaves the kernel's size alone */
     unsigned parts;
     bool keeps_size;       /* INODE_SET: the kernel has the size of `attr` already */
-    uint32_t ticks;        /* INODE_LISTING_COMPLETED: the CPU time of `thread` */
-    bool has_pending_page; /* likewise: another thread may still add a page */
+    bool has_pending_page; /* INODE_LISTING_COMPLETED: another thread may still add a page */
     bool is_open;          /* the file has a handle */
 };
 

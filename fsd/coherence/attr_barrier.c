@@ -2,7 +2,6 @@
 
 #include "fsd/cache/logged_path.h"
 #include "fsd/coherence/direct_io.h"
-#include "fsd/host/proc_stat.h"
 #include "fsd/host/signals.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
@@ -71,22 +70,18 @@ static void update_waits(struct attr_barrier *barrier, uint64_t id, const struct
     }
 }
 
-/* A thread stays runnable from its reply until it has applied that reply. */
-static bool has_completer_resumed(const struct inode_state *state)
-{
-    uint64_t ticks = 0;
-    char letter = proc_stat_read((pid_t)state->completer, &ticks);
-    if (!letter)
-        return inode_probe_thread_state((pid_t)state->completer) == 'X';
-    return letter != 'R' || (uint32_t)ticks - state->completer_ticks >= PROC_STAT_PROGRESS_TICKS;
-}
-
 bool attr_barrier_poll_completer(struct attr_barrier *barrier, uint64_t id)
 {
     struct inode_state *state = lookup_counts_state(&barrier->fs->inodes, id);
-    if (state && state->completer && has_completer_resumed(state))
-        inode_state_step(state, &(struct inode_event){.kind = INODE_COMPLETER_RESUMED});
-    return !state || !state->completer;
+    const struct sent_reply *end;
+    if (!state || !state->completer)
+        return true;
+    sent_replies_poll(&barrier->fs->sent_replies, SENT_LISTING_END, id);
+    for (size_t cursor = 0; (end = sent_replies_next(&barrier->fs->sent_replies, SENT_LISTING_END, id, &cursor));)
+        if (end->thread == (pid_t)state->completer)
+            return false;
+    inode_state_step(state, &(struct inode_event){.kind = INODE_COMPLETER_RESUMED});
+    return true;
 }
 
 void attr_barrier_record(struct attr_barrier *barrier, uint64_t id, const struct inode_event *event)

@@ -1,9 +1,9 @@
 /* Determines when the names in top directories (unleased_names.h) have really timed out.
  *
  * During an outage these names cannot be verified, so only their timeouts end them. The kernel starts a timeout when
- * the calling thread runs again, which may be long after the reply. The mount therefore records each thread's last such
- * reply, and counts the timeout from when it sees that the thread has run. Until then the thread is stalled, and path
- * walks in the directory wait if there is an outage.
+ * the calling thread runs again, which may be long after the reply. The mount therefore counts the timeout from when
+ * it learns that the reply is applied (sent_replies.h). Until then the thread is stalled, and path walks in the
+ * directory wait if there is an outage.
  *
  * A blocked or starved thread may stay so until the end of the outage. That must not block .kvfs and the
  * reachable shards, so an epoch ends the wait after a few seconds. A hidden thread cannot be observed, and gets no
@@ -12,28 +12,23 @@
 #ifndef KV_FSD_COHERENCE_LATE_TIMEOUTS_H
 #define KV_FSD_COHERENCE_LATE_TIMEOUTS_H
 
-#include "kvcore/base/buf.h"
+#include "fsd/host/sent_replies.h"
 
 struct fs;
 struct fs_call;
 
 /* All fields are private. A zeroed struct is empty. */
 struct late_timeouts {
-    struct buf replies; /* an array of struct timed_reply, at most one for each thread */
-    int64_t end_ms;     /* when the timeouts of all other replies have passed, on clock_now_ms */
+    int64_t end_ms; /* when the timeouts of all applied replies have passed, on clock_now_ms */
     int64_t polled_ms;
 };
-
-void late_timeouts_close(struct fs *fs);
 
 /* Call this before a reply gives a timeout to a name in `dir`. Returns `timeout_s` or 0. */
 double late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s);
 /* Records a reply of an earlier daemon, whose timeout is unknown. Returns -ENOMEM on failure. */
 int late_timeouts_inherit(struct fs *fs, int thread, uint64_t dir);
-/* Call this when a thread waits for a new request, and so has applied its earlier replies. */
-void late_timeouts_on_request(struct fs *fs, int thread);
-/* Removes the records of threads that have run. Call this at each renewal of the cache lease. */
-void late_timeouts_poll(struct fs *fs);
+/* The callback for sent_replies_init. `user` is the struct fs. */
+void late_timeouts_on_applied(void *user, const struct sent_reply *reply);
 /* Returns when the timeouts that have started end. Each other one is reported to unleased_names_on_late_timeout. */
 int64_t late_timeouts_on_leases_ended(struct fs *fs);
 

@@ -2,21 +2,12 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/unleased_names.h"
-#include "fsd/host/inode_probe.h"
-#include "fsd/host/proc_syscall.h"
 #include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/error.h"
 
 #include <stdlib.h>
 #include <sys/stat.h>
-
-enum { SPARE_REPLIES = 64 };
-
-struct lookup_reply {
-    pid_t thread;
-    uint64_t id; /* not the name, which a rename may change before the reply is applied */
-};
 
 struct verify_call {
     struct kv_call call; /* must be first */
@@ -51,7 +42,7 @@ static void swap_remove(struct buf *array, void *item, size_t size)
 
 void revalidations_clear(struct fs *fs)
 {
-    buf_close(&state_of(fs)->replies);
+    sent_replies_clear(&fs->sent_replies, SENT_REVALIDATION);
     buf_close(&state_of(fs)->unverified);
     dentries_close(&state_of(fs)->hidden);
     dentries_close(&state_of(fs)->due_dirs);
@@ -66,23 +57,15 @@ void revalidations_forget(struct fs *fs, uint64_t id)
 
 /* --- replies --- */
 
-/* A thread that was preempted just before it would have slept also has the state S. */
-static bool is_applied(const struct lookup_reply *reply)
+/* A record has the inode and not the name, which a rename may change before the reply is applied. */
+static int add_reply(struct fs *fs, pid_t thread, uint64_t id)
 {
-    int state = inode_probe_thread_state(reply->thread);
-    if (state != 'S')
-        return state > 0 && strchr("TtXZ", state);
-    enum proc_syscall_kind call = proc_syscall_classify(reply->thread);
-    return call != PROC_SYSCALL_RUNNING && call != PROC_SYSCALL_UNKNOWN;
+    return sent_replies_add(&fs->sent_replies, (struct sent_reply){SENT_REVALIDATION, thread, .id = id});
 }
 
-static void remove_applied(struct revalidations *state)
+static const struct sent_reply *next_reply(const struct fs *fs, uint64_t id, size_t *cursor)
 {
-    struct lookup_reply *replies = (void *)state->replies.data;
-    for (size_t i = state->replies.len / sizeof *replies; i--;)
-        if (is_applied(&replies[i]))
-            swap_remove(&state->replies, &replies[i], sizeof *replies);
-    state->kept_replies = state->replies.len / sizeof *replies;
+    return sent_replies_next(&fs->sent_replies, SENT_REVALIDATION, id, cursor);
 }
 
 static void skip_name(void *user, uint64_t dir, struct bytes name) { (void)user, (void)dir, (void)name; }
@@ -104,52 +87,34 @@ static bool record_hidden(struct dentries *hidden, uint64_t dir, const struct kv
     return dentries_find(hidden, dir, key) != 0;
 }
 
-static void remove_thread(struct revalidations *state, pid_t thread)
-{
-    struct lookup_reply *replies = (void *)state->replies.data;
-    for (size_t i = state->replies.len / sizeof *replies; i--;)
-        if (replies[i].thread == thread)
-            swap_remove(&state->replies, &replies[i], sizeof *replies);
-}
-
-static int add_reply(struct revalidations *state, struct lookup_reply reply)
-{
-    if (state->replies.len / sizeof reply >= 2 * state->kept_replies + SPARE_REPLIES)
-        remove_applied(state);
-    return buf_append(&state->replies, &reply, sizeof reply);
-}
-
 double revalidations_on_lookup(const struct fs_call *call, const struct kv_attr *attr, double timeout_s)
 {
     struct fs *fs = call->fs;
     struct revalidations *state = state_of(fs);
-    const struct lookup_reply reply = {call->req->caller.pid, attr->id};
-    remove_thread(state, reply.thread);
+    pid_t thread = call->req->caller.pid;
     if (timeout_s <= 0 || !fs->lease.is_held || !call->dentry.dir ||
         !dentries_find(&fs->dentries, call->dentry.dir, name_of(&call->dentry)))
         return timeout_s;
-    bool is_hidden = !reply.thread || fs->barrier->doubts_thread_ids;
-    if (is_hidden ? !record_hidden(&state->hidden, call->dentry.dir, attr) : add_reply(state, reply) < 0)
+    bool is_hidden = !thread || fs->barrier->doubts_thread_ids;
+    if (is_hidden ? !record_hidden(&state->hidden, call->dentry.dir, attr) : add_reply(fs, thread, attr->id) < 0)
         return 0;
     records_append(fs->journal, is_hidden ? RECORD_HIDDEN_REVALIDATION : RECORD_REVALIDATION, ino_of_id(attr->id),
-                   is_hidden ? call->dentry.dir : (uint64_t)reply.thread);
+                   is_hidden ? call->dentry.dir : (uint64_t)thread);
     return timeout_s;
 }
 
-bool revalidations_is_pending(const struct fs *fs, uint64_t id)
+bool revalidations_is_pending(struct fs *fs, uint64_t id)
 {
-    const struct revalidations *state = state_of(fs);
-    const struct lookup_reply *replies = (const void *)state->replies.data;
-    for (size_t i = 0; i < state->replies.len / sizeof *replies; i++)
-        if (replies[i].id == id && !is_applied(&replies[i]))
-            return true;
-    return has_hidden_reply(fs, id);
+    if (!id)
+        return false;
+    sent_replies_poll(&fs->sent_replies, SENT_REVALIDATION, id);
+    return next_reply(fs, id, &(size_t){0}) || has_hidden_reply(fs, id);
 }
 
 struct alias_scan {
     struct fs *fs;
-    uint64_t dir;
-    struct lookup_reply reply;
+    uint64_t dir, id;
+    pid_t thread;
     int64_t verified_ms;
     bool is_complete;
 };
@@ -158,13 +123,13 @@ static void add_unverified(void *user, uint64_t dir, struct bytes name)
 {
     struct alias_scan *scan = user;
     const struct unverified_name *old;
-    if ((scan->dir != REVALIDATIONS_ALL_DIRS && dir != scan->dir) || (scan->reply.thread && is_applied(&scan->reply)))
+    if ((scan->dir != REVALIDATIONS_ALL_DIRS && dir != scan->dir) || !revalidations_is_pending(scan->fs, scan->id))
         return;
     for (size_t i = 0; (old = name_at(scan->fs, i)); i++)
-        if (!old->unhash_seq && old->dentry.dir == dir && old->dentry.id == scan->reply.id &&
+        if (!old->unhash_seq && old->dentry.dir == dir && old->dentry.id == scan->id &&
             bytes_equal(name_of(&old->dentry), name))
             return;
-    struct unverified_name new = {.dentry = {.dir = dir, .id = scan->reply.id, .name_len = (uint8_t)name.len}};
+    struct unverified_name new = {.dentry = {.dir = dir, .id = scan->id, .name_len = (uint8_t)name.len}};
     new.verified_ms = scan->verified_ms;
     memcpy(new.dentry.name, name.data, name.len);
     scan->is_complete &= buf_append(&state_of(scan->fs)->unverified, &new, sizeof new) == 0;
@@ -199,7 +164,7 @@ static void mark_parents_due(void *user, uint64_t dir, struct bytes key)
 bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir)
 {
     struct revalidations *state = state_of(fs);
-    const struct lookup_reply *replies = (const void *)state->replies.data;
+    const struct sent_reply *reply;
     struct alias_scan scan = {fs, dir, .is_complete = true};
     /* The lease has lasted until this recall, so earlier calls need not wait. They could otherwise wait indefinitely,
      * because a full lease table may recall the lease of each verification. */
@@ -209,9 +174,9 @@ bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir)
         dentries_scan(&state->hidden, SIZE_MAX, mark_parents_due, &scan);
     else if (state->hidden.count)
         dentries_visit_children(&fs->dentries, dir, mark_due_if_hidden, &scan);
-    for (size_t i = 0; i < state->replies.len / sizeof *replies; i++) {
-        scan.reply = replies[i];
-        dentries_visit_aliases(&fs->dentries, scan.reply.id, add_unverified, &scan);
+    for (size_t cursor = 0; (reply = next_reply(fs, SENT_REPLIES_ANY_ID, &cursor));) {
+        scan.id = reply->id;
+        dentries_visit_aliases(&fs->dentries, scan.id, add_unverified, &scan);
     }
     return scan.is_complete;
 }
@@ -281,8 +246,8 @@ static void start_lookup(struct fs *fs, struct unverified_name *name)
 static void add_if_hidden(void *user, uint64_t dir, struct bytes name)
 {
     struct alias_scan *scan = user;
-    scan->reply.id = dentries_find(&scan->fs->dentries, dir, name);
-    if (has_hidden_reply(scan->fs, scan->reply.id))
+    scan->id = dentries_find(&scan->fs->dentries, dir, name);
+    if (has_hidden_reply(scan->fs, scan->id))
         add_unverified(scan, dir, name);
 }
 
@@ -308,13 +273,6 @@ void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms)
 
 /* --- restarts --- */
 
-void revalidations_save(const struct fs *fs)
-{
-    const struct lookup_reply *replies = (const void *)state_of(fs)->replies.data;
-    for (size_t i = 0; i < state_of(fs)->replies.len / sizeof *replies; i++)
-        records_append(fs->journal, RECORD_REVALIDATION, ino_of_id(replies[i].id), (uint64_t)replies[i].thread);
-}
-
 static void save_hidden(void *user, uint64_t dir, struct bytes key)
 {
     const struct fs *fs = user;
@@ -335,25 +293,25 @@ int revalidations_restore(struct fs *fs, const struct journal_record *record)
         dentries_set(&state->hidden, record->value, bytes_make(&id, sizeof id), id);
         return state->hidden.incomplete ? -ENOMEM : 0;
     }
-    remove_thread(state, (pid_t)record->value);
-    return add_reply(state, (struct lookup_reply){(pid_t)record->value, id});
+    return add_reply(fs, (pid_t)record->value, id);
 }
 
 static void inherit_timeout(void *user, uint64_t dir, struct bytes name)
 {
     struct alias_scan *scan = user;
     (void)name;
-    if (unleased_names_is_top_dir(scan->fs, dir) && !is_applied(&scan->reply))
-        scan->is_complete &= late_timeouts_inherit(scan->fs, scan->reply.thread, dir) == 0;
+    if (unleased_names_is_top_dir(scan->fs, dir))
+        scan->is_complete &= late_timeouts_inherit(scan->fs, scan->thread, dir) == 0;
 }
 
 void revalidations_resume(struct fs *fs)
 {
-    const struct lookup_reply *replies = (const void *)state_of(fs)->replies.data;
+    const struct sent_reply *reply;
     struct alias_scan scan = {fs, .is_complete = true};
-    for (size_t i = 0; i < state_of(fs)->replies.len / sizeof *replies; i++) {
-        scan.reply = replies[i];
-        dentries_visit_aliases(&fs->dentries, scan.reply.id, inherit_timeout, &scan);
+    sent_replies_poll(&fs->sent_replies, SENT_REVALIDATION, SENT_REPLIES_ANY_ID);
+    for (size_t cursor = 0; (reply = next_reply(fs, SENT_REPLIES_ANY_ID, &cursor));) {
+        scan.thread = reply->thread;
+        dentries_visit_aliases(&fs->dentries, reply->id, inherit_timeout, &scan);
     }
     if (!scan.is_complete)
         unleased_names_abort(fs, "memory has run out");

@@ -3,9 +3,9 @@
  * The kernel revalidates a dentry without a lock, so a stalled thread can apply its reply after the mount has expired
  * the dentry. An ordinary recall unhashes the dentry instead, which is final, but also unmounts nested mounts.
  *
- * The mount therefore records each thread's last revalidation. The reply has been applied once the thread sends another
- * lookup, sleeps interruptibly or exits. If the lease ends before that, the name is unverified, and path walks in its
- * directory wait (lease_wait.h) while the mount looks it up at the server:
+ * The mount therefore records each thread's last revalidation (sent_replies.h). If the lease ends before that reply is
+ * applied, the name is unverified, and path walks in its directory wait (lease_wait.h) while the mount looks it up at
+ * the server:
  *
  *   unverified ──┬── the same inode, with a lease ──> done: the late reply is correct
  *                ├── the same inode, without one ───> earlier path walks continue; the name stays unverified
@@ -35,8 +35,6 @@ struct kv_attr;
 
 /* All fields are private. A zeroed struct is empty. */
 struct revalidations {
-    struct buf replies;       /* an array of struct lookup_reply, at most one for each thread */
-    size_t kept_replies;      /* how many were left by the last removal of applied replies */
     struct buf unverified;    /* an array of struct unverified_name */
     struct dentries hidden;   /* the inodes in replies to hidden threads; a record's name is the inode's id */
     struct dentries due_dirs; /* directories whose hidden replies are yet to be added to `unverified` */
@@ -50,7 +48,7 @@ void revalidations_forget(struct fs *fs, uint64_t id);
 /* Call this before replying to a lookup. Returns the dentry's timeout, which is at most `timeout_s`. */
 double revalidations_on_lookup(const struct fs_call *call, const struct kv_attr *attr, double timeout_s);
 /* Returns whether a thread may still apply a reply that has this inode, and so undo an expiry. */
-bool revalidations_is_pending(const struct fs *fs, uint64_t id);
+bool revalidations_is_pending(struct fs *fs, uint64_t id);
 /* Call this before expiring the names and attributes of `dir`. Returns false if memory runs out. */
 bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir);
 
@@ -59,8 +57,7 @@ bool revalidations_has_unverified(struct fs *fs, uint64_t dir, int64_t since_ms)
 /* Starts the lookups that such a call waits for, unless they are in flight. */
 void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms);
 
-/* Append the replies to visible threads, or an inode's replies to hidden ones, to the journal. */
-void revalidations_save(const struct fs *fs);
+/* Appends an inode's replies to hidden threads to the journal. */
 void revalidations_save_hidden(struct fs *fs, uint64_t id);
 int revalidations_restore(struct fs *fs, const struct journal_record *record);
 /* Passes the restored replies in top directories to late_timeouts.h, unless their threads have applied them. */

@@ -14,7 +14,6 @@ struct expiring_dir {
 void unleased_names_close(struct fs *fs)
 {
     buf_close(&fs->unleased_names->expiring);
-    late_timeouts_close(fs);
     revalidations_clear(fs);
 }
 
@@ -195,7 +194,7 @@ void unleased_names_expire(struct fs *fs, uint64_t id)
 void unleased_names_on_renewal(struct fs *fs)
 {
     const struct client *client = fs->client;
-    late_timeouts_poll(fs);
+    sent_replies_poll_recent(&fs->sent_replies);
     if (!fs->unleased_names->has_new_marks || !client || !client_has_all_leases(client) ||
         fs->meta_cache.locking_writes || fs->dentries.count > UNLEASED_NAMES_EAGER_MAX)
         return;

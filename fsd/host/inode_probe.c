@@ -125,7 +125,7 @@ int inode_probe_thread_state(pid_t thread)
 {
     struct proc_status status;
     int rc = proc_status_read(thread, &status, NULL);
-    if (rc == -ENOENT && kill(thread, 0) != 0 && errno == ESRCH)
+    if (rc < 0 && thread && kill(thread, 0) != 0 && errno == ESRCH)
         return 'X';
     return rc < 0 ? rc : status.state;
 }

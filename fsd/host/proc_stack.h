@@ -12,6 +12,7 @@ enum proc_stack_call {
     PROC_STACK_LOCKED_DIR, /* the thread has resolved its paths, and holds a directory's lock */
 };
 
+/* Waits for the thread's execve(2) (sent_replies.h). */
 enum proc_stack_call proc_stack_classify(pid_t thread);
 
 #endif

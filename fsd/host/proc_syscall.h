@@ -10,7 +10,7 @@ enum proc_syscall_kind {
     PROC_SYSCALL_UNKNOWN, /* the thread is not visible in /proc, or its system call may not be read */
 };
 
-/* Does not wait for the thread to block. */
+/* Does not wait for the thread to block, but waits for its execve(2) (sent_replies.h). */
 enum proc_syscall_kind proc_syscall_classify(int thread);
 
 #endif

@@ -68,7 +68,7 @@ enum record_file_flag { RECORD_HAS_CHANGES = 1 };
 enum record_handle_flag { RECORD_ALLOWS_APPENDS = 1 };
 
 struct record_completer {
-    uint32_t thread, ticks;
+    uint32_t thread, ticks; /* only 0.3.0 uses `ticks` */
 };
 
 struct record_lock {

@@ -179,7 +179,6 @@ bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *m
     if ((req->opcode != FUSE_GETATTR && req->opcode != FUSE_STATX && req->opcode != FUSE_OPEN) || !fs->client ||
         deferred_requests_has_passed(req, DEFERRED_LEASE_WAIT) || control_inodes_has_call(message))
         return false;
-    late_timeouts_on_request(fs, req->caller.pid);
     struct deferred_request waiting = deferred_requests_copy(DEFERRED_LEASE_WAIT, req, message);
     enum wait_step step = advance(fs, &waiting);
     if (step == STEP_DISPATCH)

@@ -107,7 +107,7 @@ static int record_request(struct fs_call *call)
     if (!call->offset && !inode_state_may_complete(state))
         meta_cache_keep_listing(&fs->meta_cache, call->id);
     call->version = state->generation;
-    return listers_on_request(&fs->listers, thread, call->id, state->generation);
+    return listing_end_record_page(call->req, call->id, state->generation, true);
 }
 
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)
@@ -115,7 +115,10 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     struct fs *fs = call->fs;
     bool is_last = reply->error || (!reply->count && call->offset >= COOKIE_DOT_DOT);
     record_listing(call);
-    listers_on_reply(&fs->listers, call->req->caller.pid, !is_last);
+    if (is_last) /* the thread gets no page */
+        sent_replies_on_request(&fs->sent_replies, call->req->caller.pid, call->req->opcode);
+    else
+        listing_end_record_page(call->req, call->id, (uint32_t)call->version, false);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])

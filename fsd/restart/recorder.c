@@ -46,7 +46,7 @@ static void record_inode(struct fs *fs, enum record_kind kind, uint64_t id, uint
     const struct lookup_entry *entry = lookup_counts_find(&fs->inodes, id);
     if (!entry)
         return;
-    const struct record_completer completer = {entry->state.completer, entry->state.completer_ticks};
+    const struct record_completer completer = {.thread = entry->state.completer};
     const struct journal_record record = {kind,
                                           entry->flags & LOOKUP_DIRECTORY ? JOURNAL_EXPIRE_FIRST : JOURNAL_EXPIRE_LAST,
                                           .flags = flags_of(fs, entry, id), .ino = ino_of_id(id), .value = lookups};
@@ -178,9 +178,16 @@ static void on_message(struct kernel_request *req, const struct fuse_in_header *
 
 /* --- compaction --- */
 
-static void save_lister(void *journal, int thread, uint64_t dir)
+static void save_sent_replies(const struct fs *fs)
 {
-    record_lister(journal, thread, ino_of_id(dir), true);
+    const struct sent_reply *reply;
+    unsigned kinds = SENT_REVALIDATION | SENT_PAGE;
+    for (size_t cursor = 0; (reply = sent_replies_next(&fs->sent_replies, kinds, SENT_REPLIES_ANY_ID, &cursor));) {
+        if (reply->kind == SENT_REVALIDATION)
+            records_append(fs->journal, RECORD_REVALIDATION, ino_of_id(reply->id), (uint64_t)reply->thread);
+        else if (!reply->is_unsent)
+            record_lister(fs->journal, reply->thread, ino_of_id(reply->id), true);
+    }
 }
 
 struct saved_inode {
@@ -216,8 +223,7 @@ static void save_snapshot(void *user)
     records_append(fs->journal, RECORD_NEGATIVES_END, 0, (uint64_t)fs->dentries.negatives_expire_ms);
     dentries_visit_replaced_negatives(&fs->dentries, save_name, &(struct saved_inode){fs, 0});
     dentries_visit_retained(&fs->dentries, save_retained_name, fs->journal);
-    revalidations_save(fs);
-    listers_visit_replied(&fs->listers, save_lister, fs->journal);
+    save_sent_replies(fs);
     releases_save(&fs->releases);
     LIST_FOREACH(file, &fs->open_files.all, link)
         record_handle(fs, file);

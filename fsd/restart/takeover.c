@@ -35,7 +35,6 @@ static void inherit_inode(struct lookup_entry *entry, const struct journal_recor
         entry->owner = (struct kernel_owner){KERNEL_OWNER_UNKNOWN, KERNEL_OWNER_UNKNOWN};
     entry->paged = entry->has_owner = 1;
     entry->state = (struct inode_state){.completer = completer.thread,
-                                        .completer_ticks = completer.ticks,
                                         .is_file = flags & RECORD_IS_FILE,
                                         .has_partial_listing = flags & RECORD_PARTIAL_LISTING,
                                         .has_completed = flags & RECORD_COMPLETED_LISTING,
@@ -110,8 +109,23 @@ static void forget_names(struct fs *fs, uint64_t id)
 /* Generation 0 precedes that of every inherited directory. */
 static int replay_lister(struct fs *fs, const struct journal_record *record, uint64_t dir)
 {
-    int rc = listers_on_request(&fs->listers, (int)record->value, dir, 0);
-    listers_on_reply(&fs->listers, (int)record->value, record->flags);
+    const struct sent_reply page = {SENT_PAGE, (pid_t)record->value, .id = dir};
+    if (page.thread && record->flags)
+        return sent_replies_add(&fs->sent_replies, page);
+    sent_replies_on_request(&fs->sent_replies, page.thread, FUSE_READDIR);
+    return 0;
+}
+
+/* The journal does not show which of a thread's listings was its last. */
+static int inherit_completers(struct fs *fs)
+{
+    int rc = 0;
+    for (size_t i = 0; i <= fs->inodes.capacity && rc == 0; i++) {
+        const struct lookup_entry *entry = i < fs->inodes.capacity ? &fs->inodes.entries[i] : &fs->inodes.root;
+        const struct sent_reply end = {SENT_LISTING_END, (pid_t)entry->state.completer, .id = SENT_REPLIES_ANY_ID};
+        if (entry->state.has_completed && end.thread)
+            rc = sent_replies_add(&fs->sent_replies, end);
+    }
     return rc;
 }
 
@@ -220,6 +234,8 @@ int takeover_restore(struct fs *fs, struct journal *journal, struct errmsg *errm
     inherit_inode(&fs->inodes.root, root);
     slots_load(journal);
     int rc = journal_is_broken(journal) ? -ENOMEM : journal_scan(journal, replay, fs);
+    if (rc == 0)
+        rc = inherit_completers(fs);
     if (rc < 0)
         return errmsg_set(errmsg, rc, "cannot restore the mount from its journal: %s", error_text(rc));
     finish_forgets(fs);

@@ -18,7 +18,7 @@
 #include "fsd/cache/write_buffer.h"
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/fuse/kernel_reply.h"
-#include "fsd/host/listers.h"
+#include "fsd/host/sent_replies.h"
 #include "fsd/locks/lock_calls.h"
 #include "fsd/locks/open_files.h"
 #include "kvcore/base/buf.h"
@@ -198,7 +198,7 @@ struct fs {
     struct inuse_replies inuse;
     struct kv_attr root; /* the root's last known attributes */
     struct buf scratch;  /* a buffer for listings and xattr names */
-    struct listers listers;
+    struct sent_replies sent_replies;
     struct buf groups; /* the groups of the last identified caller (caller.h) */
     struct fs_deadlines deadlines;
     struct fs_calls calls;

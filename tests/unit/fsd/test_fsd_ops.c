@@ -2,6 +2,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "tests/support/fsd_fixture.h"
 
+#include "fsd/coherence/listing_end.h"
 #include <linux/falloc.h>
 
 /* --- names --- */
@@ -587,8 +588,7 @@ static void page_is_old_if_a_change_overtakes_its_reply(void **state)
     caller_pid = 0;
     attr_barrier_note(fs.barrier, ROOT_ID, INODE_DROP_QUEUED);
     deliver(&(struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = &entry, .count = 1});
-    uint32_t generation = attr_barrier_state(fs.barrier, ROOT_ID)->generation;
-    assert_int_equal(listers_find_pending(&fs.listers, ROOT_ID, generation), PAGE_OLD);
+    assert_true(listing_end_has_pending_page(&fs, ROOT_ID, true));
 }
 
 static void xattr_larger_than_the_buffer_fails_with_erange(void **state)

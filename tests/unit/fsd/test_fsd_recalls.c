@@ -485,11 +485,11 @@ static void changed_revalidated_name_blocks_until_it_is_unhashed(void **state)
     assert_int_equal(notifier.epochs, 0);
 }
 
-static bool hidden_lookup_keeps_timeout(uint64_t id, uint32_t mode)
+static bool hidden_lookup_keeps_timeout(uint64_t id, uint32_t mode, uint32_t links)
 {
     struct kernel_request req = {0};
     const struct fs_call call = {.fs = &fs, .req = &req, .dentry = {.dir = 1, .name = "a", .name_len = 1}};
-    return revalidations_on_lookup(&call, &(struct kv_attr){.id = id, .mode = mode}, 60) >= 60;
+    return revalidations_on_lookup(&call, &(struct kv_attr){.id = id, .mode = mode, .nlink = links}, 60) >= 60;
 }
 
 static void hidden_revalidations_are_limited_until_an_inode_is_forgotten(void **state)
@@ -497,12 +497,22 @@ static void hidden_revalidations_are_limited_until_an_inode_is_forgotten(void **
     (void)state;
     revalidate_name();
     for (uint64_t i = 1; i < REVALIDATIONS_HIDDEN_MAX; i++)
-        assert_true(hidden_lookup_keeps_timeout(100 + i, S_IFREG));
-    assert_false(hidden_lookup_keeps_timeout(8, S_IFREG));
-    assert_true(hidden_lookup_keeps_timeout(7, S_IFREG));
+        assert_true(hidden_lookup_keeps_timeout(100 + i, S_IFREG, 1));
+    assert_false(hidden_lookup_keeps_timeout(8, S_IFREG, 1));
+    assert_true(hidden_lookup_keeps_timeout(7, S_IFREG, 1));
     fs_forget(&fs, 101, 1);
-    assert_true(hidden_lookup_keeps_timeout(8, S_IFREG));
-    assert_true(hidden_lookup_keeps_timeout(9, S_IFDIR));
+    assert_true(hidden_lookup_keeps_timeout(8, S_IFREG, 1));
+    assert_true(hidden_lookup_keeps_timeout(9, S_IFDIR, 1));
+}
+
+/* The mount could not tell under which of its names the thread has found the file. */
+static void hidden_revalidation_of_a_hard_link_gets_no_timeout(void **state)
+{
+    (void)state;
+    revalidate_name();
+    assert_false(hidden_lookup_keeps_timeout(8, S_IFREG, 2));
+    assert_true(hidden_lookup_keeps_timeout(8, S_IFREG, 1));
+    assert_true(hidden_lookup_keeps_timeout(9, S_IFDIR, 2));
 }
 
 static void running_thread_gains_cpu_time(void **state)
@@ -581,6 +591,7 @@ int main(void)
         TEST_RECALL(top_directory_with_long_names_stays_unleased_until_they_are_expired),
         TEST_RECALL(unchanged_revalidated_name_is_verified_until_it_has_a_lease),
         TEST_RECALL(changed_revalidated_name_blocks_until_it_is_unhashed),
+        TEST_RECALL(hidden_revalidation_of_a_hard_link_gets_no_timeout),
         TEST_RECALL(hidden_revalidations_are_limited_until_an_inode_is_forgotten),
         TEST_RECALL(running_thread_gains_cpu_time),
         TEST_RECALL(inode_that_appears_after_a_disconnect_expires_without_the_notifier),

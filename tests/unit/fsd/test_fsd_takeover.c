@@ -557,7 +557,7 @@ static void stalled_revalidation_in_the_root_is_inherited(void **state)
     restart();
     assert_true(late_timeouts_has_stalled(&fs, ROOT_ID));
     lookup_counts_clear_flag(&fs.inodes, ROOT_ID, LOOKUP_LONG_NAMES);
-    late_timeouts_on_request(&fs, getpid());
+    sent_replies_on_request(&fs.sent_replies, getpid(), FUSE_GETATTR);
     assert_false(late_timeouts_has_stalled(&fs, ROOT_ID));
     assert_true(lookup_counts_has_flag(&fs.inodes, ROOT_ID, LOOKUP_LONG_NAMES));
 }

@@ -1,0 +1,218 @@
+#include "fsd/host/sent_replies.h"
+
+#include "fsd/fuse/abi.h"
+#include "fsd/host/inode_probe.h"
+#include "fsd/host/proc_stat.h"
+#include "fsd/host/proc_syscall.h"
+#include "kvcore/base/check.h"
+
+#include <stdlib.h>
+#include <sys/param.h>
+
+enum {
+    SPARE_BYTES = 64 * sizeof(struct sent_reply),
+    RECENT_POLLS = 3,
+    PROGRESS_TICKS = 3, /* user and system time are each rounded down, so this proves one whole tick of CPU time */
+    ALL_KINDS = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END,
+    /* Programs wait for these, so an estimate must suffice: some CPU time, or a sleep whose call /proc hides. */
+    AWAITED = SENT_TIMEOUT | SENT_LISTING_END,
+    /* The kernel applies these without sleeping. A thread in state D may wait for a program that waits for it. */
+    NEVER_SLEEPS = SENT_LISTING_END,
+    /* The thread may sleep in state S between two entries, in a page fault. */
+    MAY_FAULT = SENT_PAGE,
+};
+
+/* The worker's copies of the replies that were due. */
+struct thread_check {
+    uv_work_t work;
+    struct sent_replies *replies; /* NULL after sent_replies_close */
+    struct buf copies;            /* an array of struct sent_reply; `is_due` stays set in those that are pending */
+};
+
+static size_t count_of(const struct buf *table) { return table->len / sizeof(struct sent_reply); }
+
+static struct sent_reply *reply_at(const struct buf *table, size_t index)
+{
+    return (struct sent_reply *)(void *)table->data + index;
+}
+
+static void remove_reply(struct sent_replies *replies, struct sent_reply *reply, bool is_applied)
+{
+    const struct sent_reply removed = *reply;
+    replies->table.len -= sizeof *reply;
+    *reply = *reply_at(&replies->table, count_of(&replies->table));
+    if (is_applied)
+        replies->on_applied(replies->user, &removed);
+}
+
+/* --- the worker --- */
+
+static bool is_applied(struct sent_reply *reply)
+{
+    uint64_t ticks = 0;
+    char state = proc_stat_read(reply->thread, &ticks);
+    if (state == 'S' || (state == 'D' && reply->kind & NEVER_SLEEPS)) {
+        enum proc_syscall_kind call = proc_syscall_classify(reply->thread);
+        if (call == PROC_SYSCALL_UNKNOWN)
+            return reply->kind & AWAITED;
+        return call != PROC_SYSCALL_RUNNING && !(call == PROC_SYSCALL_GETDENTS && reply->kind & MAY_FAULT);
+    }
+    if (state && !reply->goal_ticks)
+        reply->goal_ticks = ticks + PROGRESS_TICKS;
+    return state && reply->kind & AWAITED && ticks >= reply->goal_ticks;
+}
+
+static void on_work(uv_work_t *work)
+{
+    const struct buf *copies = &((struct thread_check *)work)->copies;
+    for (size_t i = 0; i < count_of(copies); i++)
+        reply_at(copies, i)->is_due = !is_applied(reply_at(copies, i));
+}
+
+static void apply_result(struct sent_replies *replies, const struct sent_reply *copy)
+{
+    struct sent_reply *reply;
+    for (size_t cursor = 0; (reply = sent_replies_next(replies, copy->kind, copy->id, &cursor));) {
+        if (reply->number != copy->number)
+            continue;
+        reply->goal_ticks = copy->goal_ticks;
+        if (!copy->is_due)
+            remove_reply(replies, reply, true);
+        return;
+    }
+}
+
+static void start_check(struct sent_replies *replies);
+
+static void on_work_done(uv_work_t *work, int status)
+{
+    struct thread_check *check = (struct thread_check *)work;
+    (void)status;
+    for (size_t i = 0; check->replies && i < count_of(&check->copies); i++)
+        apply_result(check->replies, reply_at(&check->copies, i));
+    if (check->replies) {
+        check->replies->check = NULL;
+        start_check(check->replies);
+    }
+    buf_close(&check->copies);
+    free(check);
+}
+
+/* If memory runs out, the replies stay pending until the next poll. */
+static void start_check(struct sent_replies *replies)
+{
+    struct buf copies = {0};
+    for (size_t i = 0; !replies->check && i < count_of(&replies->table); i++) {
+        struct sent_reply *reply = reply_at(&replies->table, i);
+        if (reply->is_due)
+            reply->is_due = buf_append(&copies, reply, sizeof *reply) < 0;
+    }
+    struct thread_check *check = copies.len ? malloc(sizeof *check) : NULL;
+    if (!check) {
+        buf_close(&copies);
+        return;
+    }
+    *check = (struct thread_check){.replies = replies, .copies = copies};
+    replies->check = check;
+    CHECK(uv_queue_work(replies->loop, &check->work, on_work, on_work_done) == 0);
+}
+
+/* --- the table --- */
+
+void sent_replies_init(struct sent_replies *replies, uv_loop_t *loop,
+                       void (*on_applied)(void *user, const struct sent_reply *reply), void *user)
+{
+    *replies = (struct sent_replies){.loop = loop, .on_applied = on_applied, .user = user};
+}
+
+void sent_replies_close(struct sent_replies *replies)
+{
+    if (replies->check)
+        replies->check->replies = NULL;
+    buf_close(&replies->table);
+}
+
+struct sent_reply *sent_replies_next(const struct sent_replies *replies, unsigned kinds, uint64_t id, size_t *cursor)
+{
+    /* The search runs backwards, so it misses no reply if the table changes between two calls. */
+    for (size_t i = MIN(*cursor - 1, count_of(&replies->table)); i--;) {
+        struct sent_reply *reply = reply_at(&replies->table, i);
+        *cursor = i + 1;
+        if (reply->kind & kinds && (id == SENT_REPLIES_ANY_ID || reply->id == SENT_REPLIES_ANY_ID || reply->id == id))
+            return reply;
+    }
+    return NULL;
+}
+
+static void poll_thread(struct sent_replies *replies, struct sent_reply *reply)
+{
+    if (reply->is_unsent)
+        return;
+    int state = inode_probe_thread_state(reply->thread);
+    reply->is_due = state > 0;
+    reply->polls++;
+    if (state > 0 && strchr("TtXZ", state))
+        remove_reply(replies, reply, true);
+}
+
+void sent_replies_poll(struct sent_replies *replies, unsigned kinds, uint64_t id)
+{
+    struct sent_reply *reply;
+    for (size_t cursor = 0; (reply = sent_replies_next(replies, kinds, id, &cursor));)
+        poll_thread(replies, reply);
+    start_check(replies);
+}
+
+void sent_replies_poll_recent(struct sent_replies *replies)
+{
+    struct sent_reply *reply;
+    for (size_t cursor = 0; (reply = sent_replies_next(replies, ALL_KINDS, SENT_REPLIES_ANY_ID, &cursor));)
+        if (reply->polls < RECENT_POLLS || reply->kind == SENT_TIMEOUT)
+            poll_thread(replies, reply);
+    start_check(replies);
+}
+
+bool sent_replies_can_observe(struct sent_replies *replies, pid_t thread)
+{
+    if (thread && thread != replies->visible_thread && inode_probe_thread_state(thread) > 0)
+        replies->visible_thread = thread;
+    return thread && thread == replies->visible_thread;
+}
+
+/* The thread of the new reply is not checked, because it still sleeps in its request. */
+int sent_replies_add(struct sent_replies *replies, struct sent_reply reply)
+{
+    struct sent_reply *old;
+    bool has_grown = replies->table.len >= 2 * replies->kept + SPARE_BYTES;
+    CHECK(reply.thread);
+    for (size_t cursor = 0; (old = sent_replies_next(replies, ALL_KINDS, SENT_REPLIES_ANY_ID, &cursor));) {
+        if (old->thread != reply.thread && has_grown)
+            poll_thread(replies, old);
+        else if (old->thread == reply.thread && old->kind == reply.kind && (!reply.is_inherited || old->id == reply.id))
+            remove_reply(replies, old, false);
+    }
+    if (has_grown) {
+        replies->kept = replies->table.len;
+        start_check(replies);
+    }
+    reply.number = ++replies->last_number;
+    return buf_append(&replies->table, &reply, sizeof reply);
+}
+
+/* A READ or WRITE may come from a page fault in the middle of a listing. Like a RELEASE, it may also have been queued
+ * in the background before an earlier request. */
+void sent_replies_on_request(struct sent_replies *replies, pid_t thread, uint32_t opcode)
+{
+    if (!thread || opcode == FUSE_READ || opcode == FUSE_WRITE || opcode == FUSE_RELEASE || opcode == FUSE_RELEASEDIR)
+        return;
+    for (size_t i = count_of(&replies->table); i--;)
+        if (reply_at(&replies->table, i)->thread == thread)
+            remove_reply(replies, reply_at(&replies->table, i), true);
+}
+
+void sent_replies_clear(struct sent_replies *replies, enum sent_reply_kind kind)
+{
+    struct sent_reply *reply;
+    for (size_t cursor = 0; (reply = sent_replies_next(replies, kind, SENT_REPLIES_ANY_ID, &cursor));)
+        remove_reply(replies, reply, false);
+}
