@@ -9,6 +9,7 @@ WRAP(fs_await_kernel_briefly);
 
 enum { POLL_US = 50, STALL_US = 200000, WRITE_US_MAX = 100000, DEADLOCK_US = 10000000, DOTS = 2 };
 enum { RECLAIMS = 32 }; /* each evicts half of the unused dentries */
+enum { RENEWAL_US = 1000000 };
 
 struct lister {
     const char *path;
@@ -127,6 +128,7 @@ static void list_beside_late_completer(const char *path)
     start_lister(&late, "A2");
     start_lister(&first, "A3");
     finish_lister(&first);
+    fiber_sleep(RENEWAL_US); /* a renewal notices that this thread has applied its reply */
     sim.starting = &late;
     late.stalls_at_end = true;
     late.is_stalled = false;
