@@ -1,6 +1,8 @@
 /* Starts the barrier's waits, and ends those that are in a deadlock (attr_barrier.h). */
 #include "fsd/coherence/attr_barrier_internal.h"
 
+#include "kvcore/base/check.h"
+
 #include <sys/param.h>
 #include <unistd.h>
 
@@ -140,6 +142,23 @@ static void check_deadlines(struct attr_barrier *barrier, struct attr_wait *wait
         attr_barrier_abandon(barrier, wait, "the inode has been busy for too long");
 }
 
+/* A repair serves the waits that began before it, which it recognizes by their numbers. */
+static void check_invariants(const struct attr_barrier *barrier)
+{
+    unsigned busy = 0;
+    uint64_t number = 0;
+    for (const struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS;
+         repair++) {
+        busy += repair->worker.id != 0;
+        CHECK(repair->first_wait <= repair->last_wait && repair->last_wait <= barrier->wait_count);
+    }
+    CHECK(busy == barrier->busy);
+    for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
+        CHECK(wait->number > number && wait->number <= barrier->wait_count);
+        number = wait->number;
+    }
+}
+
 static void on_tick(uv_timer_t *timer)
 {
     struct attr_barrier *barrier = timer->data;
@@ -163,6 +182,7 @@ static void on_tick(uv_timer_t *timer)
     attr_barrier_start_workers(barrier);
     for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
         attr_barrier_admit_writers(&barrier->repairs[i]);
+    check_invariants(barrier);
     if (TAILQ_EMPTY(&barrier->waits))
         uv_timer_stop(timer);
 }

@@ -4,6 +4,7 @@
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 
 #include <stdlib.h>
@@ -187,6 +188,7 @@ bool revalidations_has_unverified(struct fs *fs, uint64_t dir, int64_t since_ms)
 {
     struct unverified_name *name;
     for (size_t i = 0; (name = name_at(fs, i));) {
+        CHECK(!name->unhash_seq || !name->call); /* a name that is being unhashed needs no further lookup */
         if (!fs_kernel_has_inode(fs, name->dentry.id) ||
             (name->unhash_seq && notifier_sent_seq(fs->notifier) >= name->unhash_seq))
             swap_remove(&state_of(fs)->unverified, name, sizeof *name);
