@@ -225,6 +225,43 @@ static void pending_write_fails_without_a_request(void **state)
     assert_int_equal(store.count, 0);
 }
 
+/* Crashes while the request is pending. Returns whether the successor invalidates the cached name "victim". */
+static bool successor_drops_name(uint32_t opcode, const void *body, size_t len)
+{
+    look_up(ID);
+    journal_append(&journal, (struct journal_record){RECORD_NAME, .ino = FUSE_ROOT_ID, .value = ID},
+                   bytes_of("victim"));
+    store.defer_replies = true;
+    request(opcode, ROOT_ID, body, len);
+    crash();
+    assert_int_equal(restore(false), 0);
+    resume_with_notifier();
+    assert_int_equal(kernel.error, EIO);
+    return memmem(notifier.queue.data, notifier.queue.len, "victim", strlen("victim"));
+}
+
+static void interrupted_unlink_drops_its_dentry(void **state)
+{
+    (void)state;
+    assert_true(successor_drops_name(FUSE_UNLINK, "victim", sizeof "victim"));
+}
+
+static void interrupted_rename_drops_the_dentry_of_its_target(void **state)
+{
+    const struct {
+        struct fuse_rename_in in;
+        char names[16];
+    } body = {{FUSE_ROOT_ID}, "f\0victim"};
+    (void)state;
+    assert_true(successor_drops_name(FUSE_RENAME, &body, sizeof body));
+}
+
+static void interrupted_unlink_keeps_other_dentries(void **state)
+{
+    (void)state;
+    assert_false(successor_drops_name(FUSE_UNLINK, "f", 2));
+}
+
 static void rename_before_the_first_lease_requests_the_changed_inodes(void **state)
 {
     const struct {
@@ -592,6 +629,9 @@ int main(void)
         TEST(read_of_inherited_file_fetches_its_size_first),
         TEST(owner_is_inherited_until_replies_differ),
         TEST(pending_write_fails_without_a_request),
+        TEST(interrupted_unlink_drops_its_dentry),
+        TEST(interrupted_rename_drops_the_dentry_of_its_target),
+        TEST(interrupted_unlink_keeps_other_dentries),
         TEST(rename_before_the_first_lease_requests_the_changed_inodes),
         TEST(request_fails_after_three_faults),
         TEST(open_is_direct_until_the_age_of_the_file_is_known),
