@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 
 import users
@@ -22,6 +23,7 @@ import mount_processes  # pylint: disable=wrong-import-position
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
 START_S = 30
+CALL_TIMEOUT_S = 60  # a call that takes longer is a failure
 CAN_MAP_DIRECT = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 9)  # O_RDWR handles are direct
 # A loopback address that only this run uses, so that no other process takes the port of a node that is not running.
 HOST = socket.inet_ntoa((0x7F010000 + os.getpid()).to_bytes(4, "big"))
@@ -113,8 +115,25 @@ class Mount:
         """Waits for a reply from the daemon. Its loop runs timers first, so by then it has noticed an expired lease."""
         self.read_stats()
 
+    @contextlib.contextmanager
+    def expecting_reply(self):
+        """Fails the run if the block's calls on the mount hang. Only the end of the mount can interrupt them."""
+        def kill_hung_mount():
+            is_hung.set()
+            mount_processes.kill_all(self.process.pid)
+
+        is_hung, timer = threading.Event(), threading.Timer(CALL_TIMEOUT_S, kill_hung_mount)
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+            timer.join()
+            if is_hung.is_set():
+                raise SystemExit(f"mount {self.name} has not replied for {CALL_TIMEOUT_S} s")
+
     def read_stats(self):
-        with open(f"{self.path}/.kvfs/stats", encoding="ascii") as stats:
+        with self.expecting_reply(), open(f"{self.path}/.kvfs/stats", encoding="ascii") as stats:
             return stats.read()
 
     def count_unverified(self):

@@ -11,7 +11,8 @@ be injected.
 
 A run without faults starts with rounds on locks, mappings, appends and disjoint writes (record_rounds.py).
 
-EINTR, a short write, SIGBUS and an unverified reply are failures too. docs/internals/testing.md has the exceptions.
+In some rounds, programs abandon listings, call exec and exit (programs.py). A mount that stops replying is a failure.
+So are EINTR, a short write, SIGBUS and an unverified reply. docs/internals/testing.md has the exceptions.
 
 With --shards, two of three rounds put their names directly in the root, so that the names belong to different shards.
 The same applies with --users (users.py), where no user sees the whole root. With the fault `spread`, all rounds are
@@ -33,23 +34,22 @@ import time
 import exclusion
 import faults
 import mtime
+import programs
 import record_rounds
 import search
 import syscalls
 import users
-from harness import CAN_MAP_DIRECT, PASSWORD, EmbeddedHarness, Harness
+from harness import CALL_TIMEOUT_S, CAN_MAP_DIRECT, PASSWORD, EmbeddedHarness, Harness
 from model import UNKNOWN
 from shards import ClusterHarness
 from spread import SpreadHarness
 from users import TOPS
 from worker import SHORT_WRITE, ByKey, ByMount, ByShard, ByWritebackMount, Worker
 
-ROUND_S = 0.3
 RECORDS_SHARE = 1 / 2  # of the run's duration
 UNDECIDED_MAX = 10  # a run fails if it starts with this many inconclusive rounds
 FOREVER_S = 1 << 40
 LOCKS_LEASE_S = 3  # with a shorter lease, a mount on a busy machine may reclaim its locks too late
-CALL_TIMEOUT_S = 60  # a call that takes longer is a failure
 
 
 def worker_main(worker, pipe):
@@ -74,11 +74,11 @@ class Workers:
             clients.append((f"kv.{i + 1}", by_key(harness.key_addresses(), login), None, login.get("user")))
         self.readers = {who for who, _, _, user in clients if user == "reader"}
         self.on_mounts = [who for who, _, mount, _ in clients if mount]
-        self.pipes, self.processes, self.round = {}, {}, None
+        self.pipes, self.processes, self.round, self.round_s = {}, {}, None, options.round_seconds
         for number, (who, by, mount, _) in enumerate(clients):
             ours, theirs = multiprocessing.Pipe()
             worker = Worker(who, by, options.seed, number, len(clients), self.until,
-                            mount.suspension if mount else never, options.faults)
+                            mount.suspension if mount else never, options.faults, options.program_period)
             if mount and who in self.readers:
                 worker.exclude(users.NOT_FOR_READERS)
             if mount in harness.mounts[1:] and harness.has_option("lazydirtimes"):
@@ -112,7 +112,7 @@ class Workers:
             pipe.send((method, argument))
 
     def end_soon(self, extra_s=0):
-        self.until.value = time.monotonic() + ROUND_S + extra_s
+        self.until.value = time.monotonic() + self.round_s + extra_s
 
     def calls(self):
         """Waits for the round to end and returns all its calls."""
@@ -158,7 +158,9 @@ def check(name, fault, calls, options):
     A mount that is disconnected for longer than a lease loses its locks silently. Locks are therefore checked only in
     rounds without a fault, or with a fault in faults.KEEP_LOCKS.
     """
-    if failed := [call for call in calls if call.error in ("EINTR", "EIO", SHORT_WRITE)] + failed_by_restart(fault, calls):
+    failed = [call for call in calls if call.error in ("EINTR", "EIO", SHORT_WRITE)] + failed_by_restart(fault, calls)
+    calls, program_calls = programs.split(calls)
+    if failed := failed + [call for call in program_calls if call.error not in (None, UNKNOWN)]:
         print(f"\nround {name}{fault and f' ({fault})'}: {failed[0].what} by {failed[0].who} ended with {failed[0].error}")
         print(f"\nAll calls of the round are in {save_history(exclusion.split(calls)[0])}")
         raise SystemExit(1)
@@ -195,6 +197,8 @@ def check(name, fault, calls, options):
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=10)
+    parser.add_argument("--round-seconds", type=float, default=0.3, help="longer rounds suit a slow machine (0.3)")
+    parser.add_argument("--program-period", type=int, default=4, metavar="N", help="run programs in every Nth round (4)")
     parser.add_argument("--seed", type=int, default=os.environ.get("KV_TEST_SEED", "1"))
     parser.add_argument("--mounts", type=int, default=3)
     parser.add_argument("--workers", type=int, help="processes on each mount (2, or 4 with --embedded)")
@@ -319,7 +323,7 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     print(f"seed {options.seed}", flush=True)
     count, longest, undecided, done = 0, {}, 0, 0
-    across = collections.Counter()
+    across, program_counts = collections.Counter(), collections.Counter()
     Harness.has_users, Harness.mount_options = options.users, options.mount_options
     Harness.subdir = "subdir" * options.subdir
     with create_harness(options) as harness:
@@ -337,6 +341,7 @@ def main():
                 undecided += not check(name, fault, calls, options)
                 harness.check_unverified(name)
             count, done = count + len(calls), done + 1
+            program_counts.update(call.what for call in programs.split(calls)[1])
             kind = fault.partition(" ")[0]
             for call in calls:  # these simple key-value clients wait for a stopped primary to resume
                 where = (kind + " " if kind else "") + describe_caller(call, fault)
@@ -346,6 +351,7 @@ def main():
             harness.check()
             print(f"{harness.summary()}; between shards {across[None]} renames were done, "
                   f"and {across['EXDEV']} refused")
+    print("programs: " + ", ".join(f"{program_counts[kind]} ({kind})" for kind in programs.KINDS))
     print(f"{count} calls are all explained, in {done} rounds; the longest took " +
           ", ".join(f"{took / 1e6:.0f} ms ({where}: {what})" for where, (took, what) in sorted(longest.items())))
     if undecided:

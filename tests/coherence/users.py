@@ -39,7 +39,8 @@ def check_listings(mounts, round_name):
     """Checks that each mount lists the newly created round and no hidden entry."""
     above, name = os.path.split(round_name)
     for mount in mounts:
-        listed = os.listdir(f"{mount.path}/{above}")
+        with mount.expecting_reply():
+            listed = os.listdir(f"{mount.path}/{above}")
         if not any(each.startswith(name) for each in listed) or any(each.startswith("hidden") for each in listed):
             raise SystemExit(f"\nround {round_name}: mount {mount.name} lists {sorted(listed)}")
 

@@ -10,6 +10,7 @@ import stat
 import sys
 import time
 
+import programs
 import syscalls
 from exclusion import FILE, is_shared
 from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, UP, VIA, Call, Directory, Inode, is_prefix, key_in
@@ -173,6 +174,15 @@ class ByMount:
 
     def list(self, call):
         return names_in(self.round, call.path, os.listdir(self.target(call)))
+
+    def abandon_listing(self, call):
+        os.close(programs.start_listing(self.target(call), call))
+
+    def exec_in_listing(self, call):
+        programs.run_child(self.target(call), call, f"{self.top}/{FILE}", lambda: os.execv("/bin/true", ["true"]))
+
+    def exit_in_listing(self, call):
+        programs.run_child(self.target(call), call, f"{self.top}/{FILE}", lambda: os._exit(0))
 
     def create(self, call):
         return self.with_file(self.target(call), os.O_CREAT | os.O_EXCL | os.O_WRONLY, inode_of)
@@ -479,6 +489,9 @@ MOUNT_CALLS_HELD = OBSERVATIONS_HELD + ["write", "write", "append", "truncate", 
 KEY_CALLS_HELD = ["read", "stat"] + ["set"] * 3 + ["append"] + ["chmod"] * 3
 # Calls on the round's directory, in runs with spread directories:
 DIR_CALLS = ["stat_dir"] * 10 + ["list"] * 4 + ["mkdir", "rmdir"] + ["chmod_dir"] * 2
+# A fork takes as long as many other calls, so only some rounds have these:
+PROGRAM_CALLS = [*programs.KINDS] + ["exec_in_listing"] * 2 + ["list"] * 4
+PROGRAM_SHARE = 0.5  # of the calls of such a round
 # Calls on a file of records, by the kind of round. The last one writes.
 RECORD_CALLS = {"flock": ["transact"] * 4, "fcntl": ["transact"] * 4,
                 JOURNAL: ["read_records"] * 3 + ["append_record"],
@@ -506,7 +519,7 @@ class Worker:
     """One worker. Shared memory holds `until` (the round's end), `suspension` (no call may start) and `busy` (a call is
     running)."""
 
-    def __init__(self, who, by, seed, number, count, until, suspension, faults):
+    def __init__(self, who, by, seed, number, count, until, suspension, faults, program_period):
         self.who, self.by, self.seed = who, by, f"{seed} {who}"
         self.rng = random.Random(self.seed)
         self.until, self.suspension, self.busy = until, suspension, multiprocessing.Value("b", 0, lock=False)
@@ -518,6 +531,8 @@ class Worker:
             self.kinds_held = [kind for kind in self.kinds_held if kind != "access"]
         self.on_held = 0  # fraction of this round's calls that use the files in HELD
         self.extra = []  # additional kinds of calls for this round
+        self.kinds_programs = PROGRAM_CALLS * by_mount
+        self.program_period, self.round_count, self.runs_programs = program_period, 0, False
         self.locks = "lock" in self.kinds
         self.has_faults, self.has_spread = bool(faults), "spread" in faults
         # A client without a router sees only one shard's part of the attributes.
@@ -532,8 +547,11 @@ class Worker:
         """A listing would turn lazydirtimes off for the round's directory."""
         self.exclude(["list"])
         self.kinds_dir = [kind for kind in self.kinds_dir if kind != "list"]
+        self.kinds_programs = []
 
     def next_call(self):
+        if self.runs_programs and self.rng.random() < PROGRAM_SHARE:
+            return self.new_call(self.rng.choice(self.kinds_programs), ())
         # In rounds on the held files, a lock is kept until the end and thus across the fault, while others keep
         # requesting it.
         if self.on_held == 1 and self.locks and self.by.locked is None and self.rng.random() < 0.1:
@@ -644,7 +662,12 @@ class Worker:
         is_divided = is_prefix(name) or self.has_spread
         self.on_held = random.Random(name).choice((0.1, 0.1, 0.1, 1) if is_divided else (0.1, 1))
         self.extra = ["rename"] * 12 * is_divided + self.kinds_dir * (not is_prefix(name))
+        self.runs_programs = bool(self.kinds_programs) and self.round_count % self.program_period == 0
+        self.round_count += 1
         calls, start = [], time.monotonic()
+        if self.runs_programs:
+            self.on_held = 0.1  # the directory must change, or the kernel serves its listings
+            calls += [self.make(self.new_call(what, ())) for what in programs.KINDS]  # even on a slow machine
         while (now := time.monotonic()) < self.until.value:
             calls.append(self.make(self.next_call()))
             if start + FULL_SPEED_S < now < self.until.value - FULL_SPEED_S:  # the end is set when the fault is over
