@@ -93,6 +93,7 @@ void fs_close(struct fs *fs)
     kept_reads_close(&fs->kept_reads);
     pending_names_clear(&fs->pending_names);
     buf_close(&fs->pending_names.changed_ids);
+    root_xattrs_close(&fs->root_xattrs);
     buf_close(&fs->scratch);
     sent_replies_close(&fs->sent_replies);
     buf_close(&fs->groups);

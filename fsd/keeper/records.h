@@ -10,6 +10,7 @@ enum journal_flag {
     JOURNAL_CACHES_NAMES = 2,  /* the kernel has epochs, and may cache a server's names */
     JOURNAL_HAS_OVERLAY = 4,   /* that has ended, and no epoch may follow (overlay.h) */
     JOURNAL_NAMES_MISSING = 8, /* dentries.incomplete */
+    JOURNAL_ROOT_LACKS_XATTRS = 256,
 };
 
 /* The comments describe `value` and the payload. */

@@ -23,7 +23,7 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
     if (control_files_getattr(req, ino))
         return;
     bool has_fallback = ino == FUSE_ROOT_ID && fs_may_use_last_known_root(req);
-    if (has_fallback && (!backend_connected(fs->backend) || cache_lease_is_outage(&fs->lease, clock_now_ms()))) {
+    if (has_fallback && fs_is_outage(fs)) {
         fs_reply_last_known_root(req);
         return;
     }
@@ -33,6 +33,8 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
     const struct kv_attr *cached = must_flush || may_lag ? NULL : fs_cached_attr(fs, id_of_ino(ino), file);
     if (cached) {
         fs_reply_cached(req, file != NULL, cached);
+        if (ino == FUSE_ROOT_ID)
+            fs_refresh_root_xattrs(fs);
         return;
     }
     fs_fetch_attr(req, id_of_ino(ino), file != NULL, has_fallback);

@@ -10,6 +10,7 @@
 
 #include <linux/capability.h>
 #include <sys/xattr.h>
+#include <unistd.h>
 
 static bool starts_with(struct bytes name, const char *start)
 {
@@ -36,6 +37,86 @@ static bool reject_namespace(struct kernel_request *req, const char *name)
         kernel_reply_error(req, error);
     return error;
 }
+
+/* Returns whether the name is hidden from the caller. Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
+static bool is_hidden(struct kernel_request *req, struct bytes name)
+{
+    return starts_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
+}
+
+/* --- the mount point during an outage (root_xattrs.h) --- */
+
+/* An error in place of an unknown access ACL would fail every path walk, and "no ACL" could grant too much. So other
+ * users wait for it, as they do in fs_may_use_last_known_root. */
+static bool has_fallback(struct kernel_request *req, uint64_t ino, enum root_xattr item)
+{
+    const struct fs *fs = fs_of(req);
+    struct bytes value;
+    if (ino != FUSE_ROOT_ID || item == ROOT_XATTRS || !fs->client)
+        return false;
+    return item != ROOT_XATTR_ACCESS_ACL || root_xattrs_get(&fs->root_xattrs, &fs->root, item, &value) ||
+           !req->caller.uid || req->caller.uid == geteuid();
+}
+
+static void reply_names(struct kernel_request *req, size_t size, struct bytes all)
+{
+    struct buf *names = &fs_of(req)->scratch;
+    int rc = 0;
+    names->len = 0;
+    for (size_t at = 0; at < all.len && rc == 0; at += strlen(all.data + at) + 1)
+        if (!is_hidden(req, bytes_of(all.data + at)))
+            rc = buf_append(names, all.data + at, strlen(all.data + at) + 1);
+    if (rc < 0)
+        kernel_reply_error(req, -rc);
+    else
+        kernel_reply_xattr(req, size, buf_bytes(names));
+}
+
+/* The placeholder that a new daemon shows for the root has no xattrs. */
+static void reply_last_known(struct kernel_request *req, enum root_xattr item, size_t size)
+{
+    const struct fs *fs = fs_of(req);
+    struct bytes value = bytes_of("");
+    if (!root_xattrs_get(&fs->root_xattrs, &fs->root, item, &value) && fs->root.version &&
+        item != ROOT_XATTR_ACCESS_ACL)
+        kernel_reply_error(req, ETIMEDOUT);
+    else if (item == ROOT_XATTR_NAMES)
+        reply_names(req, size, value);
+    else if (value.len)
+        kernel_reply_xattr(req, size, value);
+    else
+        kernel_reply_error(req, ENODATA);
+}
+
+static const struct kv_request *finish_with_fallback(struct fs_call *call, const struct kv_reply *reply)
+{
+    bool is_outage = reply->error == -ETIMEDOUT || (reply->error && !backend_connected(call->fs->backend));
+    if (!is_outage || !has_fallback(call->req, FUSE_ROOT_ID, (enum root_xattr)call->flags))
+        return call->saved_finish(call, reply);
+    reply_last_known(call->req, (enum root_xattr)call->flags, call->size);
+    return NULL;
+}
+
+/* Runs a getxattr or listxattr of `item`, which is ROOT_XATTRS for any other xattr. */
+static void run_read(struct kernel_request *req, fs_finish *finish, const struct kv_request *request,
+                     enum root_xattr item, size_t size)
+{
+    bool may_fall_back = has_fallback(req, ino_of_id(request->inode.id), item);
+    if (may_fall_back && fs_is_outage(fs_of(req)) && !fs_is_taking_over(fs_of(req))) {
+        reply_last_known(req, item, size);
+        return;
+    }
+    struct fs_call *call = fs_call(req, may_fall_back ? finish_with_fallback : finish, request->inode.id);
+    if (!call)
+        return;
+    call->size = size;
+    call->flags = (int)item;
+    call->saved_finish = finish;
+    if (fs_submit(call, request) && may_fall_back)
+        fs_set_deadline(call, -ETIMEDOUT);
+}
+
+/* --- the operations --- */
 
 static const struct kv_request *finish_getxattr(struct fs_call *call, const struct kv_reply *reply)
 {
@@ -72,17 +153,16 @@ void op_getxattr(struct kernel_request *req, uint64_t ino, const char *name, siz
             kernel_reply_error(req, ENODATA);
         return;
     }
-    struct fs_call *call = fs_call(req, is_capability ? finish_get_capability : finish_getxattr, id_of_ino(ino));
-    if (!call)
-        return;
-    call->size = size;
     struct kv_request request = {.op = KV_OP_GETXATTR, .inode = kv_ref_id(id_of_ino(ino)), .name = bytes_of(name)};
-    fs_submit(call, &request);
+    run_read(req, is_capability ? finish_get_capability : finish_getxattr, &request, root_xattrs_find(request.name),
+             size);
 }
 
 /* Replies to setxattr and removexattr. Changing user.kv.* may change attributes that the kernel has cached. */
 static const struct kv_request *finish_setxattr(struct fs_call *call, const struct kv_reply *reply)
 {
+    if (call->id == ROOT_ID && !reply->error)
+        root_xattrs_invalidate(&call->fs->root_xattrs, &call->fs->root);
     finish_none(call, reply);
     if (call->flags && !reply->error)
         kernel_notify_attrs(call->fs->conn, ino_of_id(call->id));
@@ -130,7 +210,7 @@ void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, con
         .value = bytes_make(value, size),
     };
     if (acl)
-        run_acl(req, finish_none, &request);
+        run_acl(req, finish_setxattr, &request);
     else
         run_setxattr(req, &request);
 }
@@ -138,7 +218,7 @@ void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, con
 /* Setting an empty ACL removes it, and succeeds even if there was none. */
 static const struct kv_request *finish_remove_acl(struct fs_call *call, const struct kv_reply *reply)
 {
-    return finish_none(call, reply->error == -ENODATA ? &(struct kv_reply){0} : reply);
+    return finish_setxattr(call, reply->error == -ENODATA ? &(struct kv_reply){0} : reply);
 }
 
 void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
@@ -152,12 +232,6 @@ void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
         run_acl(req, finish_remove_acl, &request);
     else
         run_setxattr(req, &request);
-}
-
-/* Returns whether the name is hidden from the caller. Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
-static bool is_hidden(struct kernel_request *req, struct bytes name)
-{
-    return starts_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
 }
 
 /* Replies to listxattr with the concatenated NUL-terminated names. */
@@ -185,10 +259,6 @@ void op_listxattr(struct kernel_request *req, uint64_t ino, size_t size)
         kernel_reply_xattr(req, size, bytes_of(""));
         return;
     }
-    struct fs_call *call = fs_call(req, finish_listxattr, id_of_ino(ino));
-    if (!call)
-        return;
-    call->size = size;
     struct kv_request request = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(id_of_ino(ino))};
-    fs_submit(call, &request);
+    run_read(req, finish_listxattr, &request, ROOT_XATTR_NAMES, size);
 }

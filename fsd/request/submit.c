@@ -254,10 +254,14 @@ void fs_await_kernel(struct fs_call *call, bool sends_second)
 /* Replies to getattr with attributes or an error. The root gets its last known attributes instead. */
 static const struct kv_request *finish_getattr(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (!reply->error || call->id != FUSE_ROOT_ID || !fs_may_use_last_known_root(call->req))
-        return finish_attr(call, reply);
-    fs_reply_last_known_root(call->req);
-    return NULL;
+    if (reply->error && call->id == FUSE_ROOT_ID && fs_may_use_last_known_root(call->req)) {
+        fs_reply_last_known_root(call->req);
+        return NULL;
+    }
+    const struct kv_request *next = finish_attr(call, reply);
+    if (call->id == FUSE_ROOT_ID && !reply->error)
+        fs_refresh_root_xattrs(call->fs);
+    return next;
 }
 
 void fs_fetch_attr(struct kernel_request *req, uint64_t id, bool is_open_file, bool has_deadline)

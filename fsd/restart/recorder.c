@@ -104,6 +104,11 @@ static void record_listing(struct fs *fs, const struct kernel_request *req, stru
 
 static void record_root(const struct fs *fs)
 {
+    struct bytes names;
+    if (root_xattrs_get(&fs->root_xattrs, &fs->root, ROOT_XATTR_NAMES, &names) && !names.len)
+        fs->journal->header->flags |= JOURNAL_ROOT_LACKS_XATTRS;
+    else
+        fs->journal->header->flags &= ~(uint32_t)JOURNAL_ROOT_LACKS_XATTRS;
     fs->journal->header->root_mode = fs->root.mode;
     fs->journal->header->root_uid = fs->root.uid;
     fs->journal->header->root_gid = fs->root.gid;

@@ -15,6 +15,7 @@
 #include "fsd/cache/pending_names.h"
 #include "fsd/cache/prefetcher.h"
 #include "fsd/cache/releases.h"
+#include "fsd/cache/root_xattrs.h"
 #include "fsd/cache/write_buffer.h"
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/fuse/kernel_reply.h"
@@ -199,6 +200,7 @@ struct fs {
     struct kv_attr root; /* the root's last known attributes */
     struct buf scratch;  /* a buffer for listings and xattr names */
     struct sent_replies sent_replies;
+    struct root_xattrs root_xattrs;
     struct buf groups; /* the groups of the last identified caller (caller.h) */
     struct fs_deadlines deadlines;
     struct fs_calls calls;
@@ -252,6 +254,16 @@ static inline bool fs_has_leases(const struct fs *fs)
 static inline bool fs_has_no_xattrs(struct fs *fs, uint64_t id)
 {
     return fs_has_leases(fs) && meta_cache_has_no_xattrs(&fs->meta_cache, id);
+}
+/* Returns whether the mount point shows its last known attributes without trying the server first. */
+static inline bool fs_is_outage(const struct fs *fs)
+{
+    return !backend_connected(fs->backend) || cache_lease_is_outage(&fs->lease, clock_now_ms());
+}
+static inline void fs_refresh_root_xattrs(struct fs *fs)
+{
+    if (fs->client && backend_connected(fs->backend))
+        root_xattrs_refresh(&fs->root_xattrs, fs->backend, &fs->root, clock_now_ms());
 }
 /* Returns whether the mount tracks dentries. Only with a server can dentries stay cached without a recall, and only a
  * primary holds inodes for a mount. */
