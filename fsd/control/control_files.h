@@ -16,6 +16,7 @@
 
 #include "fsd/cache/lookup_counts.h"
 #include "fsd/control/control_watch.h"
+#include "fsd/control/outage_report.h"
 #include "fsd/fuse/kernel_reply.h"
 #include "kvcore/rpc/request.h"
 
@@ -44,6 +45,7 @@ struct control_files {
     uint64_t lookups[CONTROL_INOS];
     struct control_snapshot snapshots[CONTROL_SNAPSHOTS_MAX];
     struct control_watches watches;
+    struct outage_report outage;
 };
 
 void control_files_close(struct control_files *control);

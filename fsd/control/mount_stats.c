@@ -113,9 +113,12 @@ static void add_notify(const struct replay *replay, struct kv_fields *fields)
 
 void mount_stats_add(struct fs *fs, struct kv_fields *fields)
 {
-    bool is_connected = backend_connected(fs->backend);
+    struct errmsg outage;
+    bool is_down = outage_report_update(&fs->control->outage, fs->client, &outage);
+    bool is_connected = backend_connected(fs->backend) && !is_down;
     fields_identity(fields, "store", fs->backend->shared ? "server" : "embedded", "The kind of store that is mounted.");
-    fields_gauge(fields, CONNECTED, is_connected, "1 if the mount is connected to its store, otherwise 0.");
+    fields_gauge(fields, CONNECTED, is_connected, "1 if the mount is connected to a store that replies, otherwise 0.");
+    fields_bytes(fields, "outage", bytes_of(outage.text[0] ? outage.text : is_connected ? "none" : "connecting"));
     fields_number(fields, "pid", (uint64_t)getpid());
     fields_counter(fields, "restarts", fs->journal ? fs->journal->header->restarts : 0,
                    "Times that the mount's daemon was replaced, after a crash or for an upgrade.");

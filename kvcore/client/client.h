@@ -216,6 +216,30 @@ bool client_node(const struct client *client, struct address_node *ret_node);
 /* Returns whether at least one shard is connected and has not stopped replying; see primary_conn_probe. */
 bool client_probe(struct client *client);
 
+/* Why a shard's requests get no replies, in the order of increasing need for an operator. */
+enum outage_kind {
+    OUTAGE_NONE,
+    OUTAGE_LOADING,
+    OUTAGE_BUSY,
+    OUTAGE_UNRESPONSIVE, /* connected, but see primary_conn_probe */
+    OUTAGE_UNREACHABLE,
+    OUTAGE_NO_PRIMARY,
+    OUTAGE_OTHER_STORE,
+    /* With these kinds, requests fail instead of waiting. */
+    OUTAGE_REJECTED,
+    OUTAGE_TLS,
+    OUTAGE_LOGIN,
+};
+
+struct client_outage {
+    enum outage_kind kind; /* the highest among the shards that the reason names */
+    bool is_total;         /* none of the shards that the client uses works */
+};
+
+/* Returns the current outage, if any, and sets the reason, which contains no key. May send a ping, whose missing reply
+ * a later call reports. */
+struct client_outage client_check_outage(const struct client *client, struct errmsg *ret_reason);
+
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */
 bool client_lacks_primary(const struct client *client);
 

@@ -70,8 +70,8 @@ bool readiness_of_client(const struct client_condition *client, struct errmsg *r
     if (client->is_stopping)
         return fail(reason, "shutting down", NULL);
     if (!client->is_connected)
-        return fail(reason, "not connected to the store; the log has the cause", NULL);
-    return client->is_responsive || fail(reason, "the store has stopped replying", NULL);
+        return fail(reason, "not connected to the store", is_set(client->detail) ? client->detail : "see the log");
+    return client->is_responsive || fail(reason, "the store has stopped replying", client->detail);
 }
 
 void readiness_add_fields(struct kv_fields *fields, bool is_ready, const struct errmsg *reason)

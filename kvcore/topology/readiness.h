@@ -49,6 +49,7 @@ struct client_condition {
     bool is_stopping;
     bool is_connected;
     bool is_responsive; /* a connected server has not stopped replying */
+    const char *detail; /* the cause of an outage */
 };
 
 bool readiness_of_client(const struct client_condition *client, struct errmsg *reason);
