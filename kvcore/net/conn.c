@@ -165,6 +165,18 @@ bool conn_is_transferring(const struct conn *conn)
     return unacknowledged >= LARGE_BYTES && info.tcpi_last_data_sent < RECENT_MS && info.tcpi_last_ack_recv < RECENT_MS;
 }
 
+/* A segment that has no route, because the socket's address is gone, counts as a probe (tcp_send_probe0). */
+int64_t conn_unacknowledged_ms(const struct conn *conn)
+{
+    struct tcp_info info;
+    socklen_t info_bytes = sizeof info;
+    uv_os_fd_t fd;
+    if (uv_fileno(&conn->handle, &fd) < 0 || getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &info_bytes) < 0 ||
+        !(info.tcpi_retransmits || info.tcpi_probes))
+        return 0;
+    return info.tcpi_last_ack_recv < info.tcpi_last_data_recv ? info.tcpi_last_ack_recv : info.tcpi_last_data_recv;
+}
+
 /* --- output --- */
 
 static void dirty_remove(struct conn *conn)

@@ -304,6 +304,10 @@ void conn_handle(struct conn *conn, const struct message *message);
  * on a Unix socket. */
 bool conn_is_transferring(const struct conn *conn);
 
+/* If TCP has timed out waiting for an ACK, returns for how long the peer's kernel has sent nothing. Otherwise returns
+ * 0, also if the peer's process is slow or stopped. */
+int64_t conn_unacknowledged_ms(const struct conn *conn);
+
 /* Returns whether any output is unsent. */
 bool conn_has_output(const struct conn *conn);
 

@@ -107,7 +107,8 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
     start_probe(link, sock->base.node, PROBE_NO_REPLY);
 }
 
-static int socket_start(struct primary_conn *link, struct client_node *node, const struct dial_target *target)
+static int socket_start(struct primary_conn *link, struct link_event connecting, const struct dial_target *target,
+                        const struct resolver_result *resolved)
 {
     struct node_socket *sock = calloc(1, sizeof *sock);
     int rc = sock ? conn_init(&sock->conn, &link->group, target->path, &primary_conn_handler, sock) : -ENOMEM;
@@ -117,25 +118,36 @@ static int socket_start(struct primary_conn *link, struct client_node *node, con
     }
     sock->conn.never_pauses = true;
     sock->link = link;
+    sock->resolved = *resolved;
+    connecting.socket = &sock->base;
     link->refs++;
     rc = dialer_start(&sock->dialer, &sock->conn, target, on_dialed);
     if (rc < 0)
         conn_close(&sock->conn, -ECONNREFUSED);
     else
-        primary_conn_step(link, (struct link_event){.kind = LINK_CONNECTING, .socket = &sock->base, .node = node});
+        primary_conn_step(link, connecting);
     return rc;
 }
 
-/* Connects to one address of the node, or to the Unix socket if `address` is NULL. */
-static void socket_connect(struct primary_conn *link, struct client_node *node, const union socket_address *address)
+/* Connects to one of the node's resolved addresses, or to the Unix socket if there are none. */
+static void socket_connect(struct primary_conn *link, struct client_node *node, const struct resolver_result *resolved,
+                           unsigned index, bool is_redial)
 {
+    const union socket_address *address = resolved->count ? &resolved->addresses[index] : NULL;
+    const struct link_event connecting = {.kind = LINK_CONNECTING, .node = node, .is_redial = is_redial};
     const struct dial_target target = {.path = address ? NULL : link->address.path,
                                        .host = node->at.host,
                                        .address = address,
                                        .tls = link->address.login.tls};
-    int rc = socket_start(link, node, &target);
+    int rc = socket_start(link, connecting, &target, resolved);
     if (rc < 0)
         nodes_record_error(node, -ECONNREFUSED, false, explain_refusal(link, rc, NULL));
+}
+
+void dial_again(const struct node_socket *sock)
+{
+    for (unsigned i = 0; i < sock->resolved.count; i++)
+        socket_connect(sock->link, sock->base.node, &sock->resolved, i, true);
 }
 
 /* Returns whether the socket's peer is at none of the resolved addresses. A failed lookup does not count as a move. */
@@ -200,7 +212,7 @@ static void on_resolved(void *user, const struct resolver_result *found)
     }
     for (unsigned i = 0; i < found->count; i++)
         if (!socket_reuse(link, node, &found->addresses[i]))
-            socket_connect(link, node, &found->addresses[i]);
+            socket_connect(link, node, found, i, false);
     primary_conn_step(link, (struct link_event){.kind = LINK_DIALED, .node = node});
 }
 
@@ -216,7 +228,7 @@ static void start_attempt(struct primary_conn *link, struct client_node *node)
     if (node->at.host[0])
         rc = resolver_start(link->group.loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
     else
-        socket_connect(link, node, NULL);
+        socket_connect(link, node, &(struct resolver_result){0}, 0, false);
     if (rc < 0)
         nodes_record_error(node, -ECONNREFUSED, false, explain_refusal(link, rc, NULL));
     primary_conn_step(link, (struct link_event){.kind = node->lookup ? LINK_CONTINUE : LINK_DIALED, .node = node});

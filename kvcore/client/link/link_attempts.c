@@ -8,6 +8,10 @@
  * polled several times a second after that. In a shard, a client that holds leases limits its backoff to
  * LEASE_RETRY_MS, because writes at a new primary wait for that client.
  *
+ * A socket keeps the source address that it got at connect(2), and this host may get a new one just afterwards. So a
+ * client with leases opens another socket every REDIAL_MS while the first one is connecting. The first one stays,
+ * because the link may only be slow.
+ *
  * A TLS handshake costs a node as much as hundreds of requests, so a few clients in fast retry could saturate the next
  * primary. A TLS connection is therefore kept after MOVED and reused by the next attempts, but only for TLS_REUSE_MS,
  * because a load balancer may direct a new connection to another node.
@@ -102,9 +106,22 @@ void attempts_resume_all(struct link_machine *machine)
             node->due_ms = machine->now_ms + retry_delay_ms(machine, node);
 }
 
+/* One redial covers all addresses of a node. Other nodes follow in the next steps. */
+static void redial_if_due(struct link_machine *machine)
+{
+    struct link_socket *sock, *due = NULL;
+    TAILQ_FOREACH(sock, &machine->sockets, list)
+        if (link_redial_due_ms(sock) <= machine->now_ms && (!due || sock->node == due->node)) {
+            sock->redial_ms = machine->now_ms + REDIAL_MS;
+            due = sock;
+        }
+    machine->actions->redial = due;
+}
+
 void attempts_handle_timer(struct link_machine *machine)
 {
     struct client_node *node;
+    redial_if_due(machine);
     TAILQ_FOREACH(node, &machine->nodes.list, list) {
         if (node->due_ms > machine->now_ms)
             continue;

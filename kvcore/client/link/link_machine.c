@@ -7,6 +7,7 @@
 #include <xxhash.h>
 
 static const char replaced_text[] = "unresponsive, and another node is the primary now";
+static const char new_path_text[] = "only a new connection gets replies; this host's address or route may have changed";
 
 int link_machine_init(struct link_machine *machine, const struct address *address, const struct link_options *options,
                       link_check_node *check_node, uint64_t seed, int64_t now_ms)
@@ -142,6 +143,8 @@ static void reconnect(struct link_machine *machine, int code, const char *reason
 {
     if (machine->has_reply || machine->now_ms - machine->up_ms >= FAST_RETRY_PERIOD_MS)
         machine->fast_retry_until_ms = machine->now_ms + FAST_RETRY_PERIOD_MS;
+    if (machine->current->node) /* also closes the sockets of a redial, which belong to no attempt */
+        attempts_cancel(machine, machine->current->node, code);
     attempts_restart_all(machine);
     machine->has_reply = false;
     drop_connection(machine, code, reason);
@@ -196,8 +199,9 @@ static void select_candidate(struct link_machine *machine, struct link_socket *s
     attempts_stop_all(machine, sock);
     if (link_machine_is_up(machine)) {
         machine->stall.replacements++;
-        drop_connection(machine, -ETIMEDOUT, replaced_text);
+        drop_connection(machine, -ETIMEDOUT, sock->node == machine->current->node ? new_path_text : replaced_text);
     }
+    sock->node->dial = DIAL_RUNNING; /* a redial has started no attempt */
     machine->state = LINK_SELECTED;
     machine->current = sock;
 }
@@ -331,6 +335,7 @@ static void handle_poll_reply(struct link_machine *machine, const struct hello_r
         return;
     }
     machine->server = reply->identity;
+    memcpy(machine->current->reply.reason, reply->reason, sizeof reply->reason);
     update_members(machine, machine->current, reply);
     if (repeats)
         responsiveness_poll(machine);
@@ -420,6 +425,8 @@ static bool handle_event(struct link_machine *machine, const struct link_event *
         return true;
     case LINK_CONNECTING:
         attempts_add_socket(machine, event->socket, event->node);
+        if (machine->session.lease_ms && !event->is_redial)
+            event->socket->redial_ms = machine->now_ms + REDIAL_MS;
         break;
     case LINK_CONNECTED:
         send_first_hello(machine, event->socket);
@@ -456,8 +463,11 @@ static int64_t next_due_ms(const struct link_machine *machine)
 {
     int64_t due_ms = machine->expects_reply ? machine->poll_due_ms : INT64_MAX;
     const struct client_node *node;
+    const struct link_socket *sock;
     TAILQ_FOREACH(node, &machine->nodes.list, list)
         due_ms = node->due_ms < due_ms ? node->due_ms : due_ms;
+    TAILQ_FOREACH(sock, &machine->sockets, list)
+        due_ms = link_redial_due_ms(sock) < due_ms ? link_redial_due_ms(sock) : due_ms;
     if (machine->select_due_ms && machine->select_due_ms < due_ms)
         due_ms = machine->select_due_ms;
     return machine->check_due_ms && machine->check_due_ms < due_ms ? machine->check_due_ms : due_ms;

@@ -81,6 +81,7 @@ struct link_socket {
     struct hello_reply reply; /* its reply, without the borrowed fields */
     char redirect[sizeof(struct address_node) + 32]; /* in SOCKET_IDENTIFYING: the primary from the MOVED reply */
     int64_t reuse_until_ms; /* no attempt reuses the socket after this time; 0 if it was never idle */
+    int64_t redial_ms; /* while connecting or suspect: when to open another socket to the same node; 0 if not set */
     int close_code;
     TAILQ_ENTRY(link_socket) list;
 };
@@ -91,7 +92,7 @@ TAILQ_HEAD(link_sockets, link_socket);
 enum link_event_kind {
     LINK_TIMER,          /* actions.due_ms has been reached */
     LINK_CONTINUE,       /* actions.report has been delivered, or a node's name is being resolved */
-    LINK_CONNECTING,     /* socket, node: a new socket of the node's attempt */
+    LINK_CONNECTING,     /* socket, node, is_redial: a new socket to the node */
     LINK_CONNECTED,      /* socket: it has connected, or it is idle and the attempt reuses it */
     LINK_DIALED,         /* node: the attempt gets no further sockets */
     LINK_RECHECKED,      /* node, reason: an attempt at the current node has ended; a reason breaks the connection */
@@ -117,6 +118,7 @@ struct link_event {
     int code;
     bool rejected;   /* the error is probably permanent */
     bool is_probing; /* a protocol probe continues the attempt, and ends it with LINK_DIALED or LINK_NODE_FAILED */
+    bool is_redial;  /* the socket is the result of actions.redial */
     /* With every kind, the traffic on the current connection: */
     bool is_waiting;            /* a request is outstanding */
     bool is_transferring;       /* bytes of a large message are moving; needed only while check_due_ms is set */
@@ -136,6 +138,7 @@ struct link_actions {
     bool rejected;
     struct link_sockets closed; /* close these sockets, each with its close_code */
     bool dials;                 /* handle each node that link_machine_take_due returns */
+    struct link_socket *redial; /* open another socket to this socket's node, unless the socket is closed by now */
 };
 
 struct link_machine;
@@ -227,10 +230,12 @@ static inline bool link_machine_is_poll_due(const struct link_machine *machine, 
     return machine->options.mode != CONNECT_ANY_NODE && now_ms >= machine->poll_due_ms;
 }
 
-/* A client with leases also checks a single server, because it loses its locks unless it reconnects in time. */
+/* A client with leases also checks a single server, because it loses its locks unless it reconnects in time. So does
+ * a client of a replica, which may be a mount too. */
 static inline bool link_machine_checks_peer(const struct link_machine *machine)
 {
-    return machine->in_shard || (machine->session.lease_ms && machine->address->kind == ADDRESS_TCP);
+    bool is_urgent = machine->session.lease_ms || machine->options.mode == CONNECT_REPLICA;
+    return machine->in_shard || (is_urgent && machine->address->kind == ADDRESS_TCP);
 }
 
 /* Returns whether LINK_EXPECT_REPLY would start no check. */

@@ -7,6 +7,7 @@
 #include "kvcore/client/link/link_machine.h"
 
 enum { FAST_RETRY_PERIOD_MS = 1000 }; /* duration of fast retry after a connection to a shard breaks */
+enum { REDIAL_MS = 750 };             /* interval of further sockets to a node whose path may have changed */
 
 /* Writes at a new primary wait for a client that holds leases, so it must follow a failover promptly even when idle. */
 static inline bool link_holds_leases(const struct link_machine *machine)
@@ -18,6 +19,12 @@ static inline bool link_holds_leases(const struct link_machine *machine)
 static inline bool link_needs_lease(const struct link_machine *machine)
 {
     return !machine->options.is_unmonitored && machine->options.mode != CONNECT_ANY_NODE;
+}
+
+/* Returns when a socket that is still connecting gets another one beside it, or INT64_MAX. */
+static inline int64_t link_redial_due_ms(const struct link_socket *sock)
+{
+    return sock->state == SOCKET_CONNECTING && sock->redial_ms ? sock->redial_ms : INT64_MAX;
 }
 
 /* --- link_select.c --- */

@@ -51,14 +51,17 @@ bool link_select_is_outdated(const struct link_machine *machine)
 }
 
 /* Returns whether this candidate may replace the current connection. */
-static bool can_replace(const struct link_machine *machine, const struct identity *candidate)
+static bool can_replace(const struct link_machine *machine, const struct link_socket *sock)
 {
-    const struct identity *current = &machine->server;
+    const struct identity *current = &machine->server, *candidate = &sock->reply.identity;
     if (is_successor(candidate, current))
         return true;
     if (candidate->lacks_lease || (!candidate->is_replica && candidate->epoch && candidate->epoch < current->epoch))
         return false;
-    return machine->pinged && !machine->has_received && !machine->event->is_transferring &&
+    if (stall_is_path_broken(&machine->stall, &machine->event->in_flight))
+        return true;
+    return sock->node != machine->current->node && machine->pinged && !machine->has_received &&
+           !machine->event->is_transferring &&
            stall_allows_reconnect(&machine->stall, &machine->event->in_flight, machine->now_ms);
 }
 
@@ -72,7 +75,7 @@ static void reject_candidates(struct link_machine *machine)
         const char *reason = link_select_rejection(machine, sock);
         if (reason)
             attempts_fail(machine, sock, -EXDEV, false, reason);
-        else if (link_machine_is_up(machine) && !can_replace(machine, &sock->reply.identity))
+        else if (link_machine_is_up(machine) && !can_replace(machine, sock))
             attempts_fail(machine, sock, KV_MOVED, false, "not a newer primary");
     }
 }

@@ -105,6 +105,8 @@ static void run_actions(struct primary_conn *link, struct link_actions *actions)
     }
     if (actions->dials)
         dial_due_nodes(link);
+    if (actions->redial && actions->redial->node)
+        dial_again(node_socket_of(actions->redial));
 }
 
 void primary_conn_step(struct primary_conn *link, struct link_event event)
@@ -114,8 +116,10 @@ void primary_conn_step(struct primary_conn *link, struct link_event event)
         event.is_waiting = link->machine.expects_reply &&
                            ((link->pings && link->machine.session.lease_ms) || link->events->is_waiting(link));
         event.is_transferring = link->machine.check_due_ms && primary_conn_is_transferring(link);
-        if (link->machine.state == LINK_SUSPECT && link->events->in_flight)
+        if (link->machine.state == LINK_SUSPECT && link->events->in_flight) {
             event.in_flight = link->events->in_flight(link);
+            event.in_flight.unacknowledged_ms = conn_unacknowledged_ms(primary_conn_socket(link));
+        }
         link_machine_step(&link->machine, &event, now_ms(link), &actions);
         run_actions(link, &actions);
         event = (struct link_event){.kind = LINK_CONTINUE};

@@ -13,6 +13,7 @@ struct node_socket {
     struct dialer dialer;
     struct primary_conn *link;
     int64_t hello_sent_ms;
+    struct resolver_result resolved; /* the node's addresses when the socket was opened; none for a Unix socket */
 };
 
 static inline struct node_socket *node_socket_of(struct link_socket *base)
@@ -32,6 +33,9 @@ void primary_conn_step(struct primary_conn *link, struct link_event event);
 
 /* Starts the attempts that are due, and fails those that have taken CLIENT_CONNECT_MS. */
 void dial_due_nodes(struct primary_conn *link);
+
+/* Opens another socket to each address of this socket's node, because another address family may work now. */
+void dial_again(const struct node_socket *sock);
 
 /* Cancels the node's name lookup and protocol probe. */
 void dial_cancel_queries(struct client_node *node);

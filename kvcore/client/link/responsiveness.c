@@ -12,6 +12,10 @@
  * Writes at a new primary wait for clients that hold leases, so such a client pings even when idle. Rejected: a
  * long-polling request at each replica, which saves the pings but needs a connection to every member.
  *
+ * Broken paths: if the primary's kernel sends no ACK either, the client also opens a new connection to the same node.
+ * That connection replaces the old one if it gets a reply first (stall.h). Rejected: netlink events for this host's
+ * addresses, which miss a NAT, and cannot tell whether the old address still works.
+ *
  * Deposed primaries: a primary that is partitioned from its shard still reaches its clients, and cannot detect that it
  * has been replaced. Without its lease it withholds the replies to heartbeats, so it appears unresponsive. Other
  * replies, such as errors, could mask that, so an active client also repeats `hello` every LEASE_POLL_MS; the reply
@@ -131,11 +135,23 @@ static void check(struct link_machine *machine, bool is_waiting)
     machine->pinged |= machine->actions->pings;
 }
 
+static void redial_if_broken(struct link_machine *machine)
+{
+    struct link_socket *sock = machine->current;
+    if (machine->actions->redial || machine->now_ms < sock->redial_ms ||
+        !stall_is_path_broken(&machine->stall, &machine->event->in_flight))
+        return;
+    sock->redial_ms = machine->now_ms + REDIAL_MS;
+    machine->actions->redial = sock;
+}
+
 void responsiveness_handle_timer(struct link_machine *machine)
 {
     bool is_waiting = machine->server.lacks_lease || machine->event->is_waiting;
     if (machine->check_due_ms && machine->check_due_ms <= machine->now_ms)
         check(machine, is_waiting);
+    if (machine->state == LINK_SUSPECT)
+        redial_if_broken(machine);
     machine->expects_reply &= is_waiting;
     if (machine->expects_reply && link_machine_is_poll_due(machine, machine->now_ms))
         responsiveness_poll(machine);
