@@ -202,6 +202,12 @@ bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name)
     return record->is_retained;
 }
 
+bool dentries_is_retained(const struct dentries *dentries, uint64_t dir, struct bytes name)
+{
+    const struct dentry_record *record = find(dentries, dir, name);
+    return record && record->is_retained;
+}
+
 bool dentries_is_replaced(const struct dentries *dentries, uint64_t dir, struct bytes name)
 {
     const struct dentry_record *record = find(dentries, dir, name);

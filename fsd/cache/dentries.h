@@ -67,6 +67,7 @@ void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, ui
 /* Keeps the record of a negative dentry until the name gets an inode or the kernel forgets the directory. Returns false
  * if there is no such record, or DENTRIES_RETAINED_MAX is reached. */
 bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name);
+bool dentries_is_retained(const struct dentries *dentries, uint64_t dir, struct bytes name);
 /* Get and set whether the name has referred to another inode before. */
 bool dentries_is_replaced(const struct dentries *dentries, uint64_t dir, struct bytes name);
 void dentries_mark_replaced(struct dentries *dentries, uint64_t dir, struct bytes name);

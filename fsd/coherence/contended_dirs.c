@@ -63,7 +63,7 @@ void contended_dirs_on_cached(struct fs *fs, uint64_t dir, struct bytes name)
     set_expiry_seq(fs, dir, name, UINT64_MAX);
 }
 
-static bool expire_name(struct fs *fs, uint64_t dir, struct bytes name)
+bool contended_dirs_expire_name(struct fs *fs, uint64_t dir, struct bytes name)
 {
     bool is_final = !revalidations_is_pending(fs, dentries_find(&fs->dentries, dir, name));
     bool is_queued = notifier_expire_entry(fs->notifier, dir, name);
@@ -76,7 +76,7 @@ static void expire_if_valid(void *user, uint64_t dir, struct bytes name)
     struct fs *fs = user;
     const uint64_t *seq = dentries_expiry_seq(&fs->dentries, dir, name);
     if (seq && *seq == UINT64_MAX)
-        expire_name(fs, dir, name);
+        contended_dirs_expire_name(fs, dir, name);
 }
 
 static void skip_name(void *user, uint64_t dir, struct bytes name) { (void)user, (void)dir, (void)name; }
@@ -120,7 +120,7 @@ bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_
     if (!may_be_stale && !contended_dirs_has(fs, to->dir))
         return true;
     add(fs, from_dir); /* so that its next dentries arrive without a timeout */
-    return expire_name(fs, to->dir, name_of(to)) &&
+    return contended_dirs_expire_name(fs, to->dir, name_of(to)) &&
            (!may_be_stale || contended_dirs_block(fs, to->dir, fs->notifier->queued_entries));
 }
 

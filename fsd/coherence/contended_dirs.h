@@ -63,6 +63,8 @@ void contended_dirs_on_change(const struct fs_call *call);
 /* Call this when the server recalls an inode's data or one of its names. */
 void contended_dirs_on_recall(struct fs *fs, uint64_t id);
 
+/* Like notifier_expire_entry, and records when the dentry's validity ends. */
+bool contended_dirs_expire_name(struct fs *fs, uint64_t dir, struct bytes name);
 /* Ensures that no new call uses the directory's dentries until notification `seq` is sent. Returns false on failure. */
 bool contended_dirs_block(struct fs *fs, uint64_t id, uint64_t seq);
 /* Invalidates all names, which ends the blocked state of every directory. `cause` is as in notifier_begin_epoch. */

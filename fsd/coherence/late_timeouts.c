@@ -86,7 +86,8 @@ bool late_timeouts_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
     bool has_replies = next_reply(fs, SENT_REPLIES_ANY_ID, &(size_t){0});
     bool must_wait = is_suspended ? has_replies || clock_now_ms() < state_of(fs)->end_ms
                                   : late_timeouts_has_stalled(fs, id) && !unleased_names_can_verify(fs);
-    if (must_wait && has_replies && clock_now_ms() - since_ms >= WAIT_MS_MAX) {
+    if (must_wait && has_replies && clock_now_ms() - since_ms >= WAIT_MS_MAX &&
+        !unleased_names_postpones_epoch(fs, since_ms)) {
         unleased_names_abort(fs, "the server is unreachable, and a thread is stalled after its lookup");
         sent_replies_clear(&fs->sent_replies, SENT_TIMEOUT);
         state_of(fs)->end_ms = 0;

@@ -1,19 +1,25 @@
 #include "fsd/coherence/unleased_names.h"
 
 #include "fsd/coherence/contended_dirs.h"
+#include "fsd/host/mountinfo.h"
 #include "fsd/state/fs.h"
 #include "kvcore/client/client.h"
 
 #include <sys/param.h>
+#include <unistd.h>
+
+enum { MOUNT_SCAN_MS = 1000 };
 
 struct expiring_dir {
     uint64_t id;
     uint64_t seq; /* notifier.queued_entries after its last name */
+    bool has_all_names;
 };
 
 void unleased_names_close(struct fs *fs)
 {
     buf_close(&fs->unleased_names->expiring);
+    name_checks_close(fs);
     revalidations_clear(fs);
 }
 
@@ -36,6 +42,7 @@ static void set_all(struct fs *fs, bool is_unleased)
         is_unleased ? lookup_counts_set_flag : lookup_counts_clear_flag;
     fs->unleased_names->expiring.len = 0;
     fs->unleased_names->has_new_marks = is_unleased;
+    name_checks_cancel_all(fs);
     set(&fs->inodes, ROOT_ID, LOOKUP_UNLEASED_NAMES);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.entries[i].id && fs->inodes.entries[i].flags & LOOKUP_DIRECTORY)
@@ -50,21 +57,48 @@ void unleased_names_abort(struct fs *fs, const char *reason)
     revalidations_clear(fs);
 }
 
-static void update_top_end(struct fs *fs)
+static void set_true(void *flag, const char *path)
+{
+    (void)path;
+    *(bool *)flag = true;
+}
+
+bool unleased_names_postpones_epoch(struct fs *fs, int64_t since_ms)
+{
+    struct unleased_names *names = fs->unleased_names;
+    int64_t now_ms = clock_now_ms();
+    if (now_ms >= names->next_mount_scan_ms) {
+        names->next_mount_scan_ms = now_ms + MOUNT_SCAN_MS;
+        names->has_nested_mount = false;
+        mountinfo_visit_process_dirs(getpid(), fs->device_number, set_true, &names->has_nested_mount);
+    }
+    return names->has_nested_mount && now_ms - since_ms < UNLEASED_NAMES_NESTED_WAIT_MS;
+}
+
+static void update_ends(struct fs *fs)
 {
     int64_t late_end_ms = late_timeouts_on_leases_ended(fs);
     fs->unleased_names->top_end_ms = MAX(late_end_ms, cache_lease_timeouts_end_ms(&fs->lease));
+    fs->unleased_names->negatives_end_ms = fs->dentries.negatives_expire_ms;
 }
 
 void unleased_names_mark_all(struct fs *fs)
 {
-    struct unleased_names *names = fs->unleased_names;
-    update_top_end(fs);
-    names->negatives_end_ms = fs->dentries.negatives_expire_ms;
+    update_ends(fs);
     if (!fs->dentries.incomplete && revalidations_on_leases_ended(fs, REVALIDATIONS_ALL_DIRS))
         set_all(fs, true);
     else
         unleased_names_abort(fs, "the leases have ended, and not all cached names are recorded");
+}
+
+static const struct expiring_dir *find_expiring(const struct fs *fs, uint64_t id)
+{
+    const struct buf *expiring = &fs->unleased_names->expiring;
+    const struct expiring_dir *dirs = (const void *)expiring->data;
+    for (size_t i = 0; i < expiring->len / sizeof *dirs; i++)
+        if (dirs[i].id == id)
+            return &dirs[i];
+    return NULL;
 }
 
 static void set_mark(struct fs *fs, uint64_t id)
@@ -76,14 +110,21 @@ static void set_mark(struct fs *fs, uint64_t id)
         if (dirs[i].id != id) /* an expiry in progress misses the newer names */
             dirs[kept++] = dirs[i];
     names->expiring.len = kept * sizeof *dirs;
-    names->has_new_marks = true;
+    name_checks_cancel(fs, id);
     lookup_counts_set_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
+}
+
+static void clear_mark(struct fs *fs, uint64_t id)
+{
+    name_checks_cancel(fs, id);
+    lookup_counts_clear_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
 }
 
 void unleased_names_mark(struct fs *fs, uint64_t id)
 {
-    update_top_end(fs);
+    update_ends(fs);
     set_mark(fs, id);
+    fs->unleased_names->has_new_marks = true;
     if (!revalidations_on_leases_ended(fs, id))
         unleased_names_abort(fs, "memory has run out");
     kernel_notify_attrs(fs->conn, ino_of_id(id));
@@ -98,8 +139,10 @@ bool unleased_names_can_verify(const struct fs *fs)
 void unleased_names_on_late_timeout(struct fs *fs, uint64_t id, int64_t end_ms)
 {
     fs->unleased_names->top_end_ms = MAX(fs->unleased_names->top_end_ms, end_ms);
-    if (!unleased_names_can_verify(fs) && revalidations_has_unverified(fs, id, INT64_MAX))
+    if (!unleased_names_can_verify(fs) && revalidations_has_unverified(fs, id, INT64_MAX)) {
         set_mark(fs, id);
+        fs->unleased_names->has_new_marks = true;
+    }
 }
 
 void unleased_names_on_map(struct fs *fs)
@@ -125,6 +168,12 @@ void unleased_names_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_
         unleased_names_abort(fs, "too many notifications are pending");
 }
 
+bool unleased_names_delays_outage(struct fs *fs, int64_t since_ms)
+{
+    return !fs_has_leases(fs) && !is_sent(fs, fs->unleased_names->moved_seq) &&
+           unleased_names_postpones_epoch(fs, since_ms);
+}
+
 void unleased_names_on_outage(struct fs *fs)
 {
     if (!is_sent(fs, fs->unleased_names->moved_seq))
@@ -137,8 +186,8 @@ static void finish_expired(struct fs *fs)
     const struct expiring_dir *dirs = (const void *)expiring->data;
     size_t done = 0;
     for (; done < expiring->len / sizeof *dirs && is_sent(fs, dirs[done].seq); done++) {
-        lookup_counts_clear_flag(&fs->inodes, dirs[done].id, LOOKUP_UNLEASED_NAMES);
-        if (unleased_names_is_top_dir(fs, dirs[done].id))
+        clear_mark(fs, dirs[done].id);
+        if (dirs[done].has_all_names && unleased_names_is_top_dir(fs, dirs[done].id))
             lookup_counts_clear_flag(&fs->inodes, dirs[done].id, LOOKUP_LONG_NAMES);
     }
     if (done)
@@ -154,8 +203,37 @@ static bool is_marked(struct fs *fs, uint64_t id)
         finish_expired(fs);
     if (clock_now_ms() >= names->top_end_ms && has_only_short_names(fs, id) && is_sent(fs, names->moved_seq) &&
         !late_timeouts_has_stalled(fs, id))
-        lookup_counts_clear_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
+        clear_mark(fs, id);
     return lookup_counts_has_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
+}
+
+void unleased_names_mark_moved(struct fs *fs, const struct fs_dentry *to)
+{
+    bool was_marked = is_marked(fs, to->dir);
+    const struct expiring_dir *old = find_expiring(fs, to->dir);
+    if (was_marked && !old)
+        return; /* the directory's expiry will include the new name */
+    const struct expiring_dir dir = {to->dir, fs->notifier->queued_entries + 1, old && old->has_all_names};
+    set_mark(fs, to->dir);
+    if (unleased_names_is_top_dir(fs, to->dir))
+        fs->unleased_names->moved_seq = dir.seq;
+    if (!notifier_expire_entry(fs->notifier, to->dir, bytes_make(to->name, to->name_len)) ||
+        buf_append(&fs->unleased_names->expiring, &dir, sizeof dir) < 0)
+        unleased_names_abort(fs, "too many notifications are pending");
+    kernel_notify_attrs(fs->conn, ino_of_id(to->dir));
+}
+
+enum name_check_result unleased_names_check(struct fs *fs, uint64_t id, int64_t since_ms)
+{
+    if (!is_marked(fs, id))
+        return NAME_CHECK_STALE; /* the wait is for the removal of an unverified name */
+    if (clock_now_ms() < fs->unleased_names->negatives_end_ms ||
+        (unleased_names_is_top_dir(fs, id) && !unleased_names_can_verify(fs)))
+        return NAME_CHECK_UNDECIDED;
+    enum name_check_result result = name_checks_poll(fs, id, since_ms);
+    if (result == NAME_CHECK_LEASED)
+        clear_mark(fs, id);
+    return result;
 }
 
 bool unleased_names_has(struct fs *fs, uint64_t id)
@@ -170,24 +248,19 @@ bool unleased_names_must_wait(struct fs *fs, uint64_t id, int64_t since_ms)
                                  (!unleased_names_is_top_dir(fs, id) || unleased_names_can_verify(fs)));
 }
 
-static void expire_name(void *user, uint64_t dir, struct bytes name) { notifier_expire_entry(user, dir, name); }
+static void expire_name(void *user, uint64_t dir, struct bytes name) { contended_dirs_expire_name(user, dir, name); }
 
 static void queue_names(struct fs *fs, uint64_t id)
 {
-    struct expiring_dir dir = {id, fs->notifier->queued_entries};
-    dir.seq += dentries_visit_children(&fs->dentries, id, expire_name, fs->notifier);
+    struct expiring_dir dir = {id, fs->notifier->queued_entries, .has_all_names = true};
+    dir.seq += dentries_visit_children(&fs->dentries, id, expire_name, fs);
     if (fs->notifier->queued_entries != dir.seq || buf_append(&fs->unleased_names->expiring, &dir, sizeof dir) < 0)
         unleased_names_abort(fs, "too many notifications are pending");
 }
 
 void unleased_names_expire(struct fs *fs, uint64_t id)
 {
-    const struct buf *expiring = &fs->unleased_names->expiring;
-    const struct expiring_dir *dirs = (const void *)expiring->data;
-    for (size_t i = 0; i < expiring->len / sizeof *dirs; i++)
-        if (dirs[i].id == id)
-            return;
-    if (is_marked(fs, id))
+    if (!find_expiring(fs, id) && is_marked(fs, id))
         queue_names(fs, id);
 }
 

@@ -13,11 +13,11 @@ enum {
     SPARE_BYTES = 64 * sizeof(struct sent_reply),
     RECENT_POLLS = 3,
     PROGRESS_TICKS = 3, /* user and system time are each rounded down, so this proves one whole tick of CPU time */
-    ALL_KINDS = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END,
+    ALL_KINDS = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END | SENT_NAME_CHANGE,
     /* Programs wait for these, so an estimate must suffice: some CPU time, or a sleep whose call /proc hides. */
-    AWAITED = SENT_TIMEOUT | SENT_LISTING_END,
+    AWAITED = SENT_TIMEOUT | SENT_LISTING_END | SENT_NAME_CHANGE,
     /* The kernel applies these without sleeping. A thread in state D may wait for a program that waits for it. */
-    NEVER_SLEEPS = SENT_LISTING_END,
+    NEVER_SLEEPS = SENT_LISTING_END | SENT_NAME_CHANGE,
     /* The thread may sleep in state S between two entries, in a page fault. */
     MAY_FAULT = SENT_PAGE,
 };

@@ -29,6 +29,7 @@ enum sent_reply_kind {
     SENT_TIMEOUT = 1 << 1,      /* names with a timeout in the directory `id` (late_timeouts.h) */
     SENT_PAGE = 1 << 2,         /* entries of a listing of `id` (listing_end.h) */
     SENT_LISTING_END = 1 << 3,  /* the empty reply that completes the cached listing of `id` */
+    SENT_NAME_CHANGE = 1 << 4,  /* changes a dentry in the directory `id` (name_checks.h) */
 };
 
 enum { SENT_REPLIES_ANY_ID = 0 };

@@ -44,15 +44,18 @@ static bool uses_dir(const struct fs_call *call, uint64_t dir)
     return call->id == dir || call->dentry.dir == dir || call->target.dir == dir;
 }
 
-/* Returns whether a request to an unreachable shard may keep `dir` locked for the whole outage. */
-static bool may_stay_locked(const struct fs *fs, uint64_t dir)
+static bool has_request_at_store(const struct fs *fs, uint64_t dir)
 {
-    if (client_has_all_leases(fs->client))
-        return false;
     for (const struct kernel_request *req = LIST_FIRST(&fs->conn->pending); req; req = LIST_NEXT(req, link))
         if (fs_awaits_store(req) && (dir == ANY_DIR || uses_dir(req->user, dir)))
             return true;
     return false;
+}
+
+/* Returns whether a request to an unreachable shard may keep `dir` locked for the whole outage. */
+static bool may_stay_locked(const struct fs *fs, uint64_t dir)
+{
+    return !client_has_all_leases(fs->client) && has_request_at_store(fs, dir);
 }
 
 /* A request in another directory, or for a file, matters only while the notifier is blocked on its lock or page. */
@@ -65,12 +68,12 @@ static bool is_blocked_by_outage(const struct fs *fs, const struct deferred_requ
 }
 
 /* The root and the reachable shards must not wait for an outage to end, so their timers do not stop during one. */
-static bool is_stuck(const struct fs *fs, struct deferred_request *waiting)
+static void tick(const struct fs *fs, struct deferred_request *waiting)
 {
     uint64_t now_ms = uv_now(fs->lease_wait->open_timer.loop);
     uint64_t sent = notifier_sent_seq(fs->notifier);
     if (now_ms - waiting->tick_ms < LEASE_WAIT_POLL_MS)
-        return false;
+        return;
     waiting->tick_ms = now_ms;
     bool is_outage = is_blocked_by_outage(fs, waiting) && (fs->lease.is_held || waiting->header.nodeid == FUSE_ROOT_ID);
     if (is_outage != waiting->was_outage)
@@ -83,8 +86,25 @@ static bool is_stuck(const struct fs *fs, struct deferred_request *waiting)
     else
         deadlock_timer_tick(&waiting->timer, fs, LEASE_WAIT_POLL_MS);
     waiting->sent_seq = sent;
-    return waiting->timer.elapsed_ms >=
-           (is_outage || waiting->is_path_walk ? LEASE_WAIT_STUCK_MS : LEASE_WAIT_LOCKED_MS);
+}
+
+/* If the expiry makes no progress, lets the server confirm the names. If that fails too, starts an epoch. */
+static enum wait_step await_names(struct fs *fs, struct deferred_request *waiting)
+{
+    uint64_t id = id_of_ino(waiting->header.nodeid);
+    tick(fs, waiting);
+    unsigned limit_ms = waiting->was_outage || waiting->is_path_walk ? LEASE_WAIT_STUCK_MS : LEASE_WAIT_LOCKED_MS;
+    bool checks = waiting->timer.elapsed_ms >= limit_ms / LEASE_WAIT_CHECK_DIVISOR && !has_request_at_store(fs, id);
+    enum name_check_result result = checks ? unleased_names_check(fs, id, waiting->since_ms) : NAME_CHECK_UNDECIDED;
+    if (result == NAME_CHECK_PENDING)
+        return STEP_AWAIT_LEASE; /* which stops the deadlock timers */
+    if (result <= NAME_CHECK_CORRECT)
+        return revalidations_has_unverified(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
+    bool is_deadlock = result == NAME_CHECK_STALE && !waiting->is_path_walk && !waiting->was_outage;
+    if (waiting->timer.elapsed_ms >= limit_ms &&
+        (is_deadlock || !unleased_names_postpones_epoch(fs, waiting->since_ms)))
+        unleased_names_abort(fs, "the leases have ended, and a directory stays locked");
+    return unleased_names_must_wait(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
 }
 
 static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
@@ -92,7 +112,7 @@ static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
     uint64_t id = id_of_ino(waiting->header.nodeid);
     if (!fs->client) /* the mount is stopping, and its requests fail */
         return STEP_DISPATCH;
-    if (id == ROOT_ID && fs_is_taking_over(fs))
+    if (id == ROOT_ID && (fs_is_taking_over(fs) || unleased_names_delays_outage(fs, waiting->since_ms)))
         return STEP_AWAIT_LEASE;
     /* Both checks run, so that their waits overlap. */
     bool is_late = late_timeouts_must_wait(fs, id, waiting->since_ms);
@@ -109,9 +129,7 @@ static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
         unleased_names_expire(fs, id);
     if (waiting->tick_ms && deferred_requests_holds_dir_lock(waiting))
         return STEP_DISPATCH;
-    if (is_stuck(fs, waiting))
-        unleased_names_abort(fs, "the leases have ended, and a directory stays locked");
-    return unleased_names_must_wait(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
+    return await_names(fs, waiting);
 }
 
 static void on_due(struct fs *fs, struct deferred_request *waiting);

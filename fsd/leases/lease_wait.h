@@ -6,7 +6,7 @@
  * Requests wait before they are dispatched, so that contended_dirs.h sees them after the recalls that have arrived
  * meanwhile. Other requests never wait here, because notifications need their callers' locks. For the same reason a
  * getattr under a directory's lock does not wait for names. If the mount cannot read the caller's kernel stack, such a
- * wait ends with an epoch.
+ * wait ends when the server has confirmed the names (name_checks.h), or else with an epoch.
  *
  * Signals and the option soft end a wait as they end a call to the store.
  */
@@ -20,9 +20,10 @@
 
 enum {
     LEASE_WAIT_POLL_MS = 5,
-    LEASE_WAIT_STUCK_MS = 1000, /* how long the expiry of names may make no progress */
-    LEASE_WAIT_LOCKED_MS = 250, /* likewise, if the caller may hold the directory's lock */
-    LEASE_WAIT_OPEN_MS = 20,    /* the attributes of a file get a timeout once it has been open for this long */
+    LEASE_WAIT_STUCK_MS = 1000,   /* how long the expiry of names may make no progress */
+    LEASE_WAIT_LOCKED_MS = 250,   /* likewise, if the caller may hold the directory's lock */
+    LEASE_WAIT_CHECK_DIVISOR = 8, /* the names are checked at the server after this fraction of those times */
+    LEASE_WAIT_OPEN_MS = 20,      /* the attributes of a file get a timeout once it has been open for this long */
 };
 
 struct fs;

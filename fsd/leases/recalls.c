@@ -183,12 +183,13 @@ static void on_retry_timer(uv_timer_t *timer)
         uv_timer_stop(timer);
 }
 
-/* The notifier retries too, but may wait for a directory's lock until after the reconnect. */
+/* The notifier's retries could wait for a directory's lock until after the reconnect, and end with an epoch. */
 static void expire_when_created(struct recalls *recalls, uint64_t id)
 {
-    notifier_inode(recalls->notifier, id, false);
     if (buf_append(&recalls->unexpired, &id, sizeof id) == 0)
         uv_timer_start(&recalls->retry_timer, on_retry_timer, RETRY_MS_FIRST, RETRY_MS_FIRST);
+    else
+        notifier_inode(recalls->notifier, id, false);
 }
 
 void recalls_expire_all(struct recalls *recalls)
@@ -471,6 +472,24 @@ static bool has_changed_inode(const struct kv_reply *reply, uint64_t id)
     return false;
 }
 
+static bool is_recalled(const struct recalls *recalls, const struct fs_dentry *dentry)
+{
+    return is_pending(recalls, dentry) || contended_dirs_is_blocked(recalls->fs, dentry->dir);
+}
+
+static bool may_be_stale(const struct recalls *recalls, const struct fs_dentry *dentry)
+{
+    return recalls->uses_epochs && contended_dirs_may_be_valid(recalls->fs, dentry) &&
+           (is_recalled(recalls, dentry) || unleased_names_has(recalls->fs, dentry->dir));
+}
+
+bool recalls_needs_moved_inode(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply)
+{
+    return !(reply->has_post_op && reply->post_op_attrs) &&
+           (may_be_stale(recalls, &call->dentry) ||
+            (call->flags & RENAME_EXCHANGE && may_be_stale(recalls, &call->target)));
+}
+
 static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *from, const struct fs_dentry *to,
                             const struct kv_reply *reply)
 {
@@ -479,10 +498,11 @@ static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *fro
     if (!recalls->uses_epochs || !contended_dirs_may_be_valid(fs, from))
         return;
     unleased_names_on_rename(fs, from->dir, to);
-    bool may_be_stale =
-        is_pending(recalls, from) || unleased_names_has(fs, from->dir) || contended_dirs_is_blocked(fs, from->dir);
-    if (!contended_dirs_on_rename(fs, from->dir, to, may_be_stale) ||
-        (may_be_stale && !has_changed_inode(reply, from->id)))
+    bool is_unleased = unleased_names_has(fs, from->dir), blocks = is_recalled(recalls, from);
+    if (is_unleased)
+        unleased_names_mark_moved(fs, to);
+    if (!contended_dirs_on_rename(fs, from->dir, to, blocks) ||
+        ((is_unleased || blocks) && !has_changed_inode(reply, from->id)))
         notifier_begin_epoch(recalls->notifier, "another host has replaced a file while this host renamed it");
 }
 

@@ -39,7 +39,8 @@
  * waits for the directory's lock, which the rename holds. The server moves the inode that the name refers to now, but
  * the kernel moves the inode that it had cached under the old name, and the notification then finds no such name. So if
  * a notification for the old name is pending when a rename completes, the new name's directory is blocked first. That
- * does not stop a call in progress, so the epoch is incremented too if the cached inode never had the new name.
+ * does not stop a call in progress, so the epoch is incremented too if the cached inode never had the new name. The
+ * same holds if the old name has lost its lease, but the new name's directory then becomes unleased instead of blocked.
  *
  * Lost leases: when the leases end, all attributes are invalidated at once, and the dentries of each directory before
  * its next use (unleased_names.h).
@@ -106,6 +107,8 @@ void recalls_expire_all(struct recalls *recalls);
 void recalls_await_expiry(struct recalls *recalls);
 /* Call this when the notifier has drained its queue. Acknowledges the pending recall. */
 void recalls_on_notified(struct recalls *recalls);
+/* Returns whether the reply to a successful rename lacks post-op attributes without which it would cause an epoch. */
+bool recalls_needs_moved_inode(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply);
 /* Call this after a successful rename, before replying to the kernel. */
 void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply);
 /* Likewise, after a removal or rename. The store may have changed another inode than the one that the kernel had under

@@ -6,6 +6,7 @@
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/moved_dirs.h"
+#include "fsd/coherence/name_checks.h"
 #include "fsd/host/signals.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
@@ -159,8 +160,8 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
         releases_send(&fs->releases); /* this write may need the memory of released inodes */
     fs->request = *request;
     /* Only with this option does the reply show which inode a rename has moved, which saves an epoch (recalls.c). */
-    bool is_early_rename = request->op == KV_OP_RENAME && clock_now_ms() < fs->takeover_end_ms;
-    if ((fs->lease.is_held && request->op != KV_OP_READDIR) || is_early_rename)
+    bool needs_moved_inode = request->op == KV_OP_RENAME && fs->recalls && fs->caches_entries;
+    if ((fs->lease.is_held && request->op != KV_OP_READDIR) || needs_moved_inode)
         fs->request.options |= info->options & KV_OPT_LEASE;
     const struct kv_reply *reply = fence_prepare(call, request, &fs->request.options);
     if (reply)
@@ -207,6 +208,7 @@ static bool advance(struct fs_call *call, const struct kv_reply *reply)
         if (!reply->error)
             invalidate_changed_dirs(call);
         keep_value(call, reply);
+        name_checks_on_reply(call, reply);
         if (!next)
             next = call->finish(call, reply);
         if (call->awaits_kernel)

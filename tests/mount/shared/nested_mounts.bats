@@ -1,0 +1,162 @@
+#!/usr/bin/env bats
+# A mount that loses its leases keeps its nested mounts, whatever calls are in flight. A relay holds those calls.
+
+load ../../lib/common
+load ../../lib/lost_reply
+load ../../lib/mounts
+load ../../lib/restart
+
+setup() {
+    is_long
+    setup_kvfs
+    needs_root "to mount a tmpfs"
+    M=$T/mnt CALLERS=()
+}
+
+teardown() {
+    [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
+    [ -z "${SERVER_PID:-}" ] || start_mute_relay "$T/s.sock" unused
+    [ -z "${NESTED:-}" ] || umount "$NESTED" || true
+    umount_all
+    stop_mute_relay
+    teardown_kvfs
+}
+
+# mount_nested TEXT: the relay loses all replies from the first request that contains the text.
+mount_nested() {
+    start_server --lease 60s --cache-lease "${CACHE_LEASE:-60s}"
+    kv mset top x other x app/data/first 1 app/data/second 2 app/data/third 3
+    kv mkdir -p app/data/volume
+    start_mute_relay "$T/s.sock" "$1"
+    mount_kvfs "kv+unix://$T/mute.sock" "$M"
+    grep -x 'cache.timeout: leased' "$M/.kvfs/stats" || skip "the kernel caches no names"
+    cat "$M"/{top,other} "$M"/app/data/{first,second,third}
+    mount -t tmpfs none "${NESTED:=$M/app/data/volume}"
+    touch "$NESTED/mark"
+}
+
+mount_nested_without_stacks() { KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_nested "$1"; }
+
+start_call() {
+    "$@" 3>&- &
+    CALLERS+=("$!")
+}
+
+has_state() { grep -q "^State:.$2" "/proc/$1/status"; }
+
+# start_blocked COMMAND...: returns once the command waits for a directory's lock. If the cache lease has ended, it
+# waits for the mount instead.
+start_blocked() {
+    start_call "$@"
+    wait_until eval "has_state $! D || waits_for_mount $!"
+}
+
+finish_calls() {
+    local caller
+    for caller in "${CALLERS[@]}"; do
+        wait_until process_ended "$caller"
+        wait "$caller"
+    done
+}
+
+expect_nested() {
+    finish_calls
+    [ -e "$NESTED/mark" ]
+    grep -x 'cache.epochs: 0' "$M/.kvfs/stats"
+}
+
+has_value() { [ "$(kv get "$1" 2>/dev/null)" = "$2" ]; }
+
+# shellcheck disable=SC2016 # Perl's variables
+rename() { exec perl -e 'rename($ARGV[0], $ARGV[1]) or die $!' "$@"; }
+
+@test "a rename whose reply comes from the reply cache" {
+    mount_nested rename
+    start_call rename "$M/app/data/first" "$M/app/data/second"
+    wait_until has_value app/data/second 1
+    break_connections
+    expect_nested
+    [ "$(cat "$M/app/data/second")" = 1 ]
+    kv set app/data/new 4
+    kv mv app/data/new app/data/second
+    [ "$(cat "$M/app/data/second")" = 4 ]
+}
+
+@test "an exchange whose reply comes from the reply cache" {
+    mount_nested rename
+    start_call /usr/bin/python3 -c 'import ctypes, os, sys
+AT_FDCWD, RENAME_EXCHANGE = -100, 2
+one, other = map(os.fsencode, sys.argv[1:])
+sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCHANGE))' "$M"/app/data/{first,second}
+    wait_until has_value app/data/second 1
+    break_connections
+    expect_nested
+    [ "$(cat "$M"/app/data/{first,second})" = 21 ]
+}
+
+@test "without stacks, calls that wait for a directory's lock during a rename" {
+    mount_nested_without_stacks rename
+    start_call rename "$M/app/data/first" "$M/app/data/fourth"
+    wait_until has_value app/data/fourth 1
+    start_blocked unlink "$M/app/data/second"
+    start_blocked mkdir "$M/app/data/made"
+    start_blocked rename "$M/app/data/third" "$M/app/moved"
+    break_connections
+    expect_nested
+    [ "$(cd "$M/app" && echo * data/*)" = 'data moved data/fourth data/made data/volume' ]
+}
+
+@test "without stacks, a call that locks the root across a reconnect" {
+    mount_nested_without_stacks made
+    start_call mkdir "$M/made"
+    wait_until waits_for_mount $!
+    start_blocked unlink "$M/top"
+    break_connections
+    expect_nested
+    [ "$(cd "$M" && echo *)" = 'app made other' ]
+}
+
+@test "without stacks, a call that locks a directory across a restart of the daemon" {
+    mount_nested_without_stacks made
+    start_call mkdir "$M/app/data/made"
+    wait_until waits_for_mount $!
+    kill_daemon "$M"
+    break_connections
+    expect_nested
+}
+
+@test "without stacks, the names of such a directory have leases again" {
+    mount_nested_without_stacks made
+    start_call mkdir "$M/app/data/made"
+    wait_until waits_for_mount $!
+    break_connections
+    expect_nested
+    kv mv app/data/first app/data/second
+    [ ! -e "$M/app/data/first" ]
+    [ "$(cat "$M/app/data/second")" = 1 ]
+}
+
+@test "without stacks, a name that has changed in such a directory is not used" {
+    CACHE_LEASE=1s mount_nested_without_stacks made
+    start_call mkdir "$M/app/data/made"
+    wait_until waits_for_mount $!
+    kv mv app/data/first app/data/fourth
+    start_blocked test ! -e "$M/app/data/first"
+    break_connections
+    finish_calls
+}
+
+@test "a long outage in which the root stays locked after a rename into it" {
+    mount_nested made
+    kill -STOP "$SERVER_PID"
+    start_call rename "$M/app/data/first" "$M/first"
+    wait_until waits_for_mount $!
+    start_blocked mkdir "$M/made"
+    kill -CONT "$SERVER_PID"
+    wait_until process_ended "${CALLERS[0]}"
+    wait_until waits_for_mount "${CALLERS[1]}"
+    stop_mute_relay
+    run timeout 4 test -d "$M/."
+    start_mute_relay "$T/s.sock" unused
+    expect_nested
+}
