@@ -190,7 +190,10 @@ RUN_TESTS = KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_MOUNT_OPTIONS='$(OPTIONS)' $(GIV
 # $(call tests_in,DIRECTORY,TESTS) renames the programs among TESTS for another build directory.
 tests_in = $(patsubst $(BUILD)/tests/%,$1/tests/%,$2)
 
-check coverage-run: all $(if $(TESTS),$(NAMED_PROGRAMS),test-programs)
+LONG_PROGRAMS := $(addprefix $(BUILD)/tests/,$(shell sed -n 's/\.c$$//p' tests/long-files 2>/dev/null))
+SHORT_PROGRAMS := $(filter-out $(LONG_PROGRAMS),$(UNIT_TESTS)) $(BATS_TOOLS)
+
+check coverage-run: all $(if $(TESTS),$(NAMED_PROGRAMS),$(if $(LONG),test-programs,$(SHORT_PROGRAMS)))
 
 check:
 	@$(RUN_TESTS)

@@ -88,6 +88,7 @@ interrupt() {
 }
 
 @test "cluster commands that are killed at any point can be repeated" {
+    is_long
     for name in a b c d; do start_node $name; done
     KV_STORE=kv://$(address_of a)
     fill
@@ -150,6 +151,7 @@ interrupt() {
 }
 
 @test "check finds differing roots and a migration with a dead source, which can be cancelled" {
+    is_long
     CLUSTER_OPTIONS=--empty start_cluster 3
     hold n1a --once '["setattr", "", {"mode": 488}]' '["setxattr", "", "user.a", "b"]'
     start_shard 4
@@ -224,6 +226,7 @@ interrupt() {
 }
 
 @test "dissolve names the stopped node whose sentinel it needs" {
+    is_long
     start_cluster 1 1
     stop_node n1b
     exits 3 "the node $(address_of n1b) is unreachable: start it" kv --timeout 200ms cluster dissolve
@@ -394,6 +397,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 }
 
 @test "a copy of a node's directory serves its slots only with --restored" {
+    is_long
     start_cluster 2
     fill
     stop_node n1a
@@ -462,6 +466,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 }
 
 @test "after a failover, a migration does not wait for a key-value client that left without closing its session" {
+    is_long
     tolerate_stalls
     start_cluster 2 1 --lease 60s
     kv set "$(key_of 1)" value

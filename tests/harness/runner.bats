@@ -80,6 +80,17 @@ SAMPLE
     exits 1 'ended after 2 of 3 tests' "${CLEAN[@]}" tests/run tests/sample.bats
 }
 
+@test "without LONG, the files and programs in tests/long-files are omitted" {
+    write_sample <<<'TEST "one" { true; }'
+    cp tests/sample.bats tests/slow.bats
+    touch tests/test_slow.c
+    printf '%s\n' 'slow.bats kernel' test_slow.c >tests/long-files
+    exits 0 '^1 passed, 0 failed$' "${CLEAN[@]}" tests/run
+    grep '^2 slow files were not run' last.out
+    exits 1 '^2 passed, 1 failed$' "${CLEAN[@]}" LONG=yes tests/run
+    grep '^  build/tests/test_slow: ' last.out
+}
+
 @test "a failure outside the tests repeats the whole file" {
     write_sample <<<$'setup_file() { false; }\nTEST "one" { true; }'
     exits 1 '^ +make check SAN=address OPTIONS=ro,soft TESTS=tests/sample.bats$' \

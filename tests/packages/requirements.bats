@@ -20,9 +20,9 @@ setup() {
 
 @test "make check installs the packages of the long tests only if it may run them" {
     unset LONG TESTS
-    exits 0 '^scripts/install short$' make -n -o all -o test-programs packages check
+    exits 0 '^scripts/install short$' make -n -o all packages check
     exits 0 '^scripts/install test$' make -n -o all packages check TESTS=program
-    exits 0 '^scripts/install long test$' make -n -o all -o test-programs packages check LONG=yes
+    exits 0 '^scripts/install long test$' make -n -o all packages check LONG=yes
 }
 
 @test "make names every unmet requirement at once" {

@@ -42,13 +42,25 @@ opens_intact() {
 
 @test "a log of d53e597 loads after a crash" { opens_intact d53e597 log lease many; }
 
-@test "a snapshot of d53e597 and the log after it load" { opens_intact d53e597 snapshot lease many; }
+@test "a snapshot of d53e597 and the log after it load" {
+    is_long
+    opens_intact d53e597 snapshot lease many
+}
 
-@test "a store that was upgraded to 8e19f6d loads" { opens_intact 8e19f6d upgraded lease/token moved; }
+@test "a store that was upgraded to 8e19f6d loads" {
+    is_long
+    opens_intact 8e19f6d upgraded lease/token moved
+}
 
-@test "a store that was upgraded to 5609303 loads" { opens_intact 5609303 upgraded lease/token moved; }
+@test "a store that was upgraded to 5609303 loads" {
+    is_long
+    opens_intact 5609303 upgraded lease/token moved
+}
 
-@test "a store that was upgraded to b4058765 loads" { opens_intact b4058765 upgraded lease/token moved; }
+@test "a store that was upgraded to b4058765 loads" {
+    is_long
+    opens_intact b4058765 upgraded lease/token moved
+}
 
 @test "a store that was upgraded to 5eb34997 loads" { opens_intact 5eb34997 upgraded lease/token moved; }
 
