@@ -131,6 +131,7 @@ static void on_async(uv_async_t *async)
     uv_mutex_lock(&notifier->mutex);
     bool is_drained = !notifier->is_sending && !notifier->queue.len, ended = notifier->ended;
     uv_mutex_unlock(&notifier->mutex);
+    CHECK(!is_drained || notifier->stopping || !notifier->unsent_entries); /* notifier_sent_seq depends on that */
     if (ended) {
         uv_thread_join(&notifier->thread);
         uv_close((uv_handle_t *)&notifier->wakeup, on_wakeup_closed);

@@ -3,6 +3,7 @@
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/state/fs.h"
+#include "kvcore/base/check.h"
 #include "kvcore/client/client.h"
 
 #include <sys/param.h>
@@ -186,6 +187,7 @@ static void finish_expired(struct fs *fs)
     const struct expiring_dir *dirs = (const void *)expiring->data;
     size_t done = 0;
     for (; done < expiring->len / sizeof *dirs && is_sent(fs, dirs[done].seq); done++) {
+        CHECK(!done || dirs[done - 1].seq <= dirs[done].seq); /* the notifier sends in order */
         clear_mark(fs, dirs[done].id);
         if (dirs[done].has_all_names && unleased_names_is_top_dir(fs, dirs[done].id))
             lookup_counts_clear_flag(&fs->inodes, dirs[done].id, LOOKUP_LONG_NAMES);

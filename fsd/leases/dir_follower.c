@@ -89,6 +89,7 @@ static void follow_next(struct dir_follower *follower)
 {
     if (follower->state == DIR_FOLLOWER_STOPPED)
         return;
+    CHECK(follower->ready <= follower->count && follower->count <= DIR_FOLLOWER_DIRS_MAX);
     while (follower->ready) {
         const struct kv_request request = {.op = KV_OP_DIRKEY, .inode = kv_ref_id(follower->ids[--follower->ready])};
         follower->ids[follower->ready] = follower->ids[--follower->count];

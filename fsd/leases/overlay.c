@@ -1,6 +1,7 @@
 #include "fsd/leases/overlay.h"
 
 #include "fsd/host/proc_syscall.h"
+#include "kvcore/base/check.h"
 #include "kvcore/base/log.h"
 
 #include <stdlib.h>
@@ -80,6 +81,7 @@ static void on_poll(uv_timer_t *timer)
 {
     struct overlay *overlay = timer->data;
     if (overlay->state == OVERLAY_DRAINING && clock_now_ms() >= overlay->fs->dentries.negatives_expire_ms) {
+        CHECK(!overlay->fs->caches_entries); /* without epochs, a stuck recall could not invalidate a new name */
         overlay->state = OVERLAY_READY;
         overlay->end_epochs(overlay->user);
     }

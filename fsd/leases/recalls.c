@@ -6,6 +6,7 @@
 #include "fsd/keeper/records.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 
@@ -302,6 +303,17 @@ static bool should_await_names(struct recalls *recalls)
     return is_many || !recalls->fs->meta_cache.locking_writes || (count && recalls->fs->contended_dirs->lacks_stacks);
 }
 
+/* A writer on another host waits for each recall, so nothing may stay pending without the timer. */
+static void check_invariants(const struct recalls *recalls)
+{
+    const struct pending_dir *dirs = (const void *)recalls->dirs.data;
+    size_t count = recalls->dirs.len / sizeof *dirs;
+    bool has_work = recalls->recall_seq || recalls->names || recalls->ids.len;
+    CHECK(!has_work || uv_is_active((const uv_handle_t *)&recalls->timer));
+    CHECK(!count || (recalls->names && dirs[count - 1].seq <= recalls->notifier->queued_entries));
+    CHECK(!recalls->uses_epochs || recalls->recalls_entries);
+}
+
 static void on_stuck(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
@@ -451,6 +463,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     } else if (!uv_is_active((uv_handle_t *)&recalls->timer)) {
         uv_timer_start(&recalls->timer, on_stuck, RECALLS_STUCK_MS, 0);
     }
+    check_invariants(recalls);
 }
 
 void recalls_on_notified(struct recalls *recalls)
