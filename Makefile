@@ -66,8 +66,11 @@ TEST_LIBS = $(call pkg_config,TEST_LIBS,--libs cmocka)
 MALLOC_LIBS = $(if $(SAN),,$(call pkg_config,MALLOC_LIBS,--libs jemalloc))
 
 CFLAGS ?= -O2 -g
-# Optimized, most unit tests take longer to compile than to run.
-UNIT_CFLAGS := -Og
+# Optimized, most unit tests take longer to compile than to run. -O1 halves the compile time of the simulators.
+UNIT_CFLAGS := -O0 -g1
+SIM_CFLAGS := -O1 -g1
+# Without debug data, gold links a test program in a fifth of the time. The reports of a sanitizer need that data.
+UNIT_LDFLAGS := $(if $(SAN)$(CROSS),,-Wl,-S $(if $(shell command -v ld.gold),-fuse-ld=gold))
 # cmocka 2 deprecates assert_in_range, and cmocka 1 lacks its replacements.
 TEST_DEFINES := -DCMOCKA_DISABLE_DEPRECATION_WARNINGS
 # CI sets WERROR=yes. It is not the default, because a newer compiler with a new warning must not stop a user's build.
@@ -365,9 +368,9 @@ packages:
 
 # Objects depend on compile.flags, and programs on link.flags. Each file holds the output of one of these commands, and
 # is rewritten only when that changes. A new variable with compiler flags must be added here.
-print_compile := { printf '%s\n' $(call quote,$(strip $(COMPILE) $(UNIT_CFLAGS) $(TEST_DEFINES))); \
+print_compile := { printf '%s\n' $(call quote,$(strip $(COMPILE) $(UNIT_CFLAGS) $(SIM_CFLAGS) $(TEST_DEFINES))); \
 	LC_ALL=C $(CC) --version | head -n 1; $(PKG_CONFIG) --cflags $(CORE_PACKAGES) fuse3 libcurl; }
-print_link := printf '%s\n' $(call quote,$(strip $(LINK) $(AR)))
+print_link := printf '%s\n' $(call quote,$(strip $(LINK) $(UNIT_LDFLAGS) $(AR)))
 changed_flags = $(shell $(print_$1) 2>/dev/null | cmp -s - $(BUILD)/$1.flags || echo $(BUILD)/$1.flags)
 
 # sudo drops the environment, so `make install` installs what was built, unless it is given flags.
@@ -400,6 +403,7 @@ $(BUILD)/obj/fsd/%.o: override CPPFLAGS += $(FUSE_CFLAGS)
 $(BUILD)/obj/sentinel/etcd/%.o: override CPPFLAGS += $(CURL_CFLAGS)
 $(BUILD)/obj/tests/%.o: override CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS) $(TEST_DEFINES)
 $(BUILD)/obj/tests/unit/%.o: CFLAGS += $(UNIT_CFLAGS)
+$(BUILD)/obj/tests/sim/%.o: CFLAGS += $(SIM_CFLAGS)
 
 $(BUILD)/obj/%.o: %.c $(BUILD)/compile.flags | packages
 	@mkdir -p $(@D) $(REJECT_MIXED_BUILD)
@@ -449,7 +453,7 @@ $(BUILD)/tests/%: $(BUILD)/obj/tests/%.o $(LIBTESTS) $(LIBKVFS) $(LIBKVCORE)
 	@mkdir -p $(@D)
 	$(call step,link $@)$(LINK) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
 
-$(UNIT_TESTS): EXTRA_LIBS = $(TEST_LIBS) $(FUSE_LIBS)
+$(UNIT_TESTS): EXTRA_LIBS = $(UNIT_LDFLAGS) $(TEST_LIBS) $(FUSE_LIBS)
 # Measures memory with the allocator that the programs use.
 $(call test_programs,test_key_memory): EXTRA_LIBS += $(MALLOC_LIBS)
 # Injects allocation failures.
