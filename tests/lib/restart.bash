@@ -1,10 +1,11 @@
 # Restarts the daemon of a mount: `load ../lib/restart`, after common. Each function takes the mount point.
 
-# has_new_daemon DIR OLD KEEPER: daemon_of prints the keeper while that has no daemon.
+# has_new_daemon DIR OLD KEEPER: daemon_of prints the keeper while that has no daemon. It may also print a child that
+# a crashing daemon has just started.
 has_new_daemon() {
     local daemon
     daemon=$(daemon_of "$1")
-    [[ $daemon =~ ^[0-9]+$ && $daemon != "$2" && $daemon != "$3" ]]
+    [[ $daemon =~ ^[0-9]+$ && $daemon != "$2" && $daemon != "$3" ]] && grep -qs "^PPid:.$3$" "/proc/$daemon/status"
 }
 
 # crash_process PID [SIGNAL]: by default, successive calls send SIGSEGV, SIGABRT and SIGKILL in turn. A stopped process
