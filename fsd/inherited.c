@@ -69,7 +69,8 @@ static const char *find_changed_kernel_option(const struct keeper_message *messa
 void inherited_save(const struct options *options, const char *device, const char *pid_namespace,
                     struct keeper_message *message)
 {
-    char time[24], ports[HTTP_LISTEN_MAX * sizeof " 65535"] = "";
+    const int *backup_fds = options->tls.backup_fds;
+    char time[24], backups[40], ports[HTTP_LISTEN_MAX * sizeof " 65535"] = "";
     message->text_len = 0;
     message->header.timeout_ms = options->timeo_ms;
     message->header.flags =
@@ -85,6 +86,8 @@ void inherited_save(const struct options *options, const char *device, const cha
     keeper_message_add_field(message, "soft", options->soft && options->store.kind != ADDRESS_DIRECTORY ? "yes" : "");
     keeper_message_add_field(message, "http-ports", ports);
     keeper_message_add_field(message, "at", time);
+    snprintf(backups, sizeof backups, "%d %d %d", backup_fds[0], backup_fds[1], backup_fds[2]);
+    keeper_message_add_field(message, "tls-backups", backups);
     keeper_message_add_field(message, "device", device);
     keeper_message_add_field(message, "pid-namespace", pid_namespace);
     if (!options->keeper[0]) /* otherwise each daemon has its own */
@@ -95,6 +98,7 @@ void inherited_restore(const struct keeper_message *message, struct options *opt
 {
     struct login *login = &options->store.login;
     const char *ports = keeper_message_field(message, "http-ports");
+    int *backup_fds = options->tls.backup_fds;
     char *end;
     for (const struct field *field = texts; field->name; field++)
         snprintf((char *)options + field->offset, field->bytes, "%s", keeper_message_field(message, field->name));
@@ -102,6 +106,7 @@ void inherited_restore(const struct keeper_message *message, struct options *opt
     for (unsigned i = 0; i < options->http.listen_count; i++, ports = end)
         options->http.listen[i].port = (int)strtol(ports, &end, 10);
     options->at.time_ns = strtoll(keeper_message_field(message, "at"), NULL, 10);
+    sscanf(keeper_message_field(message, "tls-backups"), "%d %d %d", &backup_fds[0], &backup_fds[1], &backup_fds[2]);
 }
 
 int inherited_check(const struct keeper_message *message, const struct options *options, const char *pid_namespace,

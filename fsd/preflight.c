@@ -11,20 +11,6 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 
-/* Resolves one component at a time, because a mount that already exists would wait for this process. */
-bool preflight_is_below_mountpoint(const struct options *options, const char *path)
-{
-    char part[PATH_MAX], real[PATH_MAX];
-    size_t len = strlen(options->mountpoint);
-    for (const char *end = path; len && *end;) {
-        end = strchrnul(end + 1, '/');
-        snprintf(part, sizeof part, "%.*s", (int)(end - path), path);
-        if (realpath(part, real) && strncmp(real, options->mountpoint, len) == 0 && (!real[len] || real[len] == '/'))
-            return true;
-    }
-    return false;
-}
-
 /* Returns whether the mount point is the embedded store's own data directory. A passed device is already mounted, and
  * stat(2) would wait for this process. */
 static bool hides_data_directory(const struct options *options)
@@ -33,7 +19,7 @@ static bool hides_data_directory(const struct options *options)
     if (options->is_redis || options->store.kind != ADDRESS_DIRECTORY)
         return false;
     if (options->passed_fd)
-        return preflight_is_below_mountpoint(options, options->store.path);
+        return mountpoint_contains(options->mountpoint, options->store.path, NULL);
     return stat(options->store.path, &dir) == 0 && stat(options->mountpoint, &mountpoint) == 0 &&
            dir.st_dev == mountpoint.st_dev && dir.st_ino == mountpoint.st_ino;
 }

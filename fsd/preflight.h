@@ -9,7 +9,4 @@ int preflight_check(struct options *options, struct errmsg *errmsg);
 /* Logs warnings about conditions that do not prevent the mount. */
 void preflight_warn(const struct options *options);
 
-/* Returns whether the absolute path leads through the mount point. Does not enter the mount. */
-bool preflight_is_below_mountpoint(const struct options *options, const char *path);
-
 #endif

@@ -3,7 +3,7 @@
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/passed_device.h"
 #include "fsd/inherited.h"
-#include "fsd/preflight.h"
+#include "fsd/pinned_files.h"
 #include "fsd/restart/recorder.h"
 #include "fsd/restart/takeover.h"
 #include "fsd/store_events.h"
@@ -94,8 +94,6 @@ void restarter_identify_datadir(struct restarter *restarter)
 static int check_datadir(struct restarter *restarter, struct errmsg *errmsg)
 {
     const char *path = restarter->options->store.path;
-    if (preflight_is_below_mountpoint(restarter->options, path))
-        return errmsg_set(errmsg, -EINVAL, "the mount hides the data directory %s; unmount and mount again", path);
     restarter_identify_datadir(restarter);
     if (strcmp(restarter->datadir_id, keeper_message_field(&restarter->link.mount, "datadir-id")) != 0)
         return errmsg_set(errmsg, -EINVAL, "the data directory %s was moved or replaced; move it back", path);
@@ -115,11 +113,15 @@ int restarter_open(struct restarter *restarter, int fd, struct options *options,
     if (rc < 0 || !link->mount.fd_count)
         return rc;
     restarter->is_successor = true;
+    restarter->is_recovering = !link->path && !(link->mount.header.flags & KEEPER_IS_SERVED);
     if (!link->path)
         inherited_restore(&link->mount, options);
+    options->tls.may_use_backups = restarter->is_recovering;
     rc = inherited_check(&link->mount, options, restarter->pid_namespace, errmsg);
     if (rc == 0 && link->path)
         rc = locate_mount(&link->mount, options, errmsg);
+    if (rc == 0)
+        rc = pinned_files_check(options, errmsg);
     if (rc == 0 && options->store.kind == ADDRESS_DIRECTORY)
         rc = check_datadir(restarter, errmsg);
     return rc < 0 ? rc : journal_open(&restarter->journal, link->mount.fds[1], JOURNAL_DAEMON, errmsg);
@@ -183,7 +185,10 @@ void restarter_start(struct restarter *restarter, uv_loop_t *loop, struct store_
 
 void restarter_fail(struct restarter *restarter, const char *text)
 {
-    log_print(STDERR_FILENO, "kvfs: %s\n", text);
+    bool is_retried =
+        restarter->is_recovering && !(restarter->journal.header && journal_is_broken(&restarter->journal));
+    if (!is_retried) /* otherwise the keeper logs the text, but not at each attempt */
+        log_print(STDERR_FILENO, "kvfs: %s\n", text);
     if (!restarter->is_successor)
         return;
     keeper_link_send(&restarter->link, KEEPER_ERROR, text);

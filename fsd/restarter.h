@@ -21,6 +21,7 @@ struct restarter {
     char pid_namespace[32];
     char datadir_id[48]; /* device and inode number; empty with a server */
     bool is_successor;
+    bool is_recovering;  /* the keeper has started this successor while no daemon serves, so it should not fail */
     bool is_terminating; /* SIGTERM has requested the handover */
 };
 
@@ -33,7 +34,7 @@ int restarter_prepare(struct restarter *restarter, struct device *device, struct
 void restarter_identify_datadir(struct restarter *restarter);
 /* Call this after device_mount. A successor restores the file system, and calls device.on_ready. */
 void restarter_start(struct restarter *restarter, uv_loop_t *loop, struct store_events *events);
-/* Prints the error. A successor also sends it to the keeper, and exits. */
+/* Reports the error. A successor sends it to the keeper, and exits. */
 void restarter_fail(struct restarter *restarter, const char *text);
 
 /* Returns whether the signal has started a handover, instead of an unmount. */

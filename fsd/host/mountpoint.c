@@ -18,6 +18,42 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* Resolves one component at a time and stops at the mount point, because realpath(3) would enter the mount. */
+bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_rest)
+{
+    enum { FOLLOWED_LINKS_MAX = 40 }; /* as in path_resolution(7) */
+    char resolved[PATH_MAX] = "", remaining[PATH_MAX], target[PATH_MAX];
+    for (int links = 0; mountpoint && *path && links <= FOLLOWED_LINKS_MAX;) {
+        const char *name = path + strspn(path, "/");
+        size_t name_len = strcspn(name, "/"), len = strlen(resolved);
+        path = name + name_len;
+        if (strncmp(name, "..", name_len) == 0) { /* also matches "." and an empty name */
+            char *slash = strrchr(resolved, '/');
+            if (name_len == 2 && slash)
+                *slash = '\0';
+            continue;
+        }
+        int added = snprintf(resolved + len, PATH_MAX - len, "/%.*s", (int)name_len, name);
+        if (len + (size_t)added >= PATH_MAX)
+            return true;
+        if (strcmp(resolved, mountpoint) == 0) {
+            if (ret_rest)
+                snprintf(ret_rest, PATH_MAX, "%s", path);
+            return true;
+        }
+        ssize_t target_len = readlink(resolved, target, sizeof target);
+        if (target_len <= 0)
+            continue;
+        if ((size_t)target_len + strlen(path) >= PATH_MAX)
+            return true;
+        memmove(remaining + target_len, path, strlen(path) + 1);
+        path = memcpy(remaining, target, (size_t)target_len);
+        resolved[target[0] == '/' ? 0 : len] = '\0';
+        links++;
+    }
+    return false;
+}
+
 void mountpoint_open(const char *path, const char *name)
 {
     char file[PATH_MAX];

@@ -16,6 +16,11 @@ int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t pat
  * any other file system in place. */
 bool mountpoint_detach_dead(const char *path);
 
+/* Returns whether an absolute path leads through the canonical `mountpoint`, which may be NULL. Sends no request to the
+ * mount. Stores the remainder of the path in `ret_rest`, which is NULL or has PATH_MAX bytes. A path that is too long
+ * to check counts as inside, and leaves `ret_rest` unchanged. */
+bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_rest);
+
 /* Opens and closes the file `name` below the mount point. Ignores errors. */
 void mountpoint_open(const char *path, const char *name);
 

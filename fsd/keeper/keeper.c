@@ -13,18 +13,23 @@
 #include <poll.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/resource.h>
 #include <sys/signalfd.h>
 #include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 enum {
-    STEP_MS = 30000,  /* for a step of a peer that waits for no other process */
-    EXIT_MS = 200,    /* after which a dead daemon is taken to wait for a request */
-    REPLY_MS = 2000,  /* added to the daemon's own timeout for a handover */
-    BACKOFF_MS = 100, /* for each failed start after the first */
-    SPAWN_MS = 20,    /* limits the rate at which a daemon that keeps being killed is started */
+    STEP_MS = 30000,   /* for a step of a peer that waits for no other process */
+    EXIT_MS = 200,     /* after which a dead daemon is taken to wait for a request */
+    REPLY_MS = 2000,   /* added to the daemon's own timeout for a handover */
+    RETRY_MS = 100,    /* after poll(2) or accept(2) has failed */
+    REPEAT_MS = 60000, /* after which an unchanged warning is logged again */
+    SPAWN_MS = 20,     /* limits the rate at which a daemon that keeps being killed is started */
 };
+
+enum { OPEN_FILES_MIN = 32 }; /* a lower limit may suffice to mount, but not to replace the daemon */
+enum { POLL_SIGNALS = KEEPER_PEERS_MAX, POLL_LISTENER, POLL_DEVICE, POLL_TIMER, POLL_COUNT };
 
 struct keeper {
     struct keeper_policy policy;
@@ -38,7 +43,22 @@ struct keeper {
     int status;
     struct errmsg peer_error;    /* from the successor that is starting */
     struct errmsg restart_error; /* for the `kvfs --restart` in progress */
+    struct errmsg last_warning;
+    int64_t last_warning_ms;
+    int64_t accept_ms; /* the earliest time for the next accept(2) */
 };
+
+/* For a failure that may recur indefinitely. */
+static void warn(struct keeper *keeper, const char *action, const char *reason)
+{
+    struct errmsg warning;
+    errmsg_set(&warning, 0, "%s: %s", action, reason);
+    if (strcmp(warning.text, keeper->last_warning.text) == 0 && clock_now_ms() < keeper->last_warning_ms + REPEAT_MS)
+        return;
+    log_warning("%s", warning.text);
+    keeper->last_warning = warning;
+    keeper->last_warning_ms = clock_now_ms();
+}
 
 static struct keeper_peer *find(struct keeper *keeper, unsigned states)
 {
@@ -88,18 +108,19 @@ static void finish_restart(struct keeper *keeper)
 static void on_failed_start(struct keeper *keeper, const char *reason)
 {
     struct keeper_policy *policy = &keeper->policy;
-    log_warning("a new daemon cannot take over: %s", reason);
-    if (!keeper->restart_error.text[0])
-        errmsg_set(&keeper->restart_error, 0, "%s; the old program keeps serving", reason);
-    if (find(keeper, PEER_SERVING)) {
-        notify(find(keeper, PEER_SERVING), KEEPER_CANCEL, NULL);
+    const struct keeper_peer *daemon = find(keeper, PEER_SERVING);
+    bool is_repeated = policy->failed_starts; /* after the first failure of an upgrade, the old program may return */
+    if (daemon || policy->is_outside)
+        log_warning("a new daemon cannot take over: %s", reason);
+    else
+        warn(keeper, "a new daemon cannot take over, and calls wait while the keeper retries", reason);
+    errmsg_set(&keeper->restart_error, 0, "%s; %s", reason,
+               is_repeated ? "the mount has no daemon, and the keeper retries" : "the old program keeps serving");
+    notify(daemon, KEEPER_CANCEL, NULL);
+    if (daemon || is_repeated)
         finish_restart(keeper);
-    } else if (!policy->is_outside) {
-        policy->next_start_ms = clock_now_ms() + (int64_t)policy->failed_starts++ * BACKOFF_MS;
-        policy->is_ending = policy->failed_starts == KEEPER_STARTS_MAX;
-        if (policy->is_ending)
-            log_error("the mount ends after %d failed starts of its daemon", KEEPER_STARTS_MAX);
-    }
+    if (!daemon && !policy->is_outside)
+        keeper_policy_on_failed_start(policy, clock_now_ms());
 }
 
 static void on_daemon_end(struct keeper *keeper, struct keeper_peer *daemon)
@@ -118,7 +139,7 @@ static void on_daemon_end(struct keeper *keeper, struct keeper_peer *daemon)
     if (has_faulted)
         keeper_policy_on_fault(policy, clock_now_ms());
     slots_recover(&mount->journal, &mount->conn, has_faulted);
-    if (policy->is_outside && !policy->unblock_ms)
+    if (!policy->unblock_ms)
         policy->unblock_ms = clock_now_ms() + mount->offer.header.timeout_ms;
     keeper_mount_expire(mount);
     policy->is_ending |= journal_is_broken(&mount->journal) || !keeper_mount_is_connected(mount);
@@ -167,6 +188,7 @@ static void on_ready(struct keeper *keeper, struct keeper_peer *daemon, struct k
     keeper->policy.failed_starts = 0;
     keeper->policy.unblock_ms = 0;
     keeper->is_unblocking = false;
+    keeper->last_warning.text[0] = '\0';
     if (daemon->pid)
         keeper->status_pid = daemon->pid;
     if (daemon->is_child && message->fd_count)
@@ -230,7 +252,7 @@ static void on_disconnect(struct keeper *keeper, struct keeper_peer *peer)
         waitid(P_PID, (id_t)peer->pid, &child, WEXITED | WNOHANG | WNOWAIT);
     }
     errmsg_set(&reason, 0, "%s has exited",
-               peer->is_child && !keeper->policy.failed_starts ? keeper->process.path : "the program");
+               peer->is_child && keeper->process.is_upgrade ? keeper->process.path : "the program");
     if (child.si_pid)
         errmsg_append(&reason, " with %s %d", child.si_code == CLD_EXITED ? "status" : "signal", child.si_status);
     drop_peer(keeper, peer, reason.text);
@@ -323,38 +345,71 @@ static void spawn(struct keeper *keeper, struct keeper_peer *command)
         keeper->restart_error.text[0] = '\0';
     }
     keeper->policy.next_start_ms = clock_now_ms() + SPAWN_MS;
+    keeper->process.is_upgrade = command;
     pid_t child = keeper_process_fork(&keeper->process, &fd);
     if (child == 0)
-        keeper_process_exec(&keeper->process, fd, keeper->policy.failed_starts);
+        keeper_process_exec(&keeper->process, fd, keeper_message_field(&keeper->mount.offer, "mountpoint"));
     if (child < 0)
         on_failed_start(keeper, strerror(-child));
     else
         add_peer(keeper, fd, child);
 }
 
+/* poll(2) rejects more entries than RLIMIT_NOFILE, even unused ones. If it fails nevertheless, the entries are polled
+ * one at a time, so that the keeper still obeys signals and replaces its daemon. */
+static void poll_used(struct keeper *keeper, struct pollfd fds[POLL_COUNT])
+{
+    struct pollfd used[POLL_COUNT];
+    nfds_t count = 0;
+    for (int i = 0; i < POLL_COUNT; i++)
+        if (fds[i].fd >= 0)
+            used[count++] = fds[i];
+    if (poll(used, count, -1) < 0 && errno != EINTR) {
+        warn(keeper, "the keeper cannot wait for events; check ulimit -n and the free memory", strerror(errno));
+        poll(NULL, 0, RETRY_MS);
+        for (nfds_t i = 0; i < count; i++)
+            used[i].revents = poll(&used[i], 1, 0) == 1 ? used[i].revents : 0;
+    }
+    for (int i = 0, next = 0; i < POLL_COUNT; i++)
+        if (fds[i].fd >= 0)
+            fds[i] = used[next++];
+}
+
+/* A connection that cannot be accepted keeps the listener readable. */
+static void accept_peer(struct keeper *keeper)
+{
+    int fd = keeper_socket_accept(keeper->listener);
+    if (fd >= 0) {
+        add_peer(keeper, fd, 0);
+    } else if (fd != -EPERM && fd != -EAGAIN) {
+        warn(keeper, "the keeper cannot accept a connection", strerror(-fd));
+        keeper->accept_ms = clock_now_ms() + RETRY_MS;
+    }
+}
+
 /* Uses a timerfd, because the timeout of poll(2) does not count time in suspend. Polls the device only while no daemon
  * does, because each request would wake the keeper. */
 static void await_event(struct keeper *keeper, int64_t now_ms, short device_events)
 {
-    enum { SIGNALS = KEEPER_PEERS_MAX, LISTENER, DEVICE, TIMER, COUNT };
     struct keeper_policy *policy = &keeper->policy;
     int64_t at_ms = keeper_policy_deadline_ms(policy, now_ms);
     bool is_served = policy->has_mount && find(keeper, PEER_DAEMON);
     int64_t check_ms = is_served ? keeper_mount_enforce_lease(&keeper->mount, now_ms) : now_ms + STEP_MS;
-    at_ms = MIN(at_ms, check_ms);
+    bool may_accept = now_ms >= keeper->accept_ms;
+    at_ms = MIN(at_ms, may_accept ? check_ms : MIN(check_ms, keeper->accept_ms));
     timerfd_settime(keeper->timer, TFD_TIMER_ABSTIME,
                     &(struct itimerspec){.it_value = {at_ms / 1000, at_ms % 1000 * 1000000}}, NULL);
     const struct keeper_peer *unused = find(keeper, PEER_FREE);
     bool has_room = unused && unused - policy->peers < KEEPER_PEERS_MAX / 2; /* the other half is for children */
-    struct pollfd fds[COUNT] = {
-        [SIGNALS] = {keeper->signals, POLLIN, 0},
-        [LISTENER] = {has_room ? keeper->listener : -1, POLLIN, 0},
-        [DEVICE] = {policy->has_mount && !is_served ? keeper->mount.conn.fd : -1, device_events, 0},
-        [TIMER] = {keeper->timer, POLLIN, 0},
+    struct pollfd fds[POLL_COUNT] = {
+        [POLL_SIGNALS] = {keeper->signals, POLLIN, 0},
+        [POLL_LISTENER] = {has_room && may_accept ? keeper->listener : -1, POLLIN, 0},
+        [POLL_DEVICE] = {policy->has_mount && !is_served ? keeper->mount.conn.fd : -1, device_events, 0},
+        [POLL_TIMER] = {keeper->timer, POLLIN, 0},
     };
     for (int i = 0; i < KEEPER_PEERS_MAX; i++)
         fds[i] = (struct pollfd){policy->peers[i].fd, policy->peers[i].state == PEER_EXITING ? 0 : POLLIN, 0};
-    poll(fds, COUNT, -1);
+    poll_used(keeper, fds);
     for (int i = 0; i < KEEPER_PEERS_MAX; i++) {
         if (fds[i].revents && policy->peers[i].state == PEER_EXITING)
             close_peer(&policy->peers[i]);
@@ -362,13 +417,14 @@ static void await_event(struct keeper *keeper, int64_t now_ms, short device_even
             on_readable(keeper, &policy->peers[i]);
     }
     struct signalfd_siginfo signal;
-    if (fds[SIGNALS].revents && read(keeper->signals, &signal, sizeof signal) > 0)
+    if (fds[POLL_SIGNALS].revents && read(keeper->signals, &signal, sizeof signal) > 0)
         on_signal(keeper, (int)signal.ssi_signo);
-    if (fds[DEVICE].revents & POLLERR)
+    if (fds[POLL_DEVICE].revents & POLLERR && policy->failed_starts)
+        keeper->status = keeper->status_pid = 0; /* the unmount has ended the mount, not the earlier crash */
+    if (fds[POLL_DEVICE].revents & POLLERR)
         release_mount(keeper);
-    int fd = fds[LISTENER].revents ? keeper_socket_accept(keeper->listener) : -1;
-    if (fd >= 0)
-        add_peer(keeper, fd, 0);
+    if (fds[POLL_LISTENER].revents)
+        accept_peer(keeper);
 }
 
 static void on_timeout(struct keeper *keeper, struct keeper_peer *peer)
@@ -439,6 +495,12 @@ static int init(struct keeper *keeper)
 {
     static const int numbers[] = {SIGTERM, SIGINT, SIGHUP, SIGTSTP, SIGCHLD};
     sigset_t set;
+    struct rlimit files;
+    if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur < OPEN_FILES_MIN) {
+        log_error("the limit on open files is %u, but a mount needs at least %d; raise it with ulimit -n",
+                  (unsigned)files.rlim_cur, OPEN_FILES_MIN);
+        return -EMFILE;
+    }
     signal(SIGCHLD, SIG_DFL);
     sigemptyset(&set);
     for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++)

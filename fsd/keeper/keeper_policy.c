@@ -1,6 +1,10 @@
 #include "fsd/keeper/keeper_policy.h"
 
 #include <stddef.h>
+#include <sys/param.h>
+
+/* The delay of a start stays well below the default lease duration, so that the mount keeps its locks. */
+enum { DELAY_STEP_MS = 100, DELAY_MAX_MS = 2000 };
 
 struct keeper_peer *keeper_policy_find(struct keeper_policy *policy, unsigned states)
 {
@@ -10,16 +14,21 @@ struct keeper_peer *keeper_policy_find(struct keeper_policy *policy, unsigned st
     return NULL;
 }
 
-/* The delay stays well below the default lease duration, so that the mount keeps its locks. */
 void keeper_policy_on_fault(struct keeper_policy *policy, int64_t now_ms)
 {
-    enum { DELAY_STEP_MS = 100, DELAY_MAX_MS = 2000, STABLE_MS = 10000 };
+    enum { STABLE_MS = 10000 };
     if (!policy->last_fault_ms || now_ms - policy->last_fault_ms > STABLE_MS)
         policy->fault_delay_ms = 0;
     else if (policy->fault_delay_ms < DELAY_MAX_MS)
         policy->fault_delay_ms += DELAY_STEP_MS;
     policy->last_fault_ms = now_ms;
     policy->next_start_ms = now_ms + policy->fault_delay_ms;
+}
+
+void keeper_policy_on_failed_start(struct keeper_policy *policy, int64_t now_ms)
+{
+    policy->next_start_ms = now_ms + (int64_t)MIN(policy->failed_starts * DELAY_STEP_MS, DELAY_MAX_MS);
+    policy->failed_starts++;
 }
 
 enum keeper_action keeper_policy_next(struct keeper_policy *policy, int64_t now_ms, struct keeper_peer **ret_peer)
@@ -47,8 +56,12 @@ enum keeper_action keeper_policy_next(struct keeper_policy *policy, int64_t now_
     struct keeper_peer *successor = *ret_peer = keeper_policy_find(policy, PEER_ACCEPTED);
     if (successor && !(successor->needs_exit && states & PEER_EXITING))
         return KEEPER_DO_START;
-    if (can_spawn && !policy->is_ending && now_ms >= policy->next_start_ms)
+    if (can_spawn && !policy->is_ending && now_ms >= policy->next_start_ms) {
+        /* The installed program may be able to start where the last one cannot. */
+        bool accepts_command = policy->failed_starts && !(states & PEER_REQUESTING);
+        *ret_peer = accepts_command ? keeper_policy_find(policy, PEER_QUEUED) : NULL;
         return KEEPER_DO_SPAWN;
+    }
     /* A container runtime starts the next daemon only after the last one has exited. */
     bool needs_exit = successor || policy->is_ending || (policy->is_outside && !(states & PEER_CHECKING));
     if (is_stuck && needs_exit && policy->has_mount)

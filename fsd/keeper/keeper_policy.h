@@ -13,7 +13,7 @@
 #include <stdint.h>
 #include <sys/types.h>
 
-enum { KEEPER_PEERS_MAX = 32, KEEPER_STARTS_MAX = 5 };
+enum { KEEPER_PEERS_MAX = 32 };
 
 enum keeper_peer_state {
     PEER_FREE = 1 << 0,
@@ -46,9 +46,9 @@ struct keeper_policy {
     bool has_mount;
     bool is_ending; /* no further daemon may start */
     int64_t last_fault_ms, fault_delay_ms;
-    unsigned failed_starts;
+    uint64_t failed_starts; /* since a daemon last served */
     int64_t next_start_ms;
-    int64_t unblock_ms; /* for an outside keeper, timeo after the last daemon has stopped serving; otherwise 0 */
+    int64_t unblock_ms; /* timeo after the last daemon has stopped serving; otherwise 0 */
 };
 
 enum keeper_action {
@@ -69,6 +69,8 @@ enum keeper_action keeper_policy_next(struct keeper_policy *policy, int64_t now_
 
 /* Call this after a crash. Delays the next start if crashes follow each other closely. */
 void keeper_policy_on_fault(struct keeper_policy *policy, int64_t now_ms);
+/* Call this when a start has failed while no daemon serves. Delays the next start, and never ends the mount. */
+void keeper_policy_on_failed_start(struct keeper_policy *policy, int64_t now_ms);
 
 /* Returns the earliest deadline after now_ms, or INT64_MAX. */
 int64_t keeper_policy_deadline_ms(const struct keeper_policy *policy, int64_t now_ms);

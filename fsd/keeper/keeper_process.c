@@ -1,5 +1,6 @@
 #include "fsd/keeper/keeper_process.h"
 
+#include "fsd/host/mountpoint.h"
 #include "fsd/keeper/keeper_mount.h"
 #include "fsd/keeper/slots.h"
 #include "kvcore/base/log.h"
@@ -108,7 +109,7 @@ pid_t keeper_process_fork(const struct keeper_process *process, int *ret_fd)
     return 0;
 }
 
-void keeper_process_exec(const struct keeper_process *process, int fd, bool falls_back)
+void keeper_process_exec(const struct keeper_process *process, int fd, const char *mountpoint)
 {
     size_t count = 0;
     while (process->argv[count])
@@ -120,11 +121,14 @@ void keeper_process_exec(const struct keeper_process *process, int fd, bool fall
     memcpy(argv, process->argv, count * sizeof *argv);
     argv[count] = flag;
     fcntl(fd, F_SETFD, 0);
-    if (falls_back)
+    if (!process->is_upgrade)
         fexecve(process->executable, argv, environ);
-    execv(process->path, argv);
+    bool is_inside = mountpoint_contains(mountpoint, process->path, NULL);
+    if (!is_inside)
+        execv(process->path, argv);
     struct errmsg errmsg;
-    errmsg_set(&errmsg, 0, "cannot execute %s: %s", process->path, strerror(errno));
+    errmsg_set(&errmsg, 0, "cannot execute %s: %s", process->path,
+               is_inside ? "it is inside the mount, which cannot serve its own daemon" : strerror(errno));
     keeper_message_send_text(fd, KEEPER_ERROR, errmsg.text);
     _exit(1);
 }

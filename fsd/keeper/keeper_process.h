@@ -17,10 +17,11 @@
 struct keeper_process {
     char **argv;
     char path[PATH_MAX];
-    int executable; /* of the last daemon that has served, or -1 */
-    sigset_t mask;  /* the signal mask with which kvfs was started */
-    pid_t guard;    /* 0 if kvguard is not running */
-    int guard_fd;   /* takes the KEEPER_MOUNTED */
+    int executable;  /* of the last daemon that has served, or -1 */
+    bool is_upgrade; /* the newest child is for `kvfs --restart` */
+    sigset_t mask;   /* the signal mask with which kvfs was started */
+    pid_t guard;     /* 0 if kvguard is not running */
+    int guard_fd;    /* takes the KEEPER_MOUNTED */
 };
 
 /* Finds the program's path and starts kvguard. Borrows `argv`. */
@@ -29,8 +30,9 @@ void keeper_process_stop_guard(struct keeper_process *process);
 
 /* Like fork(2), but returns -errno. Each process gets its end of a socket pair. */
 pid_t keeper_process_fork(const struct keeper_process *process, int *ret_fd);
-/* Executes the program at the path or, with `falls_back`, the last executable that has served. */
-_Noreturn void keeper_process_exec(const struct keeper_process *process, int fd, bool falls_back);
+/* Executes the last executable that has served, which needs no path. For an upgrade, executes the program at the
+ * path. */
+_Noreturn void keeper_process_exec(const struct keeper_process *process, int fd, const char *mountpoint);
 
 /* Ends this process in the same way as the child with this status of wait(2). */
 _Noreturn void keeper_process_exit(int status);

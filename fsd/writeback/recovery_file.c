@@ -1,5 +1,6 @@
 #include "fsd/writeback/recovery_file.h"
 
+#include "fsd/host/mountpoint.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -11,8 +12,6 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
-
-enum { FOLLOWED_LINKS_MAX = 40 }; /* as in path_resolution(7) */
 
 /* A relative TMPDIR is ignored, because a mount in the background has changed its working directory. */
 static const char *find_directory(void)
@@ -72,43 +71,12 @@ static void start_sync(uv_loop_t *loop, const char *path, struct recovery_file *
 
 void recovery_file_sync(uv_loop_t *loop, const char *path) { start_sync(loop, path, NULL); }
 
-/* Resolves one component at a time and stops at the mount point, because realpath(3) would enter the mount. A path that
- * is too long to check counts as being on the mount. */
-static bool is_on_mount(const struct recovery_file *file, const char *path)
-{
-    char resolved[PATH_MAX] = "", remaining[PATH_MAX], target[PATH_MAX];
-    for (int links = 0; file->mountpoint && *path && links <= FOLLOWED_LINKS_MAX;) {
-        const char *name = path + strspn(path, "/");
-        size_t name_len = strcspn(name, "/"), len = strlen(resolved);
-        path = name + name_len;
-        if (strncmp(name, "..", name_len) == 0) { /* also matches "." and an empty name */
-            char *slash = strrchr(resolved, '/');
-            if (name_len == 2 && slash)
-                *slash = '\0';
-            continue;
-        }
-        int added = snprintf(resolved + len, PATH_MAX - len, "/%.*s", (int)name_len, name);
-        if (len + (size_t)added >= PATH_MAX || strcmp(resolved, file->mountpoint) == 0)
-            return true;
-        ssize_t target_len = readlink(resolved, target, sizeof target);
-        if (target_len <= 0)
-            continue;
-        if ((size_t)target_len + strlen(path) >= PATH_MAX)
-            return true;
-        memmove(remaining + target_len, path, strlen(path) + 1);
-        path = memcpy(remaining, target, (size_t)target_len);
-        resolved[target[0] == '/' ? 0 : len] = '\0';
-        links++;
-    }
-    return false;
-}
-
 /* The event loop would deadlock if it accessed its own mount. */
 static int create(struct recovery_file *file)
 {
     const char *directory = find_directory();
-    if (is_on_mount(file, directory))
-        directory = is_on_mount(file, "/var/tmp") ? "/tmp" : "/var/tmp";
+    if (mountpoint_contains(file->mountpoint, directory, NULL))
+        directory = mountpoint_contains(file->mountpoint, "/var/tmp", NULL) ? "/tmp" : "/var/tmp";
     file->fd = create_in(directory, file->path);
     file->is_open = file->fd >= 0;
     return file->is_open ? 0 : file->fd;

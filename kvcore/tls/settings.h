@@ -12,6 +12,8 @@ enum tls_auth { TLS_AUTH_DEFAULT, TLS_AUTH_NO, TLS_AUTH_OPTIONAL, TLS_AUTH_REQUI
 /* The peers from which a server with a certificate also accepts plaintext TCP connections. */
 enum tls_plaintext { TLS_PLAINTEXT_LOOPBACK, TLS_PLAINTEXT_NOWHERE, TLS_PLAINTEXT_ANYWHERE };
 
+enum { TLS_FILES = 3 }; /* the certificate, the key and the CAs */
+
 /* A zeroed struct holds the defaults, with TLS disabled. Paths are absolute, or "" if not set. */
 struct tls_settings {
     char cert[PATH_MAX], key[PATH_MAX];               /* the identity of this server or client */
@@ -24,6 +26,9 @@ struct tls_settings {
     bool has_protocols;        /* tls-protocols was given */
     enum tristate replication; /* TRISTATE_NO: connections to nodes and sentinels use plaintext */
     const char *first_set;     /* name of the first setting that was given, or NULL */
+    /* Memory files into which each successful load copies the files, or 0. Several processes may share them. */
+    int backup_fds[TLS_FILES];
+    bool may_use_backups; /* if tls_new cannot load the files, the backups serve until a reload succeeds */
 };
 
 /* Each table includes the one before it. */

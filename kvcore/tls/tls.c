@@ -6,11 +6,15 @@
 #include "kvcore/tls/tls_internal.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <openssl/err.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <time.h>
+#include <unistd.h>
 
-enum { CERT, KEY, CA, FILES };
+enum { CERT, KEY, CA, FILES = TLS_FILES };
 enum { CHAIN_BYTES_MAX = 32768 }; /* bounds the memory for an unverified peer's certificate chain */
 
 static const char no_certificate[] = "there is no certificate in PEM format in it";
@@ -182,6 +186,51 @@ static int load(struct tls_state *state, struct errmsg *errmsg)
     return 0;
 }
 
+/* --- backups --- */
+
+/* Truncates last, so that an unchanged file's backup is valid at every moment. pread(2) rejects a pipe. */
+static int save_backup(const char *path, int backup_fd)
+{
+    char credential[PATH_MAX], data[4096];
+    int fd = open(credential_path(path, credential), O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    if (fd < 0)
+        return -errno;
+    off_t offset = 0;
+    ssize_t len;
+    while ((len = pread(fd, data, sizeof data, offset)) > 0 && (len = pwrite(backup_fd, data, (size_t)len, offset)) > 0)
+        offset += len;
+    int rc = len < 0 || ftruncate(backup_fd, offset) < 0 ? -errno : 0;
+    close(fd);
+    return rc;
+}
+
+static int load_and_save(struct tls_state *state, struct errmsg *errmsg)
+{
+    int rc = load(state, errmsg);
+    for (int i = 0; rc == 0 && i < FILES; i++) {
+        int fd = state->settings.backup_fds[i], error = fd && state->paths[i][0] ? save_backup(state->paths[i], fd) : 0;
+        if (error)
+            log_warning("cannot keep a copy of %s: %s; a restart will need the file", state->paths[i],
+                        strerror(-error));
+    }
+    return rc;
+}
+
+static bool load_backups(struct tls_state *state)
+{
+    struct tls_state backup = *state;
+    char paths[FILES][32];
+    struct errmsg errmsg;
+    for (int i = 0; i < FILES; i++) {
+        snprintf(paths[i], sizeof paths[i], "/proc/self/fd/%d", state->settings.backup_fds[i]);
+        backup.paths[i] = state->paths[i][0] ? paths[i] : "";
+    }
+    if (!state->settings.backup_fds[CERT] || load(&backup, &errmsg) < 0)
+        return false;
+    state->context = backup.context;
+    return true;
+}
+
 /* --- renewal --- */
 
 static bool files_have_changed(struct tls_state *state)
@@ -202,7 +251,7 @@ static void reload(struct tls_state *state)
     struct errmsg errmsg = {0};
     if (!files_have_changed(state) && (!state->last_error.text[0] || state->last_attempt_s == time(NULL)))
         return;
-    if (load(state, &errmsg) == 0)
+    if (load_and_save(state, &errmsg) == 0)
         log_info("reloaded the changed certificates for %s connections", direction);
     else if (strcmp(errmsg.text, state->last_error.text) != 0)
         log_warning("%s connections keep using the old certificates: %s", direction, errmsg.text);
@@ -250,7 +299,12 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
     state->paths[KEY] = key[0] ? key : state->paths[CERT];
     state->paths[CA] = state->settings.ca;
     files_have_changed(state);
-    int rc = load(state, errmsg);
+    int rc = load_and_save(state, errmsg);
+    if (rc < 0 && settings->may_use_backups && load_backups(state)) {
+        log_warning("using the certificates of the previous process: %s", errmsg->text);
+        state->last_error = *errmsg;
+        rc = 0;
+    }
     if (rc < 0)
         free(state);
     else

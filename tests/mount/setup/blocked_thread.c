@@ -2,7 +2,7 @@
  * that request, the thread cannot exit without the reply, like a notification that waits for a page.
  *
  * SIGUSR1 starts a thread that crashes in the way that $BLOCKED_THREAD_CRASH names: overflow, abort, or unhandled,
- * which is an invalid access with all signals blocked.
+ * which is an invalid access with all signals blocked. A core dump goes to $BLOCKED_THREAD_CORE_DIR.
  */
 #include <pthread.h>
 #include <signal.h>
@@ -22,6 +22,9 @@ static void *crash(void *kind)
 {
     sigset_t all;
     char *volatile invalid = NULL;
+    const char *core_dir = getenv("BLOCKED_THREAD_CORE_DIR");
+    if (core_dir && chdir(core_dir) != 0)
+        return NULL;
     if (strcmp(kind, "overflow") == 0)
         return (void *)recurse((size_t)-1);
     if (strcmp(kind, "abort") == 0)

@@ -3,6 +3,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/mounts
 load ../../lib/restart
 
 setup() {
@@ -166,27 +167,162 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     is value cat "$M/file"
 }
 
-@test "--restart fails if the mount hides the data directory" {
+@test "a data directory that the mount hides survives restarts" {
+    is_long
     stop_server
-    KV_STORE=$M/data
     mv "$T/data" "$M"
+    ln -s mnt/data "$T/link"
+    KV_STORE=$T/link
     start_mount -o nonempty
-    exits 1 'hides the data directory' timeout 20 kvfs --restart "$M"
+    echo 1 >>"$M/file"
+    upgrade_daemon "$M"
+    if printf '6.16\n%s\n' "$(uname -r)" | sort -CV; then crash_daemon "$M"; fi
+    is value1 cat "$M/file"
+}
+
+@test "a socket that the mount hides survives a crash" {
+    is_long
+    stop_server
+    start_server --dir "$T/data" --unix "$M/s.sock"
+    KV_STORE=kv+unix://$M/s.sock
+    start_mount -o nonempty
+    crash_daemon "$M"
     is value cat "$M/file"
 }
 
-@test "after five failed starts, the keeper ends with the daemon's status" {
+@test "with an outside keeper, a successor is rejected if the mount hides the data directory" {
+    is_long
+    stop_server
+    KV_STORE=$M/data
+    mv "$T/data" "$M"
+    start_outside -o nonempty
+    exits 1 'mount hides.*mnt/data' kvfs "$M" -o "keeper=$T/k.sock,nonempty"
+    is value cat "$M/file"
+}
+
+@test "a program that the mount hides is restarted after a crash, but not upgraded" {
+    is_long
+    PROGRAM=$M/kvfs
+    ln -s "$KV_BIN/kvfs" "$PROGRAM"
+    start_mount -o nonempty
+    crash_daemon "$M"
+    exits 1 'inside the mount.*old program keeps serving' kvfs --restart "$M"
+    fails grep 'keeper retries' "$T/kvfs.log"
+}
+
+# create_certificate FILE: writes a self-signed certificate, which is also its own CA, with its key.
+create_certificate() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test \
+        -addext subjectAltName=IP:127.0.0.1 -keyout "$T/new.key" -out "$T/new.crt" 2>/dev/null
+    (umask 077 && cat "$T/new.crt" "$T/new.key" >"$1")
+}
+
+# start_tls_mount FILE [ARGUMENT...]: FILE becomes the mount's certificate and CA.
+start_tls_mount() {
+    stop_server
+    create_certificate "$T/node.pem"
+    cp -p "$T/node.pem" "$1"
+    start_server --dir "$T/data" --listen 127.0.0.1:0 --tls-cert-file "$T/node.pem" --tls-ca-cert-file "$T/node.pem"
+    KV_STORE=$(tcp_address) start_mount -o "tls-cert-file=$1,tls-ca-cert-file=$1" "${@:2}"
+}
+
+@test "a successor uses the last TLS files that have loaded while they are missing" {
+    is_long
+    start_tls_mount "$T/client.pem" -o http=127.0.0.1:0
+    create_certificate "$T/node.pem"
+    cp "$T/node.pem" "$T/client.pem"
+    upgrade_daemon "$M"
+    rm "$T/client.pem"
+    exits 1 'client.pem.*old program keeps serving' kvfs --restart "$M"
+    crash_daemon "$M"
+    is value cat "$M/file"
+    grep 'certificates of the previous process.*client.pem' "$T/kvfs.log"
+}
+
+@test "TLS files that the mount hides survive restarts" {
+    is_long
+    start_tls_mount "$M/client.pem" -o nonempty
+    crash_daemon "$M"
+    upgrade_daemon "$M"
+    is value cat "$M/file"
+    fails grep 'previous process' "$T/kvfs.log"
+}
+
+@test "a successor serves files while another process has its HTTP port" {
+    is_long
+    start_mount -o http=127.0.0.1:0
+    config=$(cat "$M/.kvfs/config") daemon=$(serving_pid)
+    kill -STOP "$PID"
+    kill -KILL "$daemon"
+    wait_until all_threads_ended "$daemon"
+    stop_server
+    start_server --dir "$T/data" --listen "$(sed -n 's|^http: http://||p' <<<"$config")"
+    kill -CONT "$PID"
+    is value cat "$M/file"
+    wait_until grep 'serves no HTTP' "$T/kvfs.log"
+    stop_server
+    wait_until is "$config" cat "$M/.kvfs/config"
+}
+
+# Kills the daemon of an embedded store whose data directory is missing.
+prevent_starts() {
     is_long
     stop_server
     KV_STORE=$T/data
-    start_mount
+    start_mount "$@"
     daemon=$(serving_pid)
     mv "$T/data" "$T/moved"
-    touch "$T/data"
-    kill -KILL "$daemon"
-    ends_with 137 "$PID"
-    is 5 grep -c 'cannot take over' "$T/kvfs.log"
-    exits 1 'not connected' stat -f "$M"
+    crash_process "$daemon"
+    wait_until grep 'keeper retries.*move it back' "$T/kvfs.log"
+}
+
+@test "the keeper retries until a daemon can start, and logs the reason once" {
+    printf '6.16\n%s\n' "$(uname -r)" | sort -CV || skip "needs Linux 6.16"
+    prevent_starts
+    cat "$M/file" >"$T/read" 3>&- &
+    reader=$!
+    for _ in {1..6}; do exits 1 'move it back; the mount has no daemon' kvfs --restart "$M"; done
+    mv "$T/moved" "$T/data"
+    ends_with 0 $reader
+    is value cat "$T/read"
+    is 1 grep -c 'move it back' "$T/kvfs.log"
+}
+
+@test "while no daemon can start, programs can be killed and the mount unmounted" {
+    prevent_starts -o timeo=1
+    wait_until grep 'no daemon for timeo' "$T/kvfs.log"
+    stat -f "$M" 3>&- &
+    wait_until waits_for_mount $!
+    kill $!
+    ends_with 143 $!
+    timeout 20 fusermount3 -u "$M"
+    ends_with 0 "$PID"
+}
+
+@test "SIGTERM unmounts while no daemon can start" {
+    prevent_starts
+    kill "$PID"
+    ends_with 0 "$PID"
+    fails is_mounted "$M"
+}
+
+@test "a mount restarts with a limit of 32 open files, and rejects a lower limit" {
+    exits 1 'raise it with ulimit -n' prlimit --nofile=31 kvfs "$KV_STORE" "$M"
+    exits 1 'raise it with ulimit -n' prlimit --nofile=12 kvfs --keeper "$T/k.sock"
+    install_script 'exec prlimit --nofile=32 "$KV_BIN/kvfs" "$@"'
+    start_mount
+    crash_daemon "$M"
+    upgrade_daemon "$M"
+    is value cat "$M/file"
+}
+
+@test "a keeper whose poll fails logs that, and obeys SIGTERM" {
+    start_mount
+    prlimit --pid "$PID" --nofile=2:
+    wait_until grep 'keeper cannot wait for events' "$T/kvfs.log"
+    kill "$PID"
+    ends_with 0 "$PID"
+    fails is_mounted "$M"
 }
 
 @test "--restart fails after timeo while a write is pending, and the write succeeds" {
@@ -534,6 +670,16 @@ end_blocked_daemon() {
     BLOCKED_THREAD_CRASH=unhandled block_thread start_mount
     end_blocked_daemon USR1
     fails grep 'crash:' "$T/kvfs.log"
+}
+
+@test "a daemon with a blocked thread still dumps core" {
+    [[ $(</proc/sys/kernel/core_pattern) =~ ^core[^/]*$ ]] || skip "core dumps do not go to the working directory"
+    [ "$(ulimit -Hc)" = unlimited ] || skip "core dumps are limited"
+    BLOCKED_THREAD_CRASH=abort BLOCKED_THREAD_CORE_DIR=$T block_thread start_mount
+    prlimit --pid "$DAEMON" --core=$((1 << 20)):
+    end_blocked_daemon USR1
+    grep 'crash: .*signal SIGABRT' "$T/kvfs.log"
+    [ "$(head -qc 4 "$T"/core*)" = $'\x7fELF' ]
 }
 
 @test "a keeper of release 0.3.0 replaces a new daemon whose worker aborts" {

@@ -67,6 +67,31 @@ static void backoff_ends_after_ten_seconds_without_a_crash(void **state)
     crash_and_expect_delay(100);
 }
 
+static void failed_starts_are_retried_indefinitely_at_least_every_two_seconds(void **state)
+{
+    (void)state;
+    for (int64_t count = 0; count < 1000; count++) {
+        keeper_policy_on_failed_start(&policy, now_ms);
+        if (count)
+            expect_wait(count < 20 ? count * 100 : 2000);
+        EXPECT(KEEPER_DO_SPAWN);
+    }
+}
+
+static void restart_without_a_daemon_runs_only_after_a_failed_start(void **state)
+{
+    (void)state;
+    const struct keeper_peer *command = add_peer(PEER_QUEUED);
+    EXPECT(KEEPER_DO_SPAWN);
+    assert_null(chosen);
+    keeper_policy_on_failed_start(&policy, now_ms);
+    EXPECT(KEEPER_DO_SPAWN);
+    assert_ptr_equal(chosen, command);
+    add_peer(PEER_REQUESTING);
+    EXPECT(KEEPER_DO_SPAWN);
+    assert_null(chosen);
+}
+
 static void restart_spawns_one_child_once_the_daemon_serves(void **state)
 {
     (void)state;
@@ -181,6 +206,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(backoff_grows_with_each_crash_up_to_two_seconds),
         TEST(backoff_ends_after_ten_seconds_without_a_crash),
+        TEST(failed_starts_are_retried_indefinitely_at_least_every_two_seconds),
+        TEST(restart_without_a_daemon_runs_only_after_a_failed_start),
         TEST(restart_spawns_one_child_once_the_daemon_serves),
         TEST(full_peer_table_prevents_a_spawn),
         TEST(successors_take_over_one_at_a_time),
