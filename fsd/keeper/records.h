@@ -16,7 +16,7 @@ enum journal_flag {
 /* The comments describe `value` and the payload. */
 enum record_kind {
     /* A compaction saves this state in steps. */
-    RECORD_LOOKUP = 2,          /* an increment of the lookup count; struct record_completer, if any */
+    RECORD_LOOKUP = 2,          /* an increment of the lookup count; struct record_completer or record_writer, if any */
     RECORD_INODE,               /* likewise, but the count itself */
     RECORD_HOLD,                /* whether the inode is held */
     RECORD_NAME,                /* the id that the name has in this directory, or 0; the name */
@@ -60,6 +60,8 @@ enum record_inode_flag {
     RECORD_COMPLETED_LISTING = 64,
     RECORD_HIDDEN_LISTER = 128,
     RECORD_LATE_COMPLETER = 256,
+    RECORD_REPLY_SETS_SIZE = 512,
+    RECORD_REPLY_KEEPS_SIZE = 1024,
 };
 
 enum record_name_flag { RECORD_IS_REPLACED = 1 };
@@ -70,6 +72,12 @@ enum record_handle_flag { RECORD_ALLOWS_APPENDS = 1 };
 
 struct record_completer {
     uint32_t thread, ticks; /* only 0.3.0 uses `ticks` */
+};
+
+/* The last unchecked reply for a file (inode_state.h). Release 0.3.0 does not write it, and reads only `reply_bytes`. */
+struct record_writer {
+    uint64_t reply_bytes;
+    uint32_t thread, padding;
 };
 
 struct record_lock {

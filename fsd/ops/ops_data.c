@@ -434,6 +434,7 @@ void op_copy_file_range(struct kernel_request *req, uint64_t ino, off_t offset, 
                                  .target = kv_ref_id(id_of_ino(target)),
                                  .target_offset = (uint64_t)target_offset,
                                  .length = length};
+    req->ino = target; /* the journal records the inode that the reply changes */
     run_at(req, finish_copy, id_of_ino(target), target_offset, &request);
 }
 

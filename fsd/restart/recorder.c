@@ -17,6 +17,11 @@ enum { OBJECT_BYTES = 48 }; /* a typical record, with a name */
 
 /* --- records --- */
 
+static bool has_pending_reply(const struct inode_state *state)
+{
+    return state->is_file && state->reply != REPLY_APPLIED;
+}
+
 static uint32_t flags_of(const struct fs *fs, const struct lookup_entry *entry, uint64_t id)
 {
     const struct inode_state *state = &entry->state;
@@ -26,7 +31,9 @@ static uint32_t flags_of(const struct fs *fs, const struct lookup_entry *entry, 
            (state->has_partial_listing ? RECORD_PARTIAL_LISTING : 0) |
            (state->has_completed ? RECORD_COMPLETED_LISTING : 0) |
            (state->has_hidden_lister ? RECORD_HIDDEN_LISTER : 0) |
-           (state->has_late_completer ? RECORD_LATE_COMPLETER : 0);
+           (state->has_late_completer ? RECORD_LATE_COMPLETER : 0) |
+           (has_pending_reply(state) && state->reply_sets_size ? RECORD_REPLY_SETS_SIZE : 0) |
+           (has_pending_reply(state) && state->reply_keeps_size ? RECORD_REPLY_KEEPS_SIZE : 0);
 }
 
 static void record_owner(struct fs *fs, uint64_t id, bool even_if_saved)
@@ -47,10 +54,16 @@ static void record_inode(struct fs *fs, enum record_kind kind, uint64_t id, uint
     if (!entry)
         return;
     const struct record_completer completer = {.thread = entry->state.completer};
-    const struct journal_record record = {kind,
-                                          entry->flags & LOOKUP_DIRECTORY ? JOURNAL_EXPIRE_FIRST : JOURNAL_EXPIRE_LAST,
-                                          .flags = flags_of(fs, entry, id), .ino = ino_of_id(id), .value = lookups};
-    journal_append(fs->journal, record, bytes_make(&completer, entry->state.has_completed ? sizeof completer : 0));
+    const struct record_writer writer = {entry->state.reply_bytes, .thread = entry->state.writer};
+    struct journal_record record = {kind, .flags = flags_of(fs, entry, id), .ino = ino_of_id(id), .value = lookups};
+    if (entry->flags & LOOKUP_DIRECTORY)
+        record.expiry = JOURNAL_EXPIRE_FIRST;
+    else if (lookups || kind == RECORD_INODE) /* otherwise an earlier record expires the inode */
+        record.expiry = JOURNAL_EXPIRE_LAST;
+    journal_append(fs->journal, record,
+                   has_pending_reply(&entry->state)
+                       ? bytes_make(&writer, sizeof writer)
+                       : bytes_make(&completer, entry->state.has_completed ? sizeof completer : 0));
     record_owner(fs, id, kind == RECORD_INODE);
 }
 
@@ -147,9 +160,10 @@ static void record_success(struct fs *fs, const struct kernel_request *req, cons
         record_owner(fs, id_of_ino(req->ino), false);
         break;
     case FUSE_SETATTR:
-        record_owner(fs, id_of_ino(req->ino), false);
-        if (fs->setid_pending_id || lookup_counts_has_flag(&fs->inodes, id_of_ino(req->ino), LOOKUP_HIDDEN_SETID))
-            record_inode(fs, RECORD_LOOKUP, id_of_ino(req->ino), 0);
+    case FUSE_WRITE:
+    case FUSE_FALLOCATE:
+    case FUSE_COPY_FILE_RANGE: /* the kernel may apply these replies, and so change its size, after a takeover */
+        record_inode(fs, RECORD_LOOKUP, id_of_ino(req->ino), 0);
         break;
     }
 }

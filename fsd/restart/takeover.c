@@ -23,6 +23,16 @@
 
 /* --- replay --- */
 
+static void inherit_writer(struct inode_state *state, const struct journal_record *record)
+{
+    struct record_writer writer;
+    records_copy_payload(record, &writer, sizeof writer);
+    state->reply_bytes = writer.reply_bytes;
+    state->writer = writer.thread;
+    state->reply_sets_size = record->flags & RECORD_REPLY_SETS_SIZE;
+    state->reply_keeps_size = record->flags & RECORD_REPLY_KEEPS_SIZE;
+}
+
 static void inherit_inode(struct lookup_entry *entry, const struct journal_record *record)
 {
     struct record_completer completer;
@@ -40,6 +50,8 @@ static void inherit_inode(struct lookup_entry *entry, const struct journal_recor
                                         .has_completed = flags & RECORD_COMPLETED_LISTING,
                                         .has_hidden_lister = flags & RECORD_HIDDEN_LISTER,
                                         .has_late_completer = flags & RECORD_LATE_COMPLETER};
+    if (entry->state.is_file)
+        inherit_writer(&entry->state, record);
     inode_state_step(&entry->state, &(struct inode_event){.kind = INODE_INHERITED});
 }
 

@@ -12,6 +12,7 @@ enum {
     PART_STEPS = 80,
     IDLE_US = 5000,
     PREEMPTION_US = 20000,
+    WRITE_STALL_US = 100000,
     GRACE_US = 200000, /* until all clients have reconnected, and the server has deleted the unclaimed files */
     LOCK_US_MAX = 20000000,
     RUN_US_MAX = 120000000
@@ -208,6 +209,41 @@ static void stall_directory_lookup(void)
     CALL(vfs_close(dir));
 }
 
+static void resume_write(void *user)
+{
+    fiber_sleep(WRITE_STALL_US);
+    ((struct fiber *)user)->stalls_write = false;
+}
+
+static void read_during_write(void *user)
+{
+    fiber_sleep(IDLE_US);
+    restarts_kill(sim.mount);
+    restarts_finish();
+    set_key("d/short", "nn");
+    start_program(sim.mount, "scheduler", resume_write, user);
+    vfs_read_mapping(sim.cached, &(struct cells){.wanted = 1});
+}
+
+/* The kernel applies the last reply of a daemon to a write after another client has shortened the file. That raises the
+ * size, so the successor must not give the kernel a short last page before. */
+static void stall_write(void)
+{
+    struct cells cells = {.wanted = PAGE_CELLS};
+    set_key("d/short", "oo");
+    sim.cached = open_file("d/short", O_RDONLY);
+    struct vfs_file *file = open_file("d/short", O_WRONLY | O_SYNC);
+    fiber_self()->stalls_write = true;
+    start_program(sim.mount, "reader", read_during_write, fiber_self());
+    CHANGE(vfs_write(file, PAGE_CELLS, 1, 'a'));
+    vfs_peek_cells(file->inode, &cells);
+    if (memchr(cells.data, 0, cells.count))
+        run_fail(VIOLATION_NULLS, "a preempted write leaves %s in a mapping", text_of_cells(cells.data, cells.count));
+    fiber_sleep(GRACE_US);
+    CALL(vfs_close(file));
+    CALL(vfs_close(sim.cached));
+}
+
 /* The first request of a daemon has the same message id as that of its predecessor. */
 static void repeat_message_id(void)
 {
@@ -371,7 +407,8 @@ static void check_removed_files(void)
 static void run_script(void *user)
 {
     static void (*const races[])(void) = {stall_lookup,  lose_inuse_query,        repeat_message_id,
-                                          outlast_lease, stall_lookup_past_hello, stall_directory_lookup};
+                                          outlast_lease, stall_lookup_past_hello, stall_directory_lookup,
+                                          stall_write};
     static void (*const parts[])(void) = {take_lock,     fill_caches,          unlink_open_files,
                                           append,        replace_file,         read_remote_change,
                                           release_locks, close_unlinked_files, remove_unused_file};

@@ -197,6 +197,15 @@ static void overtaken_write_causes_no_null_bytes(void **state)
     expect_coherence((struct mount_options){61300446, WORKLOAD_SLOW_WRITE, .setting = SETTING_EMBEDDED});
 }
 
+static void write_from_before_a_restart_causes_no_null_bytes(void **state)
+{
+    enum { STALL_WRITE_SEED = 12 }; /* this seed and the next select stall_write in mount_takeover.c */
+    (void)state;
+    expect_coherence((struct mount_options){STALL_WRITE_SEED, WORKLOAD_TAKEOVER, .setting = SETTING_ROOT});
+    expect_coherence((struct mount_options){STALL_WRITE_SEED + 1, WORKLOAD_TAKEOVER, .setting = SETTING_USER});
+    expect_coherence((struct mount_options){772, WORKLOAD_SLOW_WRITE, SETTING_USER, .has_restarts = true});
+}
+
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -235,6 +244,7 @@ int main(void)
         cmocka_unit_test(every_workload_is_coherent),
         cmocka_unit_test(embedded_mapping_gets_no_kept_data),
         cmocka_unit_test(overtaken_write_causes_no_null_bytes),
+        cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(workloads_survive_kills_and_upgrades),

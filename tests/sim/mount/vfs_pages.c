@@ -3,6 +3,8 @@
 
 #include <sys/param.h>
 
+enum { STALL_POLL_US = 50 };
+
 struct page_read {
     struct vfs_file *file;
     unsigned first, count; /* pages */
@@ -274,6 +276,8 @@ int vfs_write(struct vfs_file *file, unsigned offset, unsigned count, char value
         offset = vfs_size(inode);
     int rc = vfs_is_direct(file) ? write_direct(file, offset, count, value)
                                  : write_through(file, offset, offset + count, value);
+    while (fiber_self()->stalls_write)
+        fiber_sleep(STALL_POLL_US);
     if (rc == 0 && offset + count > vfs_size(inode)) {
         TRACE("  raises the size of %s to %u", text_of_nodeid(inode->nodeid), offset + count);
         inode->attr.size = (uint64_t)(offset + count) * CELL_BYTES;
