@@ -18,7 +18,7 @@ enum record_kind {
     /* A compaction saves this state in steps. */
     RECORD_LOOKUP = 2,          /* an increment of the lookup count; struct record_completer or record_writer, if any */
     RECORD_INODE,               /* likewise, but the count itself */
-    RECORD_HOLD,                /* whether the inode is held */
+    RECORD_HOLD,                /* whether the inode is held; the flags are its number of holds */
     RECORD_NAME,                /* the id that the name has in this directory, or 0; the name */
     RECORD_EVICTION,            /* the inode's names are gone */
     RECORD_HIDDEN_REVALIDATION, /* the id of the directory */
@@ -62,6 +62,7 @@ enum record_inode_flag {
     RECORD_LATE_COMPLETER = 256,
     RECORD_REPLY_SETS_SIZE = 512,
     RECORD_REPLY_KEEPS_SIZE = 1024,
+    RECORD_HOLD_UNIT = 1 << 24, /* the top 8 bits are the number of holds, which release 0.3.0 does not record */
 };
 
 enum record_name_flag { RECORD_IS_REPLACED = 1 };
@@ -74,7 +75,7 @@ struct record_completer {
     uint32_t thread, ticks; /* only 0.3.0 uses `ticks` */
 };
 
-/* The last unchecked reply for a file (inode_state.h). Release 0.3.0 does not write it, and reads only `reply_bytes`. */
+/* A file's last unchecked reply (inode_state.h). Release 0.3.0 does not write it, and reads only `reply_bytes`. */
 struct record_writer {
     uint64_t reply_bytes;
     uint32_t thread, padding;

@@ -23,6 +23,12 @@
 
 /* --- replay --- */
 
+static void inherit_holds(struct lookup_entry *entry, bool is_held, uint32_t holds)
+{
+    entry->held = is_held;
+    entry->holds = holds ? holds : is_held;
+}
+
 static void inherit_writer(struct inode_state *state, const struct journal_record *record)
 {
     struct record_writer writer;
@@ -39,8 +45,8 @@ static void inherit_inode(struct lookup_entry *entry, const struct journal_recor
     uint32_t flags = record->flags;
     records_copy_payload(record, &completer, sizeof completer);
     entry->flags = LOOKUP_INHERITED | LOOKUP_LONG_NAMES | (flags & RECORD_IS_DIRECTORY ? LOOKUP_DIRECTORY : 0) |
-                   (flags & RECORD_HIDES_SETID ? LOOKUP_HIDDEN_SETID : 0) | LOOKUP_UNCONFIRMED_HOLD;
-    entry->held = (flags & RECORD_IS_HELD) != 0;
+                   (flags & RECORD_HIDES_SETID ? LOOKUP_HIDDEN_SETID : 0);
+    inherit_holds(entry, flags & RECORD_IS_HELD, flags / RECORD_HOLD_UNIT);
     if (!entry->has_owner)
         entry->owner = (struct kernel_owner){KERNEL_OWNER_UNKNOWN, KERNEL_OWNER_UNKNOWN};
     entry->paged = entry->has_owner = 1;
@@ -83,18 +89,19 @@ static int replay_count(struct fs *fs, const struct journal_record *record, uint
     entry->lookups = apply_count(entry->lookups - 1, record);
     if (entry->lookups)
         return 0;
-    /* The store counts holds, and a successor's `keep` may have added a second one (LOOKUP_UNCONFIRMED_HOLD). */
-    if (lookup_counts_forget(&fs->inodes, id, 0) && releases_add_unconfirmed(&fs->releases, id) < 0)
-        return -ENOMEM;
+    /* A claim or a lost reply may have added one more hold (LOOKUP_INHERITED). */
+    for (unsigned holds = lookup_counts_forget(&fs->inodes, id, 0); holds > 0; holds--)
+        if (releases_add_unconfirmed(&fs->releases, id) < 0)
+            return -ENOMEM;
     return releases_add_unconfirmed(&fs->releases, id);
 }
 
-static int replay_hold(struct fs *fs, uint64_t id, bool is_held)
+static int replay_hold(struct fs *fs, const struct journal_record *record, uint64_t id)
 {
     struct lookup_entry *entry = lookup_counts_find(&fs->inodes, id);
     if (!entry)
         return releases_add_unconfirmed(&fs->releases, id); /* the reply to a TMPFILE may never follow */
-    entry->held = is_held;
+    inherit_holds(entry, record->value, record->flags);
     return 0;
 }
 
@@ -185,7 +192,7 @@ static int replay(void *user, const struct journal_record *record, bool is_old)
                                    true);
         return 0;
     case RECORD_HOLD:
-        return replay_hold(fs, id, record->value);
+        return replay_hold(fs, record, id);
     case RECORD_RELEASE:
         return releases_add_unconfirmed(&fs->releases, id);
     case RECORD_NAME:

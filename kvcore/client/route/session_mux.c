@@ -5,8 +5,8 @@
  * last number up to that point.
  *
  * Holds: an unlinked inode is held at the shard that returned it or queried it, and must be released there. The router
- * records that shard for each inode. An inode without a record was held before the router was created, at the origin
- * shard. After a restart of the caller, it may also be held through a reply that was lost, at any shard.
+ * records that shard for each inode. An inode without a record is released at all shards: a `claim` may have held it at
+ * any of them, and so may a reply that was lost at a restart of the caller.
  *
  * The router replies to `keep` and `release` immediately, and delivers them in the background. Otherwise one shard that
  * is down would prevent the caller from releasing inodes at the others.
@@ -163,52 +163,51 @@ static void send_release(struct router_shard *shard, const struct kv_request *re
         end_release(&shard->router->sessions, release);
 }
 
-/* A file that was linked to another shard may be held there before the caller has released it at the first shard. The
- * router releases it now, and discards the caller's release later. */
+static void hold_drop_record(struct session_mux *mux, struct id_shard_entry *held)
+{
+    RESUME_LOG_PUT(mux->log, RESUME_HOLD, held->id, 0);
+    id_shard_map_remove(&mux->holds, held);
+}
+
+/* A file that is linked or migrated to another shard may be held at both. A failover may still undo the second hold, so
+ * the first must stay. Without a record, the caller's releases reach both shards. */
 static void hold_add(struct router_shard *shard, uint64_t id)
 {
-    struct router *router = shard->router;
-    struct id_shard_entry *held = id_shard_map_add(&router->sessions.holds, id);
-    const struct kv_ref ref = kv_ref_id(id);
-    const struct kv_request release = {.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1};
+    struct session_mux *mux = &shard->router->sessions;
+    struct id_shard_entry *held = id_shard_map_add(&mux->holds, id);
     route_record_location(shard, id);
     if (!held)
-        return; /* the hold lasts until the session ends */
-    struct router_shard *before = router_shard(router, held->shard);
-    for (; before && before != shard && held->count; held->count--, held->released++)
-        send_release(before, &release);
-    RESUME_LOG_PUT(router->sessions.log, RESUME_HOLD, id, shard->number);
+        return;
+    if (held->count && held->shard != shard->number) {
+        hold_drop_record(mux, held);
+        return;
+    }
+    RESUME_LOG_PUT(mux->log, RESUME_HOLD, id, shard->number);
     held->shard = shard->number;
     held->count += held->count < UINT16_MAX;
 }
 
-/* Removes one hold. Returns the shard to send the release to, or NULL if the router has already released the inode. */
+/* Removes one hold. Returns the shard to send the release to, or NULL if the inode has no record. */
 static struct router_shard *hold_remove(struct router *router, uint64_t id)
 {
     struct id_shard_entry *held = id_shard_map_find(&router->sessions.holds, id);
     if (!held)
-        return router->origin;
-    if (held->released) {
-        held->released--;
         return NULL;
-    }
     struct router_shard *shard = router_shard(router, held->shard);
-    if (--held->count == 0) {
-        RESUME_LOG_PUT(router->sessions.log, RESUME_HOLD, id, 0);
-        id_shard_map_remove(&router->sessions.holds, held);
-    }
+    if (--held->count == 0)
+        hold_drop_record(&router->sessions, held);
     return shard ? shard : router->origin;
 }
 
 /* A file that was linked to another shard may have been unlinked there. Reclaiming it here would create a hold that is
- * never released. */
+ * never released. A mount sends a release for each claim, and its open file may have migrated since the record. */
 size_t router_filter_reclaim(const struct router_shard *shard, struct kv_ref *refs, size_t count)
 {
     size_t kept = 0;
     for (size_t i = 0; i < count; i++) {
         const struct id_shard_entry *held = id_shard_map_find(&shard->router->sessions.holds, refs[i].id);
         const struct router_shard *holder = held ? router_shard(shard->router, held->shard) : NULL;
-        if (!holder || holder == shard)
+        if (!holder || holder == shard || shard->router->options.for_mount)
             refs[kept++] = refs[i];
     }
     return kept;
@@ -297,13 +296,12 @@ static void keep_or_release(struct route *route)
     struct router *router = route->router;
     const struct kv_request *request = &route->request;
     bool keeps = request->op == KV_OP_KEEP;
-    bool is_resumed = router->sessions.log && router->sessions.log->restarts;
     struct bound_id *ids = calloc(request->inode_count + 1, sizeof *ids);
     struct kv_ref *refs = calloc(request->inode_count + 1, sizeof *refs);
     if (ids && refs) {
         for (size_t i = 0; i < request->inode_count; i++) {
             uint64_t id = request->inodes[i].id;
-            bool is_for_all = !keeps && is_resumed && !id_shard_map_find(&router->sessions.holds, id);
+            bool is_for_all = !keeps && !id_shard_map_find(&router->sessions.holds, id);
             if (request->inodes[i].kind == KV_REF_ID)
                 ids[i] = (struct bound_id){keeps ? keep_at(router, id) : hold_remove(router, id), id, is_for_all};
         }

@@ -227,6 +227,8 @@ int exec_create_unnamed(struct exec *exec, struct inode *dir, struct inode **ret
 /* Makes `session`, or the store itself if NULL, hold an inode that has lost its last name (effect.ret_held). Returns
  * -ENOMEM if the hold cannot be recorded; the inode is then freed unless it has other holders. */
 int exec_hold(struct exec *exec, struct session *session, uint64_t id);
+/* Like exec_hold, for an inode that may have been held before a restart or failover. */
+int exec_reclaim_hold(struct exec *exec, struct session *session, const struct inode *inode);
 void exec_drop_hold(struct exec *exec, uint64_t id);
 /* Returns whether the inode is held in the tree but has no holder. exec_release frees such an inode. */
 bool exec_is_orphan(const struct exec *exec, const struct inode *inode);

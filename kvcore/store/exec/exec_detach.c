@@ -154,6 +154,7 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released)
 {
     struct exec exec = exec_begin_internal(store);
     struct store_reaper *reaper = &store->reaper;
+    max -= exec_release_held(&exec, &store->grace_holds, max);
     for (; max > 0 && reaper->orphan_slot < SLOTS; reaper->orphan_slot++, reaper->orphan_sequence = 0) {
         uint64_t *at = &reaper->orphan_sequence;
         struct inode *inode;

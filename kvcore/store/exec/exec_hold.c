@@ -10,6 +10,9 @@
  * of all cached replies for the session, and turns a reservation into a hold when the session resends the request. A
  * client resends its requests as soon as it connects, so the remaining reservations end one lease duration later.
  *
+ * In the grace period, the holders of an inode from before the restart are not all known yet. So with its first
+ * holder, the store holds it too. Otherwise one session could reclaim and release an inode before another reclaims it.
+ *
  * If the log has no space for a release, the inode stays until the next start, which finds it without a holder.
  */
 #include "kvcore/base/error.h"
@@ -77,6 +80,25 @@ bool exec_is_orphan(const struct exec *exec, const struct inode *inode)
            !slot_ownership_is_incoming(&exec->store->state.ownership, inode->id);
 }
 
+/* Returns whether a session other than this one, which may be NULL, has yet to reclaim its inodes. */
+static bool awaits_other_reclaims(const struct store *store, const struct session *session)
+{
+    return store->state.sessions.awaiting_reclaim >
+           (session && session->resumable && session->resumable->awaiting_reclaim);
+}
+
+int exec_reclaim_hold(struct exec *exec, struct session *session, const struct inode *inode)
+{
+    struct store *store = exec->store;
+    uint64_t id = inode->id;
+    bool is_first = exec_is_orphan(exec, inode) && awaits_other_reclaims(store, session);
+    int rc = exec_hold(exec, session, id);
+    /* If memory runs out, only the sessions hold the inode. */
+    if (rc == 0 && is_first && count_up(exec, &store->grace_holds, id) == 0)
+        (void)exec_hold(exec, NULL, id); /* only increments a count */
+    return rc;
+}
+
 /* --- reservations --- */
 
 void exec_reserve_cached_holds(struct exec *exec, struct resumable_session *resumable)
@@ -85,7 +107,7 @@ void exec_reserve_cached_holds(struct exec *exec, struct resumable_session *resu
     for (uint32_t i = 0; i < resumable->slot_count; i++) {
         const struct cached_reply *cached = resumable->slots[i];
         const struct inode *inode = cached && cached->message ? tree_find(exec->tree, cached->held) : NULL;
-        if (!inode || inode_nlink(inode) || radix_find(reserved, inode->id) || exec_hold(exec, NULL, cached->held) < 0)
+        if (!inode || inode_nlink(inode) || radix_find(reserved, inode->id) || exec_reclaim_hold(exec, NULL, inode) < 0)
             continue;
         if (radix_set(reserved, &exec->tree->mem, cached->held, resumable) < 0)
             exec_drop_hold(exec, cached->held);
@@ -306,7 +328,7 @@ int exec_KEEP(struct exec *exec)
             continue;
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         int rc = holds_of(inode) && inode_nlink(inode) == 0 && exec_is_visible(exec, inode)
-                     ? exec_hold(exec, session, ref->id)
+                     ? exec_reclaim_hold(exec, session, inode)
                      : 0;
         if (rc < 0)
             return rc;

@@ -196,6 +196,7 @@ struct store {
     struct store_info_source *info_sources;
     struct store_holder *holder; /* borrowed; may be NULL */
     struct radix holder_counts;  /* id of each held inode -> number of holders (exec_hold.c) */
+    struct radix grace_holds;    /* the inodes that the store holds until the grace period ends, like session.held */
     const struct users *users;   /* borrowed; NULL if there are no users */
     struct radix queried_inodes; /* with users: id of each inode in an in-use query -> the query's number */
     struct store_reaper reaper;

@@ -523,7 +523,7 @@ int exec_CLAIM(struct exec *exec)
         const struct kv_ref *ref = &request->inodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_is_visible(exec, inode);
-        int rc = is_held && !radix_find(&session->held, ref->id) ? exec_hold(exec, session, ref->id) : 0;
+        int rc = is_held && !radix_find(&session->held, ref->id) ? exec_reclaim_hold(exec, session, inode) : 0;
         if (rc < 0)
             return rc;
     }

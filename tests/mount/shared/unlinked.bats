@@ -73,6 +73,33 @@ remove_tree() {
     remove_tree
 }
 
+@test "an open file outlives a crash of the server between the in-use query and the reply to its unlink" {
+    is_long
+    local daemon remover
+    has_kept() { [ "$(kv --json info | jq ".calls.keep > 0")" = true ]; }
+    grace_has_ended() { [ "$(kv --json info | jq .sessions.expected)" = 0 ]; }
+    start_server --dir "$T/data"
+    two_mounts -o longlease
+    echo value >"$A/file"
+    exec 5<"$A/file"
+    stat "$B/file" >/dev/null
+    daemon=$(daemon_of "$B")
+    kill -STOP "$daemon"
+    rm "$A/file" 3>&- 5<&- & # its reply waits for the leases of B
+    remover=$!
+    wait_until has_kept
+    kill_server
+    start_server --dir "$T/data" 5<&-
+    kill -CONT "$daemon"
+    wait "$remover"
+    wait_until grace_has_ended
+    touch "$A/other" # sends the pending releases
+    expect_held 1
+    is value cat <&5
+    exec 5<&-
+    expect_held 0
+}
+
 @test "without cached names, files that the mount itself created, linked, renamed or exchanged are freed" {
     start_server
     two_mounts -o submounts

@@ -467,6 +467,19 @@ static void release(uint64_t id)
     expect_result(submit((struct kv_request){.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1}), 0);
 }
 
+static void inode_that_is_held_at_two_shards_is_released_only_by_the_caller(void **state)
+{
+    const uint64_t id = id_at(1);
+    (void)state;
+    start_router(7, true);
+    router_late_reply(sim.fakes[3].shard, KV_OP_TMPFILE, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id});
+    router_late_reply(sim.fakes[2].shard, KV_OP_UNLINK, &(struct kv_reply){.kind = KV_REPLY_UINT, .uint = id});
+    assert_queues(0, 0, 0);
+    release(id);
+    assert_int_equal(next_at(2, KV_OP_RELEASE)->first_id, id);
+    assert_int_equal(next_at(3, KV_OP_RELEASE)->first_id, id);
+}
+
 static void successor_inherits_holds_and_repeats_unfinished_releases(void **state)
 {
     static struct buf records;
@@ -501,11 +514,22 @@ static void inode_is_reclaimed_only_on_the_shard_that_will_release_it(void **sta
     const uint64_t id = id_at(1), unknown = id + 1;
     struct kv_ref inodes[] = {kv_ref_id(id), kv_ref_id(unknown)};
     (void)state;
-    start_router(7, true);
+    start_router(7, false);
+    router_connect_all(sim.router);
     router_late_reply(sim.fakes[3].shard, KV_OP_TMPFILE, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id});
     assert_int_equal(router_filter_reclaim(sim.fakes[3].shard, inodes, 2), 2);
     assert_int_equal(router_filter_reclaim(sim.fakes[1].shard, inodes, 2), 1);
     assert_int_equal(inodes[0].id, unknown);
+}
+
+static void mount_reclaims_an_inode_that_has_migrated_since_its_hold(void **state)
+{
+    struct kv_ref inode = kv_ref_id(id_at(1));
+    (void)state;
+    start_router(7, true);
+    router_late_reply(sim.fakes[3].shard, KV_OP_TMPFILE,
+                      &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = inode.id});
+    assert_int_equal(router_filter_reclaim(sim.fakes[1].shard, &inode, 1), 1);
 }
 
 static void node_identity_must_match_the_slot_map(void **state)
@@ -557,8 +581,10 @@ int main(void)
         TEST(statfs_uses_the_last_values_of_an_unresponsive_shard),
         TEST(recalls_are_acknowledged_with_the_sequence_number_of_each_shard),
         TEST(inode_is_held_and_released_on_the_shard_that_sent_the_inuse_query),
+        TEST(inode_that_is_held_at_two_shards_is_released_only_by_the_caller),
         TEST(successor_inherits_holds_and_repeats_unfinished_releases),
         TEST(inode_is_reclaimed_only_on_the_shard_that_will_release_it),
+        TEST(mount_reclaims_an_inode_that_has_migrated_since_its_hold),
         TEST(node_identity_must_match_the_slot_map),
         TEST(free_completes_each_call_once),
     };

@@ -403,6 +403,33 @@ static void only_reclaimed_orphans_survive_the_grace_period(void **state)
     assert_null(tree_find(f->store.state.tree, claimed));
 }
 
+static void release_in_the_grace_period_spares_an_inode_that_another_session_reclaims_later(void **state)
+{
+    struct fixture *f = *state;
+    const struct kv_ref ids[] = {kv_ref_id(leave_orphan(f)), kv_ref_id(leave_orphan(f))};
+    struct sessions sessions;
+    struct resumable_session *resumable;
+    sessions_init(&sessions);
+    for (uint64_t key = 5; key <= 6; key++) {
+        assert_int_equal(sessions_add(&sessions, key, key, 0, &resumable), 0);
+        resumable->lease_ms = LEASE_MS;
+        sessions_disconnect(&sessions, resumable, 0);
+    }
+    store_restore_sessions(&f->store, &sessions);
+    struct session *early = hello(f, 5, "early");
+    assert_int_equal(run(f, early, &(struct kv_request){.op = KV_OP_CLAIM, .inodes = ids, .inode_count = 2}), 0);
+    assert_int_equal(run(f, early, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
+    assert_int_equal(run(f, early, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = ids, .inode_count = 2}), 0);
+    struct session *late = hello(f, 6, "late");
+    assert_int_equal(run(f, late, &(struct kv_request){.op = KV_OP_CLAIM, .inodes = ids, .inode_count = 1}), 0);
+    assert_int_equal(run(f, late, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
+    release_orphans(&f->store);
+    assert_non_null(tree_find(f->store.state.tree, ids[0].id));
+    assert_null(tree_find(f->store.state.tree, ids[1].id));
+    assert_int_equal(run(f, late, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = ids, .inode_count = 1}), 0);
+    assert_null(tree_find(f->store.state.tree, ids[0].id));
+}
+
 enum { STORED_MESSAGE = 0x10003 };
 
 /* Returns a mount that has resumed after a restart and reclaimed nothing. Its reply cache has `reply`, for the write
@@ -559,6 +586,7 @@ int main(void)
         TEST(after_a_restart_writes_wait_for_former_lease_holders),
         TEST(session_ids_are_unique_after_a_restart),
         TEST(only_reclaimed_orphans_survive_the_grace_period),
+        TEST(release_in_the_grace_period_spares_an_inode_that_another_session_reclaims_later),
         TEST(partial_keep_adds_one_hold_for_each_message_id),
         TEST(resent_keep_adds_no_second_hold),
         TEST(replayed_reply_keeps_its_inode_held),

@@ -52,7 +52,7 @@ static void add_query(struct fixture *fixture, uint64_t number, uint64_t id)
     inuse_replies_add_query(&fixture->replies, &(struct kv_inuse_query){number, &id, 1});
 }
 
-static void inode_that_the_kernel_references_is_held_once(void **state)
+static void inode_that_the_kernel_references_is_held_for_each_query(void **state)
 {
     struct fixture *fixture = *state;
     uint64_t ids[] = {5, 6, 7};
@@ -63,8 +63,8 @@ static void inode_that_the_kernel_references_is_held_once(void **state)
     assert_int_equal(fixture->held[0], 6);
     add_query(fixture, 2, 6);
     assert_int_equal(fixture->number, 2);
-    assert_int_equal(fixture->count, 0);
-    assert_true(lookup_counts_forget(&fixture->inodes, 6, 1)); /* true: the inode must now be released */
+    assert_int_equal(fixture->count, 1); /* a failover may have lost the first hold */
+    assert_int_equal(lookup_counts_forget(&fixture->inodes, 6, 1), 2);
 }
 
 static void inode_from_a_reply_in_flight_is_held(void **state)
@@ -217,7 +217,7 @@ int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(inode_that_the_kernel_references_is_held_once),
+        TEST(inode_that_the_kernel_references_is_held_for_each_query),
         TEST(inode_from_a_reply_in_flight_is_held),
         TEST(continuous_requests_do_not_stall_replies),
         TEST(queries_of_an_ended_session_are_discarded),

@@ -16,7 +16,7 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
     (void)state;
     struct lookup_counts inodes = {0};
     uint64_t lookups[IDS] = {0};
-    bool held[IDS] = {false};
+    unsigned holds[IDS] = {0};
     struct rng rng = rng_start("inodes");
     for (int step = 0; step < STEPS; step++) {
         /* The table alternately fills and empties. */
@@ -30,15 +30,14 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
                 assert_int_equal(lookup_counts_add(&inodes, id), 0);
                 lookups[i]++;
             } else {
-                bool release = lookups[i] && lookups[i] <= count && held[i];
-                assert_int_equal(lookup_counts_forget(&inodes, id, count), release);
+                assert_int_equal(lookup_counts_forget(&inodes, id, count), lookups[i] <= count ? holds[i] : 0);
                 lookups[i] = lookups[i] > count ? lookups[i] - count : 0;
-                held[i] &= lookups[i] > 0;
+                holds[i] = lookups[i] ? holds[i] : 0;
             }
             break;
         case 2:
-            assert_int_equal(lookup_counts_hold(&inodes, id), lookups[i] > 0 && !held[i]);
-            held[i] = lookups[i] > 0;
+            assert_int_equal(lookup_counts_hold(&inodes, id), lookups[i] > 0);
+            holds[i] += lookups[i] > 0;
             break;
         default:
             assert_int_equal(lookup_counts_get(&inodes, id), lookups[i]);
@@ -95,9 +94,9 @@ static void held_inode_is_released_only_by_the_last_forget(void **state)
     assert_int_equal(lookup_counts_add(&inodes, 42), 0);
     assert_int_equal(lookup_counts_add(&inodes, 42), 0);
     assert_true(lookup_counts_hold(&inodes, 42));
-    assert_false(lookup_counts_hold(&inodes, 42)); /* already held */
+    assert_true(lookup_counts_hold(&inodes, 42));
     assert_false(lookup_counts_forget(&inodes, 42, 1));
-    assert_true(lookup_counts_forget(&inodes, 42, 1));
+    assert_int_equal(lookup_counts_forget(&inodes, 42, 1), 2);
     assert_false(lookup_counts_forget(&inodes, 42, 1));
     lookup_counts_close(&inodes);
 }

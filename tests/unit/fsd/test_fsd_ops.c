@@ -228,7 +228,7 @@ static void tmpfile_is_released_when_the_kernel_forgets_it(void **state)
     assert_int_equal(store.released[0], 42);
 }
 
-static void tmpfile_is_released_when_it_is_linked(void **state)
+static void linked_tmpfile_is_released_only_when_the_kernel_forgets_it(void **state)
 {
     (void)state;
     create_tmpfile(42);
@@ -236,10 +236,11 @@ static void tmpfile_is_released_when_it_is_linked(void **state)
     struct fuse_link_in link = {.oldnodeid = ino_of_id(42)};
     send_message(FUSE_LINK, 1, &link, sizeof link, "name");
     fs_end_batch(&fs);
-    assert_int_equal(store.released_count, 1);
-    assert_int_equal(store.released[0], 42);
+    assert_int_equal(store.released_count, 0);
+    assert_false(lookup_counts_is_held(&fs.inodes, 42));
     forget(42, 2);
     assert_int_equal(store.released_count, 1);
+    assert_int_equal(store.released[0], 42);
 }
 
 static void unlinked_inode_without_lookups_is_released_immediately(void **state)
@@ -684,7 +685,7 @@ int main(void)
         TEST(rename_forwards_supported_flags_and_rejects_others),
         TEST(unlinked_inode_is_released_when_the_kernel_forgets_it),
         TEST(tmpfile_is_released_when_the_kernel_forgets_it),
-        TEST(tmpfile_is_released_when_it_is_linked),
+        TEST(linked_tmpfile_is_released_only_when_the_kernel_forgets_it),
         TEST(unlinked_inode_without_lookups_is_released_immediately),
         TEST(forget_of_an_inode_that_is_not_held_sends_no_request),
         TEST(releases_are_sent_one_batch_at_a_time),

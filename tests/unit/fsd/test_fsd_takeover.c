@@ -169,6 +169,20 @@ static void unfinished_forget_releases_both_possible_holds(void **state)
     assert_true(store.released[0] == ID && store.released[1] == ID);
 }
 
+static void successor_releases_every_hold_of_its_predecessor(void **state)
+{
+    enum { HOLDS = 3 };
+    (void)state;
+    look_up(ID);
+    for (int i = 0; i < HOLDS; i++)
+        fs_hold(&fs, ID);
+    assert_int_equal(releases_count(&fs.releases), 0);
+    restart();
+    recorder_compact_step(&fs);
+    restart();
+    assert_int_equal(lookup_counts_forget(&fs.inodes, ID, 1), HOLDS);
+}
+
 static void successor_drops_the_aliases_of_all_repair_workers(void **state)
 {
     const uint64_t dir = id_of_ino(2); /* .kvfs */
@@ -625,6 +639,7 @@ int main(void)
         TEST(journal_does_not_grow_with_the_age_of_the_mount),
         TEST(inherited_inode_is_released_unless_it_is_in_use_again),
         TEST(unfinished_forget_releases_both_possible_holds),
+        TEST(successor_releases_every_hold_of_its_predecessor),
         TEST(successor_drops_the_aliases_of_all_repair_workers),
         TEST(read_of_inherited_file_fetches_its_size_first),
         TEST(owner_is_inherited_until_replies_differ),
