@@ -60,6 +60,8 @@ void user_open(struct actor *user, unsigned number, bool is_mount)
         options.on_restart = on_restart;
         options.on_connect = on_connect;
     }
+    if (cluster.opens_files)
+        open_files_user_init(user, &options);
     CHECK(address_of_members(cluster.shards[1]->members, &(struct login){0}, &address) == 0);
     CHECK(client_new(&user->loop, &address, &options, &user->client) == 0);
 }
@@ -68,6 +70,8 @@ void user_close(struct actor *user)
 {
     struct client *client = user->client;
     user->client = NULL;
+    if (user->files)
+        open_files_user_close(user);
     if (client)
         client_free(client, NULL, NULL);
 }

@@ -155,6 +155,7 @@ struct actor {
         struct kv_attr attr;    /* valid if leased */
         bool is_recalled;       /* during the current call */
     } dirs[SIM_DIRS];
+    struct open_files_user *files; /* NULL unless cluster.opens_files */
 };
 
 extern struct cluster_sim {
@@ -174,6 +175,7 @@ extern struct cluster_sim {
     bool moves_locks;   /* users mostly lock the deep files, and rename the directories above them */
     bool loses_msets;   /* connections often break after an `mset` */
     bool loses_replies; /* connections often break after an increment, which shows if it is executed twice */
+    bool opens_files;   /* the workload is that of cluster_open_files.c */
     bool has_limits;    /* the shards have memory limits */
     const char *base;   /* the directory that has the users' paths; "" for the root */
     /* in the recovery phase, the operator sends the map, so shards need not wait for their next poll */
@@ -365,6 +367,14 @@ bool user_sees(const struct actor *user, unsigned path);
 void users_record_eviction(const char *name, uint64_t id, int64_t at_ms);
 bool users_are_idle(void);
 void users_check_calls(void);
+
+/* --- cluster_open_files.c --- */
+
+/* Replaces some of a mount's callbacks. Call it before the client is created. */
+void open_files_user_init(struct actor *user, struct client_options *options);
+void open_files_user_start(struct actor *user);
+/* Call this before the client is freed. */
+void open_files_user_close(struct actor *user);
 
 /* --- cluster_calls.c --- */
 

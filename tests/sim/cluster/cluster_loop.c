@@ -27,6 +27,7 @@ struct sim_timer {
     uv_timer_cb on_expiry;
     uv_close_cb on_closed;
     int64_t due_ms; /* 0 if stopped */
+    uint64_t repeat_ms;
     bool is_closing;
 };
 
@@ -41,6 +42,8 @@ static void on_timer(void *subject, uint64_t number, struct bytes bytes)
     if (timer->due_ms != cluster.now_ms)
         return;
     timer->due_ms = 0;
+    if (timer->repeat_ms)
+        __wrap_uv_timer_start(timer->handle, timer->on_expiry, timer->repeat_ms, timer->repeat_ms);
     timer->on_expiry(timer->handle);
 }
 
@@ -62,7 +65,8 @@ int __wrap_uv_timer_init(uv_loop_t *loop, uv_timer_t *handle)
 int __wrap_uv_timer_start(uv_timer_t *handle, uv_timer_cb on_expiry, uint64_t timeout_ms, uint64_t repeat_ms)
 {
     struct sim_timer *timer = timer_of(handle);
-    CHECK(!repeat_ms && !timer->is_closing);
+    CHECK(!timer->is_closing);
+    timer->repeat_ms = repeat_ms;
     timer->on_expiry = on_expiry;
     if (timeout_ms > INT32_MAX) /* never within a run */
         return __wrap_uv_timer_stop(handle);
@@ -87,7 +91,8 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb on_closed)
     struct sim_timer *timer = timer_of(handle);
     CHECK(!timer->is_closing);
     *timer = (struct sim_timer){.handle = timer->handle, .on_closed = on_closed, .is_closing = true};
-    sim_post_for_client(0, on_timer_closed, timer);
+    if (on_closed)
+        sim_post_for_client(0, on_timer_closed, timer);
 }
 
 /* --- the lease timer, whose descriptor is an index into cluster.lease_timers --- */

@@ -32,7 +32,8 @@ static void choose_parameters(uint64_t seed)
     cluster.pause_ms = 30 + sim_below(200);
     cluster.shards_max = 2 + sim_below(3);
     cluster.skew_ms = sim_below(4) ? 0 : 100;
-    cluster.has_limits = seed % 9 < 4;
+    cluster.opens_files = seed % OPEN_FILES_PERIOD == OPEN_FILES_PERIOD - 1;
+    cluster.has_limits = seed % 9 < 4 && !cluster.opens_files;
     cluster.spreads = seed % 4 >= 2;
     cluster.base = cluster.spreads ? bases[sim_below(4)] : "";
     cluster.pause_ms /= cluster.spreads ? 2 : 1;
@@ -78,13 +79,13 @@ void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cl
     choose_parameters(seed);
     checks_load_static_files(sim_shard_new(1)->primary);
     dirs_load(cluster.shards[1]->primary);
-    if (seed % 2)
+    if (seed % 2 && !cluster.opens_files)
         users_restrict(cluster.shards[1]->primary);
     operator_bootstrap(1);
     cluster.injects_faults = cluster.is_working = true;
     for (unsigned number = 0; number < SIM_USERS; number++) {
-        user_open(&cluster.users[number], number, number < 2);
-        user_start(&cluster.users[number]);
+        user_open(&cluster.users[number], number, number < (cluster.opens_files ? SIM_USERS - 1 : 2));
+        (cluster.opens_files ? open_files_user_start : user_start)(&cluster.users[number]);
     }
     operator_start();
     faults_start();

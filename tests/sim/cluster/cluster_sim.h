@@ -18,6 +18,7 @@
  * paths are below a *base* directory, which is spread like the directories in it. If the seed is below 4
  * modulo 9, the shards have memory limits, which are removed only for the last migration. Modulo 16, the seed 9
  * loses many replies to increments, the seed 8 to `mset`, and the seed 12 renames directories with locked files.
+ * If the seed is 10 modulo 11, the users instead unlink files that mounts have open (cluster_open_files.c).
  *
  * Invariants:
  *
@@ -27,6 +28,7 @@
  * - A watcher misses no event, and sees none that no user has caused (cluster_watcher.c).
  * - A full shard evicts what its policy allows, or rejects a request without any effect (cluster_memory.c).
  * - A write is executed at most once, and fails with KV_UNCERTAIN only if its session or shard is gone.
+ * - An unlinked file stays readable for each mount that has it open, and is freed after the last close.
  * - No lock is granted twice, and no id is allocated twice.
  * - A key is served by at most one shard, and at the end by exactly one.
  * - A migration's target has every attribute and byte that its source has frozen.
@@ -38,6 +40,8 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+
+enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster_open_files.c */
 
 /* Injected bugs. Each breaks one guarantee that the real code relies on. The number is a seed that detects the bug;
  * `simulate_cluster --bugs` prints new seeds. */
@@ -80,7 +84,10 @@
     X(TARGET_IGNORES_LIMIT, 3, "a full target accepts an import")                                                      \
     X(FULL_TARGET_LOSES_FILE, 1, "a source removes a file that a full target has rejected")                            \
     X(FULL_TARGET_BLOCKS, 1, "a rename that a full target has rejected never ends")                                    \
-    X(FORGETS_USER, 17, "a new primary gives a user all permissions")
+    X(FORGETS_USER, 17, "a new primary gives a user all permissions")                                                  \
+    X(NO_INODE_RECLAIM, 10, "a mount does not reclaim its unlinked files at a new primary")                            \
+    X(RELEASES_SECOND_HOLD, 186, "a mount releases the second hold of a file that is still open")                      \
+    X(RELEASES_ONE_HOLD, 10, "a mount releases only one hold of a closed file")
 
 enum cluster_bug {
     CLUSTER_NO_BUG,
@@ -103,6 +110,7 @@ struct cluster_bug_info {
     X(dir_renames, "cross-shard renames of directories")                                                               \
     X(denied, "calls denied for lack of permission")                                                                   \
     X(locks, "locks granted")                                                                                          \
+    X(unlinked_reads, "reads of unlinked files")                                                                       \
     X(parked, "requests that waited for a slot or a file")                                                             \
     X(migrations, "migrations started")                                                                                \
     X(migrated, "migrations completed")                                                                                \

@@ -2,6 +2,7 @@
  *
  *    simulate_cluster [SEEDS [FIRST_SEED]]       prints each violation with its seed; exits with 1 if there was any
  *    simulate_cluster --seconds N [FIRST_SEED]   the same, for as many seeds as fit in that time
+ *    simulate_cluster --open-files ARGUMENT...   either of those, with only the seeds that unlink open files
  *    simulate_cluster --seed SEED [BUG]          prints the history of one run, optionally with an injected bug
  *    simulate_cluster --bugs [SEEDS [BUG]]       prints how often each bug is detected, and a seed for CLUSTER_BUG_LIST
  *    simulate_cluster --costs                    prints messages and memory for 3 to 300 shards
@@ -32,6 +33,7 @@ struct sums {
 
 static struct sums *sums;
 static time_t deadline; /* no run starts after it; 0 for none */
+static bool only_open_files;
 
 static void record_violation(uint64_t seed, enum cluster_bug bug, const char *violation)
 {
@@ -70,7 +72,8 @@ static void run_all(uint64_t seeds, uint64_t first, enum cluster_bug bug)
         pid_t worker = fork();
         for (uint64_t seed = first + core; worker <= 0 && seed - first < seeds && (!deadline || time(NULL) < deadline);
              seed += cores)
-            run_one(seed, bug);
+            if (!only_open_files || seed % OPEN_FILES_PERIOD == OPEN_FILES_PERIOD - 1)
+                run_one(seed, bug);
         if (worker == 0)
             _exit(0);
     }
@@ -129,6 +132,9 @@ static enum cluster_bug bug_named(const char *symbol)
 int main(int argc, char **argv)
 {
     struct cluster_result result;
+    only_open_files = argc > 1 && strcmp(argv[1], "--open-files") == 0;
+    argc -= only_open_files;
+    argv += only_open_files;
     enum cluster_bug named = argc > 3 && strcmp(argv[1], "--seconds") != 0 ? bug_named(argv[3]) : CLUSTER_NO_BUG;
     setvbuf(stdout, NULL, _IOLBF, 0);
     sums = mmap(NULL, sizeof *sums, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);

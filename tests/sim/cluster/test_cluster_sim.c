@@ -40,6 +40,7 @@ static void seeds_of_rare_races_pass(void **state)
         64,        410518594,      /* an `mset` or `setattr` is in flight when its session is lost */
         744282198, 744282705, 744283556, 744284141, /* a cross-shard rename outlasts its session */
         900000462, 900000623, 161245852,            /* a client resumes a session whose start a failover then loses */
+        4498,      4542, /* another shard queries a file from `tmpfile` before its link has returned */
     };
     (void)state;
     for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
@@ -56,6 +57,8 @@ static void assert_detected(enum cluster_bug bug, uint64_t seeds)
     const struct cluster_bug_info *info = cluster_bug_info(bug);
     struct cluster_result result;
     uint64_t step = bug >= CLUSTER_EVICTS_IMPORTED && bug <= CLUSTER_FULL_TARGET_BLOCKS ? 9 : 16;
+    if (bug >= CLUSTER_NO_INODE_RECLAIM)
+        step = OPEN_FILES_PERIOD;
     for (uint64_t seed = info->seed; seed < info->seed + step * seeds; seed += step) {
         cluster_sim_run(seed, bug, false, &result);
         if (!result.violation[0])
