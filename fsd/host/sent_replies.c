@@ -55,7 +55,8 @@ static bool is_applied(struct sent_reply *reply)
         enum proc_syscall_kind call = proc_syscall_classify(reply->thread);
         if (call == PROC_SYSCALL_UNKNOWN)
             return reply->kind & AWAITED;
-        return call != PROC_SYSCALL_RUNNING && !(call == PROC_SYSCALL_GETDENTS && reply->kind & MAY_FAULT);
+        bool may_list = call == PROC_SYSCALL_GETDENTS || call == PROC_SYSCALL_COMPAT;
+        return call != PROC_SYSCALL_RUNNING && !(may_list && reply->kind & MAY_FAULT);
     }
     if (state && !reply->goal_ticks)
         reply->goal_ticks = ticks + PROGRESS_TICKS;

@@ -1,7 +1,10 @@
 #include "fsd/leases/lease_wait.h"
 
+#include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/deferred_requests.h"
 #include "fsd/coherence/unleased_names.h"
+#include "fsd/fuse/kernel_dispatch.h"
+#include "fsd/host/proc_syscall.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/error.h"
@@ -13,9 +16,15 @@ struct recent_open {
     uint64_t fh, due_ms;
 };
 
+/* A second ESTALE would reach the program. */
+struct restarted_call {
+    pid_t thread;
+    int64_t until_ms;
+};
+
 enum { ANY_DIR = 0 };
 
-enum wait_step { STEP_DISPATCH, STEP_AWAIT_LEASE, STEP_PROBE, STEP_AWAIT_NAMES };
+enum wait_step { STEP_DISPATCH, STEP_AWAIT_LEASE, STEP_PROBE, STEP_AWAIT_NAMES, STEP_RESTART };
 
 void lease_wait_init(struct fs *fs, uv_loop_t *loop)
 {
@@ -26,6 +35,7 @@ void lease_wait_init(struct fs *fs, uv_loop_t *loop)
 void lease_wait_close(struct fs *fs)
 {
     buf_close(&fs->lease_wait->opens);
+    buf_close(&fs->lease_wait->restarts);
     uv_close((uv_handle_t *)&fs->lease_wait->open_timer, NULL);
 }
 
@@ -88,6 +98,42 @@ static void tick(const struct fs *fs, struct deferred_request *waiting)
     waiting->sent_seq = sent;
 }
 
+/* Call this when the thread's call has passed its permission checks. */
+static void end_restart(struct fs *fs, pid_t thread)
+{
+    struct buf *restarts = &fs->lease_wait->restarts;
+    struct restarted_call *calls = (void *)restarts->data;
+    size_t kept = 0;
+    for (size_t i = 0; i < restarts->len / sizeof *calls; i++)
+        if (calls[i].thread != thread && clock_now_ms() < calls[i].until_ms)
+            calls[kept++] = calls[i];
+    restarts->len = kept * sizeof *calls;
+}
+
+/* Returns false if the thread's call has been restarted already, or memory runs out. */
+static bool begin_restart(struct fs *fs, pid_t thread)
+{
+    struct buf *restarts = &fs->lease_wait->restarts;
+    const struct restarted_call *calls = (const void *)restarts->data;
+    end_restart(fs, 0); /* removes the expired entries */
+    for (size_t i = 0; i < restarts->len / sizeof *calls; i++)
+        if (calls[i].thread == thread)
+            return false;
+    const struct restarted_call call = {thread, clock_now_ms() + LEASE_WAIT_RESTART_MS};
+    return buf_append(restarts, &call, sizeof call) == 0;
+}
+
+/* The caller may hold the lock for which the expiry of a stale dentry waits. */
+static enum wait_step resolve_deadlock(struct fs *fs, pid_t thread)
+{
+    if (!thread || fs->barrier->doubts_thread_ids || fs_is_worker(fs, thread))
+        return STEP_AWAIT_NAMES;
+    enum proc_syscall_kind call = proc_syscall_classify(thread);
+    if (call == PROC_SYSCALL_GETDENTS)
+        return STEP_DISPATCH;
+    return call == PROC_SYSCALL_NAME_CHANGE && begin_restart(fs, thread) ? STEP_RESTART : STEP_AWAIT_NAMES;
+}
+
 /* If the expiry makes no progress, lets the server confirm the names. If that fails too, starts an epoch. */
 static enum wait_step await_names(struct fs *fs, struct deferred_request *waiting)
 {
@@ -101,6 +147,9 @@ static enum wait_step await_names(struct fs *fs, struct deferred_request *waitin
     if (result <= NAME_CHECK_CORRECT)
         return revalidations_has_unverified(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
     bool is_deadlock = result == NAME_CHECK_STALE && !waiting->is_path_walk && !waiting->was_outage;
+    enum wait_step step = is_deadlock ? resolve_deadlock(fs, waiting->req->caller.pid) : STEP_AWAIT_NAMES;
+    if (step != STEP_AWAIT_NAMES)
+        return step;
     if (waiting->timer.elapsed_ms >= limit_ms &&
         (is_deadlock || !unleased_names_postpones_epoch(fs, waiting->since_ms)))
         unleased_names_abort(fs, "the leases have ended, and a directory stays locked");
@@ -172,6 +221,8 @@ static void continue_waiting(struct fs *fs, struct deferred_request *waiting, en
         kernel_reply_error(waiting->req, error_to_errno(-ETIMEDOUT));
     else if (fs_is_worker(fs, waiting->req->caller.pid) && waited_ms >= FS_GRACE_MS)
         kernel_reply_error(waiting->req, ENOMEM);
+    else if (step == STEP_RESTART)
+        kernel_reply_error(waiting->req, ESTALE);
     else if (step == STEP_PROBE)
         start_probe(waiting);
     else
@@ -194,6 +245,8 @@ static void on_due(struct fs *fs, struct deferred_request *waiting)
 bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
     struct fs *fs = fs_of(req);
+    if (fs->lease_wait->restarts.len && kernel_dispatch_is_write(req->opcode))
+        end_restart(fs, req->caller.pid);
     if ((req->opcode != FUSE_GETATTR && req->opcode != FUSE_STATX && req->opcode != FUSE_OPEN) || !fs->client ||
         deferred_requests_has_passed(req, DEFERRED_LEASE_WAIT) || control_inodes_has_call(message))
         return false;

@@ -6,7 +6,11 @@
  * Requests wait before they are dispatched, so that contended_dirs.h sees them after the recalls that have arrived
  * meanwhile. Other requests never wait here, because notifications need their callers' locks. For the same reason a
  * getattr under a directory's lock does not wait for names. If the mount cannot read the caller's kernel stack, such a
- * wait ends when the server has confirmed the names (name_checks.h), or else with an epoch.
+ * wait ends when the server has confirmed the names (name_checks.h).
+ *
+ * If a name has changed, the caller's system call decides. A listing uses no dentry, and continues. A call that may
+ * change a name gets ESTALE once, so it releases its locks and resolves its paths again (retry_estale in fs/namei.c).
+ * Any other deadlock ends with an epoch.
  *
  * Signals and the option soft end a wait as they end a call to the store.
  */
@@ -20,10 +24,11 @@
 
 enum {
     LEASE_WAIT_POLL_MS = 5,
-    LEASE_WAIT_STUCK_MS = 1000,   /* how long the expiry of names may make no progress */
-    LEASE_WAIT_LOCKED_MS = 250,   /* likewise, if the caller may hold the directory's lock */
-    LEASE_WAIT_CHECK_DIVISOR = 8, /* the names are checked at the server after this fraction of those times */
-    LEASE_WAIT_OPEN_MS = 20,      /* the attributes of a file get a timeout once it has been open for this long */
+    LEASE_WAIT_STUCK_MS = 1000,     /* how long the expiry of names may make no progress */
+    LEASE_WAIT_LOCKED_MS = 250,     /* likewise, if the caller may hold the directory's lock */
+    LEASE_WAIT_CHECK_DIVISOR = 8,   /* the names are checked at the server after this fraction of those times */
+    LEASE_WAIT_RESTART_MS = 120000, /* a restarted call may wait for an outage, or end without a request */
+    LEASE_WAIT_OPEN_MS = 20,        /* the attributes of a file get a timeout once it has been open for this long */
 };
 
 struct fs;
@@ -32,7 +37,8 @@ struct lease_wait {
     uint32_t timeout_ms; /* with the option soft; otherwise 0 */
     uint64_t count;      /* requests that have waited for the cache lease */
     /* The fields below are private. */
-    struct buf opens; /* an array of struct recent_open, oldest first */
+    struct buf opens;    /* an array of struct recent_open, oldest first */
+    struct buf restarts; /* an array of struct restarted_call */
     uv_timer_t open_timer;
 };
 

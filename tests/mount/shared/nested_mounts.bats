@@ -28,7 +28,7 @@ mount_nested() {
     kv mset top x other x app/data/first 1 app/data/second 2 app/data/third 3
     kv mkdir -p app/data/volume
     start_mute_relay "$T/s.sock" "$1"
-    mount_kvfs "kv+unix://$T/mute.sock" "$M"
+    "${MOUNT:-mount_kvfs}" "kv+unix://$T/mute.sock" "$M"
     grep -x 'cache.timeout: leased' "$M/.kvfs/stats" || skip "the kernel caches no names"
     cat "$M"/{top,other} "$M"/app/data/{first,second,third}
     mount -t tmpfs none "${NESTED:=$M/app/data/volume}"
@@ -37,18 +37,34 @@ mount_nested() {
 
 mount_nested_without_stacks() { KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_nested "$1"; }
 
+# Like that of an ordinary user, this daemon can read the system calls of its callers, but not their stacks.
+mount_with_ptrace() {
+    local device
+    needs_mount
+    mkdir "$2"
+    exec {device}<>/dev/fuse
+    mount -i -t fuse -o "fd=$device,rootmode=40000,user_id=0,group_id=0,default_permissions" kvfs "$2"
+    setpriv --inh-caps -all --bounding-set -all,+sys_ptrace kvfs -o "mountpoint=$2" "$1" "/dev/fd/$device" 3>&-
+    exec {device}>&-
+    # With a passed device, kvfs trusts thread ids only after one of its workers has updated an inode.
+    mount_kvfs "$KV_STORE" "$T/b"
+    stat "$2/app"
+    chmod 700 "$T/b/app"
+    stat "$2/app"
+}
+
 start_call() {
     "$@" 3>&- &
     CALLERS+=("$!")
 }
 
-has_state() { grep -q "^State:.$2" "/proc/$1/status"; }
+waits_for_lock() { grep -q '^State:.D' "/proc/$1/status" && grep -q 'unlink\|mkdir\|rename' "/proc/$1/stack"; }
 
 # start_blocked COMMAND...: returns once the command waits for a directory's lock. If the cache lease has ended, it
 # waits for the mount instead.
 start_blocked() {
     start_call "$@"
-    wait_until eval "has_state $! D || waits_for_mount $!"
+    wait_until eval "waits_for_lock $! || waits_for_mount $!"
 }
 
 finish_calls() {
@@ -144,6 +160,17 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     start_blocked test ! -e "$M/app/data/first"
     break_connections
     finish_calls
+}
+
+@test "with system calls but no stacks, a call restarts if a name has changed in its locked directory" {
+    CACHE_LEASE=1s MOUNT=mount_with_ptrace mount_nested made
+    start_call mkdir "$M/app/data/made"
+    wait_until waits_for_mount $!
+    kv mv app/data/first app/data/fourth
+    start_blocked test ! -e "$M/app/data/first"
+    break_connections
+    expect_nested
+    [ "$(cd "$M/app/data" && echo *)" = 'fourth made second third volume' ]
 }
 
 @test "a long outage in which the root stays locked after a rename into it" {

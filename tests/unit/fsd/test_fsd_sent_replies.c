@@ -115,6 +115,7 @@ static void state_of_the_thread_decides_which_replies_are_applied(void **state)
         {{'S', .call = PROC_SYSCALL_RUNNING}, 0},                 /* preempted while it woke up */
         {{'S', .call = PROC_SYSCALL_GETDENTS}, ALL & ~SENT_PAGE}, /* perhaps in a page fault */
         {{'S', .call = PROC_SYSCALL_UNKNOWN}, SENT_TIMEOUT | SENT_LISTING_END},
+        {{'S', .call = PROC_SYSCALL_COMPAT}, ALL & ~SENT_PAGE},
         {{'D', .call = PROC_SYSCALL_OTHER}, SENT_LISTING_END},
         {{'D', .call = PROC_SYSCALL_RUNNING}, 0},
         {{'R', .ticks_per_read = 0}, 0},
