@@ -277,7 +277,11 @@ bool primary_conn_probe(struct primary_conn *link)
         return false;
     if (!link->pings)
         send_ping(link);
-    return now_ms(link) - link->pinged_ms < PROBE_TIMEOUT_MS || primary_conn_is_transferring(link);
+    /* On a slow link, a ping waits for the transfers before it. A primary without its lease still replies to polls. */
+    const struct link_machine *machine = &link->machine;
+    bool has_progress = machine->check_due_ms && !machine->server.lacks_lease &&
+                        now_ms(link) - machine->stall.progress_ms < PROBE_TIMEOUT_MS;
+    return now_ms(link) - link->pinged_ms < PROBE_TIMEOUT_MS || has_progress || primary_conn_is_transferring(link);
 }
 
 void primary_conn_refresh(struct primary_conn *link)

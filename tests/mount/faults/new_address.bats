@@ -30,8 +30,8 @@ teardown() {
 
 # start_node HOST [ARGUMENT...]
 start_node() {
-    start_at "$1" kvcored --listen '[::]:7400' --announce "$1:7400" --dir "$T/$1" --password-file "$T/password" "${@:2}" \
-        >"$T/$1.log" 2>&1
+    start_at "$1" kvcored --listen '[::]:7400' --announce "$1:7400" --dir "$T/$1" --password-file "$T/password" \
+        --shard-member no "${@:2}" >"$T/$1.log" 2>&1
     NODES+=("$STARTED_PID")
     wait_until grep -q ' ready: ' "$T/$1.log"
 }
@@ -46,6 +46,8 @@ mount_and_lock() {
 }
 
 change_address() { printf 'addr del %s/24 dev cable\naddr add %s/24 dev cable\n' "$1" "$2" | at laptop ip -batch -; }
+
+is_sending() { at laptop ss -Htn | awk '$3 > 20000 { found = 1 } END { exit !found }'; }
 
 was_replaced() { [ "$(grep -c "$REPLACED" "$T/mount.log")" -ge "$1" ]; }
 
@@ -73,7 +75,7 @@ expect_replacements() {
     at laptop tc qdisc add dev cable root tbf rate 1mbit burst 4k latency 50ms
     cp "$T/large" "$M/large" 3>&- &
     local writer=$!
-    wait_until test -s "$M/large"
+    wait_until is_sending
     change_address 10.77.0.3 10.77.0.4
     at laptop tc qdisc del dev cable root
     wait "$writer"
@@ -116,6 +118,20 @@ expect_replacements() {
         add rule inet faults output ip saddr 10.77.0.3 drop
     expect_replacements 2
     is locked ls "$M"
+}
+
+@test "with TLS, a congested link is no outage, and a new address is survived" {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$T/key" -out "$T/cert" -subj /CN=a \
+        -addext subjectAltName=DNS:a
+    start_node a --tls-cert-file "$T/cert" --tls-key-file "$T/key"
+    mount_and_lock kvs://a -o "tls-ca-cert-file=$T/cert"
+    head -c 150K /dev/urandom >"$T/large"
+    cp "$T/large" "$M/large"
+    at a tc qdisc add dev cable root tbf rate 400kbit burst 4k latency 10s
+    dd if="$M/large" bs=1M iflag=direct status=none | cmp - "$T/large"
+    fails grep warning "$T/mount.log"
+    change_address 10.77.0.3 10.77.0.4
+    expect_replacements 1
 }
 
 @test "a mount keeps its connection to a server that is only stopped" {

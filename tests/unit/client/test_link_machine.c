@@ -18,10 +18,12 @@ static struct link_socket sockets[SOCKETS_MAX], *socket_to[2]; /* the last socke
 static unsigned socket_count;
 static int64_t now_ms;
 static uint64_t session_id;
+static int64_t lease_ms, unacknowledged_ms;
 
 static void step(struct link_event event)
 {
     event.is_waiting = true;
+    event.in_flight.unacknowledged_ms = unacknowledged_ms;
     link_machine_step(&machine, &event, now_ms, &actions);
     for (struct client_node *node; (node = TAILQ_FIRST(&actions.removed)); free(node))
         TAILQ_REMOVE(&actions.removed, node, list);
@@ -47,7 +49,7 @@ static void accept_hello(unsigned node, uint64_t epoch)
 {
     const struct hello_reply reply = {.members = bytes_of("a:1 b:1"),
                                       .identity = {.in_shard = true, .shard = 7, .node = 1 + node, .epoch = epoch},
-                                      .session = {.key = KEY, .id = session_id, .resumed = true}};
+                                      .session = {.key = KEY, .id = session_id, .lease_ms = lease_ms, .resumed = true}};
     step((struct link_event){.kind = LINK_HELLO_REPLY, .socket = socket_to[node], .reply = &reply});
 }
 
@@ -82,6 +84,7 @@ static int setup(void **state)
     (void)state;
     now_ms = 1000;
     socket_count = 0;
+    lease_ms = unacknowledged_ms = 0;
     actions.due_ms = 0;
     assert_int_equal(address_parse("kv://a:1,b:1", &address, &errmsg), 0);
     int rc = link_machine_init(&machine, &address, &(struct link_options){.resumable = RESUMABLE_ALWAYS}, accept_any, 1,
@@ -144,6 +147,86 @@ static void a_suspect_primary_is_kept_if_it_replies(void **state)
     assert_ptr_equal(TAILQ_FIRST(&actions.closed), socket_to[1]);
 }
 
+/* Runs only the timer, until it asks for a redial. Returns false if a second passes without one. */
+static bool await_redial(void)
+{
+    for (int64_t end_ms = now_ms + 1000; actions.due_ms < end_ms;) {
+        now_ms = actions.due_ms;
+        step((struct link_event){.kind = LINK_TIMER});
+        if (actions.redial)
+            return true;
+    }
+    return false;
+}
+
+/* Returns the socket that the machine has asked to duplicate. */
+static struct link_socket *connect_redial(void)
+{
+    struct link_socket *first = actions.redial, *second = &sockets[socket_count++];
+    *second = (struct link_socket){0};
+    socket_to[first->node->at.host[0] - 'a'] = second;
+    step((struct link_event){.kind = LINK_CONNECTING, .socket = second, .node = first->node, .is_redial = true});
+    step((struct link_event){.kind = LINK_CONNECTED, .socket = second});
+    assert_false(second->hello.wants_session);
+    return first;
+}
+
+static struct link_socket *break_path_and_redial(void)
+{
+    connect_and_become_suspect();
+    assert_false(await_redial()); /* the primary's kernel still sends ACKs */
+    unacknowledged_ms = STALL_BROKEN_MS;
+    assert_true(await_redial());
+    return connect_redial();
+}
+
+static void a_broken_path_is_replaced_once_a_new_connection_has_a_reply(void **state)
+{
+    (void)state;
+    struct link_socket *first = break_path_and_redial();
+    assert_ptr_equal(machine.current, first);
+    accept_hello(0, 1);
+    assert_int_equal(actions.report, LINK_REPORT_LOST);
+    step((struct link_event){.kind = LINK_CONTINUE});
+    assert_ptr_equal(actions.hello, socket_to[0]);
+    assert_int_equal(socket_to[0]->hello.session, KEY);
+}
+
+static void a_path_that_recovers_before_that_reply_is_kept(void **state)
+{
+    (void)state;
+    struct link_socket *first = break_path_and_redial();
+    unacknowledged_ms = 0;
+    accept_hello(0, 1);
+    assert_int_equal(actions.report, LINK_REPORT_NONE);
+    assert_ptr_equal(machine.current, first);
+    assert_ptr_equal(TAILQ_FIRST(&actions.closed), socket_to[0]);
+}
+
+static void a_client_with_leases_does_not_wait_for_a_socket_that_cannot_connect(void **state)
+{
+    bool timed_out;
+    (void)state;
+    machine.options.wants_lease = true;
+    lease_ms = 10000;
+    accept_hello(0, 1);
+    accept_hello(0, 1);
+    step((struct link_event){.kind = LINK_REDIRECTED});
+    step((struct link_event){.kind = LINK_TIMER});
+    struct client_node *node = link_machine_take_due(&machine, &timed_out);
+    struct link_socket *first = &sockets[socket_count++];
+    *first = (struct link_socket){0};
+    assert_non_null(link_machine_take_due(&machine, &timed_out));
+    step((struct link_event){.kind = LINK_CONNECTING, .socket = first, .node = node});
+    assert_true(await_redial());
+    assert_ptr_equal(connect_redial(), first);
+    assert_non_null(first->node); /* the link may only be slow */
+    accept_hello(0, 1);
+    accept_hello(0, 1);
+    assert_int_equal(actions.report, LINK_REPORT_UP);
+    assert_null(first->node);
+}
+
 static bool resumes_with_id(uint64_t id)
 {
     session_id = id;
@@ -175,6 +258,9 @@ int main(void)
         TEST(a_round_fails_with_its_last_node),
         TEST(the_owner_learns_of_a_failover_before_the_session_is_resumed),
         TEST(a_suspect_primary_is_kept_if_it_replies),
+        TEST(a_broken_path_is_replaced_once_a_new_connection_has_a_reply),
+        TEST(a_path_that_recovers_before_that_reply_is_kept),
+        TEST(a_client_with_leases_does_not_wait_for_a_socket_that_cannot_connect),
         TEST(a_new_session_under_the_same_key_does_not_count_as_resumed),
     };
     return cmocka_run_group_tests_name("link_machine", tests, NULL, NULL);
