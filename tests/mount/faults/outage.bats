@@ -150,6 +150,18 @@ lists() {
     is 1 grep -c 'connection refused' "$T/mount.log"
 }
 
+@test "the first read of the stats succeeds while a waiting call has locked the root" {
+    start_node a
+    mount_kvfs "kv://$(address_of a)" "$M"
+    kill_node a
+    mkdir "$M/dir" 3>&- &
+    local waiter=$!
+    wait_until waits_for_mount $waiter
+    exits 0 'outage: .*requests wait' timeout -s KILL 20 cat "$M/.kvfs/stats"
+    start_node a
+    wait $waiter
+}
+
 @test "a mount without leases reports a stopped server once a call waits" {
     start_node a
     mount_logged "kv://$(address_of a)" -o replica
