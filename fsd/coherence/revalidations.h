@@ -60,7 +60,7 @@ void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms);
 /* Appends an inode's replies to hidden threads to the journal. */
 void revalidations_save_hidden(struct fs *fs, uint64_t id);
 int revalidations_restore(struct fs *fs, const struct journal_record *record);
-/* Passes the restored replies in top directories to late_timeouts.h, unless their threads have applied them. */
+/* Passes the restored replies in top directories to late_timeouts.h, unless their threads have exited. */
 void revalidations_resume(struct fs *fs);
 
 #endif

@@ -145,12 +145,15 @@ struct sent_reply *sent_replies_next(const struct sent_replies *replies, unsigne
     return NULL;
 }
 
+/* Callers may poll for each of many names, so a thread's status is read once in a millisecond. */
 static void poll_thread(struct sent_replies *replies, struct sent_reply *reply)
 {
-    if (reply->is_unsent)
+    reply->is_due = reply->is_visible;
+    if (reply->is_unsent || (reply->polls && reply->polled_ms == uv_now(replies->loop)))
         return;
     int state = inode_probe_thread_state(reply->thread);
-    reply->is_due = state > 0;
+    reply->is_due = reply->is_visible = state > 0;
+    reply->polled_ms = uv_now(replies->loop);
     reply->polls++;
     if (state > 0 && strchr("TtXZ", state))
         remove_reply(replies, reply, true);

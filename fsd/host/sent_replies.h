@@ -15,7 +15,10 @@
  * /proc/PID/syscall and /proc/PID/stack wait for a thread's execve(2), which may wait for the mount to reply to a FLUSH
  * (lock_trace in fs/proc/base.c). Some kernels take that lock for /proc/PID/stat too. So the event loop may read those
  * files only for a thread whose request it has not replied to, and only if that is no FLUSH. Here it reads just
- * /proc/PID/status. A worker reads the rest, and removes the applied replies shortly after a poll.
+ * /proc/PID/status. A worker reads the rest, and removes the applied replies shortly after a poll. While that worker
+ * waits for an execve(2), the replies of other sleeping threads stay pending too.
+ *
+ * The table has about one reply of each kind for each thread. It drops exited threads whenever it has doubled.
  */
 #ifndef KV_FSD_HOST_SENT_REPLIES_H
 #define KV_FSD_HOST_SENT_REPLIES_H
@@ -44,7 +47,8 @@ struct sent_reply {
     int64_t timeout_ms;  /* SENT_TIMEOUT */
     uint32_t generation; /* SENT_PAGE: that of the directory at the request */
     /* The fields below are private. */
-    bool is_due;
+    bool is_visible, is_due;
+    uint64_t polled_ms; /* in loop time */
     unsigned polls;
     uint64_t number;
     uint64_t goal_ticks; /* the CPU time at which the thread has applied the reply; 0 before the first check */

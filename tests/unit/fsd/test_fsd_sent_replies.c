@@ -21,7 +21,7 @@ static struct thread {
 
 static uv_loop_t loop;
 static struct sent_replies replies;
-static unsigned applied;
+static unsigned applied, status_reads;
 static uint64_t ticks;
 static bool is_in_exec;
 static uv_sem_t exec_end;
@@ -30,7 +30,11 @@ int __wrap_inode_probe_thread_state(pid_t id);
 char __wrap_proc_stat_read(int id, uint64_t *ret_ticks);
 enum proc_syscall_kind __wrap_proc_syscall_classify(int id);
 
-int __wrap_inode_probe_thread_state(pid_t id) { return id ? thread.state : -ESRCH; }
+int __wrap_inode_probe_thread_state(pid_t id)
+{
+    status_reads++;
+    return id ? thread.state : -ESRCH;
+}
 
 /* The loop's thread would wait for ever in a file that takes the lock of execve(2). */
 static void take_exec_lock(int id)
@@ -202,6 +206,16 @@ static void replies_of_exited_threads_do_not_accumulate(void **state)
     assert_in_range(count_pending(DIR_ID), 1, 100);
 }
 
+static void repeated_polls_in_one_iteration_read_each_status_once(void **state)
+{
+    (void)state;
+    add_kinds(SENT_REVALIDATION);
+    status_reads = 0;
+    for (int polls = 0; polls < 100; polls++)
+        sent_replies_poll(&replies, ALL, DIR_ID);
+    assert_int_equal(status_reads, 1);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -212,6 +226,7 @@ int main(void)
         TEST(thread_that_waits_for_its_reply_has_not_applied_it),
         TEST(result_of_a_check_does_not_apply_to_a_later_reply),
         TEST(poll_during_a_blocked_check_is_served_after_it),
+        TEST(repeated_polls_in_one_iteration_read_each_status_once),
         TEST(check_may_outlast_the_table),
         TEST(replies_of_exited_threads_do_not_accumulate),
     };
