@@ -58,12 +58,14 @@ void name_checks_cancel(struct fs *fs, uint64_t dir)
     free_if_unused(check);
 }
 
-/* A negative dentry that is not retained has timed out before a check starts (unleased_names.c). */
+/* A negative dentry that is not retained has timed out before a check starts (unleased_names.c). But a removed name is
+ * still valid while its thread is stalled, which goes unnoticed if that thread is hidden or used an earlier daemon. */
 static bool may_be_valid(struct fs *fs, uint64_t dir, struct bytes name)
 {
     const uint64_t *seq = dentries_expiry_seq(&fs->dentries, dir, name);
     return seq && *seq > notifier_sent_seq(fs->notifier) &&
-           (dentries_find(&fs->dentries, dir, name) || dentries_is_retained(&fs->dentries, dir, name));
+           (dentries_find(&fs->dentries, dir, name) || dentries_is_retained(&fs->dentries, dir, name) ||
+            dentries_is_replaced(&fs->dentries, dir, name));
 }
 
 /* --- replies that change records --- */
@@ -111,12 +113,16 @@ static void record_change(struct kernel_request *req, uint64_t dir, uint64_t id)
 {
     struct fs *fs = fs_of(req);
     name_checks_cancel(fs, dir);
-    if (is_uncheckable(fs, dir) || !dir || !may_have_stale_names(fs, dir))
+    if (is_uncheckable(fs, dir) || !dir || !fs->caches_entries)
         return;
-    bool is_observed = id != UNOBSERVED && !fs->barrier->doubts_thread_ids &&
-                       sent_replies_can_observe(&fs->sent_replies, req->caller.pid);
-    if (!is_observed ||
-        sent_replies_add(&fs->sent_replies, (struct sent_reply){SENT_NAME_CHANGE, req->caller.pid, .id = id}) < 0)
+    pid_t thread = req->caller.pid;
+    bool may_be_stale = may_have_stale_names(fs, dir);
+    bool is_observed = id != UNOBSERVED && thread && !fs->barrier->doubts_thread_ids &&
+                       (!may_be_stale || sent_replies_can_observe(&fs->sent_replies, thread));
+    if (is_observed &&
+        sent_replies_add(&fs->sent_replies, (struct sent_reply){SENT_NAME_CHANGE, thread, .id = id}) == 0)
+        return;
+    if (may_be_stale)
         state_of(fs)->is_incomplete |= buf_append(&state_of(fs)->uncheckable, &dir, sizeof dir) < 0;
 }
 
@@ -146,7 +152,7 @@ void name_checks_on_reply(const struct fs_call *call, const struct kv_reply *rep
     } else if (req->opcode == FUSE_RENAME && from->dir != to->dir) {
         record_change(req, from->dir, SENT_REPLIES_ANY_ID);
         record_change(req, to->dir, SENT_REPLIES_ANY_ID);
-    } else if (from->dir || to->dir) {
+    } else if ((from->dir || to->dir) && (!reply->error || req->opcode == FUSE_RENAME)) {
         name_checks_on_change(req, from->dir ? from->dir : to->dir);
     }
 }

@@ -408,6 +408,34 @@ static void unlink_of_a_replaced_name_invalidates_the_removed_inode(void **state
     assert_int_equal(unlink_as("b", 9), 1);
 }
 
+/* The thread may stall after the reply, and the kernel then keeps using the old dentry. */
+static void remove_name_and_lose_the_leases(uint32_t thread)
+{
+    fs.recalls = &recalls;
+    send_lookup(7, "a");
+    caller_pid = thread;
+    assert_int_equal(unlink_as("a", 7), 0);
+    caller_pid = 0;
+    unleased_names_mark_all(&fs);
+}
+
+static void name_check_waits_for_a_change_from_before_the_loss_of_the_leases(void **state)
+{
+    (void)state;
+    remove_name_and_lose_the_leases((uint32_t)getpid());
+    size_t requests = store.count;
+    assert_int_equal(name_checks_poll(&fs, 1, clock_now_ms()), NAME_CHECK_UNDECIDED);
+    assert_int_equal(store.count, requests);
+}
+
+static void name_check_compares_a_name_that_a_hidden_thread_has_removed(void **state)
+{
+    (void)state;
+    remove_name_and_lose_the_leases(0);
+    store.replies[store.count] = attr_of(8, S_IFREG | 0644); /* another host has created the name again */
+    assert_int_equal(name_checks_poll(&fs, 1, clock_now_ms()), NAME_CHECK_STALE);
+}
+
 static void repeated_expiry_requests_are_coalesced(void **state)
 {
     (void)state;
@@ -586,6 +614,8 @@ int main(void)
         TEST_RECALL(end_of_a_contended_listing_is_fetched_with_its_first_page),
         TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
         TEST_RECALL(unlink_of_a_replaced_name_invalidates_the_removed_inode),
+        TEST_RECALL(name_check_waits_for_a_change_from_before_the_loss_of_the_leases),
+        TEST_RECALL(name_check_compares_a_name_that_a_hidden_thread_has_removed),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
         TEST_RECALL(top_directory_with_long_names_stays_unleased_until_they_are_expired),
