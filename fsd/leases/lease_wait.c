@@ -24,7 +24,7 @@ struct restarted_call {
 
 enum { ANY_DIR = 0 };
 
-enum wait_step { STEP_DISPATCH, STEP_AWAIT_LEASE, STEP_PROBE, STEP_AWAIT_NAMES, STEP_RESTART };
+enum wait_step { STEP_DISPATCH, STEP_AWAIT_STORE, STEP_PROBE, STEP_AWAIT_NAMES, STEP_RESTART };
 
 void lease_wait_init(struct fs *fs, uv_loop_t *loop)
 {
@@ -41,7 +41,7 @@ void lease_wait_close(struct fs *fs)
 
 /* --- waiting requests --- */
 
-/* Also marks the requests that wait for the cache lease. */
+/* Also marks the requests that wait for the store: for the cache lease, or for a check of names. */
 static void on_interrupt(void *user) { lease_wait_wake(user); }
 
 bool lease_wait_awaits_store(const struct kernel_request *req)
@@ -120,6 +120,7 @@ static bool begin_restart(struct fs *fs, pid_t thread)
         if (calls[i].thread == thread)
             return false;
     const struct restarted_call call = {thread, clock_now_ms() + LEASE_WAIT_RESTART_MS};
+    fs->lease_wait->restarted_ms = clock_now_ms();
     return buf_append(restarts, &call, sizeof call) == 0;
 }
 
@@ -143,14 +144,15 @@ static enum wait_step await_names(struct fs *fs, struct deferred_request *waitin
     bool checks = waiting->timer.elapsed_ms >= limit_ms / LEASE_WAIT_CHECK_DIVISOR && !has_request_at_store(fs, id);
     enum name_check_result result = checks ? unleased_names_check(fs, id, waiting->since_ms) : NAME_CHECK_UNDECIDED;
     if (result == NAME_CHECK_PENDING)
-        return STEP_AWAIT_LEASE; /* which stops the deadlock timers */
+        return STEP_AWAIT_STORE; /* which stops the deadlock timers */
     if (result <= NAME_CHECK_CORRECT)
         return revalidations_has_unverified(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
     bool is_deadlock = result == NAME_CHECK_STALE && !waiting->is_path_walk && !waiting->was_outage;
     enum wait_step step = is_deadlock ? resolve_deadlock(fs, waiting->req->caller.pid) : STEP_AWAIT_NAMES;
     if (step != STEP_AWAIT_NAMES)
         return step;
-    if (waiting->timer.elapsed_ms >= limit_ms &&
+    /* Each restart releases the lock, and so lets the notifier advance in the lock's queue. */
+    if (waiting->timer.elapsed_ms >= limit_ms && clock_now_ms() - fs->lease_wait->restarted_ms >= limit_ms &&
         (is_deadlock || !unleased_names_postpones_epoch(fs, waiting->since_ms)))
         unleased_names_abort(fs, "the leases have ended, and a directory stays locked");
     return unleased_names_must_wait(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
@@ -162,11 +164,11 @@ static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
     if (!fs->client) /* the mount is stopping, and its requests fail */
         return STEP_DISPATCH;
     if (id == ROOT_ID && (fs_is_taking_over(fs) || unleased_names_delays_outage(fs, waiting->since_ms)))
-        return STEP_AWAIT_LEASE;
+        return STEP_AWAIT_STORE;
     /* Both checks run, so that their waits overlap. */
     bool is_late = late_timeouts_must_wait(fs, id, waiting->since_ms);
     if (cache_lease_must_wait(&fs->lease, id == ROOT_ID, waiting->since_ms, clock_now_ms()) || is_late)
-        return STEP_AWAIT_LEASE;
+        return STEP_AWAIT_STORE;
     if (waiting->req->opcode != FUSE_GETATTR || !unleased_names_must_wait(fs, id, waiting->since_ms))
         return STEP_DISPATCH;
     bool is_top = unleased_names_is_top_dir(fs, id);
@@ -185,7 +187,7 @@ static void on_due(struct fs *fs, struct deferred_request *waiting);
 
 static void enqueue(struct fs *fs, struct deferred_request *waiting, enum wait_step step, unsigned delay_ms)
 {
-    waiting->req->on_interrupt = step == STEP_AWAIT_LEASE ? on_interrupt : NULL;
+    waiting->req->on_interrupt = step == STEP_AWAIT_STORE ? on_interrupt : NULL;
     waiting->req->user = fs;
     deferred_requests_add(waiting, delay_ms, on_due);
 }
@@ -254,7 +256,7 @@ bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *m
     enum wait_step step = advance(fs, &waiting);
     if (step == STEP_DISPATCH)
         return false;
-    fs->lease_wait->count += step == STEP_AWAIT_LEASE;
+    fs->lease_wait->count += step == STEP_AWAIT_STORE;
     continue_waiting(fs, &waiting, step);
     return true;
 }

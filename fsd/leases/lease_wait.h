@@ -37,8 +37,9 @@ struct lease_wait {
     uint32_t timeout_ms; /* with the option soft; otherwise 0 */
     uint64_t count;      /* requests that have waited for the cache lease */
     /* The fields below are private. */
-    struct buf opens;    /* an array of struct recent_open, oldest first */
-    struct buf restarts; /* an array of struct restarted_call */
+    struct buf opens;     /* an array of struct recent_open, oldest first */
+    struct buf restarts;  /* an array of struct restarted_call */
+    int64_t restarted_ms; /* when the last of those got ESTALE, on clock_now_ms */
     uv_timer_t open_timer;
 };
 

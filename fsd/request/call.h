@@ -23,8 +23,8 @@
  *
  * Disconnected server: requests wait in the backend, except for a getattr of the mount point. If the server does not
  * reply to that within FS_GRACE_MS, the last known attributes are used, so stat(2) of the mount point and umount(8)
- * never hang. fs_may_use_last_known_root has the only exception. ops_xattr.c does the same for the xattrs that ls(1)
- * reads.
+ * never hang. fs_may_use_last_known_root and unleased_names_postpones_epoch have the exceptions. ops_xattr.c does the
+ * same for the xattrs that ls(1) reads.
  */
 #ifndef KV_FSD_REQUEST_CALL_H
 #define KV_FSD_REQUEST_CALL_H

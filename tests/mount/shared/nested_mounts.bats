@@ -173,6 +173,18 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     [ "$(cd "$M/app/data" && echo *)" = 'fourth made second third volume' ]
 }
 
+@test "with system calls but no stacks, many calls that wait for that lock restart in turn" {
+    local number
+    CACHE_LEASE=5s MOUNT=mount_with_ptrace mount_nested made
+    start_call mkdir "$M/app/data/made"
+    wait_until waits_for_mount $!
+    for number in {1..16}; do start_blocked mkdir "$M/app/data/queued$number"; done
+    kv mv app/data/first app/data/fourth
+    start_blocked test ! -e "$M/app/data/first"
+    break_connections
+    expect_nested
+}
+
 @test "a long outage in which the root stays locked after a rename into it" {
     mount_nested made
     kill -STOP "$SERVER_PID"
