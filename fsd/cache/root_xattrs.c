@@ -75,17 +75,19 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
             .op = KV_OP_GETXATTR, .inode = kv_ref_id(ROOT_ID), .name = bytes_of(names[xattrs->fetching])};
         reply = backend_submit(xattrs->backend, &request, call);
     }
-    if (reply)
-        xattrs->backend = NULL;
+    if (!reply)
+        return;
+    xattrs->backend = NULL;
+    xattrs->has_failed = xattrs->fetching < ROOT_XATTRS;
 }
 
 /* The group bits of the mode are the ACL's mask, so an old ACL with a new mode could permit what neither state does. */
 static bool is_usable(const struct root_xattrs *xattrs, const struct kv_attr *root)
 {
-    const struct kv_attr *known = &xattrs->root;
-    bool has_first_xattr = known->no_xattrs && root->leased;
-    return known->id && !has_first_xattr && known->mode == root->mode && known->uid == root->uid &&
-           known->gid == root->gid;
+    const struct kv_attr *cached = &xattrs->root;
+    bool has_first_xattr = cached->no_xattrs && root->leased;
+    return cached->id && !has_first_xattr && cached->mode == root->mode && cached->uid == root->uid &&
+           cached->gid == root->gid;
 }
 
 void root_xattrs_refresh(struct root_xattrs *xattrs, struct backend *backend, const struct kv_attr *root,
@@ -93,7 +95,8 @@ void root_xattrs_refresh(struct root_xattrs *xattrs, struct backend *backend, co
 {
     const struct kv_request request = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(ROOT_ID)};
     bool may_keep = xattrs->root.ctime_ns == root->ctime_ns || now_ms < xattrs->due_ms;
-    if (!root->version || xattrs->backend || (may_keep && !root->no_xattrs && is_usable(xattrs, root)))
+    bool backs_off = xattrs->has_failed && now_ms < xattrs->due_ms;
+    if (!root->version || xattrs->backend || (!root->no_xattrs && (backs_off || (may_keep && is_usable(xattrs, root)))))
         return;
     for (enum root_xattr item = 0; item < ROOT_XATTRS; item++)
         xattrs->fetched[item].len = 0;

@@ -2,9 +2,9 @@
  *
  * `ls -l` reads the ACLs, the SELinux label or the list of names of each entry that it shows, so it would hang in the
  * mount point's parent. The kernel also reads the access ACL to check a permission, and FUSE does not show which of the
- * two is asking. That reply must therefore be the real ACL, and it must be fetched before the outage.
+ * two has sent a request. The reply must therefore be the real ACL, and it must be fetched before the outage.
  *
- * Usually the root's attributes say that it has no xattrs, and nothing is fetched. Otherwise the list is fetched after
+ * Usually the root's attributes show that it has no xattrs, and nothing is fetched. Otherwise the list is fetched after
  * each change of the root, and then those of the three values that it names.
  */
 #ifndef KV_FSD_CACHE_ROOT_XATTRS_H
@@ -22,7 +22,8 @@ struct root_xattrs {
     enum root_xattr fetching;
     struct buf values[ROOT_XATTRS], fetched[ROOT_XATTRS];
     struct kv_attr root, fetched_root; /* the root when `values` and `fetched` were requested; id 0 if invalid */
-    int64_t due_ms;                    /* until then, a new ctime alone starts no fetch */
+    int64_t due_ms;                    /* until then, neither a new ctime alone nor an error starts a fetch */
+    bool has_failed;                   /* the last fetch got an error */
 };
 
 /* A call that is still in flight must not succeed afterwards. */

@@ -46,8 +46,8 @@ static bool is_hidden(struct kernel_request *req, struct bytes name)
 
 /* --- the mount point during an outage (root_xattrs.h) --- */
 
-/* An error in place of an unknown access ACL would fail every path walk, and "no ACL" could grant too much. So other
- * users wait for it, as they do in fs_may_use_last_known_root. */
+/* An error in place of an unknown access ACL fails a path walk, unless the caller is root or owns the directory. So
+ * other users wait for it, as they do in fs_may_use_last_known_root. */
 static bool has_fallback(struct kernel_request *req, uint64_t ino, enum root_xattr item)
 {
     const struct fs *fs = fs_of(req);
@@ -72,14 +72,16 @@ static void reply_names(struct kernel_request *req, size_t size, struct bytes al
         kernel_reply_xattr(req, size, buf_bytes(names));
 }
 
-/* The placeholder that a new daemon shows for the root has no xattrs. */
+/* An unknown ACL needs an error: the kernel may cache ENODATA as "no ACL" for all users (fuse_get_acl). Root gets
+ * EACCES, the only error that its capabilities override (generic_permission). A new daemon's placeholder for the root
+ * has no other xattrs. */
 static void reply_last_known(struct kernel_request *req, enum root_xattr item, size_t size)
 {
     const struct fs *fs = fs_of(req);
     struct bytes value = bytes_of("");
-    if (!root_xattrs_get(&fs->root_xattrs, &fs->root, item, &value) && fs->root.version &&
-        item != ROOT_XATTR_ACCESS_ACL)
-        kernel_reply_error(req, ETIMEDOUT);
+    bool is_acl = item == ROOT_XATTR_ACCESS_ACL || item == ROOT_XATTR_DEFAULT_ACL;
+    if (!root_xattrs_get(&fs->root_xattrs, &fs->root, item, &value) && (is_acl || fs->root.version))
+        kernel_reply_error(req, item == ROOT_XATTR_ACCESS_ACL && !req->caller.uid ? EACCES : ETIMEDOUT);
     else if (item == ROOT_XATTR_NAMES)
         reply_names(req, size, value);
     else if (value.len)

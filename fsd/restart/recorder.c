@@ -115,13 +115,26 @@ static void record_listing(struct fs *fs, const struct kernel_request *req, stru
     }
 }
 
+/* Release 0.3.0 keeps JOURNAL_ROOT_LACKS_XATTRS without updating it. So the upper half of the flags has the restart
+ * count of the daemon that has set it. */
+#define ROOT_FLAGS_MASK (JOURNAL_ROOT_LACKS_XATTRS | 0xffff0000u)
+
+static uint32_t root_flags(const struct journal_header *header)
+{
+    return JOURNAL_ROOT_LACKS_XATTRS | header->restarts << 16;
+}
+
+bool recorder_root_lacks_xattrs(const struct journal *journal)
+{
+    return (journal->header->flags & ROOT_FLAGS_MASK) == root_flags(journal->header);
+}
+
 static void record_root(const struct fs *fs)
 {
     struct bytes names;
+    fs->journal->header->flags &= ~ROOT_FLAGS_MASK;
     if (root_xattrs_get(&fs->root_xattrs, &fs->root, ROOT_XATTR_NAMES, &names) && !names.len)
-        fs->journal->header->flags |= JOURNAL_ROOT_LACKS_XATTRS;
-    else
-        fs->journal->header->flags &= ~(uint32_t)JOURNAL_ROOT_LACKS_XATTRS;
+        fs->journal->header->flags |= root_flags(fs->journal->header);
     fs->journal->header->root_mode = fs->root.mode;
     fs->journal->header->root_uid = fs->root.uid;
     fs->journal->header->root_gid = fs->root.gid;

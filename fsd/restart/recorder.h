@@ -38,6 +38,9 @@ void recorder_poll(struct fs *fs);
 /* Starts or continues a compaction. Must not run inside another function of the mount. */
 void recorder_compact_step(struct fs *fs);
 
+/* Returns whether the last daemon has recorded that the root has no xattrs. Call it before counting the restart. */
+bool recorder_root_lacks_xattrs(const struct journal *journal);
+
 /* Returns whether a program would get an error if the daemon exited now. */
 bool recorder_has_pending_write(const struct fs *fs);
 /* Call this just before the exit for an upgrade. */

@@ -265,7 +265,7 @@ int takeover_restore(struct fs *fs, struct journal *journal, struct errmsg *errm
     fs->root.mode = header->root_mode;
     fs->root.uid = header->root_uid;
     fs->root.gid = header->root_gid;
-    fs->root.no_xattrs = header->flags & JOURNAL_ROOT_LACKS_XATTRS;
+    fs->root.no_xattrs = recorder_root_lacks_xattrs(journal);
     header->restarts++;
     recorder_start(fs, journal);
     attr_barrier_inherit_workers(fs->barrier);
