@@ -116,6 +116,8 @@ void primary_conn_step(struct primary_conn *link, struct link_event event)
         event.is_waiting = link->machine.expects_reply &&
                            ((link->pings && link->machine.session.lease_ms) || link->events->is_waiting(link));
         event.is_transferring = link->machine.check_due_ms && primary_conn_is_transferring(link);
+        if (event.is_transferring)
+            link->last_recv_ms = now_ms(link);
         if (link->machine.state == LINK_SUSPECT && link->events->in_flight) {
             event.in_flight = link->events->in_flight(link);
             event.in_flight.unacknowledged_ms = conn_unacknowledged_ms(primary_conn_socket(link));
@@ -160,6 +162,7 @@ static void on_socket_message(struct conn *conn, const struct message *message)
         on_hello_reply(sock, message);
         return;
     }
+    link->last_recv_ms = now_ms(link);
     if (link_machine_record_message(&link->machine))
         primary_conn_step(link, (struct link_event){.kind = LINK_RECEIVED});
     if (link->pings && is_response && message->id == PING_ID) {
@@ -278,9 +281,7 @@ bool primary_conn_probe(struct primary_conn *link)
     if (!link->pings)
         send_ping(link);
     /* On a slow link, a ping waits for the transfers before it. A primary without its lease still replies to polls. */
-    const struct link_machine *machine = &link->machine;
-    bool has_progress = machine->check_due_ms && !machine->server.lacks_lease &&
-                        now_ms(link) - machine->stall.progress_ms < PROBE_TIMEOUT_MS;
+    bool has_progress = !link->machine.server.lacks_lease && now_ms(link) - link->last_recv_ms < PROBE_TIMEOUT_MS;
     return now_ms(link) - link->pinged_ms < PROBE_TIMEOUT_MS || has_progress || primary_conn_is_transferring(link);
 }
 

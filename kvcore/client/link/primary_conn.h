@@ -56,6 +56,7 @@ struct primary_conn {
     unsigned pings;                               /* number of outstanding pings */
     int64_t ping_sent_ms[PRIMARY_CONN_PINGS_MAX]; /* of those pings, oldest first, on clock_now_ms */
     int64_t pinged_ms;                            /* since when a ping has been outstanding without a reply to any */
+    int64_t last_recv_ms;                         /* of a message, or of data or an ACK during a transfer */
     unsigned refs;                                /* number of sockets and timers that the loop still uses */
 };
 
@@ -84,8 +85,9 @@ static inline bool primary_conn_lacks_primary(const struct primary_conn *link)
     return link->machine.state != LINK_UP && nodes_lack_primary(&link->machine.nodes);
 }
 
-/* Returns whether the node is connected and has not stopped replying. Sends a ping if none is outstanding, so that a
- * later call notices a node that has stopped while the connection is idle. */
+/* Returns whether the node is connected and has not stopped replying. It has stopped if a ping has waited for 2 s and
+ * nothing else has arrived in that time. Sends a ping if none is outstanding, so that a later call notices a node that
+ * has stopped while the connection is idle. */
 bool primary_conn_probe(struct primary_conn *link);
 
 /* Returns whether a large message is being transferred, in either direction. */

@@ -14,7 +14,7 @@
  *
  * Those periods do not apply to a broken path, on which TCP itself gets no ACK. The path breaks if this host gets a new
  * address or route, or if a NAT forgets the connection. It also appears broken while the network is down or congested,
- * so the client gives the connection up only when a new one has had a reply.
+ * so the client closes the connection only when a new one has had a reply.
  */
 #ifndef KV_CLIENT_LINK_STALL_H
 #define KV_CLIENT_LINK_STALL_H

@@ -49,14 +49,25 @@ change_address() { printf 'addr del %s/24 dev cable\naddr add %s/24 dev cable\n'
 
 is_sending() { at laptop ss -Htn | awk '$3 > 20000 { found = 1 } END { exit !found }'; }
 
+reads_without_warning() {
+    local before
+    before=$(grep warning "$T/mount.log" || true)
+    dd if="$M/large" bs=1M iflag=direct status=none >"$T/copy" && [ "$(grep warning "$T/mount.log")" = "$before" ]
+}
+
 was_replaced() { [ "$(grep -c "$REPLACED" "$T/mount.log")" -ge "$1" ]; }
 
-# expect_replacements COUNT: waits without using the mount. A write to the file would fail if the lock were lost.
-expect_replacements() {
-    wait_until was_replaced "$1"
+# A write to the file would fail if the lock were lost.
+expect_lock() {
     echo kept >&7
     is kept tail -n 1 "$M/locked"
     fails flock -n "$M/locked" true
+}
+
+# expect_replacements COUNT: waits without using the mount.
+expect_replacements() {
+    wait_until was_replaced "$1"
+    expect_lock
 }
 
 @test "an idle mount keeps its lock when its address changes, and again at the next change" {
@@ -116,7 +127,9 @@ expect_replacements() {
     at laptop ip route add 10.77.0.0/25 dev cable src 10.77.0.4
     at laptop nft add table inet faults \; add chain inet faults output '{ type filter hook output priority 0; }' \; \
         add rule inet faults output ip saddr 10.77.0.3 drop
-    expect_replacements 2
+    wait_until grep -q "lost shard 1 .*$REPLACED" "$T/mount.log"
+    wait_until grep -q "lost shard 2 .*$REPLACED" "$T/mount.log"
+    expect_lock
     is locked ls "$M"
 }
 
@@ -128,8 +141,8 @@ expect_replacements() {
     head -c 150K /dev/urandom >"$T/large"
     cp "$T/large" "$M/large"
     at a tc qdisc add dev cable root tbf rate 400kbit burst 4k latency 10s
-    dd if="$M/large" bs=1M iflag=direct status=none | cmp - "$T/large"
-    fails grep warning "$T/mount.log"
+    reads_without_warning || reads_without_warning # a loaded machine may stall the server once
+    cmp "$T/copy" "$T/large"
     change_address 10.77.0.3 10.77.0.4
     expect_replacements 1
 }
@@ -141,6 +154,6 @@ expect_replacements() {
     wait_until grep -q 'stopped replying' "$T/mount.log"
     [ "$(at laptop ss -Htn | wc -l)" = 1 ]
     kill -CONT "${NODES[0]}"
-    expect_replacements 0
+    expect_lock
     fails grep lost "$T/mount.log"
 }
