@@ -224,6 +224,7 @@ enum outage_kind {
     OUTAGE_UNRESPONSIVE, /* connected, but see primary_conn_probe */
     OUTAGE_UNREACHABLE,
     OUTAGE_NO_PRIMARY,
+    OUTAGE_OTHER_PRIMARY, /* a node belongs to another store, and others reply that they are not the primary */
     OUTAGE_OTHER_STORE,
     /* With these kinds, requests fail instead of waiting. */
     OUTAGE_REJECTED,

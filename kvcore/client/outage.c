@@ -12,7 +12,6 @@ static bool is_in_use(const struct shard_channel *conn)
            (!map || slot_map_shard(map, router_shard_number(conn->shard)));
 }
 
-/* The replicas of another store reply MOVED, and that code outranks the rejection of their primary. */
 static bool has_found_other_store(const struct link_machine *machine)
 {
     const struct client_node *node;
@@ -28,12 +27,13 @@ static enum outage_kind classify_disconnect(const struct channel *channel)
         return channel->down_code == KV_NOAUTH ? OUTAGE_LOGIN
                : channel->down_code == KV_TLS  ? OUTAGE_TLS
                                                : OUTAGE_REJECTED;
-    if (has_found_other_store(&channel->link.machine))
-        return OUTAGE_OTHER_STORE;
+    /* MOVED does not name its store. It may come from a member during a failover, or from a new store's replica. */
+    bool has_other_store = has_found_other_store(&channel->link.machine);
     if (channel->down_code == KV_MOVED)
-        return OUTAGE_NO_PRIMARY;
+        return has_other_store ? OUTAGE_OTHER_PRIMARY : OUTAGE_NO_PRIMARY;
     return channel->down_code == KV_LOADING ? OUTAGE_LOADING
            : channel->down_code == KV_BUSY  ? OUTAGE_BUSY
+           : has_other_store                ? OUTAGE_OTHER_STORE
                                             : OUTAGE_UNREACHABLE;
 }
 

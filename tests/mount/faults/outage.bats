@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# What an outage looks like: the mount point can still be listed, and the mount says why its requests wait.
+# What an outage looks like: the mount point can still be listed, and the mount reports why its requests wait.
 
 load ../../lib/common
 load ../../lib/expect
@@ -21,11 +21,15 @@ teardown() {
     teardown_nodes
 }
 
+await_mount() {
+    wait_until is_mounted "$M"
+    READYZ=$(sed -n 's/^http: //p' "$M/.kvfs/config")/readyz
+}
+
 # mount_logged STORE [ARGUMENT...]
 mount_logged() {
     kvfs -f "$1" "$M" -o http=127.0.0.1:0 "${@:2}" 2>"$T/mount.log" 3>&- &
-    wait_until is_mounted "$M"
-    READYZ=$(sed -n 's/^http: //p' "$M/.kvfs/config")/readyz
+    await_mount
 }
 
 stats_field() { timeout 20 sed -n "s/^$1: //p" "$M/.kvfs/stats"; }
@@ -59,6 +63,9 @@ lists() {
     [[ $output == total*$'\n'"$1 "*mnt && $output != *ls:* ]]
 }
 
+# Like `lists` for the mounting user, but ls may warn that it cannot read the ACL.
+lists_without_acl() { timeout 20 ls -lZ "$T/home" >"$T/listing" && grep "^$1 .*mnt$" "$T/listing"; }
+
 @test "ls -l of the parent returns while the server is stopped or down, and the mount does not look empty" {
     start_node a
     mount_logged "kv://$(address_of a)"
@@ -73,9 +80,9 @@ lists() {
 
 @test "ls -l of the parent returns before the first connection, and after a restart of the daemon" {
     mount_logged "kv+unix://$T/absent.sock"
-    lists drwxr-xr-x
+    lists_without_acl drwxr-xr-x
     upgrade_daemon "$M"
-    lists drwxr-xr-x
+    lists_without_acl drwxr-xr-x
 }
 
 @test "another user can list the parent of a private mount point after a restart during an outage" {
@@ -121,12 +128,43 @@ lists() {
     stat "$M"
     kill_node a
     upgrade_daemon "$M"
-    lists drwxr-xr-x
+    lists_without_acl drwxr-xr-x
     env -C "$T/home" setpriv --reuid 60001 --regid 60001 --clear-groups test -x mnt 3>&- &
     waiter=$!
     wait_until waits_for_mount $waiter
     start_node a
     fails wait $waiter
+}
+
+# A kernel may cache "no ACL" for all users. The reads are bare getxattr calls, because a stat would drop that cache.
+@test "root gets an error for an unknown ACL, and another user then still waits for the real one" {
+    local waiter read_acl='import os, sys; os.setuid(int(sys.argv[1])); os.getxattr("mnt", "system.posix_acl_access")'
+    needs_users
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    setfacl -m u:60001:--- "$M"
+    stat "$M"
+    kill_node a
+    upgrade_daemon "$M"
+    wait_until logs 'connection refused'
+    exits 1 PermissionError env -C "$T/home" python3 -c "$read_acl" 0
+    env -C "$T/home" python3 -c "$read_acl" 60001 3>&- &
+    waiter=$!
+    wait_until waits_for_mount $waiter
+    start_node a
+    wait $waiter
+}
+
+@test "root reads the stats while the ACL of another user's mount point is unknown" {
+    needs_users
+    start_node a
+    mount_logged "kv://$(address_of a)"
+    setfacl -m u:60001:--- "$M"
+    chown 60002 "$M"
+    stat "$M"
+    kill_node a
+    upgrade_daemon "$M"
+    wait_until reports 'connection refused'
 }
 
 @test "the reason changes with the outage, and omits the mounted directory" {
@@ -170,6 +208,31 @@ lists() {
     wait_until grep -q 'has stopped replying' "$T/mount.log"
 }
 
+@test "a new call does not make a mount ready while its server is stopped" {
+    start_node a
+    mount_logged "kv://$(address_of a)" -o replica
+    kill -STOP "${NODE_PID[a]}"
+    wait_until replies 503 'stopped replying' "$READYZ"
+    cat "$M/absent" 2>/dev/null 3>&- &
+    wait_until waits_for_mount $!
+    reports 'stopped replying'
+    fails grep 'replies again' "$T/mount.log"
+}
+
+@test "a mount advises to mount again only when no member of its shard replies" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    mount_logged "kv://$(address_of a),$(address_of b)"
+    kill_node a
+    rm -r "${T:?}/a"
+    start_node a
+    wait_until reports 'belongs to no shard.*; if this lasts, start the members'
+    fails grep 'unmount and mount again' "$T/mount.log"
+    kill_node b
+    wait_until reports 'belongs to no shard.*; if this lasts, .*unmount and mount again'
+}
+
 @test "a mount reports a shard without a primary, and then another store at the same addresses" {
     start_node a
     start_node b --replica-of "$(address_of a)"
@@ -182,6 +245,22 @@ lists() {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until reports 'belongs to another shard.*mount again'
+}
+
+@test "a mount of an embedded store reports why the store is not ready" {
+    local daemon
+    trap '' XFSZ
+    # The size limit must not apply to the mount's own log.
+    kvfs -f "$T/store" "$M" -o http=127.0.0.1:0 2> >(exec cat >"$T/mount.log" 3>&-) 3>&- &
+    await_mount
+    daemon=$(daemon_of "$M")
+    touch "$M/file"
+    prlimit --pid "$daemon" --fsize=1:unlimited
+    fails dd if=/dev/zero of="$M/file" count=1 conv=fsync
+    wait_until logs 'the log cannot be written'
+    replies 503 "^not ready: $REASON$" "$READYZ"
+    prlimit --pid "$daemon" --fsize=unlimited
+    wait_until is_healthy
 }
 
 @test "a mount names the shard that is down, and stays ready" {
