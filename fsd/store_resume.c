@@ -127,7 +127,7 @@ void store_resume_inodes(struct store_resume *resume)
         struct lookup_entry *entry = &fs->inodes.entries[i];
         if (!entry->id)
             continue;
-        entry->holds = entry->held = resume->embedded.hold_orphan(resume->embedded.store, entry->id);
+        entry->holds = entry->is_unlinked = resume->embedded.hold_orphan(resume->embedded.store, entry->id);
         drop_pages_after_crash(resume, entry->id);
     }
     drop_pages_after_crash(resume, ROOT_ID);

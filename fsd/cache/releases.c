@@ -84,14 +84,16 @@ void releases_save(const struct releases *releases)
 }
 
 /* Returns the number of inodes that are left. */
-static size_t postpone_referenced(struct lookup_counts *inodes, struct kv_ref *refs, size_t count)
+static size_t postpone_referenced(struct releases *releases, struct kv_ref *refs, size_t count)
 {
     size_t kept = 0;
     for (size_t i = 0; i < count; i++) {
-        if (lookup_counts_get(inodes, refs[i].id))
-            lookup_counts_set_flag(inodes, refs[i].id, LOOKUP_INHERITED);
-        else
+        if (!lookup_counts_get(releases->inodes, refs[i].id))
             refs[kept++] = refs[i];
+        else if (releases->source == &releases->unconfirmed)
+            lookup_counts_set_flag(releases->inodes, refs[i].id, LOOKUP_INHERITED);
+        else
+            lookup_counts_count_hold(releases->inodes, refs[i].id);
     }
     return kept;
 }
@@ -103,7 +105,7 @@ void releases_send(struct releases *releases)
         size_t queued = source->len / sizeof(struct kv_ref), count = queued < REFS_MAX ? queued : REFS_MAX;
         source->len -= count * sizeof(struct kv_ref);
         struct kv_ref *refs = (void *)(source->data + source->len);
-        if (source == &releases->unconfirmed && !(count = postpone_referenced(releases->inodes, refs, count)))
+        if (!(count = postpone_referenced(releases, refs, count)))
             continue;
         struct kv_request request = {.op = KV_OP_RELEASE, .inodes = refs, .inode_count = count};
         releases->batch.len = 0;

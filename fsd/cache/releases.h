@@ -3,7 +3,10 @@
  *
  * Releases are sent in batches, with one batch in flight at a time. A batch that times out, or fails for lack of memory
  * or because of the disk, is retried after a short delay, because the session and its holds may last as long as the
- * mount. Any other error means that the store has ended the session, so the batch is not retried.
+ * mount. Any other error means that the store has ended the session or has restarted, so the batch is not retried.
+ *
+ * The kernel may reference an inode again before its release is sent, for example a linked O_TMPFILE file. The release
+ * then waits for the next FORGET. After an unlink and a failover, it would end the only hold of an open file.
  *
  * To save packets, a batch for a server is sent together with the next request that may need the freed memory, or after
  * a short delay.
@@ -24,7 +27,7 @@ struct releases {
     struct buf refs;              /* the inodes to release, as an array of struct kv_ref */
     struct buf unconfirmed;       /* likewise; see releases_add_unconfirmed */
     struct buf *source;           /* which of those two the batch is from */
-    struct lookup_counts *inodes; /* borrowed; needed for unconfirmed holds */
+    struct lookup_counts *inodes; /* borrowed */
     struct journal *journal;      /* borrowed; may be NULL */
     bool in_flight;
     bool is_backing_off; /* the last batch failed, and the timer runs until the retry */
@@ -39,8 +42,7 @@ void releases_close(struct releases *releases);
 
 /* Adds an inode to the next batch. */
 void releases_add(struct releases *releases, uint64_t id);
-/* Adds an inode that the store may hold for an earlier daemon. The store ignores a surplus release, unless the mount
- * has a newer hold. So if the kernel references the inode again, the release waits for its next FORGET. */
+/* Adds an inode that the store may hold for an earlier daemon. The store ignores a surplus release. */
 int releases_add_unconfirmed(struct releases *releases, uint64_t id);
 /* Returns the number of releases that have not been sent. */
 size_t releases_count(const struct releases *releases);

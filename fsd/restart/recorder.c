@@ -26,7 +26,7 @@ static uint32_t flags_of(const struct fs *fs, const struct lookup_entry *entry, 
 {
     const struct inode_state *state = &entry->state;
     return (state->is_file ? RECORD_IS_FILE : 0) | (entry->flags & LOOKUP_DIRECTORY ? RECORD_IS_DIRECTORY : 0) |
-           (entry->held ? RECORD_IS_HELD : 0) | (entry->flags & LOOKUP_HIDDEN_SETID ? RECORD_HIDES_SETID : 0) |
+           (entry->is_unlinked ? RECORD_IS_HELD : 0) | (entry->flags & LOOKUP_HIDDEN_SETID ? RECORD_HIDES_SETID : 0) |
            (uint32_t)entry->holds * RECORD_HOLD_UNIT | (fs->setid_pending_id == id ? RECORD_OWES_SETID : 0) |
            (state->has_partial_listing ? RECORD_PARTIAL_LISTING : 0) |
            (state->has_completed ? RECORD_COMPLETED_LISTING : 0) |

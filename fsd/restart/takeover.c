@@ -25,7 +25,7 @@
 
 static void inherit_holds(struct lookup_entry *entry, bool is_held, uint32_t holds)
 {
-    entry->held = is_held;
+    entry->is_unlinked = is_held;
     entry->holds = holds ? holds : is_held;
 }
 
@@ -412,7 +412,7 @@ unsigned takeover_resume(struct fs *fs)
     }
     header->flags &= ~(uint32_t)JOURNAL_CLEAN_EXIT;
     for (size_t i = 0; i < fs->inodes.capacity; i++)
-        if (fs->inodes.entries[i].id && fs->inodes.entries[i].held)
+        if (fs->inodes.entries[i].id && fs->inodes.entries[i].is_unlinked)
             fs_unpin(fs, fs->inodes.entries[i].id);
     uv_update_time(fs->deadlines.timer.loop);
     fs->takeover_end_ms = clock_now_ms() + FS_GRACE_MS;

@@ -126,8 +126,9 @@ void pending_connection_lost(struct pending_table *table, int resend_code, int64
  * idempotent. */
 void pending_session_lost(struct pending_table *table);
 /* Fails each `keep` that was sent before, because its number could complete another query of the new server. The caller
- * reclaims the inodes instead. */
-void pending_server_restarted(struct pending_table *table);
+ * reclaims the inodes instead. Also fails each `release` of a mount: its hold has ended with the old server, and it
+ * could end the hold that the mount reclaims for a file that it has opened again. */
+void pending_server_restarted(struct pending_table *table, bool is_mount);
 
 /* Fail the unsent requests, or all requests, with `code`. */
 void pending_end_waiting(struct pending_table *table, int code);

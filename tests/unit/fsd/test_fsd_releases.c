@@ -1,4 +1,5 @@
 /* Tests the release of inodes that the kernel has forgotten, when the store fails or replies late. */
+#include "fsd/cache/lookup_counts.h"
 #include "fsd/cache/releases.h"
 #include "kvcore/base/error.h"
 
@@ -46,19 +47,23 @@ static void send_reply(struct fake_store *store, int error)
 static const struct backend_ops ops = {.submit = submit, .connected = connected};
 static struct fake_store store;
 static struct releases releases;
+static struct lookup_counts inodes;
 static uv_loop_t loop;
 
 static int setup(void **state)
 {
     (void)state;
     store = (struct fake_store){.backend.ops = &ops};
-    return uv_loop_init(&loop) || releases_init(&releases, &loop, &store.backend);
+    int rc = uv_loop_init(&loop) || releases_init(&releases, &loop, &store.backend);
+    releases.inodes = &inodes;
+    return rc;
 }
 
 static int teardown(void **state)
 {
     (void)state;
     releases_close(&releases);
+    lookup_counts_close(&inodes);
     uv_run(&loop, UV_RUN_DEFAULT);
     return uv_loop_close(&loop);
 }
@@ -102,11 +107,40 @@ static void synchronously_rejected_release_is_retried(void **state)
     assert_int_equal(store.requests, 2);
 }
 
+static void queued_releases_wait_for_the_next_forget_of_a_reopened_file(void **state)
+{
+    (void)state;
+    releases_add(&releases, 40);
+    releases_add(&releases, 41);
+    releases_add(&releases, 41);
+    assert_int_equal(lookup_counts_add(&inodes, 41), 0);
+    releases_send(&releases);
+    assert_int_equal(store.count, 1);
+    assert_int_equal(store.last, 40);
+    send_reply(&store, 0);
+    assert_false(lookup_counts_is_held(&inodes, 41));
+    assert_int_equal(lookup_counts_forget(&inodes, 41, 1), 2);
+}
+
+static void failed_release_is_not_retried_for_a_reopened_file(void **state)
+{
+    (void)state;
+    releases_add(&releases, 40);
+    releases_send(&releases);
+    assert_int_equal(lookup_counts_add(&inodes, 40), 0);
+    send_reply(&store, -ETIMEDOUT);
+    uv_run(&loop, UV_RUN_DEFAULT);
+    assert_int_equal(store.requests, 1);
+    assert_int_equal(lookup_counts_forget(&inodes, 40, 1), 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(failed_release_is_retried_together_with_newer_releases, setup, teardown),
         cmocka_unit_test_setup_teardown(synchronously_rejected_release_is_retried, setup, teardown),
+        cmocka_unit_test_setup_teardown(queued_releases_wait_for_the_next_forget_of_a_reopened_file, setup, teardown),
+        cmocka_unit_test_setup_teardown(failed_release_is_not_retried_for_a_reopened_file, setup, teardown),
     };
     return cmocka_run_group_tests_name("fsd_releases", tests, NULL, NULL);
 }
