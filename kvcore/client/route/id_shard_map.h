@@ -8,7 +8,7 @@
 struct id_shard_entry {
     uint64_t id; /* 0 if the entry is free */
     uint32_t shard;
-    uint16_t count; /* a counter for session_mux.c */
+    uint16_t count, released; /* counters for session_mux.c */
 };
 
 /* A zeroed struct is an empty, unbounded table. */

@@ -170,7 +170,10 @@ static void hold_drop_record(struct session_mux *mux, struct id_shard_entry *hel
 }
 
 /* A file that is linked or migrated to another shard may be held at both. A failover may still undo the second hold, so
- * the first must stay. Without a record, the caller's releases reach both shards. */
+ * a mount keeps the first. Without a record, its releases reach both shards, and it sends them all at once.
+ *
+ * Another caller may release one hold and rely on the other. So the router releases the first now, and discards the
+ * caller's release later. */
 static void hold_add(struct router_shard *shard, uint64_t id)
 {
     struct session_mux *mux = &shard->router->sessions;
@@ -178,21 +181,31 @@ static void hold_add(struct router_shard *shard, uint64_t id)
     route_record_location(shard, id);
     if (!held)
         return;
-    if (held->count && held->shard != shard->number) {
+    if (held->count && held->shard != shard->number && shard->router->options.for_mount) {
         hold_drop_record(mux, held);
         return;
     }
+    const struct kv_ref ref = kv_ref_id(id);
+    const struct kv_request release = {.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1};
+    struct router_shard *before = router_shard(shard->router, held->shard);
+    for (; before && before != shard && held->count; held->count--, held->released++)
+        send_release(before, &release);
     RESUME_LOG_PUT(mux->log, RESUME_HOLD, id, shard->number);
     held->shard = shard->number;
     held->count += held->count < UINT16_MAX;
 }
 
-/* Removes one hold. Returns the shard to send the release to, or NULL if the inode has no record. */
+/* Removes one hold. Returns the shard to send the release to, or NULL without a record or after an early
+ * release. */
 static struct router_shard *hold_remove(struct router *router, uint64_t id)
 {
     struct id_shard_entry *held = id_shard_map_find(&router->sessions.holds, id);
     if (!held)
         return NULL;
+    if (held->released) {
+        held->released--;
+        return NULL;
+    }
     struct router_shard *shard = router_shard(router, held->shard);
     if (--held->count == 0)
         hold_drop_record(&router->sessions, held);

@@ -23,7 +23,7 @@ struct session_mux {
     struct sequence_map recalls, queries;
     struct id_shard_map queried; /* ids in outstanding in-use queries; `count` is the number of queries */
     struct buf queried_order;    /* a pair of uint64_t for each such id: query number, id */
-    /* held inodes; `count` is the number of holds */
+    /* held inodes; `count` is the number of holds, `released` those released early by the router */
     struct id_shard_map holds;
     const struct resume_log *log;  /* may be NULL */
     struct id_shard_map releasing; /* with `log`: `count` is the number of releases in flight */

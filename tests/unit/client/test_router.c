@@ -480,6 +480,21 @@ static void inode_that_is_held_at_two_shards_is_released_only_by_the_caller(void
     assert_int_equal(next_at(3, KV_OP_RELEASE)->first_id, id);
 }
 
+static void one_release_ends_one_hold_of_a_client_that_is_no_mount(void **state)
+{
+    const uint64_t id = id_at(1);
+    (void)state;
+    start_router(7, false);
+    router_connect_all(sim.router);
+    router_late_reply(sim.fakes[3].shard, KV_OP_TMPFILE, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id});
+    router_late_reply(sim.fakes[2].shard, KV_OP_UNLINK, &(struct kv_reply){.kind = KV_REPLY_UINT, .uint = id});
+    release(id);
+    assert_queues(0, 0, 1);
+    release(id);
+    assert_queues(0, 1, 1);
+    assert_int_equal(next_at(2, KV_OP_RELEASE)->first_id, id);
+}
+
 static void successor_inherits_holds_and_repeats_unfinished_releases(void **state)
 {
     static struct buf records;
@@ -582,6 +597,7 @@ int main(void)
         TEST(recalls_are_acknowledged_with_the_sequence_number_of_each_shard),
         TEST(inode_is_held_and_released_on_the_shard_that_sent_the_inuse_query),
         TEST(inode_that_is_held_at_two_shards_is_released_only_by_the_caller),
+        TEST(one_release_ends_one_hold_of_a_client_that_is_no_mount),
         TEST(successor_inherits_holds_and_repeats_unfinished_releases),
         TEST(inode_is_reclaimed_only_on_the_shard_that_will_release_it),
         TEST(mount_reclaims_an_inode_that_has_migrated_since_its_hold),
