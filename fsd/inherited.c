@@ -1,6 +1,7 @@
 #include "fsd/inherited.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -107,6 +108,8 @@ void inherited_restore(const struct keeper_message *message, struct options *opt
         options->http.listen[i].port = (int)strtol(ports, &end, 10);
     options->at.time_ns = strtoll(keeper_message_field(message, "at"), NULL, 10);
     sscanf(keeper_message_field(message, "tls-backups"), "%d %d %d", &backup_fds[0], &backup_fds[1], &backup_fds[2]);
+    for (int i = 0; i < TLS_FILES && backup_fds[i]; i++)
+        fcntl(backup_fds[i], F_SETFD, FD_CLOEXEC);
 }
 
 int inherited_check(const struct keeper_message *message, const struct options *options, const char *pid_namespace,

@@ -50,7 +50,7 @@ static int pin_hidden_paths(struct options *options, struct errmsg *errmsg)
 int pinned_files_open(struct options *options, struct errmsg *errmsg)
 {
     for (int i = 0; options->store.is_secure && i < TLS_FILES; i++)
-        if ((options->tls.backup_fds[i] = memfd_create("kvfs-tls", 0)) < 0)
+        if ((options->tls.backup_fds[i] = memfd_create("kvfs-tls", MFD_CLOEXEC)) < 0)
             return errmsg_set(errmsg, -errno, "cannot keep the TLS files for a restart: %s", strerror(errno));
     return options->passed_fd ? 0 : pin_hidden_paths(options, errmsg); /* a passed device is already mounted */
 }

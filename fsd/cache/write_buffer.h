@@ -37,7 +37,8 @@
  * so there a rejected write counts as the report, and the condition lasts until the file is emptied or forgotten.
  *
  * Crashes: a successor knows only which files had changes, so it treats those as after a failed truncation. An append
- * does not depend on the earlier contents, so it fails only once for each handle, and a log that stays open continues.
+ * leaves no gap, so it fails only once for each handle, and a log that stays open continues. If the lost change was a
+ * truncation, later appends follow the old contents.
  */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_H
 #define KV_FSD_CACHE_WRITE_BUFFER_H

@@ -185,6 +185,8 @@ static void on_mounted(struct keeper *keeper, struct keeper_peer *daemon, struct
 static void on_ready(struct keeper *keeper, struct keeper_peer *daemon, struct keeper_message *message)
 {
     set_state(daemon, PEER_SERVING, 0);
+    if (daemon->pid)
+        keeper_process_on_ready(daemon->pid, keeper->policy.failed_starts);
     keeper->policy.failed_starts = 0;
     keeper->policy.unblock_ms = 0;
     keeper->is_unblocking = false;
@@ -348,7 +350,7 @@ static void spawn(struct keeper *keeper, struct keeper_peer *command)
     keeper->process.is_upgrade = command;
     pid_t child = keeper_process_fork(&keeper->process, &fd);
     if (child == 0)
-        keeper_process_exec(&keeper->process, fd, keeper_message_field(&keeper->mount.offer, "mountpoint"));
+        keeper_process_exec(&keeper->process, fd, &keeper->mount.offer, keeper->policy.failed_starts);
     if (child < 0)
         on_failed_start(keeper, strerror(-child));
     else

@@ -13,10 +13,13 @@
 #include <string.h>
 #include <sys/auxv.h>
 #include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
+
+enum { DUMPED_STARTS_MAX = 3 }; /* failed starts in a row that may dump core */
 
 /* Resolves only the leading "../", because the working directory may be removed later, or be the mount point. */
 static bool make_absolute(const char *path, char ret_path[PATH_MAX])
@@ -109,7 +112,31 @@ pid_t keeper_process_fork(const struct keeper_process *process, int *ret_fd)
     return 0;
 }
 
-void keeper_process_exec(const struct keeper_process *process, int fd, const char *mountpoint)
+/* Sets only the soft limit, so that the keeper can raise it again. */
+static void disable_core_dumps(void)
+{
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_CORE, &limit) == 0)
+        setrlimit(RLIMIT_CORE, &(struct rlimit){0, limit.rlim_max});
+}
+
+void keeper_process_on_ready(pid_t daemon, uint64_t failed_starts)
+{
+    struct rlimit limit;
+    if (failed_starts >= DUMPED_STARTS_MAX && getrlimit(RLIMIT_CORE, &limit) == 0)
+        prlimit(daemon, RLIMIT_CORE, &limit, NULL);
+}
+
+static void inherit_tls_backups(const struct keeper_message *mount)
+{
+    char *end;
+    int fd;
+    for (const char *at = keeper_message_field(mount, "tls-backups"); (fd = (int)strtol(at, &end, 10)); at = end)
+        fcntl(fd, F_SETFD, 0);
+}
+
+void keeper_process_exec(const struct keeper_process *process, int fd, const struct keeper_message *mount,
+                         uint64_t failed_starts)
 {
     size_t count = 0;
     while (process->argv[count])
@@ -121,14 +148,20 @@ void keeper_process_exec(const struct keeper_process *process, int fd, const cha
     memcpy(argv, process->argv, count * sizeof *argv);
     argv[count] = flag;
     fcntl(fd, F_SETFD, 0);
-    if (!process->is_upgrade)
+    inherit_tls_backups(mount);
+    if (failed_starts >= DUMPED_STARTS_MAX)
+        disable_core_dumps();
+    /* The first failure may be that of an upgrade, after which the old program returns. */
+    if (!process->is_upgrade && (failed_starts == 0 || failed_starts % 2))
         fexecve(process->executable, argv, environ);
-    bool is_inside = mountpoint_contains(mountpoint, process->path, NULL);
+    bool is_inside = mountpoint_contains(keeper_message_field(mount, "mountpoint"), process->path, NULL);
     if (!is_inside)
         execv(process->path, argv);
     struct errmsg errmsg;
     errmsg_set(&errmsg, 0, "cannot execute %s: %s", process->path,
                is_inside ? "it is inside the mount, which cannot serve its own daemon" : strerror(errno));
+    if (!process->is_upgrade)
+        fexecve(process->executable, argv, environ);
     keeper_message_send_text(fd, KEEPER_ERROR, errmsg.text);
     _exit(1);
 }

@@ -7,6 +7,8 @@
 #ifndef KV_FSD_KEEPER_KEEPER_PROCESS_H
 #define KV_FSD_KEEPER_KEEPER_PROCESS_H
 
+#include "fsd/keeper/keeper_message.h"
+
 #include <limits.h>
 #include <signal.h>
 #include <stdbool.h>
@@ -31,8 +33,11 @@ void keeper_process_stop_guard(struct keeper_process *process);
 /* Like fork(2), but returns -errno. Each process gets its end of a socket pair. */
 pid_t keeper_process_fork(const struct keeper_process *process, int *ret_fd);
 /* Executes the last executable that has served, which needs no path. For an upgrade, executes the program at the
- * path. */
-_Noreturn void keeper_process_exec(const struct keeper_process *process, int fd, const char *mountpoint);
+ * path. Repeated failures alternate between the two, because a library of the old program may have been removed. */
+_Noreturn void keeper_process_exec(const struct keeper_process *process, int fd, const struct keeper_message *mount,
+                                   uint64_t failed_starts);
+/* Allows core dumps again, which keeper_process_exec disables after a few failed starts. */
+void keeper_process_on_ready(pid_t daemon, uint64_t failed_starts);
 
 /* Ends this process in the same way as the child with this status of wait(2). */
 _Noreturn void keeper_process_exit(int status);

@@ -117,13 +117,14 @@ static int run_reporter(void *user)
     while (!has_ended(watch->stat_fd))
         poll(NULL, 0, REPORTER_POLL_MS);
     shutdown(watch->socket, SHUT_WR);
-    /* An exit frees the memory first, and a successor may be waiting for the data directory or a port. */
+    /* An exit frees the memory first, and a successor may be waiting for the data directory or a port. This close
+     * sends no FLUSH, because workers open the mount's files with O_PATH or get FOPEN_NOFLUSH (attr_barrier.c). */
     syscall(SYS_close_range, 0, ~0u, CLOSE_RANGE_UNSHARE);
     return 0;
 }
 
 /* fork(2) would take locks that the crashed thread may hold. It would also duplicate the descriptors that workers have
- * on the mount, and closing each duplicate waits for a FLUSH. */
+ * on the mount. Before Linux 5.16, closing a duplicate waits for a FLUSH. */
 void liveness_report_crash(int stat_fd, int socket)
 {
     static _Alignas(16) char stack[REPORTER_STACK_BYTES];

@@ -1,5 +1,5 @@
-/* The records of JOURNAL_VERSION 1. Any change to this file needs a new version, except for a flag that older daemons
- * can ignore. takeover.c must keep reading the older versions. */
+/* The records of JOURNAL_VERSION 1. Any change to this file needs a new version, except for a flag, counter or
+ * payload that older daemons can ignore. takeover.c must keep reading the older versions. */
 #ifndef KV_FSD_KEEPER_RECORDS_H
 #define KV_FSD_KEEPER_RECORDS_H
 

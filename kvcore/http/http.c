@@ -212,6 +212,9 @@ static int start_listeners(struct http_server *server, struct errmsg *errmsg)
     const struct http_settings *settings = server->options.settings;
     const char *scheme = auth_has_tls(server->options.auth) ? "https" : "http";
     struct buf urls = {0};
+    for (unsigned i = 0; server->options.resolved && i < settings->listen_count; i++)
+        server->listeners.bound[i] = server->options.resolved[i];
+    server->listeners.is_resolved = server->options.resolved;
     int rc = listeners_add_all(&server->listeners, settings->listen, settings->listen_count, "", scheme, &urls, errmsg);
     if (rc == 0) {
         log_info("serving HTTP at%s", urls.data);

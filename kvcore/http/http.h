@@ -12,6 +12,7 @@
 
 #include "kvcore/http/access.h"
 #include "kvcore/http/settings.h"
+#include "kvcore/net/socket_address.h"
 
 struct http_request;
 struct http_server;
@@ -38,6 +39,8 @@ struct http_response {
 
 struct http_options {
     const struct http_settings *settings;
+    /* The resolved addresses of the settings. If NULL, http_server_new blocks while it resolves them. */
+    const union socket_address *resolved;
     struct auth *auth;     /* borrowed until http_server_free */
     const char *main_user; /* a further user name that goes with the main password, or NULL; borrowed likewise */
     /* These add the fields from which /metrics is rendered: those of `info`, and a mount's own. Each may be NULL. */

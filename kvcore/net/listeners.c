@@ -199,12 +199,13 @@ int listeners_add_tcp(struct listeners *listeners, const struct address *address
     union socket_address all[LISTEN_MAX];
     struct resolver_result found;
     CHECK(count <= LISTEN_MAX);
-    for (unsigned i = 0; i < count; i++) {
+    for (unsigned i = 0; !listeners->is_resolved && i < count; i++) {
         resolver_resolve_blocking(addresses[i].host, addresses[i].port, &found);
         if (found.error)
             return errmsg_set(errmsg, -EINVAL, "cannot listen on '%s': %s", addresses[i].host, found.error);
-        all[i] = listeners->bound[i] = found.addresses[0];
+        listeners->bound[i] = found.addresses[0];
     }
+    memcpy(all, listeners->bound, count * sizeof *all);
     for (unsigned i = 0; i < count; i++) {
         if (is_covered(all, count, i))
             continue;

@@ -25,6 +25,7 @@ struct listeners {
     struct listener *first;                         /* private */
     /* Set by listeners_add_tcp, for each of its addresses. Port 0 is replaced by the port that the system chose. */
     union socket_address bound[LISTEN_MAX];
+    bool is_resolved; /* the caller has filled `bound`, so listeners_add_tcp resolves nothing */
 };
 
 /* Listens on all TCP addresses of a server. Call it once, at start-up: it blocks while it resolves host names.

@@ -26,7 +26,7 @@ struct tls_settings {
     bool has_protocols;        /* tls-protocols was given */
     enum tristate replication; /* TRISTATE_NO: connections to nodes and sentinels use plaintext */
     const char *first_set;     /* name of the first setting that was given, or NULL */
-    /* Memory files into which each successful load copies the files, or 0. Several processes may share them. */
+    /* Memory files for tls_save_backups, or 0. Several processes may share them. */
     int backup_fds[TLS_FILES];
     bool may_use_backups; /* if tls_new cannot load the files, the backups serve until a reload succeeds */
 };

@@ -188,32 +188,46 @@ static int load(struct tls_state *state, struct errmsg *errmsg)
 
 /* --- backups --- */
 
-/* Truncates last, so that an unchanged file's backup is valid at every moment. pread(2) rejects a pipe. */
-static int save_backup(const char *path, int backup_fd)
+/* Returns -ESTALE if the file has changed since it was loaded. */
+static int read_loaded_file(const struct tls_state *state, int index, struct buf *data)
 {
-    char credential[PATH_MAX], data[4096];
-    int fd = open(credential_path(path, credential), O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    char credential[PATH_MAX];
+    const char *path = credential_path(state->paths[index], credential);
+    struct file_stamp stamp = state->stamps[index];
+    int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return -errno;
-    off_t offset = 0;
-    ssize_t len;
-    while ((len = pread(fd, data, sizeof data, offset)) > 0 && (len = pwrite(backup_fd, data, (size_t)len, offset)) > 0)
-        offset += len;
-    int rc = len < 0 || ftruncate(backup_fd, offset) < 0 ? -errno : 0;
+    int rc = lseek(fd, 0, SEEK_SET) < 0 ? -errno : buf_read_all(data, fd, SIZE_MAX); /* lseek(2) rejects a pipe */
     close(fd);
-    return rc;
+    return rc == 0 && file_stamp_update(&stamp, path) ? -ESTALE : rc;
 }
 
-static int load_and_save(struct tls_state *state, struct errmsg *errmsg)
+/* Truncates last, so that an unchanged file's backup is valid at every moment. */
+static int write_backup(int fd, const struct buf *data)
 {
-    int rc = load(state, errmsg);
-    for (int i = 0; rc == 0 && i < FILES; i++) {
-        int fd = state->settings.backup_fds[i], error = fd && state->paths[i][0] ? save_backup(state->paths[i], fd) : 0;
-        if (error)
-            log_warning("cannot keep a copy of %s: %s; a restart will need the file", state->paths[i],
-                        strerror(-error));
-    }
-    return rc;
+    ssize_t len = pwrite(fd, data->data, data->len, 0);
+    if (len >= 0 && (size_t)len < data->len)
+        return -ENOSPC;
+    return len < 0 || ftruncate(fd, len) < 0 ? -errno : 0;
+}
+
+/* Reads all files before it writes any, so that a renewal cannot leave a certificate with another one's key. */
+void tls_save_backups(struct tls *tls)
+{
+    const struct tls_state *state = (struct tls_state *)tls;
+    struct buf data[FILES] = {0};
+    int rc = 0;
+    if (!state->settings.backup_fds[CERT] || state->last_error.text[0])
+        return;
+    for (int i = 0; rc == 0 && i < FILES; i++)
+        rc = state->paths[i][0] ? read_loaded_file(state, i, &data[i]) : 0;
+    for (int i = 0; rc == 0 && i < FILES; i++)
+        rc = data[i].len ? write_backup(state->settings.backup_fds[i], &data[i]) : 0;
+    if (rc < 0)
+        log_warning("cannot keep a copy of the TLS files: %s; a restart may need them",
+                    rc == -ESTALE ? "they are being replaced" : strerror(-rc));
+    for (int i = 0; i < FILES; i++)
+        buf_close(&data[i]);
 }
 
 static bool load_backups(struct tls_state *state)
@@ -251,12 +265,13 @@ static void reload(struct tls_state *state)
     struct errmsg errmsg = {0};
     if (!files_have_changed(state) && (!state->last_error.text[0] || state->last_attempt_s == time(NULL)))
         return;
-    if (load_and_save(state, &errmsg) == 0)
+    if (load(state, &errmsg) == 0)
         log_info("reloaded the changed certificates for %s connections", direction);
     else if (strcmp(errmsg.text, state->last_error.text) != 0)
         log_warning("%s connections keep using the old certificates: %s", direction, errmsg.text);
     state->last_error = errmsg;
     state->last_attempt_s = time(NULL);
+    tls_save_backups(&state->tls);
 }
 
 static int new_link(struct tls *tls, const char *host, struct tls_link **ret_link)
@@ -299,7 +314,7 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
     state->paths[KEY] = key[0] ? key : state->paths[CERT];
     state->paths[CA] = state->settings.ca;
     files_have_changed(state);
-    int rc = load_and_save(state, errmsg);
+    int rc = load(state, errmsg);
     if (rc < 0 && settings->may_use_backups && load_backups(state)) {
         log_warning("using the certificates of the previous process: %s", errmsg->text);
         state->last_error = *errmsg;

@@ -19,4 +19,8 @@ enum tls_side { TLS_CLIENT, TLS_SERVER };
  * file. */
 int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls **ret_tls, struct errmsg *errmsg);
 
+/* Copies the loaded files into the settings' backup_fds, if there are any. A reload does that too, but tls_new does
+ * not, so that the caller can try the files first. */
+void tls_save_backups(struct tls *tls);
+
 #endif

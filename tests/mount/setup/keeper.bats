@@ -141,6 +141,50 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     is kvfs cat "/proc/$(serving_pid)/comm"
 }
 
+# build_preload NAME: builds a library for LD_PRELOAD as $T/NAME.so.
+build_preload() {
+    is_long
+    [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
+    "${KV_TEST_CC:-cc}" -shared -fPIC -pthread -o "$T/$1.so" "$KV_TOP/tests/mount/setup/$1.c"
+}
+
+@test "the installed program takes over if the old one no longer starts" {
+    build_preload start_faults
+    START_FAULTS_CRASH=$T/broken LD_PRELOAD=$T/start_faults.so start_mount
+    install_script 'exec env -u LD_PRELOAD "$KV_BIN/kvfs" "$@"'
+    : >"$T/broken"
+    kill -KILL "$(serving_pid)"
+    wait_until grep 'restarted as' "$T/kvfs.log"
+    is value cat "$M/file"
+}
+
+@test "starts that keep crashing dump no core, but the next daemon may" {
+    build_preload start_faults
+    [ "$(ulimit -Hc)" = unlimited ] || skip "core dumps are limited"
+    START_FAULTS_CRASH=$T/broken LD_PRELOAD=$T/start_faults.so start_mount
+    prlimit --pid "$PID" --core=4096:
+    : >"$T/broken"
+    kill -KILL "$(serving_pid)"
+    wait_until grep -x 0 "$T/broken"
+    is 4096 head -n 1 "$T/broken"
+    rm "$T/broken"
+    wait_until grep 'core file size *4096 ' "/proc/$(serving_pid)/limits"
+}
+
+@test "a successor serves files while the name of its HTTP address does not resolve" {
+    build_preload start_faults
+    START_FAULTS_DNS=$T/outage LD_PRELOAD=$T/start_faults.so start_mount -o http=localhost:0
+    config=$(cat "$M/.kvfs/config") daemon=$(serving_pid)
+    : >"$T/outage"
+    kill -KILL "$daemon"
+    wait_until grep 'serves no HTTP' "$T/kvfs.log"
+    wait_until grep hangs "$T/outage"
+    timeout 20 stat -f "$M"
+    rm "$T/outage"
+    wait_until is 2 grep -c 'serving HTTP at http://localhost:' "$T/kvfs.log"
+    is "$config" cat "$M/.kvfs/config"
+}
+
 @test "the old program returns if the new one fails after the handover" {
     stop_server
     KV_STORE=$T/data
@@ -237,6 +281,20 @@ start_tls_mount() {
     crash_daemon "$M"
     is value cat "$M/file"
     grep 'certificates of the previous process.*client.pem' "$T/kvfs.log"
+}
+
+@test "a successor that cannot log in leaves the copy of the TLS files unchanged" {
+    is_long
+    start_tls_mount "$T/client.pem"
+    create_certificate "$T/client.pem"
+    exits 1 'old program keeps serving' kvfs --restart "$M"
+    rm "$T/client.pem"
+    crash_daemon "$M"
+    is value cat "$M/file"
+    for process in "$PID" "$(serving_pid)"; do
+        fd=$(find "/proc/$process/fd" -lname '*kvfs-tls*' -printf %f -quit)
+        (($(sed -n 's/^flags:.//p' "/proc/$process/fdinfo/$fd") & 02000000)) # O_CLOEXEC
+    done
 }
 
 @test "TLS files that the mount hides survive restarts" {
@@ -611,11 +669,9 @@ has_blocked_thread() { grep -qs 'fuse\|request_wait' "/proc/$DAEMON"/task/*/wcha
 
 # block_thread COMMAND...: mounts by the command, and makes a thread of the daemon wait for a request. Sets DAEMON.
 block_thread() {
-    is_long
     needs_root "to abort the connection"
-    [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
-    "${KV_TEST_CC:-cc}" -shared -fPIC -pthread -o "$T/blocked.so" "$KV_TOP/tests/mount/setup/blocked_thread.c"
-    BLOCKED_THREAD_PATH=$M/missing LD_PRELOAD=$T/blocked.so "$@"
+    build_preload blocked_thread
+    BLOCKED_THREAD_PATH=$M/missing LD_PRELOAD=$T/blocked_thread.so "$@"
     mkdir "$T/bound"
     mount --bind "$M" "$T/bound"
     block_next_thread
@@ -663,7 +719,7 @@ end_blocked_daemon() {
 @test "a successor serves the blocked thread after a worker's stack overflow" {
     BLOCKED_THREAD_CRASH=overflow block_thread start_mount
     end_blocked_daemon USR1
-    grep 'crash: #0 blocked.so' "$T/kvfs.log"
+    grep 'crash: #0 blocked_thread.so' "$T/kvfs.log"
 }
 
 @test "a successor serves the blocked thread after a crash that runs no handler" {
@@ -714,7 +770,7 @@ end_blocked_daemon() {
     kill -KILL "$DAEMON"
     ends_with 137 "$DAEMON"
     kill -CONT "$SERVER_PID"
-    BLOCKED_THREAD_PATH=$M/absent LD_PRELOAD=$T/blocked.so start_mount -o "keeper=$T/k.sock"
+    BLOCKED_THREAD_PATH=$M/absent LD_PRELOAD=$T/blocked_thread.so start_mount -o "keeper=$T/k.sock"
     block_next_thread
     kill -ABRT "$DAEMON"
     ends_with 134 "$DAEMON"
