@@ -282,11 +282,18 @@ static void rename_before_the_first_lease_requests_the_changed_inodes(void **sta
         struct fuse_rename_in in;
         char names[8];
     } body = {{FUSE_ROOT_ID}, "f\0g"};
+    static struct recalls recalls;
     (void)state;
-    restart();
-    fs.takeover_end_ms += 3600000;
+    crash();
+    assert_int_equal(restore(false), 0);
+    resume_with_notifier();
+    recalls_init(&recalls, &loop, &fs, &notifier, NULL, NULL);
+    fs.recalls = &recalls;
+    fs.caches_entries = store.defer_replies = true;
     request(FUSE_RENAME, ROOT_ID, &body, sizeof body);
     assert_true(store.requests[0].op == KV_OP_RENAME && store.requests[0].options & KV_OPT_LEASE);
+    deliver(&(struct kv_reply){.error = -EACCES});
+    recalls_close(&recalls);
 }
 
 static void request_fails_after_three_faults(void **state)
