@@ -248,7 +248,8 @@ static void attach_mount(struct actor *user)
     fs->backend = client_backend(user->client);
     inuse_replies_init(&fs->inuse, &fs->inodes);
     CHECK(releases_init(&fs->releases, &user->loop, fs->backend) == 0);
-    fs->releases.inodes = &fs->inodes;
+    static struct lookup_counts no_inodes; /* with which no release is postponed */
+    fs->releases.inodes = cluster.bug == CLUSTER_RELEASES_SECOND_HOLD ? &no_inodes : &fs->inodes;
     store_events_attach(&user->files->events);
 }
 

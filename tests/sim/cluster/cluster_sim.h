@@ -86,7 +86,7 @@ enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster
     X(FULL_TARGET_BLOCKS, 46, "a rename that a full target has rejected never ends")                                   \
     X(FORGETS_USER, 17, "a new primary gives a user all permissions")                                                  \
     X(NO_INODE_RECLAIM, 10, "a mount does not reclaim its unlinked files at a new primary")                            \
-    X(RELEASES_SECOND_HOLD, 186, "a mount releases the second hold of a file that is still open")                      \
+    X(RELEASES_SECOND_HOLD, 791, "a mount releases the second hold of a file that is still open")                      \
     X(RELEASES_ONE_HOLD, 10, "a mount releases only one hold of a closed file")
 
 enum cluster_bug {
