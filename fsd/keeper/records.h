@@ -6,11 +6,11 @@
 #include "fsd/keeper/journal.h"
 
 enum journal_flag {
-    JOURNAL_CLEAN_EXIT = 1,    /* the last daemon has exited for an upgrade */
-    JOURNAL_CACHES_NAMES = 2,  /* the kernel has epochs, and may cache a server's names */
-    JOURNAL_HAS_OVERLAY = 4,   /* that has ended, and no epoch may follow (overlay.h) */
-    JOURNAL_NAMES_MISSING = 8, /* dentries.incomplete */
-    JOURNAL_ROOT_LACKS_XATTRS = 256,
+    JOURNAL_CLEAN_EXIT = 1,          /* the last daemon has exited for an upgrade */
+    JOURNAL_CACHES_NAMES = 2,        /* the kernel has epochs, and may cache a server's names */
+    JOURNAL_HAS_OVERLAY = 4,         /* that has ended, and no epoch may follow (overlay.h) */
+    JOURNAL_NAMES_MISSING = 8,       /* dentries.incomplete */
+    JOURNAL_ROOT_LACKS_XATTRS = 256, /* also uses bits 16 to 31 (recorder.c) */
 };
 
 /* The comments describe `value` and the payload. */
