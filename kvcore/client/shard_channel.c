@@ -252,6 +252,8 @@ static void on_restart(void *user)
 {
     struct shard_channel *conn = user;
     struct client *client = conn->client;
+    if (conn->shard)
+        router_shard_restarted(conn->shard);
     client->restarted = conn;
     if (client->options.on_restart)
         client->options.on_restart(client->options.user);

@@ -154,6 +154,8 @@ void router_recalled(struct router *router, uint64_t ticket);
 /* Registers a shard's in-use query. Returns the sequence number for the KV_OP_KEEP request, which the router forwards
  * to the querying shards. */
 uint64_t router_inuse_query(struct router_shard *shard, const struct kv_inuse_query *gone);
+/* Reports that the shard's server has restarted or failed over, which has ended its holds. */
+void router_shard_restarted(struct router_shard *shard);
 /* Reports that the shard's leases have expired. */
 void router_shard_expired(struct router_shard *shard);
 /* Likewise, but only the cache lease has ended, so the session is alive. */

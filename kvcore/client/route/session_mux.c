@@ -156,6 +156,16 @@ static void on_released(struct route *route, const struct kv_reply *reply)
         end_release(&route->router->sessions, &route->request);
 }
 
+/* The shard's channel fails the releases that it has, for the same reason (pending_server_restarted). */
+void router_shard_restarted(struct router_shard *shard)
+{
+    struct route *route;
+    TAILQ_FOREACH(route, &shard->router->routes, sibling)
+        if (shard->router->options.for_mount && route->on_done == on_released && route->pinned == shard &&
+            route->state == ROUTE_BLOCKED)
+            route_cancel(route, KV_UNCERTAIN);
+}
+
 static void send_release(struct router_shard *shard, const struct kv_request *release)
 {
     begin_release(&shard->router->sessions, release);

@@ -467,6 +467,20 @@ static void release(uint64_t id)
     expect_result(submit((struct kv_request){.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1}), 0);
 }
 
+/* The release could end the hold that the mount reclaims for the same file. */
+static void failed_release_is_not_repeated_after_a_failover(void **state)
+{
+    (void)state;
+    start_router(7, true);
+    router_late_reply(sim.fakes[3].shard, KV_OP_TMPFILE,
+                      &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id_at(1)});
+    release(id_at(1));
+    send_reply(3, KV_OP_RELEASE, (struct kv_reply){.error = -EIO});
+    router_shard_restarted(sim.fakes[3].shard);
+    advance(200);
+    assert_queues(0, 0, 0);
+}
+
 static void inode_that_is_held_at_two_shards_is_released_only_by_the_caller(void **state)
 {
     const uint64_t id = id_at(1);
@@ -596,6 +610,7 @@ int main(void)
         TEST(statfs_uses_the_last_values_of_an_unresponsive_shard),
         TEST(recalls_are_acknowledged_with_the_sequence_number_of_each_shard),
         TEST(inode_is_held_and_released_on_the_shard_that_sent_the_inuse_query),
+        TEST(failed_release_is_not_repeated_after_a_failover),
         TEST(inode_that_is_held_at_two_shards_is_released_only_by_the_caller),
         TEST(one_release_ends_one_hold_of_a_client_that_is_no_mount),
         TEST(successor_inherits_holds_and_repeats_unfinished_releases),
