@@ -43,21 +43,24 @@ struct keeper {
     int status;
     struct errmsg peer_error;    /* from the successor that is starting */
     struct errmsg restart_error; /* for the `kvfs --restart` in progress */
-    struct errmsg last_warning;
-    int64_t last_warning_ms;
+    struct warning {
+        struct errmsg message;
+        int64_t at_ms;
+    } warnings[2];     /* the newest first; failed starts alternate between two programs */
     int64_t accept_ms; /* the earliest time for the next accept(2) */
 };
 
 /* For a failure that may recur indefinitely. */
 static void warn(struct keeper *keeper, const char *action, const char *reason)
 {
-    struct errmsg warning;
-    errmsg_set(&warning, 0, "%s: %s", action, reason);
-    if (strcmp(warning.text, keeper->last_warning.text) == 0 && clock_now_ms() < keeper->last_warning_ms + REPEAT_MS)
-        return;
-    log_warning("%s", warning.text);
-    keeper->last_warning = warning;
-    keeper->last_warning_ms = clock_now_ms();
+    struct warning warning = {.at_ms = clock_now_ms()};
+    errmsg_set(&warning.message, 0, "%s: %s", action, reason);
+    for (const struct warning *old = keeper->warnings; old < keeper->warnings + 2; old++)
+        if (strcmp(warning.message.text, old->message.text) == 0 && warning.at_ms < old->at_ms + REPEAT_MS)
+            return;
+    log_warning("%s", warning.message.text);
+    keeper->warnings[1] = keeper->warnings[0];
+    keeper->warnings[0] = warning;
 }
 
 static struct keeper_peer *find(struct keeper *keeper, unsigned states)
@@ -190,7 +193,7 @@ static void on_ready(struct keeper *keeper, struct keeper_peer *daemon, struct k
     keeper->policy.failed_starts = 0;
     keeper->policy.unblock_ms = 0;
     keeper->is_unblocking = false;
-    keeper->last_warning.text[0] = '\0';
+    memset(keeper->warnings, 0, sizeof keeper->warnings);
     if (daemon->pid)
         keeper->status_pid = daemon->pid;
     if (daemon->is_child && message->fd_count)
