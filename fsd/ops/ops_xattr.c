@@ -55,7 +55,7 @@ static bool has_fallback(struct kernel_request *req, uint64_t ino, enum root_xat
     if (ino != FUSE_ROOT_ID || item == ROOT_XATTRS || !fs->client)
         return false;
     return item != ROOT_XATTR_ACCESS_ACL || root_xattrs_get(&fs->root_xattrs, &fs->root, item, &value) ||
-           !req->caller.uid || req->caller.uid == geteuid();
+           !req->caller.uid || req->caller.uid == (fs->view.has_uid ? fs->view.uid : fs->root.uid);
 }
 
 static void reply_names(struct kernel_request *req, size_t size, struct bytes all)
