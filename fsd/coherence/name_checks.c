@@ -117,10 +117,10 @@ static void record_change(struct kernel_request *req, uint64_t dir, uint64_t id)
         return;
     pid_t thread = req->caller.pid;
     bool may_be_stale = may_have_stale_names(fs, dir);
+    const struct sent_reply change = {SENT_NAME_CHANGE, thread, id, .is_optional = !may_be_stale};
     bool is_observed = id != UNOBSERVED && thread && !fs->barrier->doubts_thread_ids &&
                        (!may_be_stale || sent_replies_can_observe(&fs->sent_replies, thread));
-    if (is_observed &&
-        sent_replies_add(&fs->sent_replies, (struct sent_reply){SENT_NAME_CHANGE, thread, .id = id}) == 0)
+    if (is_observed && sent_replies_add(&fs->sent_replies, change) == 0)
         return;
     if (may_be_stale)
         state_of(fs)->is_incomplete |= buf_append(&state_of(fs)->uncheckable, &dir, sizeof dir) < 0;

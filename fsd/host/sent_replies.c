@@ -157,6 +157,8 @@ static void poll_thread(struct sent_replies *replies, struct sent_reply *reply)
     reply->polls++;
     if (state > 0 && strchr("TtXZ", state))
         remove_reply(replies, reply, true);
+    else if (state < 0 && reply->is_optional)
+        remove_reply(replies, reply, false);
 }
 
 void sent_replies_poll(struct sent_replies *replies, unsigned kinds, uint64_t id)

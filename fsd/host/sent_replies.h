@@ -42,6 +42,7 @@ struct sent_reply {
     pid_t thread;
     uint64_t id;
     bool is_unsent;      /* the thread still waits for the reply */
+    bool is_optional;    /* the reply is dropped if its thread turns out to be hidden */
     bool is_inherited;   /* an earlier daemon has sent it */
     bool is_unleased;    /* SENT_TIMEOUT: the lease of the names has ended */
     int64_t timeout_ms;  /* SENT_TIMEOUT */

@@ -216,6 +216,17 @@ static void repeated_polls_in_one_iteration_read_each_status_once(void **state)
     assert_int_equal(status_reads, 1);
 }
 
+static void optional_reply_of_a_hidden_thread_is_dropped(void **state)
+{
+    (void)state;
+    thread.state = -ENOENT;
+    assert_int_equal(sent_replies_add(&replies, (struct sent_reply){SENT_PAGE, THREAD, DIR_ID, .is_optional = true}),
+                     0);
+    check_threads();
+    assert_int_equal(count_pending(DIR_ID), 0);
+    assert_int_equal(applied, 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -227,6 +238,7 @@ int main(void)
         TEST(result_of_a_check_does_not_apply_to_a_later_reply),
         TEST(poll_during_a_blocked_check_is_served_after_it),
         TEST(repeated_polls_in_one_iteration_read_each_status_once),
+        TEST(optional_reply_of_a_hidden_thread_is_dropped),
         TEST(check_may_outlast_the_table),
         TEST(replies_of_exited_threads_do_not_accumulate),
     };
