@@ -196,7 +196,7 @@ static void on_worked(uv_work_t *work, int status)
 static int prepare_self(struct fs *fs, struct replay_target *target)
 {
     target->is_dir = lookup_counts_has_flag(&fs->inodes, target->id, LOOKUP_DIRECTORY);
-    bool may_have_alias = target->is_dir ? lookup_counts_is_held(&fs->inodes, target->id)
+    bool may_have_alias = target->is_dir ? lookup_counts_is_unlinked(&fs->inodes, target->id)
                                          : attr_barrier_state(fs->barrier, target->id)->is_file;
     return may_have_alias ? kernel_notify_attrs(fs->conn, ino_of_id(target->id)) : -ENOENT;
 }

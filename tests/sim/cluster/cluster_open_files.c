@@ -42,7 +42,7 @@ struct open_files_user {
 
 static void hold(struct fs *fs, uint64_t id)
 {
-    if (cluster.bug == CLUSTER_RELEASES_SECOND_HOLD && lookup_counts_is_held(&fs->inodes, id))
+    if (cluster.bug == CLUSTER_RELEASES_SECOND_HOLD && lookup_counts_is_unlinked(&fs->inodes, id))
         releases_add(&fs->releases, id);
     else
         fs_hold(fs, id);

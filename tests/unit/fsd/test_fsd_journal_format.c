@@ -75,7 +75,7 @@ static void version_1_is_restored(void **state)
     assert_true(conn.features.can_expire_entries && conn.features.can_map_direct && !conn.features.can_skip_flush);
     assert_true(fs.root.mode == (S_IFDIR | 0750) && fs.root.uid == 5 && fs.root.gid == 6);
     assert_int_equal(lookup_counts_get(&fs.inodes, ID), 2);
-    assert_true(lookup_counts_is_held(&fs.inodes, ID));
+    assert_true(lookup_counts_is_unlinked(&fs.inodes, ID));
     assert_true(lookup_counts_owner(&fs.inodes, ID).uid == 5 && lookup_counts_owner(&fs.inodes, ID).gid == 6);
     assert_int_equal(inode_state_stale(attr_barrier_state(fs.barrier, ID)),
                      INODE_PERMS | INODE_SIZE | INODE_CONTENTS | INODE_REPLY);

@@ -237,7 +237,7 @@ static void linked_tmpfile_is_released_only_when_the_kernel_forgets_it(void **st
     send_message(FUSE_LINK, 1, &link, sizeof link, "name");
     fs_end_batch(&fs);
     assert_int_equal(store.released_count, 0);
-    assert_false(lookup_counts_is_held(&fs.inodes, 42));
+    assert_false(lookup_counts_is_unlinked(&fs.inodes, 42));
     forget(42, 2);
     assert_int_equal(store.released_count, 1);
     assert_int_equal(store.released[0], 42);

@@ -118,7 +118,7 @@ static void queued_releases_wait_for_the_next_forget_of_a_reopened_file(void **s
     assert_int_equal(store.count, 1);
     assert_int_equal(store.last, 40);
     send_reply(&store, 0);
-    assert_false(lookup_counts_is_held(&inodes, 41));
+    assert_false(lookup_counts_is_unlinked(&inodes, 41));
     assert_int_equal(lookup_counts_forget(&inodes, 41, 1), 2);
 }
 
