@@ -228,7 +228,8 @@ static void start_wait_without_workers(void)
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
     attr_barrier_note(fs.barrier, 8, INODE_LEASE_ENDED);
     store.replies[store.count].attr.size++;
-    fs.barrier->busy = ATTR_BARRIER_THREADS;
+    for (; fs.barrier->busy < ATTR_BARRIER_THREADS; fs.barrier->busy++) /* with other inodes */
+        fs.barrier->repairs[fs.barrier->busy].worker.id = 100 + fs.barrier->busy;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(kernel_reply_count, 1);
 }
