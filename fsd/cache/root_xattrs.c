@@ -62,6 +62,7 @@ static void finish_fetch(struct root_xattrs *xattrs)
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct root_xattrs *xattrs = (struct root_xattrs *)call;
+    struct kv_request request = {.op = KV_OP_GETXATTR, .inode = kv_ref_id(ROOT_ID)};
     while (reply && record_reply(xattrs, reply) == 0) {
         do
             xattrs->fetching++;
@@ -71,8 +72,7 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
             finish_fetch(xattrs);
             break;
         }
-        const struct kv_request request = {
-            .op = KV_OP_GETXATTR, .inode = kv_ref_id(ROOT_ID), .name = bytes_of(names[xattrs->fetching])};
+        request.name = bytes_of(names[xattrs->fetching]);
         reply = backend_submit(xattrs->backend, &request, call);
     }
     if (!reply)
