@@ -251,7 +251,7 @@ static bool successor_drops_name(uint32_t opcode, const void *body, size_t len)
     assert_int_equal(restore(false), 0);
     resume_with_notifier();
     assert_int_equal(kernel.error, EIO);
-    return memmem(notifier.queue.data, notifier.queue.len, "victim", strlen("victim"));
+    return notifier.queue.len && memmem(notifier.queue.data, notifier.queue.len, "victim", strlen("victim"));
 }
 
 static void interrupted_unlink_drops_its_dentry(void **state)
