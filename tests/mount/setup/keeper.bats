@@ -375,6 +375,7 @@ prevent_starts() {
 }
 
 @test "a keeper whose poll fails logs that, and obeys SIGTERM" {
+    [ -z "${SAN:-}" ] || skip "the leak check at the exit needs descriptors"
     start_mount
     prlimit --pid "$PID" --nofile=2:
     wait_until grep 'keeper cannot wait for events' "$T/kvfs.log"
