@@ -3,7 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/deferred_requests.h"
 #include "fsd/coherence/revalidations.h"
-#include "fsd/host/proc_stack.h"
+#include "fsd/host/proc.h"
 #include "fsd/state/fs.h"
 
 #include <stdio.h>

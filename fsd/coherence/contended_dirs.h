@@ -8,7 +8,7 @@
  *   cached ──a stuck recall──> blocked ──the dentries have expired──> uncached ──CONTENDED_DIRS_QUIET_MS──> cached
  *
  * A call that was already waiting for the lock also sends a getattr, once it has the lock. That getattr must pass, but
- * only the thread's kernel stack distinguishes it from a path walk (proc_stack.h). If the stack is not readable, the
+ * only the thread's kernel stack distinguishes it from a path walk (proc.h). If the stack is not readable, the
  * wait ends after CONTENDED_DIRS_WAIT_MS (deadlock_timer.h) with an epoch.
  *
  * A mount that cannot read stacks therefore avoids the blocked state. It starts to expire a directory's dentries as

@@ -1,7 +1,7 @@
 #include "fsd/coherence/deferred_requests.h"
 
 #include "fsd/coherence/attr_barrier.h"
-#include "fsd/host/proc_stack.h"
+#include "fsd/host/proc.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/check.h"
 

@@ -1,5 +1,7 @@
 #include "fsd/host/kernel.h"
 
+#include "fsd/host/proc.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -13,46 +15,34 @@ bool kernel_invalidates_negative(const char *release)
 }
 
 /* Returns 0 if the setting does not exist. */
-static unsigned read_setting(const char *path)
+static unsigned read_setting(const char *dir, const char *name)
 {
-    unsigned value = 0;
-    FILE *file = fopen(path, "re");
-    if (file && fscanf(file, "%u", &value) != 1)
-        value = 0;
-    if (file)
-        fclose(file);
-    return value;
+    char text[32];
+    unsigned value;
+    proc_read(text, sizeof text, "%s/%s", dir, name);
+    return sscanf(text, "%u", &value) == 1 ? value : 0;
 }
 
-unsigned kernel_request_timeout(const char *setting)
-{
-    char path[64];
-    snprintf(path, sizeof path, "/proc/sys/fs/fuse/%s", setting);
-    return read_setting(path);
-}
+unsigned kernel_request_timeout(const char *setting) { return read_setting("/proc/sys/fs/fuse", setting); }
 
 unsigned kernel_background_max(unsigned wanted)
 {
-    unsigned allowed = read_setting("/sys/module/fuse/parameters/max_user_bgreq");
+    unsigned allowed = read_setting("/sys/module/fuse/parameters", "max_user_bgreq");
     return allowed && allowed < wanted ? allowed : wanted;
 }
 
-static bool has_word(const char *path, const char *wanted)
+bool kernel_has_disabled(const char *path)
 {
-    char word[256];
-    bool is_found = false;
-    FILE *file = fopen(path, "re");
-    while (file && !is_found && fscanf(file, "%255s", word) == 1)
-        is_found = strcmp(word, wanted) == 0;
-    if (file)
-        fclose(file);
-    return is_found;
+    char text[32];
+    return proc_read(text, sizeof text, "%s", path) > 0 && strcmp(text, "0\n") == 0;
 }
-
-bool kernel_has_disabled(const char *path) { return has_word(path, "0"); }
 
 /* Until a policy is loaded, the context of every process is "kernel". A container has no /sys/fs/selinux to check. */
 bool kernel_has_selinux(void)
 {
-    return has_word("/proc/filesystems", "selinuxfs") && !has_word("/proc/self/attr/current", "kernel");
+    char types[4096], context[256];
+    proc_read(types, sizeof types, "/proc/filesystems");
+    proc_read(context, sizeof context, "/proc/self/attr/current");
+    context[strcspn(context, "\n")] = '\0';
+    return strstr(types, "\tselinuxfs\n") && strcmp(context, "kernel") != 0;
 }

@@ -1,6 +1,7 @@
 #include "fsd/host/passed_device.h"
 
 #include "fsd/host/mountinfo.h"
+#include "fsd/host/proc.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -43,19 +44,14 @@ int passed_device_accept(int fd, struct errmsg *errmsg)
 /* The number of a FUSE connection is the minor number of its file system's device. */
 static bool find_device_number(int fd, char *ret_device, size_t device_bytes)
 {
-    char path[64], line[128];
+    char text[1024];
     unsigned connection;
-    bool is_found = false;
-    snprintf(path, sizeof path, "/proc/self/fdinfo/%d", fd);
-    FILE *info = fopen(path, "re");
-    if (!info)
+    proc_read(text, sizeof text, "/proc/self/fdinfo/%d", fd);
+    const char *line = strstr(text, "\nfuse_connection:");
+    if (!line || sscanf(line, " fuse_connection: %u", &connection) != 1)
         return false;
-    while (!is_found && fgets(line, sizeof line, info))
-        is_found = sscanf(line, "fuse_connection: %u", &connection) == 1;
-    fclose(info);
-    if (is_found)
-        snprintf(ret_device, device_bytes, "0:%u", connection);
-    return is_found;
+    snprintf(ret_device, device_bytes, "0:%u", connection);
+    return true;
 }
 
 int passed_device_locate(int fd, char *path, size_t path_bytes, struct errmsg *errmsg)

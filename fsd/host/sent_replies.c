@@ -2,8 +2,7 @@
 
 #include "fsd/fuse/abi.h"
 #include "fsd/host/inode_probe.h"
-#include "fsd/host/proc_stat.h"
-#include "fsd/host/proc_syscall.h"
+#include "fsd/host/proc.h"
 #include "kvcore/base/check.h"
 
 #include <stdlib.h>

@@ -4,7 +4,7 @@
 #include "fsd/coherence/deferred_requests.h"
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/fuse/kernel_dispatch.h"
-#include "fsd/host/proc_syscall.h"
+#include "fsd/host/proc.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/error.h"

@@ -1,6 +1,6 @@
 #include "fsd/leases/overlay.h"
 
-#include "fsd/host/proc_syscall.h"
+#include "fsd/host/proc.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/log.h"
 

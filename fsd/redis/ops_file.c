@@ -14,7 +14,7 @@
  */
 #include "fsd/redis/ops.h"
 
-#include "fsd/host/proc_fd.h"
+#include "fsd/host/proc.h"
 #include "kvcore/os/clock.h"
 
 #include <fcntl.h>

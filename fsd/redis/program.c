@@ -1,5 +1,6 @@
 #include "fsd/redis/program.h"
 
+#include "fsd/host/proc.h"
 #include "fsd/host/proc_status.h"
 
 #include <stdio.h>
@@ -18,14 +19,8 @@ enum { ARGUMENTS_BYTES = 4096 };
 /* Reads the start of the command line, with a NUL after each argument. Returns its length. */
 static size_t read_arguments(pid_t thread, char line[ARGUMENTS_BYTES])
 {
-    char path[64];
-    snprintf(path, sizeof path, "/proc/%d/cmdline", (int)thread);
-    FILE *file = fopen(path, "re");
-    size_t len = file ? fread(line, 1, ARGUMENTS_BYTES - 1, file) : 0;
-    if (file)
-        fclose(file);
-    line[len] = '\0';
-    return len;
+    ssize_t len = proc_read(line, ARGUMENTS_BYTES, "/proc/%d/cmdline", (int)thread);
+    return len < 0 ? 0 : (size_t)len;
 }
 
 /* Replaces the name "busybox" with the first argument, which names the applet. */

@@ -1,7 +1,7 @@
 #include "fsd/writeback/writeback.h"
 
 #include "fsd/cache/logged_path.h"
-#include "fsd/host/proc_fd.h"
+#include "fsd/host/proc.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"

@@ -1,7 +1,7 @@
 /* Tests that a recall invalidates the kernel's caches, and is acknowledged only when no program can see stale data. */
 #include "tests/support/fsd_fixture.h"
 
-#include "fsd/host/proc_stat.h"
+#include "fsd/host/proc.h"
 #include "fsd/leases/recalls.h"
 #include "tests/support/loop_until.h"
 

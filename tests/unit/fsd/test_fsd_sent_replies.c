@@ -1,7 +1,7 @@
 #include "fsd/host/sent_replies.h"
 
 #include "fsd/fuse/abi.h"
-#include "fsd/host/proc_syscall.h"
+#include "fsd/host/proc.h"
 
 #include <errno.h>
 #include <setjmp.h>

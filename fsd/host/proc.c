@@ -1,0 +1,135 @@
+#include "fsd/host/proc.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <stdarg.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+enum { SEARCHED_FDS_MAX = 256 };
+
+ssize_t proc_read(char *text, size_t text_bytes, const char *format, ...)
+{
+    char path[PATH_MAX];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(path, sizeof path, format, args);
+    va_end(args);
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    ssize_t len = fd < 0 ? -1 : read(fd, text, text_bytes - 1);
+    if (fd >= 0)
+        close(fd);
+    text[len < 0 ? 0 : len] = '\0';
+    return len;
+}
+
+char proc_stat_read(int thread, uint64_t *ret_ticks)
+{
+    char text[512], state;
+    uint64_t user, kernel;
+    proc_read(text, sizeof text, "/proc/%d/task/%d/stat", thread, thread);
+    const char *fields = strrchr(text, ')'); /* the thread's name may contain any character */
+    if (!fields || sscanf(fields, ") %c %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %" SCNu64 " %" SCNu64, &state, &user,
+                          &kernel) != 3)
+        return 0;
+    *ret_ticks = user + kernel;
+    return state;
+}
+
+static enum proc_syscall_kind kind_of(long number)
+{
+    switch (number) {
+    case SYS_mount:
+    case SYS_fsconfig:
+        return PROC_SYSCALL_MOUNT;
+#ifdef SYS_getdents
+    case SYS_getdents:
+#endif
+    case SYS_getdents64:
+        return PROC_SYSCALL_GETDENTS;
+#ifdef SYS_open /* newer architectures have only the calls with a directory descriptor */
+    case SYS_open:
+    case SYS_creat:
+    case SYS_mknod:
+    case SYS_mkdir:
+    case SYS_symlink:
+    case SYS_link:
+    case SYS_unlink:
+    case SYS_rmdir:
+    case SYS_rename:
+#endif
+#ifdef SYS_renameat
+    case SYS_renameat:
+#endif
+    case SYS_openat:
+    case SYS_openat2:
+    case SYS_mknodat:
+    case SYS_mkdirat:
+    case SYS_symlinkat:
+    case SYS_linkat:
+    case SYS_unlinkat:
+    case SYS_renameat2:
+        return PROC_SYSCALL_NAME_CHANGE;
+    default:
+        return PROC_SYSCALL_OTHER;
+    }
+}
+
+enum proc_syscall_kind proc_syscall_classify(int thread)
+{
+    char text[256];
+    long number;
+    unsigned long stack;
+    proc_read(text, sizeof text, "/proc/%d/syscall", thread);
+    if (sscanf(text, "%ld %*x %*x %*x %*x %*x %*x %lx", &number, &stack) != 2)
+        return text[0] == 'r' ? PROC_SYSCALL_RUNNING : PROC_SYSCALL_UNKNOWN;
+    /* The system calls of a 32-bit program on a 64-bit kernel have different numbers. */
+    return sizeof(long) > 4 && stack <= UINT32_MAX ? PROC_SYSCALL_COMPAT : kind_of(number);
+}
+
+enum proc_stack_call proc_stack_classify(pid_t thread)
+{
+    static const char *const locked[] = {" vfs_unlink",     " vfs_rmdir",   " vfs_rename",    " vfs_mkdir",
+                                         " vfs_mknod",      " vfs_symlink", " vfs_link",      " vfs_create",
+                                         " lookup_open",    " iterate_dir", " notify_change", " vfs_setxattr",
+                                         " vfs_removexattr"};
+    char stack[4096];
+    if (proc_read(stack, sizeof stack, "/proc/%d/stack", (int)thread) < 0)
+        return PROC_STACK_UNREADABLE;
+    if (strstr(stack, " link_path_walk"))
+        return PROC_STACK_PATH_WALK;
+    for (size_t i = 0; i < sizeof locked / sizeof *locked; i++)
+        if (strstr(stack, locked[i]))
+            return PROC_STACK_LOCKED_DIR;
+    return PROC_STACK_UNKNOWN;
+}
+
+/* Reads a descriptor's entry in /proc/PID/fdinfo. The entry has no inode number before Linux 5.14. */
+static bool is_writer(const char *dir, const char *name, uint64_t id)
+{
+    char text[256];
+    unsigned flags;
+    unsigned long long inode;
+    proc_read(text, sizeof text, "%s/%s", dir, name);
+    return sscanf(text, "pos: %*d flags: %o mnt_id: %*d ino: %llu", &flags, &inode) == 2 && inode == id &&
+           (flags & O_ACCMODE) != O_RDONLY;
+}
+
+size_t proc_fd_count_writers(uint32_t thread, uint64_t id)
+{
+    char path[64];
+    const struct dirent *entry;
+    size_t found = 0;
+    snprintf(path, sizeof path, "/proc/%u/fdinfo", thread);
+    DIR *dir = opendir(path);
+    for (int count = 0; dir && count < SEARCHED_FDS_MAX && (entry = readdir(dir)); count++)
+        found += entry->d_name[0] != '.' && is_writer(path, entry->d_name, id);
+    if (dir)
+        closedir(dir);
+    return found;
+}
