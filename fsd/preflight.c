@@ -30,12 +30,12 @@ static void warn_of_another_mount(const struct options *options)
     const char *store = options->store.text;
     char path[PATH_MAX];
     if (options->is_redis || options->store.kind == ADDRESS_DIRECTORY || !options->mountpoint[0] ||
-        !mountinfo_current_store(store, path, sizeof path) || strcmp(path, options->mountpoint) == 0)
+        !mountinfo_search(mountinfo_find_store, store, path, sizeof path) || strcmp(path, options->mountpoint) == 0)
         return;
     if (options->store.login.user[0])
         log_warning("%s is already mounted at %s, wholly or in part: cp and mv of a file that both show can lose it",
                     store, path);
-    else if (mountinfo_current_root(store, path, sizeof path))
+    else if (mountinfo_search(mountinfo_find_root, store, path, sizeof path))
         log_warning("%s is already mounted at %s: cp and mv between the two can lose files; unmount this one and run "
                     "instead: mount --bind %s %s",
                     store, path, path, options->mountpoint);
@@ -70,7 +70,7 @@ static void warn_of_unresponsive_mount(const char *path)
     snprintf(given, sizeof given, "%s", path);
     for (size_t len = strlen(given); len > 1 && given[len - 1] == '/'; len--)
         given[len - 1] = '\0'; /* realpath(3) would wait for the daemon */
-    if (realpath(given, real) && mountinfo_current_device(real, device, sizeof device) &&
+    if (realpath(given, real) && mountinfo_search(mountinfo_find_device, real, device, sizeof device) &&
         mountpoint_probe(real) == -ETIMEDOUT)
         log_warning("%s: waiting for the existing mount, which does not respond; if kvfs --keeper holds it, mount with "
                     "-o keeper=SOCKET",

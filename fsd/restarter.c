@@ -74,7 +74,7 @@ static int locate_mount(const struct keeper_message *offer, struct options *opti
     char device[32], *path = options->mountpoint;
     const char *origin = keeper_message_field(offer, "mountpoint");
     if (passed_device_locate(offer->fds[0], path, sizeof options->mountpoint, errmsg) == 0 &&
-        (!path[0] || (mountinfo_current_fuse_device(path, device, sizeof device) &&
+        (!path[0] || (mountinfo_search(mountinfo_find_fuse_device, path, device, sizeof device) &&
                       strcmp(device, keeper_message_field(offer, "device")) == 0)))
         return 0;
     return errmsg_set(errmsg, -EINVAL,

@@ -9,7 +9,7 @@
 void busy_datadir_explain(const char *store, struct errmsg *errmsg)
 {
     char path[PATH_MAX], name[64];
-    if (mountinfo_current_store(store, path, sizeof path)) {
+    if (mountinfo_search(mountinfo_find_store, store, path, sizeof path)) {
         errmsg_append(errmsg, "; it is mounted at %s", path);
         return;
     }

@@ -10,7 +10,6 @@
 #include <sched.h>
 #include <signal.h>
 #include <stdio.h>
-#include <string.h>
 #include <sys/statfs.h>
 #include <sys/sysmacros.h>
 #include <sys/xattr.h>
@@ -22,14 +21,6 @@ enum {
     HANDLE_BYTES = 12,
 };
 
-static bool is_on_device(const char *path, const char *device)
-{
-    char number[32];
-    uint64_t found = mountinfo_stat_device(path);
-    snprintf(number, sizeof number, "%u:%u", major(found), minor(found));
-    return strcmp(number, device) == 0;
-}
-
 int inode_probe_enter(const char *mountpoint, const char *device)
 {
     static _Thread_local bool is_unshared;
@@ -38,7 +29,8 @@ int inode_probe_enter(const char *mountpoint, const char *device)
         return -errno;
     is_unshared = true;
     snprintf(path, sizeof path, "%s", mountpoint);
-    if (!device[0] || (!is_on_device(path, device) && !mountinfo_current_path(device, path, sizeof path)))
+    if (!device[0] ||
+        (!mountinfo_is_on_device(path, device) && !mountinfo_search(mountinfo_find_path, device, path, sizeof path)))
         return -ENODEV;
     return chdir(path) == 0 ? 0 : -errno;
 }

@@ -13,7 +13,6 @@
 #include <string.h>
 #include <sys/mount.h>
 #include <sys/stat.h>
-#include <sys/sysmacros.h>
 #include <unistd.h>
 
 /* Decodes the kernel's octal escapes in place, such as "\040" for a space. */
@@ -77,7 +76,7 @@ bool mountinfo_find_device(const char *path, const char *mountinfo, char *ret_de
     return find_device("fuse.kvfs", path, mountinfo, ret_device, device_bytes);
 }
 
-static bool find_fuse_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
+bool mountinfo_find_fuse_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
 {
     return find_device("fuse*", path, mountinfo, ret_device, device_bytes);
 }
@@ -186,39 +185,12 @@ static struct buf read_mountinfo(pid_t process)
     return text;
 }
 
-typedef bool search_fn(const char *query, const char *mountinfo, char *result, size_t result_bytes);
-
-static bool search_current(search_fn *search, const char *query, char *result, size_t result_bytes)
+bool mountinfo_search(mountinfo_finder *find, const char *query, char *result, size_t result_bytes)
 {
     struct buf text = read_mountinfo(getpid());
-    bool found = search(query, text.data, result, result_bytes);
+    bool found = find(query, text.data, result, result_bytes);
     buf_close(&text);
     return found;
-}
-
-bool mountinfo_current_device(const char *path, char *ret_device, size_t device_bytes)
-{
-    return search_current(mountinfo_find_device, path, ret_device, device_bytes);
-}
-
-bool mountinfo_current_fuse_device(const char *path, char *ret_device, size_t device_bytes)
-{
-    return search_current(find_fuse_device, path, ret_device, device_bytes);
-}
-
-bool mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes)
-{
-    return search_current(mountinfo_find_store, store, ret_path, path_bytes);
-}
-
-bool mountinfo_current_root(const char *store, char *ret_path, size_t path_bytes)
-{
-    return search_current(mountinfo_find_root, store, ret_path, path_bytes);
-}
-
-bool mountinfo_current_path(const char *device, char *path, size_t path_bytes)
-{
-    return search_current(mountinfo_find_path, device, path, path_bytes);
 }
 
 void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_dir_visitor *on_directory, void *user)
@@ -259,18 +231,20 @@ pid_t mountinfo_find_namespace(const char *store, char *ret_path, size_t path_by
     return found;
 }
 
-uint64_t mountinfo_stat_device(const char *mountpoint)
+bool mountinfo_is_on_device(const char *path, const char *device)
 {
     struct statx file;
-    if (statx(AT_FDCWD, mountpoint, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_INO, &file) != 0)
-        return 0;
-    return makedev(file.stx_dev_major, file.stx_dev_minor);
+    char number[32];
+    if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_INO, &file) != 0)
+        return false;
+    snprintf(number, sizeof number, "%u:%u", file.stx_dev_major, file.stx_dev_minor);
+    return strcmp(number, device) == 0;
 }
 
 int mountinfo_remount(const char *path, unsigned long flags, struct errmsg *errmsg)
 {
     char real[PATH_MAX], device[32];
-    if (!realpath(path, real) || !mountinfo_current_device(real, device, sizeof device))
+    if (!realpath(path, real) || !mountinfo_search(mountinfo_find_device, real, device, sizeof device))
         return errmsg_set(errmsg, -EINVAL, "%s: cannot remount: no kvfs is mounted there", path);
     if (mount(NULL, real, NULL, MS_REMOUNT | MS_NOATIME | flags, NULL) == 0)
         return 0;

@@ -10,12 +10,13 @@
 
 #include <stdbool.h>
 #include <stddef.h>
-#include <stdint.h>
 #include <sys/types.h>
 
 /* Finds the device number of the fuse.kvfs file system that is mounted at the canonical path `path`. Returns false if
  * there is none. */
 bool mountinfo_find_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes);
+/* Likewise, for any subtype of FUSE: another program that mounts for kvfs may choose its own. */
+bool mountinfo_find_fuse_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes);
 
 /* Finds the mount point of `device`. `path` holds the previous mount point, and is updated if the mount was moved or an
  * ancestor directory was renamed. Returns false if the device is not mounted or another mount covers it. */
@@ -29,13 +30,9 @@ bool mountinfo_find_store(const char *store, const char *mountinfo, char *ret_pa
  * store is not mounted, or only a subdirectory of it is. */
 bool mountinfo_find_root(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes);
 
-/* The same four searches in the current mountinfo of this process. */
-bool mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes);
-bool mountinfo_current_root(const char *store, char *ret_path, size_t path_bytes);
-bool mountinfo_current_device(const char *path, char *ret_device, size_t device_bytes);
-bool mountinfo_current_path(const char *device, char *path, size_t path_bytes);
-/* Like mountinfo_current_device, for any subtype of FUSE: another program that mounts for kvfs may choose its own. */
-bool mountinfo_current_fuse_device(const char *path, char *ret_device, size_t device_bytes);
+/* Runs one of the functions above on the current mountinfo of this process. */
+typedef bool mountinfo_finder(const char *query, const char *mountinfo, char *result, size_t result_bytes);
+bool mountinfo_search(mountinfo_finder *find, const char *query, char *result, size_t result_bytes);
 
 /* Calls on_directory for each path of the file system that is the source of a bind mount or has something mounted on
  * it. Paths are relative to the file system's root and start with a slash. The root itself is omitted. */
@@ -48,8 +45,8 @@ void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_d
  * visible. Such a copy of the mount keeps the daemon running after an unmount in this namespace. */
 pid_t mountinfo_find_namespace(const char *store, char *ret_path, size_t path_bytes);
 
-/* Returns the st_dev of the file system at `mountpoint`, or 0 on failure. */
-uint64_t mountinfo_stat_device(const char *mountpoint);
+/* Returns whether `path` leads to the file system `device`. */
+bool mountinfo_is_on_device(const char *path, const char *device);
 
 /* Sets the mount(2) flags of the kvfs at `path`, such as MS_RDONLY, and clears all others. On failure sets `errmsg` and
  * returns -EINVAL (no kvfs is mounted there), -EBUSY (a file is open for writing) or -EPERM. */

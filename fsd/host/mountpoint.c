@@ -14,7 +14,6 @@
 #include <sys/mount.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
-#include <sys/sysmacros.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -128,10 +127,8 @@ int mountpoint_probe(const char *path)
 /* Returns whether `link` leads to a kvfs that is mounted at `real`, and not to a file system that covers it. */
 static bool is_kvfs(const char *link, const char *real)
 {
-    char listed[32], opened[32];
-    uint64_t device = mountinfo_stat_device(link);
-    snprintf(opened, sizeof opened, "%u:%u", major(device), minor(device));
-    return mountinfo_current_device(real, listed, sizeof listed) && strcmp(listed, opened) == 0;
+    char listed[32];
+    return mountinfo_search(mountinfo_find_device, real, listed, sizeof listed) && mountinfo_is_on_device(link, listed);
 }
 
 static bool detach_as_user(char *path)
@@ -165,7 +162,7 @@ int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t pat
     char device[32];
     bool found = realpath(path, real) && stat(real, &info) == 0;
     int error = found ? 0 : errno;
-    if (error == ENOTCONN || (found && mountinfo_current_device(real, device, sizeof device)))
+    if (error == ENOTCONN || (found && mountinfo_search(mountinfo_find_device, real, device, sizeof device)))
         return errmsg_set(
             errmsg, -EBUSY, "%s: %s; unmount it first: umount %s", path,
             found && is_alive(real) ? "kvfs is already mounted here" : "stale mount whose daemon has exited", path);

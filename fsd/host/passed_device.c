@@ -59,7 +59,7 @@ int passed_device_locate(int fd, char *path, size_t path_bytes, struct errmsg *e
     char fd_device[32], path_device[32], real[PATH_MAX];
     bool is_known = find_device_number(fd, fd_device, sizeof fd_device);
     if (!path[0]) {
-        if (is_known && !mountinfo_current_path(fd_device, path, path_bytes))
+        if (is_known && !mountinfo_search(mountinfo_find_path, fd_device, path, path_bytes))
             path[0] = '\0';
         return 0;
     }
@@ -68,7 +68,7 @@ int passed_device_locate(int fd, char *path, size_t path_bytes, struct errmsg *e
         path[len - 1] = '\0';
     if (realpath(path, real))
         snprintf(path, path_bytes, "%s", real);
-    if (mountinfo_current_fuse_device(path, path_device, sizeof path_device) &&
+    if (mountinfo_search(mountinfo_find_fuse_device, path, path_device, sizeof path_device) &&
         (!is_known || strcmp(fd_device, path_device) == 0))
         return 0;
     return errmsg_set(errmsg, -EINVAL,

@@ -123,7 +123,7 @@ void keeper_mount_end(struct keeper_mount *mount, bool unmounts)
     keeper_mount_close(mount);
     snprintf(path, sizeof path, "%s", mountpoint);
     if ((unmounts || flags & KEEPER_AUTO_UNMOUNT) &&
-        mountinfo_current_path(keeper_message_field(&mount->offer, "device"), path, sizeof path) &&
+        mountinfo_search(mountinfo_find_path, keeper_message_field(&mount->offer, "device"), path, sizeof path) &&
         (is_connected || strcmp(path, mountpoint) == 0))
         mountpoint_detach_dead(path);
 }

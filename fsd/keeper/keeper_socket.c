@@ -154,7 +154,7 @@ int keeper_socket_restart(const char *mountpoint, struct errmsg *errmsg)
         given[len - 1] = '\0'; /* realpath(3) would wait for the daemon */
     if (!realpath(given, path))
         strcpy(path, given);
-    if (!mountinfo_current_fuse_device(path, device, sizeof device))
+    if (!mountinfo_search(mountinfo_find_fuse_device, path, device, sizeof device))
         return errmsg_set(errmsg, -EINVAL, "no kvfs is mounted there");
     snprintf(prefix, sizeof prefix, ABSTRACT_PREFIX, device);
     int rc = -ESRCH;

@@ -36,7 +36,7 @@ static void on_work(uv_work_t *work)
     struct fs *fs = follower->fs;
     char mountpoint[sizeof fs->mountpoint];
     snprintf(mountpoint, sizeof mountpoint, "%s", fs->mountpoint);
-    if (!mountinfo_current_path(fs->device_number, mountpoint, sizeof mountpoint))
+    if (!mountinfo_search(mountinfo_find_path, fs->device_number, mountpoint, sizeof mountpoint))
         return;
     int root = open(mountpoint, O_PATH | O_CLOEXEC);
     if (root < 0)

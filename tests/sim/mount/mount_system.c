@@ -167,8 +167,7 @@ int __wrap_inode_probe_thread_state(pid_t thread) { return fiber_state((uint32_t
 WRAP(mountpoint_check);
 WRAP(mountpoint_open);
 WRAP(mountpoint_denies_write);
-WRAP(mountinfo_current_store);
-WRAP(mountinfo_current_path);
+WRAP(mountinfo_search);
 WRAP(kernel_invalidates_negative);
 
 int __wrap_mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg)
@@ -199,18 +198,10 @@ bool __wrap_mountpoint_denies_write(const char *path)
     return FIBER_SYSCALL(vfs_access(own_vfs()->root, S_IWUSR | S_IXUSR)) == -EACCES;
 }
 
-bool __wrap_mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes)
-{
-    (void)store;
-    (void)ret_path;
-    (void)path_bytes;
-    return false;
-}
-
 /* Keeps the worker of dir_follower.h out of the host's own mounts. */
-bool __wrap_mountinfo_current_path(const char *device, char *path, size_t path_bytes)
+bool __wrap_mountinfo_search(mountinfo_finder *find, const char *query, char *result, size_t result_bytes)
 {
-    return __wrap_mountinfo_current_store(device, path, path_bytes);
+    return find(query, "", result, result_bytes);
 }
 
 bool __wrap_kernel_invalidates_negative(const char *release)
