@@ -4,6 +4,7 @@
 #include "fsd/coherence/direct_io.h"
 #include "fsd/host/signals.h"
 #include "fsd/state/control_inodes.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -131,11 +132,8 @@ void attr_barrier_on_leases_ended(struct attr_barrier *barrier)
 
 void attr_barrier_on_notified(struct attr_barrier *barrier)
 {
-    uint64_t id;
-    for (size_t at = 0; at < barrier->dropping.len; at += sizeof id) {
-        memcpy(&id, barrier->dropping.data + at, sizeof id);
-        attr_barrier_note(barrier, id, INODE_DROP_DONE);
-    }
+    BUF_FOREACH(const uint64_t, id, &barrier->dropping)
+        attr_barrier_note(barrier, *id, INODE_DROP_DONE);
     barrier->dropping.len = 0;
 }
 

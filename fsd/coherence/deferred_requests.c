@@ -3,6 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/host/proc.h"
 #include "fsd/state/fs.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 
 #include <sys/param.h>
@@ -72,10 +73,9 @@ void deferred_requests_add(struct deferred_request *deferred, unsigned delay_ms,
 
 void deferred_requests_wake(struct fs *fs, enum deferred_stage stage)
 {
-    struct deferred_request *requests = (void *)fs->deferred->queue.data;
-    for (size_t i = 0; i < fs->deferred->queue.len / sizeof *requests; i++)
-        if (requests[i].stage == stage)
-            set_due(fs, &requests[i], 0);
+    BUF_FOREACH(struct deferred_request, deferred, &fs->deferred->queue)
+        if (deferred->stage == stage)
+            set_due(fs, deferred, 0);
 }
 
 void deferred_requests_resume(struct fs *fs, struct deferred_request *deferred)

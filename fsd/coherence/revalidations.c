@@ -4,6 +4,7 @@
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/keeper/records.h"
 #include "fsd/state/fs.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 
@@ -27,19 +28,6 @@ struct unverified_name {
 static struct revalidations *state_of(const struct fs *fs) { return &fs->unleased_names->revalidations; }
 
 static struct bytes name_of(const struct fs_dentry *dentry) { return bytes_make(dentry->name, dentry->name_len); }
-
-/* Returns NULL after the last name. */
-static struct unverified_name *name_at(const struct fs *fs, size_t index)
-{
-    struct unverified_name *names = (void *)state_of(fs)->unverified.data;
-    return index < state_of(fs)->unverified.len / sizeof *names ? &names[index] : NULL;
-}
-
-static void swap_remove(struct buf *array, void *item, size_t size)
-{
-    array->len -= size;
-    memmove(item, array->data + array->len, size);
-}
 
 void revalidations_clear(struct fs *fs)
 {
@@ -123,10 +111,9 @@ struct alias_scan {
 static void add_unverified(void *user, uint64_t dir, struct bytes name)
 {
     struct alias_scan *scan = user;
-    const struct unverified_name *old;
     if ((scan->dir != REVALIDATIONS_ALL_DIRS && dir != scan->dir) || !revalidations_is_pending(scan->fs, scan->id))
         return;
-    for (size_t i = 0; (old = name_at(scan->fs, i)); i++)
+    BUF_FOREACH(const struct unverified_name, old, &state_of(scan->fs)->unverified)
         if (!old->unhash_seq && old->dentry.dir == dir && old->dentry.id == scan->id &&
             bytes_equal(name_of(&old->dentry), name))
             return;
@@ -186,12 +173,14 @@ bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir)
 
 bool revalidations_has_unverified(struct fs *fs, uint64_t dir, int64_t since_ms)
 {
-    struct unverified_name *name;
-    for (size_t i = 0; (name = name_at(fs, i));) {
+    struct buf *unverified = &state_of(fs)->unverified;
+    struct unverified_name *names = (void *)unverified->data;
+    for (size_t i = 0; i < unverified->len / sizeof *names;) {
+        struct unverified_name *name = &names[i];
         CHECK(!name->unhash_seq || !name->call); /* a name that is being unhashed needs no further lookup */
         if (!fs_kernel_has_inode(fs, name->dentry.id) ||
             (name->unhash_seq && notifier_sent_seq(fs->notifier) >= name->unhash_seq))
-            swap_remove(&state_of(fs)->unverified, name, sizeof *name);
+            buf_array_remove(unverified, name, sizeof *name);
         else if (name->dentry.dir == dir && since_ms >= name->verified_ms)
             return true;
         else
@@ -213,7 +202,7 @@ static void apply_result(struct fs *fs, struct unverified_name *name, const stru
         if (notifier_entry(fs->notifier, name->dentry.dir, name_of(&name->dentry)))
             name->unhash_seq = fs->notifier->queued_entries;
     } else if (reply->attr.leased && cache_lease_has_session(&fs->lease, clock_now_ms())) {
-        swap_remove(&state_of(fs)->unverified, name, sizeof *name);
+        buf_array_remove(&state_of(fs)->unverified, name, sizeof *name);
     } else {
         name->verified_ms = sent_ms;
     }
@@ -222,8 +211,7 @@ static void apply_result(struct fs *fs, struct unverified_name *name, const stru
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct verify_call *verify = (struct verify_call *)call;
-    struct unverified_name *name;
-    for (size_t i = 0; (name = name_at(verify->fs, i)); i++)
+    BUF_FOREACH(struct unverified_name, name, &state_of(verify->fs)->unverified)
         if (name->call == verify)
             apply_result(verify->fs, name, reply);
     free(verify);
@@ -266,9 +254,8 @@ static void add_due_names(struct fs *fs, uint64_t dir, int64_t since_ms)
 
 void revalidations_verify(struct fs *fs, uint64_t dir, int64_t since_ms)
 {
-    struct unverified_name *name;
     add_due_names(fs, dir, since_ms);
-    for (size_t i = 0; (name = name_at(fs, i)); i++)
+    BUF_FOREACH(struct unverified_name, name, &state_of(fs)->unverified)
         if (name->dentry.dir == dir && since_ms >= name->verified_ms && !name->call && !name->unhash_seq)
             start_lookup(fs, name);
 }

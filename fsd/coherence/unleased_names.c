@@ -3,6 +3,7 @@
 #include "fsd/coherence/contended_dirs.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/state/fs.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 #include "kvcore/client/client.h"
 
@@ -94,23 +95,16 @@ void unleased_names_mark_all(struct fs *fs)
 
 static const struct expiring_dir *find_expiring(const struct fs *fs, uint64_t id)
 {
-    const struct buf *expiring = &fs->unleased_names->expiring;
-    const struct expiring_dir *dirs = (const void *)expiring->data;
-    for (size_t i = 0; i < expiring->len / sizeof *dirs; i++)
-        if (dirs[i].id == id)
-            return &dirs[i];
+    BUF_FOREACH(const struct expiring_dir, dir, &fs->unleased_names->expiring)
+        if (dir->id == id)
+            return dir;
     return NULL;
 }
 
 static void set_mark(struct fs *fs, uint64_t id)
 {
-    struct unleased_names *names = fs->unleased_names;
-    struct expiring_dir *dirs = (void *)names->expiring.data;
-    size_t kept = 0;
-    for (size_t i = 0; i < names->expiring.len / sizeof *dirs; i++)
-        if (dirs[i].id != id) /* an expiry in progress misses the newer names */
-            dirs[kept++] = dirs[i];
-    names->expiring.len = kept * sizeof *dirs;
+    /* An expiry in progress misses the newer names. */
+    BUF_FILTER(struct expiring_dir, dir, &fs->unleased_names->expiring, dir->id != id);
     name_checks_cancel(fs, id);
     lookup_counts_set_flag(&fs->inodes, id, LOOKUP_UNLEASED_NAMES);
 }

@@ -1,6 +1,6 @@
 #include "fsd/host/mountinfo.h"
 
-#include "kvcore/base/buf.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/error.h"
 #include "kvcore/topology/address.h"
 
@@ -161,11 +161,10 @@ void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_d
         (void)buf_append(&found, &entry, sizeof entry);
     }
     /* A second pass, since a mount may be listed before its parent. */
-    const struct mountinfo_entry *parents = (const struct mountinfo_entry *)(const void *)found.data;
     while (found.len && next_entry(&mountinfo, &entry))
-        for (size_t i = 0; i < found.len / sizeof entry; i++)
-            if (parents[i].id == entry.parent_id)
-                report_mount_point(&parents[i], &entry, on_directory, user);
+        BUF_FOREACH(const struct mountinfo_entry, parent, &found)
+            if (parent->id == entry.parent_id)
+                report_mount_point(parent, &entry, on_directory, user);
     buf_close(&found);
 }
 

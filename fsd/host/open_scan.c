@@ -1,6 +1,7 @@
 #include "fsd/host/open_scan.h"
 
 #include "fsd/host/mountinfo.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/id.h"
 
@@ -105,9 +106,8 @@ static struct open_scan finish(struct scanner *scanner)
 {
     for (size_t at = 0; at < scanner->keys.len; at += strlen(scanner->keys.data + at) + 1)
         add_ref(scanner, &scanner->dirs, kv_ref_key(bytes_of(scanner->keys.data + at)));
-    const struct kv_ref *files = (const struct kv_ref *)(const void *)scanner->files.data;
-    for (size_t i = 0; i < scanner->files.len / sizeof *files; i++)
-        add_ref(scanner, &scanner->dirs, files[i]);
+    BUF_FOREACH(const struct kv_ref, file, &scanner->files)
+        add_ref(scanner, &scanner->dirs, *file);
     buf_close(&scanner->files);
     hash_set_free(&scanner->seen_ids);
     hash_set_free(&scanner->seen_keys);
@@ -121,10 +121,9 @@ void open_scan_run(const char *device, struct bytes subdir, const struct buf *wr
     struct scanner scanner = {.device = device, .subdir = subdir};
     if (subdir.len) /* the mount itself uses that directory */
         add_ref(&scanner, &scanner.dirs, kv_ref_id(ROOT_ID));
-    const uint64_t *ids = (const uint64_t *)(const void *)writers->data;
-    for (size_t i = 0; i < writers->len / sizeof *ids; i++)
-        if (add_new(&scanner.seen_ids, ids[i]))
-            add_ref(&scanner, &scanner.files, kv_ref_id(ids[i]));
+    BUF_FOREACH(const uint64_t, id, writers)
+        if (add_new(&scanner.seen_ids, *id))
+            add_ref(&scanner, &scanner.files, kv_ref_id(*id));
     DIR *processes = sscanf(device, "%u:%u", &scanner.major, &scanner.minor) == 2 ? opendir("/proc") : NULL;
     if (processes) {
         /* Scan this process first: another process in the same namespace may be in a chroot and see only some

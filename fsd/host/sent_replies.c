@@ -3,6 +3,7 @@
 #include "fsd/fuse/abi.h"
 #include "fsd/host/inode_probe.h"
 #include "fsd/host/proc.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 
 #include <stdlib.h>
@@ -38,8 +39,7 @@ static struct sent_reply *reply_at(const struct buf *table, size_t index)
 static void remove_reply(struct sent_replies *replies, struct sent_reply *reply, bool is_applied)
 {
     const struct sent_reply removed = *reply;
-    replies->table.len -= sizeof *reply;
-    *reply = *reply_at(&replies->table, count_of(&replies->table));
+    buf_array_remove(&replies->table, reply, sizeof *reply);
     if (is_applied)
         replies->on_applied(replies->user, &removed);
 }
@@ -64,9 +64,8 @@ static bool is_applied(struct sent_reply *reply)
 
 static void on_work(uv_work_t *work)
 {
-    const struct buf *copies = &((struct thread_check *)work)->copies;
-    for (size_t i = 0; i < count_of(copies); i++)
-        reply_at(copies, i)->is_due = !is_applied(reply_at(copies, i));
+    BUF_FOREACH(struct sent_reply, copy, &((struct thread_check *)work)->copies)
+        copy->is_due = !is_applied(copy);
 }
 
 static void apply_result(struct sent_replies *replies, const struct sent_reply *copy)
@@ -88,9 +87,9 @@ static void on_work_done(uv_work_t *work, int status)
 {
     struct thread_check *check = (struct thread_check *)work;
     (void)status;
-    for (size_t i = 0; check->replies && i < count_of(&check->copies); i++)
-        apply_result(check->replies, reply_at(&check->copies, i));
     if (check->replies) {
+        BUF_FOREACH(const struct sent_reply, copy, &check->copies)
+            apply_result(check->replies, copy);
         check->replies->check = NULL;
         start_check(check->replies);
     }
@@ -102,11 +101,9 @@ static void on_work_done(uv_work_t *work, int status)
 static void start_check(struct sent_replies *replies)
 {
     struct buf copies = {0};
-    for (size_t i = 0; !replies->check && i < count_of(&replies->table); i++) {
-        struct sent_reply *reply = reply_at(&replies->table, i);
-        if (reply->is_due)
+    BUF_FOREACH(struct sent_reply, reply, &replies->table)
+        if (reply->is_due && !replies->check)
             reply->is_due = buf_append(&copies, reply, sizeof *reply) < 0;
-    }
     struct thread_check *check = copies.len ? malloc(sizeof *check) : NULL;
     if (!check) {
         buf_close(&copies);

@@ -7,6 +7,7 @@
 #include "fsd/host/proc.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
 
@@ -101,23 +102,17 @@ static void tick(const struct fs *fs, struct deferred_request *waiting)
 /* Call this when the thread's call has passed its permission checks. */
 static void end_restart(struct fs *fs, pid_t thread)
 {
-    struct buf *restarts = &fs->lease_wait->restarts;
-    struct restarted_call *calls = (void *)restarts->data;
-    size_t kept = 0;
-    for (size_t i = 0; i < restarts->len / sizeof *calls; i++)
-        if (calls[i].thread != thread && clock_now_ms() < calls[i].until_ms)
-            calls[kept++] = calls[i];
-    restarts->len = kept * sizeof *calls;
+    BUF_FILTER(struct restarted_call, call, &fs->lease_wait->restarts,
+               call->thread != thread && clock_now_ms() < call->until_ms);
 }
 
 /* Returns false if the thread's call has been restarted already, or memory runs out. */
 static bool begin_restart(struct fs *fs, pid_t thread)
 {
     struct buf *restarts = &fs->lease_wait->restarts;
-    const struct restarted_call *calls = (const void *)restarts->data;
     end_restart(fs, 0); /* removes the expired entries */
-    for (size_t i = 0; i < restarts->len / sizeof *calls; i++)
-        if (calls[i].thread == thread)
+    BUF_FOREACH(const struct restarted_call, old, restarts)
+        if (old->thread == thread)
             return false;
     const struct restarted_call call = {thread, clock_now_ms() + LEASE_WAIT_RESTART_MS};
     fs->lease_wait->restarted_ms = clock_now_ms();

@@ -6,6 +6,7 @@
 #include "fsd/keeper/records.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -153,11 +154,8 @@ void recalls_close(struct recalls *recalls)
 static bool expire_pending_attrs(struct recalls *recalls)
 {
     bool all = true;
-    uint64_t id;
-    for (size_t at = 0; at < recalls->ids.len; at += sizeof id) {
-        memcpy(&id, recalls->ids.data + at, sizeof id);
-        all &= expire_attrs(recalls->fs, id);
-    }
+    BUF_FOREACH(const uint64_t, id, &recalls->ids)
+        all &= expire_attrs(recalls->fs, *id);
     return all;
 }
 
@@ -173,14 +171,9 @@ static void expire_pending(struct recalls *recalls, const char *cause)
 static void on_retry_timer(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
-    uint64_t *ids = (void *)recalls->unexpired.data;
-    size_t kept = 0;
-    for (size_t i = 0; i < recalls->unexpired.len / sizeof *ids; i++)
-        if (!expire_attrs(recalls->fs, ids[i]))
-            ids[kept++] = ids[i];
-    recalls->unexpired.len = kept * sizeof *ids;
+    BUF_FILTER(uint64_t, id, &recalls->unexpired, !expire_attrs(recalls->fs, *id));
     uv_timer_set_repeat(timer, MIN(uv_timer_get_repeat(timer) + 1, RETRY_MS_MAX));
-    if (!kept)
+    if (!recalls->unexpired.len)
         uv_timer_stop(timer);
 }
 
@@ -275,19 +268,17 @@ static void acknowledge_nameless(struct recalls *recalls)
 
 static void block_pending_dirs(struct recalls *recalls)
 {
-    const struct pending_dir *dirs = (const void *)recalls->dirs.data;
-    for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
-        if (!contended_dirs_block(recalls->fs, dirs[i].id, dirs[i].seq))
-            unleased_names_mark(recalls->fs, dirs[i].id);
+    BUF_FOREACH(const struct pending_dir, dir, &recalls->dirs)
+        if (!contended_dirs_block(recalls->fs, dir->id, dir->seq))
+            unleased_names_mark(recalls->fs, dir->id);
 }
 
 /* Returns how many directories have a recalled dentry that may still be valid. */
 static size_t count_stale_dirs(const struct recalls *recalls)
 {
-    const struct pending_dir *dirs = (const void *)recalls->dirs.data;
     size_t count = 0;
-    for (size_t i = 0; i < recalls->dirs.len / sizeof *dirs; i++)
-        count += dirs[i].seq > notifier_sent_seq(recalls->notifier);
+    BUF_FOREACH(const struct pending_dir, dir, &recalls->dirs)
+        count += dir->seq > notifier_sent_seq(recalls->notifier);
     return count;
 }
 
