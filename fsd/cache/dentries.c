@@ -258,7 +258,8 @@ size_t dentries_visit_aliases(const struct dentries *dentries, uint64_t id, dent
     LIST_FOREACH(record, &bucket_of_id(dentries, id)->by_inode, by_inode) {
         if (record->id != id)
             continue;
-        visit(user, record->dir, name_of(record));
+        if (visit)
+            visit(user, record->dir, name_of(record));
         count++;
     }
     return count;
@@ -273,7 +274,8 @@ size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, de
     LIST_FOREACH(record, &bucket_of_id(dentries, dir)->by_dir, by_dir) {
         if (record->dir != dir)
             continue;
-        visit(user, dir, name_of(record));
+        if (visit)
+            visit(user, dir, name_of(record));
         count++;
     }
     return count;

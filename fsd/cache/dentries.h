@@ -87,7 +87,8 @@ static inline bool dentries_is_complete(const struct dentries *dentries, int64_t
  * replaced name becomes negative instead. */
 void dentries_forget(struct dentries *dentries, uint64_t id);
 
-/* Visit the dentries that refer to the inode, or the dentries in the directory. Both return the number visited. */
+/* Visit the dentries that refer to the inode, or the dentries in the directory. Both return their number, and
+ * accept NULL for `visit`. */
 size_t dentries_visit_aliases(const struct dentries *dentries, uint64_t id, dentries_visitor *visit, void *user);
 size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, dentries_visitor *visit, void *user);
 void dentries_visit_replaced_negatives(const struct dentries *dentries, dentries_visitor *visit, void *user);

@@ -20,6 +20,7 @@ enum {
     OPENS_MAX = 4,
     RESTART_RECORD_MS = 600000, /* a restarted call may need no repair, which would have cleared its record */
     RESERVED_THREADS = 2,       /* for READs and writes, and as many again for repairs that take no lock */
+    ANY_SIZE = -1,
     ATTRS = INODE_PERMS | INODE_SIZE,
 };
 
@@ -168,15 +169,23 @@ void attr_barrier_inherit_workers(struct attr_barrier *barrier)
     }
 }
 
-bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
+/* Returns whether a worker may still zero the rest of the page after `size`, which may be ANY_SIZE. */
+static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, off_t size)
 {
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
-        if (may_zero(&barrier->repairs[i], id))
+        if (may_zero(&barrier->repairs[i], id) && (size == ANY_SIZE || barrier->repairs[i].sent_size == size))
             return true;
-    for (size_t i = 0; barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++)
-        if (find_old_worker(barrier, id, i))
+    for (size_t i = 0; barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {
+        const struct resizing_worker *worker = find_old_worker(barrier, id, i);
+        if (worker && (size == ANY_SIZE || worker->size == (uint64_t)size))
             return true;
+    }
     return false;
+}
+
+bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
+{
+    return may_truncate_pages(barrier, id, ANY_SIZE);
 }
 
 static bool is_behind_resize(const struct attr_barrier *barrier, const struct attr_wait *wait)
@@ -539,21 +548,6 @@ static void count_fetch(struct attr_barrier *barrier, uint64_t id)
     bool is_transient = has_pending(barrier->fs->conn, FUSE_SETATTR) && !find_wait(barrier, id, ATTR_WAIT_STEP);
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
         wait->fetches += wait->attr.id == id && !(is_read(wait) && is_transient);
-}
-
-static bool may_truncate_pages(const struct attr_barrier *barrier, uint64_t id, off_t size)
-{
-    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
-        const struct attr_repair *repair = &barrier->repairs[i];
-        if (may_zero(repair, id) && repair->sent_size == size)
-            return true;
-    }
-    for (size_t i = 0; barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {
-        const struct resizing_worker *worker = find_old_worker(barrier, id, i);
-        if (worker && worker->size == (uint64_t)size)
-            return true;
-    }
-    return false;
 }
 
 /* The kernel discards the size to which a local write is extending the file. After another client's write, an equal

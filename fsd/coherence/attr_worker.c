@@ -78,10 +78,8 @@ static int repair(struct attr_worker *worker)
     if (rc == 0 && worker->parts & INODE_CONTENTS)
         drop_contents(worker);
     for (unsigned fetches = 0; rc == 0 && inode_probe_fetch(fd) == 0; fetches++)
-        if (fetches >= SHORT_PAUSES)
-            usleep(LONG_PAUSE_US);
-        else if (fetches >= FETCHES_WITHOUT_PAUSE)
-            inode_probe_pause();
+        if (fetches >= FETCHES_WITHOUT_PAUSE)
+            usleep(fetches < SHORT_PAUSES ? INODE_PROBE_PAUSE_US : LONG_PAUSE_US);
     set_fd(worker, -1);
     inode_probe_close(fd);
     return rc;

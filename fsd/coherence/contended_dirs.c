@@ -44,11 +44,9 @@ uint64_t contended_dirs_expiry_seq(struct fs *fs, uint64_t dir, struct bytes nam
     return seq ? *seq : 0;
 }
 
-static struct bytes name_of(const struct fs_dentry *dentry) { return bytes_make(dentry->name, dentry->name_len); }
-
 bool contended_dirs_may_be_valid(struct fs *fs, const struct fs_dentry *dentry)
 {
-    return !is_sent(fs, contended_dirs_expiry_seq(fs, dentry->dir, name_of(dentry)));
+    return !is_sent(fs, contended_dirs_expiry_seq(fs, dentry->dir, fs_dentry_name(dentry)));
 }
 
 static void set_expiry_seq(struct fs *fs, uint64_t dir, struct bytes name, uint64_t seq)
@@ -79,11 +77,9 @@ static void expire_if_valid(void *user, uint64_t dir, struct bytes name)
         contended_dirs_expire_name(fs, dir, name);
 }
 
-static void skip_name(void *user, uint64_t dir, struct bytes name) { (void)user, (void)dir, (void)name; }
-
 static bool is_large(const struct fs *fs, uint64_t id)
 {
-    return dentries_visit_children(&fs->dentries, id, skip_name, NULL) > CONTENDED_DIRS_NAMES_MAX;
+    return dentries_visit_children(&fs->dentries, id, NULL, NULL) > CONTENDED_DIRS_NAMES_MAX;
 }
 
 /* Starts or extends the directory's contention. Returns NULL if the table is full. */
@@ -120,7 +116,7 @@ bool contended_dirs_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_
     if (!may_be_stale && !contended_dirs_has(fs, to->dir))
         return true;
     add(fs, from_dir); /* so that its next dentries arrive without a timeout */
-    return contended_dirs_expire_name(fs, to->dir, name_of(to)) &&
+    return contended_dirs_expire_name(fs, to->dir, fs_dentry_name(to)) &&
            (!may_be_stale || contended_dirs_block(fs, to->dir, fs->notifier->queued_entries));
 }
 
@@ -152,9 +148,9 @@ void contended_dirs_on_change(const struct fs_call *call)
         return;
     /* A rename moves the timeout to the new name, whose recall may overtake the reply. */
     if (contended_dirs_may_be_valid(fs, &call->dentry))
-        contended_dirs_on_cached(fs, call->target.dir, name_of(&call->target));
+        contended_dirs_on_cached(fs, call->target.dir, fs_dentry_name(&call->target));
     if (call->flags & RENAME_EXCHANGE && contended_dirs_may_be_valid(fs, &call->target))
-        contended_dirs_on_cached(fs, call->dentry.dir, name_of(&call->dentry));
+        contended_dirs_on_cached(fs, call->dentry.dir, fs_dentry_name(&call->dentry));
 }
 
 void contended_dirs_on_recall(struct fs *fs, uint64_t id)

@@ -3,6 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/state/fs.h"
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/error.h"
 
 #include <stdlib.h>
@@ -80,18 +81,11 @@ static bool may_have_stale_names(const struct fs *fs, uint64_t dir)
 /* Also removes the directories whose names have expired since they were added. */
 static bool is_uncheckable(struct fs *fs, uint64_t dir)
 {
-    struct buf *array = &state_of(fs)->uncheckable;
-    uint64_t *dirs = (void *)array->data;
-    size_t kept = 0;
-    bool is_found = state_of(fs)->is_incomplete;
-    for (size_t i = 0; i < array->len / sizeof *dirs; i++) {
-        if (!may_have_stale_names(fs, dirs[i]))
-            continue;
-        is_found |= dirs[i] == dir;
-        dirs[kept++] = dirs[i];
-    }
-    array->len = kept * sizeof *dirs;
-    return is_found;
+    BUF_FILTER(uint64_t, id, &state_of(fs)->uncheckable, may_have_stale_names(fs, *id));
+    BUF_FOREACH(const uint64_t, id, &state_of(fs)->uncheckable)
+        if (*id == dir)
+            return true;
+    return state_of(fs)->is_incomplete;
 }
 
 void name_checks_cancel_all(struct fs *fs)
@@ -147,8 +141,7 @@ void name_checks_on_reply(const struct fs_call *call, const struct kv_reply *rep
             name_checks_on_lookup(req, call->id, reply->entries[i].name, reply->entries[i].attr.id);
     } else if (req->opcode == FUSE_LOOKUP) {
         if (!reply->error || reply->error == -ENOENT)
-            name_checks_on_lookup(req, from->dir, bytes_make(from->name, from->name_len),
-                                  reply->error ? 0 : reply->attr.id);
+            name_checks_on_lookup(req, from->dir, fs_dentry_name(from), reply->error ? 0 : reply->attr.id);
     } else if (req->opcode == FUSE_RENAME && from->dir != to->dir) {
         record_change(req, from->dir, SENT_REPLIES_ANY_ID);
         record_change(req, to->dir, SENT_REPLIES_ANY_ID);

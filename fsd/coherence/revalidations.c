@@ -27,8 +27,6 @@ struct unverified_name {
 
 static struct revalidations *state_of(const struct fs *fs) { return &fs->unleased_names->revalidations; }
 
-static struct bytes name_of(const struct fs_dentry *dentry) { return bytes_make(dentry->name, dentry->name_len); }
-
 void revalidations_clear(struct fs *fs)
 {
     sent_replies_clear(&fs->sent_replies, SENT_REVALIDATION);
@@ -57,11 +55,9 @@ static const struct sent_reply *next_reply(const struct fs *fs, uint64_t id, siz
     return sent_replies_next(&fs->sent_replies, SENT_REVALIDATION, id, cursor);
 }
 
-static void skip_name(void *user, uint64_t dir, struct bytes name) { (void)user, (void)dir, (void)name; }
-
 static bool has_hidden_reply(const struct fs *fs, uint64_t id)
 {
-    return dentries_visit_aliases(&state_of(fs)->hidden, id, skip_name, NULL) > 0;
+    return dentries_visit_aliases(&state_of(fs)->hidden, id, NULL, NULL) > 0;
 }
 
 /* Returns false if the directory has too many records, the file has several names to verify, or memory runs out. */
@@ -71,7 +67,7 @@ static bool record_hidden(struct dentries *hidden, uint64_t dir, const struct kv
     size_t limit = S_ISDIR(attr->mode) ? 2 * REVALIDATIONS_HIDDEN_MAX : REVALIDATIONS_HIDDEN_MAX;
     if (!S_ISDIR(attr->mode) && attr->nlink > 1)
         return false;
-    if (!dentries_find(hidden, dir, key) && dentries_visit_children(hidden, dir, skip_name, NULL) < limit)
+    if (!dentries_find(hidden, dir, key) && dentries_visit_children(hidden, dir, NULL, NULL) < limit)
         dentries_set(hidden, dir, key, attr->id);
     return dentries_find(hidden, dir, key) != 0;
 }
@@ -82,7 +78,7 @@ double revalidations_on_lookup(const struct fs_call *call, const struct kv_attr 
     struct revalidations *state = state_of(fs);
     pid_t thread = call->req->caller.pid;
     if (timeout_s <= 0 || !fs->lease.is_held || !call->dentry.dir ||
-        !dentries_find(&fs->dentries, call->dentry.dir, name_of(&call->dentry)))
+        !dentries_find(&fs->dentries, call->dentry.dir, fs_dentry_name(&call->dentry)))
         return timeout_s;
     bool is_hidden = !thread || fs->barrier->doubts_thread_ids;
     if (is_hidden ? !record_hidden(&state->hidden, call->dentry.dir, attr) : add_reply(fs, thread, attr->id) < 0)
@@ -115,7 +111,7 @@ static void add_unverified(void *user, uint64_t dir, struct bytes name)
         return;
     BUF_FOREACH(const struct unverified_name, old, &state_of(scan->fs)->unverified)
         if (!old->unhash_seq && old->dentry.dir == dir && old->dentry.id == scan->id &&
-            bytes_equal(name_of(&old->dentry), name))
+            bytes_equal(fs_dentry_name(&old->dentry), name))
             return;
     struct unverified_name new = {.dentry = {.dir = dir, .id = scan->id, .name_len = (uint8_t)name.len}};
     new.verified_ms = scan->verified_ms;
@@ -199,7 +195,7 @@ static void apply_result(struct fs *fs, struct unverified_name *name, const stru
     if (is_transient || (reply->error && reply->error != -ENOENT && !fs->lease.is_held))
         return;
     if (reply->error || reply->attr.id != name->dentry.id) {
-        if (notifier_entry(fs->notifier, name->dentry.dir, name_of(&name->dentry)))
+        if (notifier_entry(fs->notifier, name->dentry.dir, fs_dentry_name(&name->dentry)))
             name->unhash_seq = fs->notifier->queued_entries;
     } else if (reply->attr.leased && cache_lease_has_session(&fs->lease, clock_now_ms())) {
         buf_array_remove(&state_of(fs)->unverified, name, sizeof *name);
@@ -226,7 +222,7 @@ static void start_lookup(struct fs *fs, struct unverified_name *name)
     name->call = verify;
     const struct kv_request request = {.op = KV_OP_STAT,
                                        .options = fs->lease.is_held ? KV_OPT_LEASE : 0,
-                                       .inode = kv_ref_name(verify->dentry.dir, name_of(&verify->dentry))};
+                                       .inode = kv_ref_name(verify->dentry.dir, fs_dentry_name(&verify->dentry))};
     fs->calls.requests++;
     const struct kv_reply *reply = backend_submit(fs->backend, &request, &verify->call);
     if (reply)

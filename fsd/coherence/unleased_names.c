@@ -157,7 +157,7 @@ void unleased_names_on_rename(struct fs *fs, uint64_t from_dir, const struct fs_
     }
     if (has_only_short_names(fs, from_dir) && is_sent(fs, names->moved_seq))
         return;
-    if (notifier_expire_entry(fs->notifier, to->dir, bytes_make(to->name, to->name_len)))
+    if (notifier_expire_entry(fs->notifier, to->dir, fs_dentry_name(to)))
         names->moved_seq = fs->notifier->queued_entries;
     else
         unleased_names_abort(fs, "too many notifications are pending");
@@ -213,7 +213,7 @@ void unleased_names_mark_moved(struct fs *fs, const struct fs_dentry *to)
     set_mark(fs, to->dir);
     if (unleased_names_is_top_dir(fs, to->dir))
         fs->unleased_names->moved_seq = dir.seq;
-    if (!notifier_expire_entry(fs->notifier, to->dir, bytes_make(to->name, to->name_len)) ||
+    if (!notifier_expire_entry(fs->notifier, to->dir, fs_dentry_name(to)) ||
         buf_append(&fs->unleased_names->expiring, &dir, sizeof dir) < 0)
         unleased_names_abort(fs, "too many notifications are pending");
     kernel_notify_attrs(fs->conn, ino_of_id(to->dir));

@@ -16,7 +16,6 @@
 #include <unistd.h>
 
 enum {
-    PAUSE_US = 200,
     HANDLE_TYPE = 0x81, /* FUSE's file handle type: inode number and generation (fuse_encode_fh) */
     HANDLE_BYTES = 12,
 };
@@ -121,5 +120,3 @@ int inode_probe_thread_state(pid_t thread)
         return 'X';
     return rc < 0 ? rc : status.state;
 }
-
-void inode_probe_pause(void) { usleep(PAUSE_US); }

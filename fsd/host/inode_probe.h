@@ -11,6 +11,8 @@
 #include <sys/stat.h>
 #include <sys/types.h>
 
+enum { INODE_PROBE_PAUSE_US = 200 }; /* before a call is repeated */
+
 /* Makes the mount this thread's private working directory, even if the mount has moved. `device` is its device number,
  * such as "0:39". After a success, call inode_probe_leave. */
 int inode_probe_enter(const char *mountpoint, const char *device);
@@ -37,8 +39,5 @@ int inode_probe_write_back(int fd);
 /* Returns the letter that ps(1) shows: 'D' if the thread waits for a page or a lock, 'R' if it is runnable,
  * and 'X' if it has exited. Fails if /proc does not show the thread. */
 int inode_probe_thread_state(pid_t thread);
-
-/* Sleeps before a fetch is repeated. */
-void inode_probe_pause(void);
 
 #endif

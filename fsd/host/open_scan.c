@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
+#include <xxhash.h>
 
 struct scanner {
     const char *device;
@@ -72,10 +73,7 @@ static void on_mounted_directory(void *user, const char *path)
 {
     struct scanner *scanner = user;
     struct bytes subdir = scanner->subdir;
-    uint64_t hash = 0;
-    for (const char *at = path; *at; at++)
-        hash = (hash ^ (unsigned char)*at) * 0x100000001b3ull;
-    if (!add_new(&scanner->seen_keys, hash))
+    if (!add_new(&scanner->seen_keys, XXH3_64bits(path, strlen(path))))
         return;
     if (scanner->keys.len >= OPEN_INODES_KEY_BYTES_MAX)
         scanner->truncated = true;

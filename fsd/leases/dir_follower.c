@@ -26,7 +26,7 @@ static int open_moved(int root, const char *path)
         int dir = (int)syscall(SYS_openat2, root, path, &how, sizeof how);
         if (dir >= 0 || errno != ESTALE || attempt == ATTEMPTS_MAX)
             return dir;
-        inode_probe_pause();
+        usleep(INODE_PROBE_PAUSE_US);
     }
 }
 

@@ -56,6 +56,11 @@ struct fs_dentry {
     char name[NAME_BYTES_MAX];
 };
 
+static inline struct bytes fs_dentry_name(const struct fs_dentry *dentry)
+{
+    return bytes_make(dentry->name, dentry->name_len);
+}
+
 /* The fencing state of a call. A zeroed struct means that no request with `locked` is in flight. */
 struct fence_call {
     uint64_t id; /* the locked file, or 0 */
