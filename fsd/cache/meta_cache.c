@@ -130,6 +130,12 @@ static void set_entry(struct meta_cache *cache, const struct meta_cache_request 
         entry->id = inode ? inode->attr.id : 0;
 }
 
+struct cached_inode *meta_cache_find_entry(struct meta_cache *cache, uint64_t dir, struct bytes name)
+{
+    const struct cached_entry *entry = lru_table_find(&cache->entries, hash_of(cache, dir, name));
+    return entry ? meta_cache_find_inode(cache, entry->id) : NULL;
+}
+
 /* --- directories --- */
 
 static void drop_dir(struct meta_cache *cache, struct cached_dir *dir)
@@ -143,9 +149,9 @@ static void drop_dir(struct meta_cache *cache, struct cached_dir *dir)
     lru_table_remove(&cache->dirs, dir);
 }
 
-/* Returns whether the directory is leased and its listing shows all names. A link count of 1 marks a directory that is
- * filtered for this user, in which other names fail with EACCES (docs/operating/users.md). */
-static bool is_listable(struct meta_cache *cache, uint64_t id)
+/* A link count of 1 marks a directory that is filtered for this user, in which other names fail with EACCES
+ * (docs/operating/users.md). */
+bool meta_cache_is_listable(struct meta_cache *cache, uint64_t id)
 {
     const struct cached_inode *inode = meta_cache_find_inode(cache, id);
     return inode && !inode->lazy_until_ms && inode->attr.nlink != 1;
@@ -154,11 +160,14 @@ static bool is_listable(struct meta_cache *cache, uint64_t id)
 struct cached_dir *meta_cache_open_dir(struct meta_cache *cache, uint64_t id)
 {
     struct cached_dir *dir = lru_table_find(&cache->dirs, id);
-    if (dir || !is_listable(cache, id))
+    if (dir || !meta_cache_is_listable(cache, id))
         return dir;
     if (cache->dirs.count == META_CACHE_DIRS)
         drop_dir(cache, lru_table_oldest(&cache->dirs));
-    return lru_table_add(&cache->dirs, id, sizeof *dir);
+    dir = lru_table_add(&cache->dirs, id, sizeof *dir);
+    if (dir)
+        TAILQ_INIT(&dir->pages);
+    return dir;
 }
 
 static size_t count_of(const struct hash_set *set) { return set ? set->count : 0; }
@@ -167,7 +176,7 @@ void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir)
 {
     cache->name_count -= dir->name_count;
     dir->name_count = count_of(dir->names) + count_of(dir->ahead.read) + dir->ahead.files.len / sizeof(uint64_t);
-    dir->name_count += (dir->listing.entries.len + dir->listing.names.len) / BYTES_PER_NAME;
+    dir->name_count += meta_cache_listing_bytes(dir) / BYTES_PER_NAME;
     cache->name_count += dir->name_count;
     while (cache->name_count > META_CACHE_NAMES_MAX)
         drop_dir(cache, lru_table_oldest(&cache->dirs));
@@ -325,7 +334,7 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
         .number = ++cache->last_sent,
         .is_lazy = request->op == KV_OP_STAT && request->options & KV_OPT_SHORT,
         .is_incidental = request->op == KV_OP_STAT && !(request->options & KV_OPT_LONG),
-        .sent_ms = cache->has_lazy_dir_times ? clock_mono_ms(cache->clock) : 0,
+        .sent_ms = clock_mono_ms(cache->clock),
         .offset = request->offset,
     };
     if (request->op == KV_OP_READDIR) {
@@ -415,7 +424,7 @@ static void apply_page(struct meta_cache *cache, const struct meta_cache_request
         drop_dir(cache, dir);
         return;
     }
-    if (is_listable(cache, sent->dir))
+    if (meta_cache_is_listable(cache, sent->dir))
         meta_cache_fill_listing(dir, sent->cookie, reply);
     meta_cache_prefetch_on_page(cache, dir, sent, reply);
     meta_cache_account_dir(cache, dir);
@@ -517,6 +526,8 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
         count_write(cache, sent, false);
     if (!cache->enabled)
         return;
+    if (sent->op == KV_OP_STAT)
+        cache->round_trip_ms = clock_mono_ms(cache->clock) - sent->sent_ms;
     if (reply->error) {
         apply_error(cache, sent, reply);
         return;
@@ -600,7 +611,7 @@ bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request
     if (request->op == KV_OP_READ)
         return meta_cache_serve_read(cache, request, thread, ret_reply);
     if (request->op == KV_OP_READDIR)
-        return is_listable(cache, request->inode.id) && meta_cache_serve_listing(cache, request, ret_reply);
+        return meta_cache_is_listable(cache, request->inode.id) && meta_cache_serve_listing(cache, request, ret_reply);
     return request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME &&
            serve_lookup(cache, &request->inode, ret_reply);
 }

@@ -14,7 +14,8 @@
  *   entries      The inode that a name refers to, or the fact that the name is absent, under the entry's lease. As in
  *                the server's lease table, a name is stored only as its seeded 64-bit hash.
  *   directories  All names of directories that this mount created or listed completely, so that any other name is
- *                known to be absent. An extra hash costs a request, but a missing one would be an error.
+ *                known to be absent. An extra hash costs a request, but a missing one would be an error. While a
+ *                program lists a directory, the last pages are cached too (meta_cache_listing.c).
  *   values       Blocks of the files that are read through direct handles, and of small files that this mount has
  *                written or has fetched in advance (meta_cache_values.c, meta_cache_prefetch.c). A file's blocks are
  *                served only under its lease, but may outlast a recall of its attributes.
@@ -121,7 +122,8 @@ struct meta_cache {
     bool enabled;
     struct clock *clock;
     uint64_t seed;
-    uint64_t last_sent; /* a request number */
+    uint64_t last_sent;    /* a request number */
+    int64_t round_trip_ms; /* of the last stat */
     /* The replies to requests up to these numbers may be outdated: entirely, or for the ids and entries with one hash.
      * A collision only costs a request. */
     uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
@@ -144,7 +146,7 @@ struct meta_cache_request {
     bool is_lazy;       /* a stat that accepts a permission lease */
     bool is_incidental; /* a stat that fetches a small value without any sign that it will be read */
     uint64_t number;
-    int64_t sent_ms; /* only with has_lazy_dir_times */
+    int64_t sent_ms;
     uint64_t cookie, offset;
     bool omits_attrs;      /* readdir: the option `short` */
     uint32_t leased_limit; /* readdir: the page size, if the entries are to be leased; else 0 */
@@ -170,9 +172,9 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
 
-/* Serves a stat by name, a read, or a listing without its attributes. Returns false if the request must go to the
- * server. The reply is valid until the next call of this function, or the next write, reply or recall. `thread` is the
- * calling thread, or 0 if unknown. */
+/* Serves a stat by name, a read, or a page of a listing. Returns false if the request must go to the server. Either all
+ * entries of a page are leased, or none has attributes. The reply is valid until the next call of this function, or the
+ * next write, reply or recall. `thread` is the calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply);
 /* Likewise for a read through a direct handle. On a miss, may extend the request to whole blocks, and by read-ahead
@@ -191,6 +193,13 @@ void meta_cache_on_open(struct meta_cache *cache, uint32_t thread);
 bool meta_cache_on_listing(struct meta_cache *cache, uint64_t id);
 /* Caches the entries of the listing that is starting, until the directory changes. */
 void meta_cache_keep_listing(struct meta_cache *cache, uint64_t id);
+/* Raises the limit of a program's readdir, if it continues a listing at the end of a cached page. */
+void meta_cache_extend_page(struct meta_cache *cache, struct kv_request *request);
+/* Caches the server's reply to a program's readdir, for its next requests. Call this after meta_cache_on_reply. */
+void meta_cache_keep_page(struct meta_cache *cache, const struct meta_cache_request *sent,
+                          const struct kv_reply *reply);
+/* Call this when a program has reached the end of a listing. */
+void meta_cache_drop_pages(struct meta_cache *cache, uint64_t id);
 /* Call this when a thread gets a regular file from a lookup. */
 void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread);
 

@@ -37,10 +37,24 @@ struct read_ahead {
     size_t late_misses;    /* misses since the pass has ended */
 };
 
-/* The entries of a directory from its start, in the order of their cookies. */
-struct cached_listing {
+/* Consecutive entries of a directory, in the order of their cookies. */
+struct entry_list {
     struct buf entries, names;
+};
+
+/* The entries of a directory from its start. */
+struct cached_listing {
+    struct entry_list list;
     bool is_wanted, is_complete;
+};
+
+/* A page that was fetched for a listing in progress. */
+struct cached_page {
+    TAILQ_ENTRY(cached_page) link;
+    struct entry_list list;
+    uint64_t cookie;     /* at which it was requested */
+    int64_t transfer_ms; /* how much longer than a stat the request took */
+    bool has_attrs;      /* its entries were leased */
 };
 
 /* A directory whose names are cached, or are being listed. */
@@ -53,8 +67,9 @@ struct cached_dir {
     uint64_t last_cookie; /* the cookie of the last entry, or 0 if unknown */
     struct read_ahead ahead;
     struct cached_listing listing;
-    size_t name_count; /* its share of meta_cache.name_count */
-    int64_t savings;   /* the requests that prefetching has saved, less those that it has sent */
+    TAILQ_HEAD(page_list, cached_page) pages; /* most recently used first */
+    size_t name_count;                        /* its share of meta_cache.name_count */
+    int64_t savings;                          /* the requests that prefetching has saved, less those that it has sent */
 };
 
 /* The state of a directory that outlasts its lease. */
@@ -93,6 +108,10 @@ static inline bool meta_cache_overlaps_write(struct meta_cache *cache, uint64_t 
 
 /* Returns the inode's record, or NULL if there is none or the inode has expired. */
 struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id);
+/* Returns the record of the inode that a leased name refers to, or NULL. */
+struct cached_inode *meta_cache_find_entry(struct meta_cache *cache, uint64_t dir, struct bytes name);
+/* Returns whether the directory is leased and its listing shows all names. */
+bool meta_cache_is_listable(struct meta_cache *cache, uint64_t id);
 /* Returns the directory's record, and adds one if necessary. Returns NULL if its names cannot be cached. */
 struct cached_dir *meta_cache_open_dir(struct meta_cache *cache, uint64_t id);
 /* Call this after a directory's record has grown or shrunk. May drop any directory, including this one. */
@@ -109,8 +128,10 @@ int64_t meta_cache_lazy_deadline(struct meta_cache *cache, uint64_t id, int64_t 
 
 /* meta_cache_listing.c */
 
-/* Accepts NULL. */
+/* Drops the listing and the pages. Accepts NULL. */
 void meta_cache_drop_listing(struct cached_dir *dir);
+/* Returns the size of the listing and the pages. */
+size_t meta_cache_listing_bytes(const struct cached_dir *dir);
 /* Adds the page that was requested at `cookie`. */
 void meta_cache_fill_listing(struct cached_dir *dir, uint64_t cookie, const struct kv_reply *reply);
 bool meta_cache_serve_listing(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply);

@@ -1,9 +1,9 @@
 /* FUSE readdir and readdirplus.
  *
  * A position (d_off) is the store's cookie, which stays valid across concurrent inserts and deletes. "." and ".." use 1
- * and 2, which the store never assigns. Each FUSE request fetches one page from the store and returns as many of its
- * entries as fit. Entries with equal cookies stay in one reply, because a listing that resumes after that cookie would
- * miss the rest of them.
+ * and 2, which the store never assigns. A FUSE request fetches one page from the store and returns as many of its
+ * entries as fit. Under a lease, the mount's cache keeps the page for the next requests (meta_cache_listing.c). Entries
+ * with equal cookies stay in one reply, because a listing that resumes after that cookie would miss the rest of them.
  */
 #include "fsd/ops/ops.h"
 
@@ -128,12 +128,16 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
         return NULL;
     }
     if (is_last) {
+        meta_cache_drop_pages(&fs->meta_cache, call->id);
         contended_dirs_on_end(fs, call->id, call->offset > COOKIE_DOT_DOT ? call->offset : 0);
         listing_end_reply(call->req, call->id, (uint32_t)call->version);
         return NULL;
     }
-    struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->req->opcode == FUSE_READDIRPLUS,
-                                     call->flags && reply != &fs->cached_reply};
+    bool is_cached = reply == &fs->cached_reply;
+    if (!is_cached)
+        meta_cache_keep_page(&fs->meta_cache, &call->sent, reply);
+    bool has_attrs = call->flags && (!is_cached || (reply->count && reply->entries[0].attr.leased));
+    struct readdir_buffer listing = {fs->scratch.data, 0, call->size, call->req->opcode == FUSE_READDIRPLUS, has_attrs};
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);
     if (!listing.len && reply->count) {
@@ -180,6 +184,7 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
         request.options |= KV_OPT_LEASE | KV_OPT_LONG;
     struct fs *fs = call->fs;
     uint64_t unique = req->unique;
+    meta_cache_extend_page(&fs->meta_cache, &request);
     if (rc < 0 || contended_dirs_is_end(fs, call->id, call->offset))
         fs_resume(call, NULL, rc);
     else

@@ -23,6 +23,7 @@ enum {
     IDLE_US = 100000,
     FULL_TABLE_SEEDS = 11, /* one seed in so many has a lease table of FULL_TABLE_LEASES */
     FULL_TABLE_LEASES = 8,
+    SHORT_READDIR_SEEDS = 3,                             /* likewise for vfs.has_short_readdirs */
     UNTHROTTLED_US = LEASE_THROTTLE_MS * 1000 + IDLE_US, /* after this pause, the server leases contended names again */
     NO_PROGRESS_US = 450000,                             /* two such periods fit into FS_GRACE_MS */
     ROUND_STEPS = 150,                                   /* roughly the steps of a journal in one round */
@@ -183,6 +184,7 @@ static void await_tasks(void)
 static void add_programs(struct host *host, struct program program, unsigned calls)
 {
     program.host = host;
+    host->vfs.has_short_readdirs = mount_run.options.seed % SHORT_READDIR_SEEDS == 0;
     for (unsigned i = 0; i < (host->client ? 1 : MOUNT_PROGRAMS); i++) {
         struct actor *actor = &sim.actors[sim.count++];
         program.opens_read_only = !run_one_in(3);

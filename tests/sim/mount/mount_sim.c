@@ -3,6 +3,7 @@
 #include "tests/sim/mount/mount_cache_lease.h"
 #include "tests/sim/mount/mount_lazy_times.h"
 #include "tests/sim/mount/mount_power.h"
+#include "tests/sim/mount/mount_prefetch.h"
 #include "tests/sim/mount/mount_programs.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_scripted.h"
@@ -55,6 +56,8 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         scripted_run();
     else if (options->workload == WORKLOAD_TAKEOVER)
         takeover_run();
+    else if (options->workload == WORKLOAD_PREFETCH)
+        prefetch_run();
     else
         programs_run();
     run_exit();

@@ -39,7 +39,8 @@
     X(MIXED, "mixed")             /* most of the above, with broken connections */                                     \
     X(SCRIPTED, "scripted")       /* see mount_scripted.h; always has a server */                                      \
     X(TAKEOVER, "takeover")       /* see mount_takeover.h; always has a server */                                      \
-    X(NOTIFY, "notify")           /* see mount_notify.h */
+    X(NOTIFY, "notify")           /* see mount_notify.h */                                                             \
+    X(PREFETCH, "prefetch")       /* see mount_prefetch.h; always has a server */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
@@ -119,6 +120,8 @@
     X(NO_BARRIER, "no-barrier")                 /* no worker enters the mount */                                       \
     X(HANDLES_ONLY, "handles-only")             /* a worker opens no inode by path */                                  \
     X(LAZY_LISTING, "lazy-listing")             /* with lazydirtimes, the times still lag after a listing */           \
+    X(RECALLED_PAGES, "recalled-pages")         /* the mount's pages of a listing outlast a recall */                  \
+    X(OUTDATED_PAGES, "outdated-pages")         /* likewise the mount's own change of a name */                        \
     X(NO_REFRESH, "no-refresh")                 /* an open file is not fetched again after a recall */                 \
     X(STALE_LOCK, "stale-lock")                 /* a lock is granted without a refresh */                              \
     X(CACHED_APPEND, "cached-append")           /* an append goes through the page cache */                            \

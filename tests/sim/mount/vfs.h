@@ -28,6 +28,7 @@ enum {
     FILE_CELLS = FILE_PAGES * PAGE_CELLS,
     VFS_NAME_BYTES = 64,
     LISTING_ENTRIES = 16,
+    SHORT_READDIR_BYTES = 480, /* three entries with attributes, so that a small directory takes several requests */
 };
 
 /* The result of a read. */
@@ -100,8 +101,9 @@ struct vfs_file {
 struct vfs_request;
 
 struct vfs {
-    bool is_old;    /* Linux 6.1 instead of 6.18 */
-    uint64_t flags; /* from the reply to FUSE_INIT */
+    bool is_old;             /* Linux 6.1 instead of 6.18 */
+    uint64_t flags;          /* from the reply to FUSE_INIT */
+    bool has_short_readdirs; /* requests SHORT_READDIR_BYTES instead of a page */
     bool skips_open, skips_opendir, skips_flush;
     uint64_t unique, lock_owners, attr_version, epoch, evictions;
     struct vfs_inode *root;
@@ -163,6 +165,8 @@ int vfs_seek_end(struct vfs_file *file);
 int vfs_flock(struct vfs_file *file, int type);
 /* Lists a directory from its start, with at most `calls_max` calls of getdents(2). */
 int vfs_list(struct vfs_file *file, unsigned calls_max, struct vfs_listing *ret_listing);
+/* Likewise, from the end of `listing`. */
+int vfs_continue_listing(struct vfs_file *file, unsigned calls_max, struct vfs_listing *listing);
 
 /* Evicts some of the unused pages, dentries and inodes. */
 void vfs_reclaim(struct vfs *vfs);

@@ -74,7 +74,8 @@ static int read_daemon(struct vfs_file *file, struct vfs_listing *listing)
     struct vfs_inode *dir = file->inode;
     struct vfs *vfs = dir->vfs;
     _Alignas(uint64_t) char page[VFS_PAGE_BYTES];
-    struct fuse_read_in in = {file->opened.fh, end_of(listing), .size = sizeof page};
+    struct fuse_read_in in = {file->opened.fh, end_of(listing),
+                              .size = vfs->has_short_readdirs ? SHORT_READDIR_BYTES : sizeof page};
     struct vfs_versions sent = vfs_versions(vfs);
     bool is_plus = vfs->flags & FUSE_DO_READDIRPLUS &&
                    (!(vfs->flags & FUSE_READDIRPLUS_AUTO) || dir->wants_readdirplus || !in.offset);
@@ -124,14 +125,19 @@ static int read_entries(struct vfs_file *file, struct dir_stream *stream)
 
 int vfs_list(struct vfs_file *file, unsigned calls_max, struct vfs_listing *ret_listing)
 {
-    struct dir_stream stream = {.listing = ret_listing};
+    ret_listing->count = 0;
+    return vfs_continue_listing(file, calls_max, ret_listing);
+}
+
+int vfs_continue_listing(struct vfs_file *file, unsigned calls_max, struct vfs_listing *listing)
+{
+    struct dir_stream stream = {.listing = listing};
     unsigned count;
     int rc;
     CHECK(file->opened.open_flags & FOPEN_CACHE_DIR); /* nothing else is modelled */
-    ret_listing->count = 0;
     do {
-        count = ret_listing->count;
+        count = listing->count;
         rc = read_entries(file, &stream);
-    } while (rc == 0 && ret_listing->count > count && --calls_max);
+    } while (rc == 0 && listing->count > count && --calls_max);
     return rc;
 }

@@ -1,0 +1,161 @@
+#include "tests/sim/mount/mount_prefetch.h"
+
+#include "fsd/cache/meta_cache_internal.h"
+#include "tests/sim/mount/mount_hosts.h"
+#include "tests/sim/mount/mount_network.h"
+#include "tests/sim/mount/mount_run.h"
+#include "tests/support/disk_sim.h"
+
+WRAP(meta_cache_drop_listing);
+WRAP(meta_cache_recall);
+
+enum { FILES = 12, DOTS = 2, STALL_US = 1000, DEADLOCK_US = 30000000, NEW_MODE = S_IRWXU };
+
+static struct {
+    struct host *mount, *writer;
+} sim;
+
+/* --- bugs --- */
+
+void __wrap_meta_cache_drop_listing(struct cached_dir *dir)
+{
+    if (!run_has_bug(BUG_OUTDATED_PAGES))
+        __real_meta_cache_drop_listing(dir);
+}
+
+void __wrap_meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change)
+{
+    struct page_list pages = TAILQ_HEAD_INITIALIZER(pages);
+    struct cached_dir *dir = run_has_bug(BUG_RECALLED_PAGES) ? lru_table_find(&cache->dirs, change->id) : NULL;
+    if (dir)
+        TAILQ_CONCAT(&pages, &dir->pages, link);
+    __real_meta_cache_recall(cache, change);
+    if (!dir || lru_table_find(&cache->dirs, change->id))
+        return;
+    dir = lru_table_add(&cache->dirs, change->id, sizeof *dir);
+    TAILQ_INIT(&dir->pages);
+    TAILQ_CONCAT(&dir->pages, &pages, link);
+}
+
+/* --- calls --- */
+
+static const char *path_of(const char *dir, unsigned file) { return run_format("%s/%u", dir, file); }
+
+static void write_key(struct kv_request request, const char *key)
+{
+    request.inode = kv_ref_key(bytes_of(key));
+    CHECK(host_call(sim.writer, &request) == 0);
+}
+
+static void create_files(const char *dir)
+{
+    for (unsigned i = 0; i < FILES; i++)
+        write_key((struct kv_request){.op = KV_OP_SET}, path_of(dir, i));
+}
+
+static struct fuse_attr stat_path(const char *path)
+{
+    struct vfs_file *file;
+    struct fuse_attr attr;
+    CHECK(vfs_open(&sim.mount->vfs, path, O_PATH, &file) == 0 && vfs_stat(file->inode, false, &attr) == 0);
+    vfs_close(file);
+    mount_run.result->calls++;
+    return attr;
+}
+
+static void expect_requests(const char *calls, uint64_t before, uint64_t count_max)
+{
+    if (network_requests() - before > count_max)
+        run_fail(VIOLATION_UNCACHED, "%s sends %" PRIu64 " requests", calls, network_requests() - before);
+}
+
+/* --- pages of a listing --- */
+
+/* The kernel gets one file, and the mount keeps the others. */
+static struct vfs_file *start_listing(const char *path, struct vfs_listing *ret_listing)
+{
+    struct vfs_file *dir;
+    create_files(path);
+    CHECK(vfs_open(&sim.mount->vfs, path, O_RDONLY, &dir) == 0 && vfs_list(dir, 1, ret_listing) == 0);
+    CHECK(ret_listing->count == DOTS + 1);
+    return dir;
+}
+
+/* Lists the remaining files with their attributes, as `ls -l` does. */
+static void finish_listing(struct vfs_file *dir, struct vfs_listing *listing)
+{
+    for (unsigned count = 0; listing->count > count;) {
+        count = listing->count;
+        dir->inode->wants_readdirplus = true;
+        CHECK(vfs_continue_listing(dir, 1, listing) == 0);
+    }
+    vfs_close(dir);
+}
+
+static void list_unchanged_dir(const char *path)
+{
+    struct vfs_listing listing;
+    struct vfs_file *dir = start_listing(path, &listing);
+    uint64_t requests = network_requests();
+    finish_listing(dir, &listing);
+    expect_requests("the rest of a listing", requests, 1);
+    if (listing.count != DOTS + FILES)
+        run_fail(VIOLATION_LISTING, "a listing of %s has %u entries", path, listing.count);
+}
+
+static void remove_files_during_listing(const char *path, bool is_local)
+{
+    struct vfs_listing listing;
+    struct vfs_file *dir = start_listing(path, &listing);
+    for (unsigned i = 0; i < FILES; i++)
+        if (is_local)
+            CHECK(vfs_unlink(&sim.mount->vfs, path_of(path, i)) == 0);
+        else
+            write_key((struct kv_request){.op = KV_OP_UNLINK}, path_of(path, i));
+    stat_path(path); /* leases the directory again */
+    dir->inode->wants_readdirplus = false;
+    CHECK(vfs_continue_listing(dir, UINT_MAX, &listing) == 0);
+    vfs_close(dir);
+    if (listing.count != DOTS + 1)
+        run_fail(VIOLATION_LISTING, "a getdents of %s shows a name that was removed before it started", path);
+}
+
+static void change_modes_during_listing(const char *path)
+{
+    struct vfs_listing listing;
+    struct vfs_file *dir = start_listing(path, &listing);
+    for (unsigned i = 0; i < FILES; i++)
+        write_key((struct kv_request){KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = NEW_MODE}, path_of(path, i));
+    finish_listing(dir, &listing);
+    for (unsigned i = 0; i < FILES; i++)
+        if (stat_path(path_of(path, i)).mode != (S_IFREG | NEW_MODE))
+            run_fail(VIOLATION_ATTRS, "a listing has restored the old mode of %s", path_of(path, i));
+}
+
+/* --- the run --- */
+
+static void run_scripts(void *user)
+{
+    (void)user;
+    list_unchanged_dir("a");
+    remove_files_during_listing("b", false);
+    remove_files_during_listing("c", true);
+    change_modes_during_listing("d");
+    run_exit();
+}
+
+static void on_step(void) {}
+
+void prefetch_run(void)
+{
+    bool is_privileged = mount_run.options.setting == SETTING_ROOT || mount_run.options.setting == SETTING_EMBEDDED;
+    fiber_init(on_step);
+    struct host *server = host_start_server(disk_sim_new(mount_run.options.seed));
+    sim.writer = host_start_client('K', server);
+    sim.mount = host_start_mount('A', server, is_privileged, false);
+    sim.mount->vfs.has_short_readdirs = true;
+    fiber_set_stalls(STALL_US, NULL);
+    fiber_start(sim.mount, "A0", run_scripts, NULL)->is_program = true;
+    fiber_sleep(DEADLOCK_US);
+    run_fail(VIOLATION_DEADLOCK, "the scripts have not ended");
+}

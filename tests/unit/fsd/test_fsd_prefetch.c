@@ -1,0 +1,210 @@
+/* Counts the requests that the mount's cache saves by fetching in advance, with a scripted server and virtual time. */
+#include "fsd/cache/meta_cache.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/rpc/notifications.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <sys/param.h>
+
+#include <cmocka.h>
+
+enum { DIR_ID = 7, FIRST_COOKIE = 100, REPLY_ENTRIES_MAX = 4096, ROUND_TRIP_MS = 300 };
+
+static struct meta_cache cache;
+static int64_t now_ms;
+
+/* Each directory has `size` files. A file's name is its cookie. */
+static struct {
+    uint64_t size;
+    int64_t entry_us; /* the time that an entry takes on the link */
+    uint64_t requests, entries, longest_page;
+} server;
+
+static int64_t read_clock(struct clock *clock)
+{
+    (void)clock;
+    return now_ms;
+}
+
+static int setup(void **state)
+{
+    static struct clock clock = {read_clock, read_clock};
+    (void)state;
+    now_ms = 1;
+    memset(&server, 0, sizeof server);
+    meta_cache_init(&cache, 5, &clock);
+    cache.values.bytes_max = 1 << 20;
+    meta_cache_set_enabled(&cache, true);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    meta_cache_close(&cache);
+    return 0;
+}
+
+/* --- the server --- */
+
+static uint64_t file_id(uint64_t dir, uint64_t cookie) { return dir << 32 | cookie; }
+
+static struct kv_attr attr_of(uint64_t id)
+{
+    return (struct kv_attr){id, .mode = id >> 32 ? S_IFREG : S_IFDIR, .nlink = 2, .leased = true};
+}
+
+static struct kv_reply read_page(const struct kv_request *request)
+{
+    static struct kv_entry entries[REPLY_ENTRIES_MAX];
+    size_t count = 0;
+    assert_in_range(request->limit, 1, REPLY_ENTRIES_MAX);
+    for (uint64_t cookie = MAX(request->cookie + 1, FIRST_COOKIE);
+         cookie < FIRST_COOKIE + server.size && count < request->limit; cookie++, count++) {
+        entries[count] = (struct kv_entry){bytes_make(&entries[count].cookie, sizeof cookie), .cookie = cookie,
+                                           .attr = attr_of(file_id(request->inode.id, cookie))};
+        entries[count].attr.leased = request->options & KV_OPT_LEASE;
+    }
+    server.entries += count;
+    server.longest_page = MAX(server.longest_page, count);
+    now_ms += (int64_t)count * server.entry_us / 1000;
+    return (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = count};
+}
+
+static struct kv_reply receive(const struct meta_cache_request *sent, const struct kv_request *request)
+{
+    struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr = attr_of(request->inode.id)};
+    if (request->op == KV_OP_READDIR)
+        reply = read_page(request);
+    server.requests++;
+    now_ms += ROUND_TRIP_MS;
+    meta_cache_on_reply(&cache, sent, &reply);
+    return reply;
+}
+
+static void fetch(struct kv_request request)
+{
+    const struct meta_cache_request sent = meta_cache_on_request(&cache, &request);
+    receive(&sent, &request);
+}
+
+static void fetch_attr(uint64_t id) { fetch((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)}); }
+
+static void recall(uint64_t id, enum kv_invalidation_kind kind)
+{
+    meta_cache_recall(&cache, &(struct kv_invalidation){.id = id, .kind = kind});
+}
+
+/* --- pages of a listing --- */
+
+static struct kv_request page_request(uint64_t cookie, bool with_attrs)
+{
+    return (struct kv_request){.op = KV_OP_READDIR,
+                               .options = KV_OPT_LIMIT | (with_attrs ? KV_OPT_LEASE : KV_OPT_SHORT),
+                               .inode = kv_ref_id(DIR_ID),
+                               .cookie = cookie,
+                               .limit = with_attrs ? 64 : 129};
+}
+
+/* Handles one READDIR of 4 KiB, and advances the position. Returns false at the end of the listing. */
+static bool read_dir(uint64_t *cookie, bool with_attrs)
+{
+    struct kv_request request = page_request(*cookie, with_attrs || !*cookie);
+    struct kv_reply reply;
+    meta_cache_extend_page(&cache, &request);
+    if (!meta_cache_serve(&cache, &request, 0, &reply)) {
+        const struct meta_cache_request sent = meta_cache_on_request(&cache, &request);
+        reply = receive(&sent, &request);
+        meta_cache_keep_page(&cache, &sent, &reply);
+    }
+    for (size_t i = 0; i < MIN(reply.count, request.options & KV_OPT_LEASE ? 25u : 100u); i++) {
+        *cookie = MAX(*cookie + 1, FIRST_COOKIE);
+        assert_int_equal(reply.entries[i].cookie, *cookie);
+        assert_int_equal(reply.entries[i].attr.id, file_id(DIR_ID, *cookie));
+        assert_int_equal(reply.entries[i].attr.leased, !!(request.options & KV_OPT_LEASE));
+    }
+    if (reply.count)
+        return true;
+    assert_int_equal(*cookie, FIRST_COOKIE + server.size - 1);
+    meta_cache_drop_pages(&cache, DIR_ID);
+    return false;
+}
+
+/* Returns the number of readdir requests. */
+static uint64_t list_dir(uint64_t size, bool with_attrs)
+{
+    server.size = size;
+    recall(DIR_ID, KV_INVAL_DATA);
+    fetch_attr(DIR_ID);
+    server.requests = 0;
+    for (uint64_t cookie = 0; read_dir(&cookie, with_attrs);)
+        continue;
+    return server.requests;
+}
+
+static void pages_grow_also_with_a_long_round_trip(void **state)
+{
+    (void)state;
+    assert_int_equal(list_dir(40, false), 2);
+    assert_int_equal(list_dir(5000, false), 4);
+    assert_int_equal(cache.name_count, 5000 + 64); /* the hashes and the files to read ahead, but no page */
+    assert_int_equal(list_dir(5000, true), 8);
+    assert_int_equal(list_dir(META_CACHE_INODES + 10000, false), 38);
+}
+
+static void pages_stay_short_on_a_narrow_link(void **state)
+{
+    (void)state;
+    server.entry_us = 250;
+    list_dir(5000, false);
+    assert_int_equal(server.longest_page, 400);
+}
+
+static void changing_directory_gets_no_long_page(void **state)
+{
+    (void)state;
+    server.size = 5000;
+    for (uint64_t cookie = 0; read_dir(&cookie, false);) {
+        recall(DIR_ID, KV_INVAL_DATA);
+        fetch_attr(DIR_ID);
+    }
+    assert_int_equal(server.longest_page, 129);
+}
+
+static void readers_at_different_positions_keep_their_pages(void **state)
+{
+    (void)state;
+    uint64_t cookies[] = {0, 10000, 20000, 30000};
+    server.size = 40000;
+    fetch_attr(DIR_ID);
+    for (unsigned i = 0; i < 4 * 80; i++)
+        read_dir(&cookies[i % 4], false);
+    assert_in_range(server.requests, 1, 1 + 4 * 4);
+}
+
+static void page_from_before_the_lease_is_not_kept(void **state)
+{
+    (void)state;
+    struct kv_request request = page_request(0, false);
+    const struct meta_cache_request sent = meta_cache_on_request(&cache, &request);
+    server.size = 10;
+    fetch_attr(DIR_ID);
+    fetch(request);
+    struct kv_reply reply = receive(&sent, &request);
+    meta_cache_keep_page(&cache, &sent, &reply);
+    request.cookie = FIRST_COOKIE;
+    assert_false(meta_cache_serve(&cache, &request, 0, &reply));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(pages_grow_also_with_a_long_round_trip, setup, teardown),
+        cmocka_unit_test_setup_teardown(pages_stay_short_on_a_narrow_link, setup, teardown),
+        cmocka_unit_test_setup_teardown(changing_directory_gets_no_long_page, setup, teardown),
+        cmocka_unit_test_setup_teardown(readers_at_different_positions_keep_their_pages, setup, teardown),
+        cmocka_unit_test_setup_teardown(page_from_before_the_lease_is_not_kept, setup, teardown),
+    };
+    return cmocka_run_group_tests_name("fsd_prefetch", tests, NULL, NULL);
+}
