@@ -1,13 +1,16 @@
 """Starts the servers of kvfs, sshfs and MooseFS on a host, and mounts them from that host or from another one."""
-import json
 import os
+import re
 import shutil
+from collections.abc import Sequence
 
 import harness
-from harness import Runner, Subject, is_listening, wait_for_process
+from harness import GID, UID, Runner, Subject, is_listening, wait_for_process
 from network import Host
+from raw_client import RawClient
 
 KVFS, KVCORED, KV = (os.path.join(harness.BIN, name) for name in ("kvfs", "kvcored", "kv"))
+HAS_EPOCHS = [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 16]
 
 
 def has_mount_option(runner: Runner, option: str) -> bool:
@@ -15,8 +18,23 @@ def has_mount_option(runner: Runner, option: str) -> bool:
     return option in runner.run(KVFS, "--help").replace(",", " ").split()
 
 
+def old_kernel_options(runner: Runner) -> tuple[str, ...]:
+    """Returns the options with which a mount caches names as it does before Linux 6.16."""
+    if HAS_EPOCHS and not has_mount_option(runner, "submounts"):
+        print("These programs do not have the option submounts, so they are measured as on Linux 6.16")
+        return ()
+    return ("-o", "submounts") if HAS_EPOCHS else ()
+
+
+def mount_as_user(runner: Runner, name: str, *arguments: str, prefix: Sequence[str] = ()) -> Subject:
+    """Mounts kvfs as the ordinary user, who owns all its files. Only jobs in Runner.as_user() can access the mount."""
+    return runner.mount(name, *prefix, "setpriv", f"--reuid={UID}", f"--regid={GID}", "--clear-groups", "env", "-C", "/",
+                        f"HOME={runner.home}", runner.user_program(KVFS), "-f", "-o", f"uid={UID},gid={GID}", *arguments,
+                        by_user=True)
+
+
 class Kvfs:
-    PORT = 7400
+    PORT, TIMEOUT_S = 7400, 120
     PASSWORD = "bench"  # a node accepts remote clients only with a password
 
     def __init__(self, runner: Runner, host: Host) -> None:
@@ -26,27 +44,40 @@ class Kvfs:
         process = runner.start(*host.enter, KVCORED, "--listen", f"{host.address}:{self.PORT}", "--password-file",
                                password, "--dir", f"{workdir}/data")
         wait_for_process(lambda: is_listening(process, self.PORT), process, "kvcored does not listen")
-        self.address = f"kv://:{self.PASSWORD}@{host.address}:{self.PORT}"
+        self.address, self.process = f"kv://:{self.PASSWORD}@{host.address}:{self.PORT}", process
+        self.kv("ls")  # waits while the node is loading
+        self.client = self.connect(host)
+
+    def kv(self, *arguments: str) -> None:
+        self.runner.run(*self.host.enter, KV, "-s", self.address, *arguments)
+
+    def connect(self, host: Host) -> RawClient:
+        client = host.call(lambda: RawClient(f"kv://{self.host.address}:{self.PORT}", self.TIMEOUT_S))
+        client.call("hello", {"password": self.PASSWORD})
+        return client
 
     def mount(self, name: str, client: Host, *options: str) -> Subject:
         return self.runner.mount(name, *client.enter, KVFS, "-f", *options, self.address)
 
+    def mount_as_user(self, name: str, client: Host, *options: str) -> Subject:
+        return mount_as_user(self.runner, name, *options, self.address, prefix=client.enter)
+
     def requests(self) -> int:
-        """Returns the number of requests other than pings that the server has received, with those of this query."""
-        info = json.loads(self.runner.run(*self.host.enter, KV, "-s", self.address, "--json", "info"))
-        return int(info["stats"]["requests"]) - int(info["calls"].get("ping", 0))
+        """Returns the number of requests that the server has received, without pings and these queries."""
+        info = self.client.call("info")
+        return info["stats"]["requests"] - sum(info["calls"].get(operation, 0) for operation in ("ping", "info"))
 
 
 class Sshfs:
-    """A private sshd with temporary keys, which exports `directory`."""
+    """A private sshd with temporary keys, which exports `directory`. The ordinary user can use its mounts."""
 
     def __init__(self, runner: Runner, host: Host) -> None:
         self.runner, self.host = runner, host
         self.options = runner.sshd(host.address, host.enter)
-        self.directory = runner.workdir("sshfs.src")
+        self.directory = runner.user_workdir("sshfs.src")
 
     def mount(self, name: str, client: Host) -> Subject:
-        return self.runner.mount(name, *client.enter, "sshfs", "-f", *self.options,
+        return self.runner.mount(name, *client.enter, "sshfs", "-f", *self.options, "-o", "allow_other",
                                  f"root@{self.host.address}:{self.directory}")
 
 

@@ -1,13 +1,20 @@
 """Runs a benchmark's processes, optionally pinned to one CPU, and cleans up the processes, mounts and directories."""
 import contextlib
+import ctypes
+import functools
+import multiprocessing
 import os
+import pwd
 import re
 import shutil
 import socket
+import stat
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
+from typing import TypeVar
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 import mount_processes  # pylint: disable=wrong-import-position
@@ -20,6 +27,11 @@ PEER = os.environ.get("VALKEY") or shutil.which("valkey-server") or "redis-serve
 CPUS = sorted(os.sched_getaffinity(0))
 START_SECONDS = 10
 IDLE_SHARE, IDLE_SAMPLE_S, IDLE_TIMEOUT_S = 0.1, 0.02, 5
+UID, GID = pwd.getpwnam("nobody")[2:4]  # the ordinary user
+LIBC = ctypes.CDLL(None, use_errno=True)
+CLONE_NEWNS, PR_SET_DUMPABLE = 0x20000, 4
+
+T = TypeVar("T")
 
 
 def tool(name):
@@ -124,12 +136,57 @@ class Runner:
         os.makedirs(path)
         return path
 
-    def mount(self, name, *command, scale=1.0, log=os.devnull):
+    def user_workdir(self, name: str) -> str:
+        """Returns a new directory that belongs to the ordinary user."""
+        path = self.workdir(name)
+        os.chown(path, UID, GID)
+        os.chmod(self.temp, 0o711)
+        return path
+
+    @functools.cached_property
+    def home(self) -> str:
+        return self.user_workdir("home")
+
+    def user_program(self, program: str) -> str:
+        """Returns a copy of the program, because the ordinary user may have no access to the checkout."""
+        copy = os.path.join(self.temp, os.path.basename(program))
+        if not os.path.exists(copy):
+            shutil.copyfile(program, copy)
+        os.chmod(copy, 0o755)
+        return copy
+
+    def as_user(self, function: Callable[[], T]) -> T:
+        """Calls the function in a child process of the ordinary user. There, workdir() uses that user's home."""
+        context, home = multiprocessing.get_context("fork"), self.home
+        receiver, sender = context.Pipe(duplex=False)
+
+        def call() -> None:
+            os.setgroups([])
+            os.setgid(GID)
+            os.setuid(UID)
+            LIBC.prctl(PR_SET_DUMPABLE, 1)  # as after exec, so that the user's mount can inspect this process
+            os.chdir(home)
+            self.temp = os.environ["HOME"] = os.environ["TMPDIR"] = home
+            if self.pinned:
+                os.sched_setaffinity(0, CPUS[:1])
+            sender.send(function())
+
+        child = context.Process(target=call)
+        child.start()
+        sender.close()
+        try:
+            return receiver.recv()
+        except EOFError:
+            raise SystemExit("bench: a job of the ordinary user failed") from None
+        finally:
+            child.kill()
+            child.join()
+
+    def mount(self, name, *command, scale=1.0, log=os.devnull, by_user=False):
         """Starts the command with a new mount point as its last argument, and waits until it is mounted."""
-        path = self.workdir(name + ".mnt")
+        path = (self.user_workdir if by_user else self.workdir)(name + ".mnt")
         process = self.start(*command, path, log=log)
-        device = os.stat(self.temp).st_dev
-        wait_for_process(lambda: os.stat(path).st_dev != device, process, f"nothing was mounted by {command[0]}")
+        wait_for_process(lambda: is_mounted(path), process, f"nothing was mounted at {path}")
         self.mounts.append(path)
         return Subject(path, process.pid, scale)
 
@@ -161,9 +218,9 @@ class Runner:
         wait_for_process(lambda: is_listening(process, port), process, "memcached does not listen")
         return port, process
 
-    def passthrough(self):
+    def passthrough(self, *options):
         daemon = self.build(PASSTHROUGH, "-D_FILE_OFFSET_BITS=64", "-w")
-        return self.mount("passthrough", daemon, "-f", "-o", f"source={self.workdir('passthrough.src')}")
+        return self.mount("passthrough", daemon, "-f", *options, "-o", f"source={self.workdir('passthrough.src')}")
 
     def sshd(self, address="127.0.0.1", prefix=()):
         """Starts a private sshd with temporary keys, configuration and port. Returns the arguments for sshfs."""
@@ -192,6 +249,26 @@ class Runner:
         for path in self.created_dirs:
             os.rmdir(path)
         shutil.rmtree(self.temp, ignore_errors=True)
+
+
+def allow_user_mounts() -> None:
+    """Opens /dev/fuse to all users, as udev does outside containers. Only this process and its children see that."""
+    if not os.path.exists("/dev/fuse") or (device := os.stat("/dev/fuse")).st_mode & stat.S_IWOTH:
+        return
+    if LIBC.unshare(CLONE_NEWNS):
+        print(f"An ordinary user cannot mount: cannot create a mount namespace: {os.strerror(ctypes.get_errno())}")
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.run(["sh", "-ec", 'mount --make-rslave /; mount -t tmpfs tmpfs "$0"; mknod -m 666 "$0/fuse" c $1 $2; '
+                        'mount --bind "$0/fuse" /dev/fuse; umount "$0"', directory,
+                        str(os.major(device.st_rdev)), str(os.minor(device.st_rdev))], check=True)
+
+
+def is_mounted(path: str) -> bool:
+    try:
+        return os.stat(path).st_dev != os.stat(os.path.dirname(path)).st_dev
+    except PermissionError:  # FUSE denies root access to another user's mount
+        return True
 
 
 def end(process):

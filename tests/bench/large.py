@@ -1,13 +1,14 @@
 """Sequential writes of 1 MiB with every process on one CPU: kvfs against passthrough_ll and MooseFS.
 
-All files, logs and chunks are on tmpfs, so no disk limits the rate.
+All files, logs and chunks are on tmpfs, so no disk limits the rate. An ordinary user mounts kvfs, as before Linux 6.16,
+and writes the files.
 """
 import mmap
 import os
 from argparse import Namespace
 
 import harness
-from filesystems import KVFS, MooseFs
+from filesystems import MooseFs, mount_as_user, old_kernel_options
 from harness import Runner, Subject, progress
 from network import Host
 from replicas import in_sync, wait_until
@@ -24,12 +25,14 @@ def mount_all(runner: Runner) -> dict[str, Subject]:
     primary = runner.kvcored("--dir", runner.workdir("primary"))[0]
     runner.kvcored("--dir", runner.workdir("replica"), "--replica-of", primary)
     wait_until(lambda: in_sync(runner, primary) == 1, "the replica is not in sync")
-    stores = {"embedded": runner.workdir("embedded.data"), "server": runner.kvcored()[0],
+    stores = {"embedded": runner.user_workdir("embedded.data"), "server": runner.kvcored()[0],
               "server with the log": runner.kvcored("--dir", runner.workdir("logged"))[0],
               "server with a replica": primary}
-    subjects = {name: runner.mount(name.replace(" ", "-"), KVFS, "-f", store) for name, store in stores.items()}
+    options = old_kernel_options(runner)
+    subjects = {name: mount_as_user(runner, name.replace(" ", "-"), *options, store) for name, store in stores.items()}
     host = Host(runner, "10.77.1.1")
-    return subjects | {"passthrough_ll": runner.passthrough(), "MooseFS": MooseFs(runner, host).mount("moosefs", host)}
+    return subjects | {"passthrough_ll": runner.passthrough("-o", "allow_other"),
+                       "MooseFS": MooseFs(runner, host).mount("moosefs", host)}
 
 
 def touch_free_memory(mib: int) -> None:
@@ -41,8 +44,7 @@ def touch_free_memory(mib: int) -> None:
     mmap.mmap(-1, mib * MIB, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE).close()
 
 
-def write_mib_per_s(runner: Runner, name: str, subject: Subject, mib: int) -> float:
-    fsload = runner.build(os.path.join(harness.TOP, "tests/bench/fsload.c"))
+def write_mib_per_s(runner: Runner, fsload: str, name: str, subject: Subject, mib: int) -> float:
     touch_free_memory(COPIES_MAX * mib)
     took_us = float(runner.run(fsload, subject.path, "seqwrite", str(mib)))
     path, block = os.path.join(subject.path, "big"), b"x" * MIB
@@ -52,17 +54,18 @@ def write_mib_per_s(runner: Runner, name: str, subject: Subject, mib: int) -> fl
                 os.pread(file.fileno(), MIB, number * MIB) != block for number in (0, mib // 2, mib - 1)):
             raise SystemExit(f"bench: {name}: the large file differs from what was written")
     os.unlink(path)
-    runner.wait_until_idle()
     return 1e6 / took_us
 
 
 def run(runner: Runner, options: Namespace, report: Report) -> None:
     subjects, mib = mount_all(runner), max(8, int(FILE_MIB * options.scale))
+    fsload = runner.user_program(runner.build(os.path.join(harness.TOP, "tests/bench/fsload.c")))
     rates: dict[str, list[float]] = {name: [] for name in subjects}
     for _ in range(options.rounds):
         for name, subject in subjects.items():
             progress(f"large: {name}")
-            rates[name].append(write_mib_per_s(runner, name, subject, mib))
+            rates[name].append(runner.as_user(lambda: write_mib_per_s(runner, fsload, name, subject, mib)))
+            runner.wait_until_idle()
     progress("")
     first = len(report.rows)
     for name, peer, target in ROWS:

@@ -8,9 +8,11 @@ import socket
 import statistics
 import struct
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from harness import TOP, Runner, wait_for_process
+from harness import LIBC, TOP, UID, Runner, T, wait_for_process
 
 HOSTS = ("a", "b", "c")
 CLIENTS = "clients"
@@ -18,6 +20,7 @@ ADDRESS = {"a": "10.77.0.1", "b": "10.77.0.2", "c": "10.77.0.3", CLIENTS: "10.77
 FIRST_PORT, LAST_PORT = 2000, 32000  # below the ephemeral port range
 SIOCGIFFLAGS, SIOCSIFFLAGS, IFF_UP, IFREQ = 0x8913, 0x8914, 1, struct.Struct("16sH22x")  # netdevice(7)
 ECHOES = 200
+WIDE_WINDOW_BYTES = 64 << 20
 
 
 class Host:
@@ -36,15 +39,23 @@ class Host:
         for command in commands:
             self.runner.run(*self.enter, "ip", *command.split())
 
-    def new_socket(self) -> socket.socket:
-        def enter_and_create() -> socket.socket:
+    def call(self, function: Callable[[], T]) -> T:
+        """Calls the function on this host. The sockets that it creates stay there."""
+        def enter_and_call() -> T:
             with open(self.namespace, "rb") as namespace:
-                if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+                if LIBC.setns(namespace.fileno(), 0):
                     raise SystemExit(f"bench: cannot enter the host {self.address}: {os.strerror(ctypes.get_errno())}")
-            return socket.socket()
+            return function()
 
         with ThreadPoolExecutor(1) as thread:  # setns moves only the calling thread
-            return thread.submit(enter_and_create).result()
+            return thread.submit(enter_and_call).result()
+
+    def new_socket(self) -> socket.socket:
+        return self.call(socket.socket)
+
+
+def build_relay(runner: Runner) -> str:
+    return runner.build(os.path.join(TOP, "tests/bench/relay.c"), "-D_GNU_SOURCE")
 
 
 class DelayedLink:
@@ -52,14 +63,23 @@ class DelayedLink:
 
     def __init__(self, runner: Runner, round_trip_us: int, program: str = "") -> None:
         self.client, self.server = Host(runner, "10.77.1.2"), Host(runner, "10.77.1.1")
-        program = program or runner.build(os.path.join(TOP, "tests/bench/relay.c"), "-D_GNU_SOURCE")
-        self.relay = runner.start(*self.client.enter, program, str(round_trip_us))
+        # The real user ID lets the ordinary user's jobs signal the relay.
+        self.relay = runner.start(*self.client.enter, "setpriv", f"--ruid={UID}", program or build_relay(runner),
+                                  str(round_trip_us))
         if self.relay.stdout.readline() != "ready\n":
             raise SystemExit("bench: the relay did not start; it needs /dev/net/tun")
         self.client.ip(f"link set dev server netns {self.server.holder.pid}")
         # Large packets take the place of a network card's segmentation offload.
         for device, host, other in ("client", self.client, self.server), ("server", self.server, self.client):
             host.ip(f"link set dev {device} mtu 65000 up", f"route add {other.address} dev {device} src {host.address}")
+
+    def widen_tcp_windows(self) -> None:
+        """Keeps TCP from limiting a later connection. With Linux's defaults, it carries at most 4 MiB per round trip."""
+        buffers = f"4096 {WIDE_WINDOW_BYTES} {WIDE_WINDOW_BYTES}"
+        settings = {"wmem": buffers, "rmem": buffers, "slow_start_after_idle": "0", "congestion_control": "reno"}
+        for host in self.client, self.server:
+            for name, value in settings.items():
+                host.call(lambda: Path(f"/proc/sys/net/ipv4/tcp_{name}").write_text(value, "ascii"))
 
     def add_second_client(self) -> Host:
         """Returns a host whose packets the first client forwards, so that a chain of round trips can include both."""
@@ -74,7 +94,7 @@ class DelayedLink:
 
     def round_trips(self) -> int:
         """Returns the number of sequential round trips so far."""
-        self.relay.send_signal(signal.SIGUSR1)
+        os.kill(self.relay.pid, signal.SIGUSR1)
         return int(self.relay.stdout.readline())
 
     def measure_ms(self) -> float:

@@ -1,8 +1,9 @@
 """Compares the round trips that programs wait for on kvfs and on the kernel's NFS 4.2, and counts stale results.
 
 run() boots a guest with tests/kernel/run, where nfs-guest calls run_in_guest(). All servers and mounts run there. The
-guest may be emulated, so the relay counts chains of round trips and nothing is timed. Both clients are on the same end
-of the link, so a writer's count includes the recall of the other client's lease or delegation.
+guest may be emulated, so the relay counts chains of round trips, and times are comparable only with each other. Both
+clients are on the same end of the link, so a writer's count includes the recall of the other client's lease or
+delegation. An ordinary user mounts kvfs and runs all jobs.
 """
 import contextlib
 import errno
@@ -11,7 +12,9 @@ import os
 import random
 import re
 import shutil
+import statistics
 import subprocess
+import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,10 +22,11 @@ from typing import NamedTuple
 
 import harness
 import waits
-from filesystems import KV, Kvfs, has_mount_option
-from harness import Runner, progress
+from filesystems import Kvfs, has_mount_option
+from harness import GID, UID, Runner, progress
 from network import DelayedLink, Host
 from report import Report, print_table
+from workloads import GitStatus, LargeRead, WarmStat, Workload
 
 KERNEL, RESULTS = "6.12", "nfs.json"
 PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "depmod": "kmod", "xz": "xz-utils", "ip": "iproute2",
@@ -31,6 +35,9 @@ KVFS, LAZY, NFS, UNCACHED_NFS = "kvfs", "kvfs -o lazydirtimes", "NFS", "NFS -o a
 FILES, OPERATIONS, STEPS = 500, 32, 50
 # Across the slow link of the part waits, a directory would not change often enough for lazydirtimes to apply.
 SHARED_ROUND_TRIP_US = 10000
+# Each workload has a scale of its own, because the guest is slow.
+WORKLOADS: dict[type[Workload], float] = {WarmStat: 0.2, GitStatus: 0.1, LargeRead: 0.5}
+WARM_RUNS, GUEST_MS = 5, "ms in the guest"
 
 Result = tuple[str, str, float]  # row, subject, value
 
@@ -116,7 +123,7 @@ class Testbed:
         exec rpc.mountd --foreground --no-nfs-version 3"""
 
     def __init__(self, runner: Runner, round_trip_us: int) -> None:
-        self.runner, self.export = runner, Path(runner.workdir("export"))
+        self.runner, self.export = runner, Path(runner.user_workdir("export"))
         self.link = DelayedLink(runner, round_trip_us, harness.tool("relay"))
         server = runner.start(*self.link.server.enter, "unshare", "--mount", "sh", "-ec", self.NFS_SERVER, "sh",
                               str(self.export), log=f"{runner.temp}/nfsd.log")
@@ -129,11 +136,12 @@ class Testbed:
     def mounted(self, subject: str, source: Path, *hosts: Host) -> Iterator[list[Path]]:
         """Copies a tree to the subject's server, and yields the path of the copy on each host."""
         (system, *options), name = subject.split(), subject.split()[-1]
+        self.runner.run("chown", "-R", f"{UID}:{GID}", str(source))
         if system == KVFS:
-            self.runner.run(*self.link.server.enter, KV, "-s", self.kvfs.address, "import", str(source), name)
+            self.kvfs.kv("import", str(source), name)
         else:
-            self.runner.run("cp", "-r", str(source), str(self.export / name))
-        paths = [self.kvfs.mount(name + host.address, host, *options).path if system == KVFS else
+            self.runner.run("cp", "-a", str(source), str(self.export / name))
+        paths = [self.kvfs.mount_as_user(name + host.address, host, *options).path if system == KVFS else
                  self.mount_nfs(name + host.address, host, *options) for host in hosts]
         if system == NFS and len(os.listdir(self.nfs_clients)) < len(hosts):
             raise SystemExit("bench: the NFS server sees the two hosts as one client")
@@ -165,7 +173,7 @@ def one_host(runner: Runner, subjects: list[str], pattern: str, scale: float) ->
     for subject in subjects:
         with bed.mounted(subject, source, bed.link.client) as (top,):
             for index, row in enumerate(rows):
-                yield row.label, subject, row.measure(bed.link, top / str(index), numbers)
+                yield row.label, subject, runner.as_user(lambda: row.measure(bed.link, top / str(index), numbers))
 
 
 def two_hosts(runner: Runner, subjects: list[str], pattern: str, scale: float) -> Iterator[Result]:
@@ -182,15 +190,47 @@ def two_hosts(runner: Runner, subjects: list[str], pattern: str, scale: float) -
     for subject in [*subjects, UNCACHED_NFS]:
         with bed.mounted(subject, source, second, bed.link.client) as (writer, reader):
             for name, job in jobs.items():
-                for metric, value in alternate(job, bed.link, writer / name, reader / name, expected[name]).items():
+                results = runner.as_user(lambda: alternate(job, bed.link, writer / name, reader / name, expected[name]))
+                for metric, value in results.items():
                     yield f"{job.label}: {metric}", subject, value
+
+
+def measure_workload(workload: Workload, link: DelayedLink, top: Path) -> dict[str, float]:
+    """Returns the round trips and the time per operation. A warm workload reports the median of several runs."""
+    os.stat(top)
+    workload.warm_up(top)
+    round_trips, times_ms = [], []
+    for _ in range(WARM_RUNS if workload.WARM_UP_RUNS else 1):
+        time.sleep(workload.PAUSE_S)
+        before, start_s = link.round_trips(), time.monotonic()
+        workload.run(top)
+        times_ms.append((time.monotonic() - start_s) * 1000 / workload.operations)
+        round_trips.append((link.round_trips() - before) / workload.operations)
+    return {"round trips": statistics.median(round_trips), GUEST_MS: statistics.median(times_ms)}
+
+
+def programs(runner: Runner, _subjects: list[str], pattern: str, scale: float) -> Iterator[Result]:
+    """These workloads change no directory, so they omit lazydirtimes."""
+    source = Path(runner.workdir("source"))
+    workloads = [kind(runner, source / kind.__name__, own_scale * scale) for kind, own_scale in WORKLOADS.items()
+                 if re.search(pattern, kind.TITLE)]
+    if not workloads:
+        return
+    bed = Testbed(runner, waits.ROUND_TRIP_US)
+    for subject in KVFS, NFS:
+        with bed.mounted(subject, source, bed.link.client) as (top,):
+            for workload in workloads:
+                results = runner.as_user(lambda: measure_workload(workload, bed.link, top / type(workload).__name__))
+                for metric, value in results.items():
+                    yield f"{workload.TITLE}: {metric}", subject, value
 
 
 def run_in_guest() -> None:
     results: dict[str, dict[str, float]] = {}
-    for section in one_host, two_hosts:
+    settings = json.loads(os.environ["KV_BENCH_NFS"])
+    for section in one_host, two_hosts, programs:
         with contextlib.closing(Runner(False)) as runner:
-            for row, subject, value in section(runner, **json.loads(os.environ["KV_BENCH_NFS"])):
+            for row, subject, value in section(runner, settings["subjects"], settings["pattern"], settings["scale"]):
                 results.setdefault(row, {})[subject] = value
                 Path("/dev/console").write_text(f"progress: {row}, {subject}: {value:.2f}\n", "utf-8")
     Path(os.environ["KV_TEST_LOGS"], RESULTS).write_text(json.dumps(results), "utf-8")
@@ -207,6 +247,7 @@ def reason_to_skip(runner: Runner, pattern: str) -> str:
     if not os.path.exists(harness.tool("relay")):  # compiling it in the guest would be slow
         return f"{harness.tool('relay')} is not built; run make bench ON=nfs"
     labels = [row.label for row in waits.list_rows(runner, Path())] + [job.label for job in SHARED_JOBS]
+    labels += [kind.TITLE for kind in WORKLOADS]
     try:
         return "" if any(re.search(pattern, label) for label in labels) else f"no job matches --rows {pattern}"
     except re.error as error:
@@ -250,9 +291,10 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
     cells = [["", *columns]]
     results = boot_guest(runner, subjects=[*ours, NFS], pattern=options.rows, scale=options.scale)
     for row, values in results.items():
-        cells.append([row, *(f"{values[subject]:.2f}" if subject in values else "" for subject in columns)])
+        digits = 3 if row.endswith(GUEST_MS) else 2
+        cells.append([row, *(f"{values[subject]:.{digits}f}" if subject in values else "" for subject in columns)])
         for subject, peer in [(subject, NFS) for subject in ours] + [(KVFS, UNCACHED_NFS)]:
-            if peer in values:
+            if subject in values and peer in values:
                 report.beside(f"{row}: {subject} / {peer}", values[subject], values[peer], 0 if "stale" in row else None)
     report_totals(results, report)
-    print_table(f"Sequential round trips per operation, and stale results, on Linux {KERNEL}", cells)
+    print_table(f"Sequential round trips and times per operation, and stale results, on Linux {KERNEL}", cells)

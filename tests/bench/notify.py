@@ -9,7 +9,7 @@ import struct
 import time
 
 import harness
-from filesystems import KV, Kvfs
+from filesystems import Kvfs
 from harness import Runner, Subject, progress
 from leases import MIB, read_number
 from network import DelayedLink
@@ -28,7 +28,6 @@ class Writer:
     """A Redis client on the server's host."""
 
     def __init__(self, server: Kvfs) -> None:
-        server.runner.run(*server.host.enter, KV, "-s", server.address, "ls")  # waits while the node is loading
         self.socket = server.host.new_socket()
         self.socket.connect((server.host.address, server.PORT))
         self.replies = self.socket.makefile("rb")

@@ -2,29 +2,30 @@
 
 Each file system is also accessible on the server's host, without the delay. The input of a job is prepared there, so
 that the client has not cached it, and the result is checked there, so that it must have reached the server.
+
+An ordinary user mounts kvfs and runs all jobs. Unless a row says otherwise, kvfs caches names as before Linux 6.16.
 """
 import os
 import random
-import statistics
 import subprocess
 import time
 from argparse import Namespace
 from collections.abc import Callable
 from typing import NamedTuple, Optional
 
-from filesystems import Kvfs, MooseFs, Sshfs, has_mount_option
+from filesystems import HAS_EPOCHS, Kvfs, MooseFs, Sshfs, has_mount_option, old_kernel_options
 from harness import Runner, progress
 from network import DelayedLink
 from report import Report
 
 ROUND_TRIP_US = 1000
-KVFS, SUBMOUNTS, WRITEBACK = "kvfs", "kvfs -o submounts", "kvfs -o writeback"
+KVFS, NEW_KERNEL, WRITEBACK = "kvfs", "kvfs since Linux 6.16", "kvfs -o writeback"
 PEERS = ("sshfs", "MooseFS")
 COUNTED_FILES, TIMED_FILES, FILES_PER_DIRECTORY, FILE_BYTES_MAX = 500, 100, 25, 4096
 COMPILED_FILES = 8
 STATS, WRITES, WRITE_BYTES = 1000, 500, 4096
 GIT = ("env", "GIT_CONFIG_GLOBAL=/dev/null", "GIT_CONFIG_SYSTEM=/dev/null", "git", "-c", "user.name=bench",
-       "-c", "user.email=bench@example.org")
+       "-c", "user.email=bench@example.org", "-c", "safe.directory=*")
 
 
 class Place(NamedTuple):
@@ -45,19 +46,21 @@ class Place(NamedTuple):
 class Testbed:
     """The three servers on one end of the link, and their mounts on the other."""
 
-    def __init__(self, runner: Runner, variants: tuple[str, ...]) -> None:
+    def __init__(self, runner: Runner, with_new_kernel: bool) -> None:
         self.link = DelayedLink(runner, ROUND_TRIP_US)
         client, server = self.link.client, self.link.server
         self.kvfs, sshfs, moosefs = Kvfs(runner, server), Sshfs(runner, server), MooseFs(runner, server)
         self.places: dict[str, Place] = {}
-        local = self.kvfs.mount("kvfs.local", server).path
-        self.add(KVFS, self.kvfs.mount("kvfs", client).path, local)
-        for name in variants:
-            option = name.split()[-1]
-            if has_mount_option(runner, option):
-                self.add(name, self.kvfs.mount(option, client, "-o", option).path, local)
-            else:
-                print(f"Skipping the rows of {name}: these programs do not have that option")
+        local = self.kvfs.mount_as_user("kvfs.local", server).path
+        variants = {KVFS: old_kernel_options(runner)}
+        if with_new_kernel:
+            variants[NEW_KERNEL] = ()
+        if has_mount_option(runner, "writeback"):
+            variants[WRITEBACK] = (*variants[KVFS], "-o", "writeback")
+        else:
+            print(f"Skipping the rows of {WRITEBACK}: these programs do not have that option")
+        for name, options in variants.items():
+            self.add(name, self.kvfs.mount_as_user(name.split()[-1], client, *options).path, local)
         self.add("sshfs", sshfs.mount("sshfs", client).path, sshfs.directory)
         self.add("MooseFS", moosefs.mount("moosefs", client).path, moosefs.mount("moosefs.local", server).path)
 
@@ -88,7 +91,9 @@ class Sources:
             code = f"int function{number}(void) {{ return {number}; }}\n"
             with open(f"{directory}/file{number:03}.c", "w", encoding="ascii") as file:
                 file.write(f"{code}// {rng.randbytes(rng.randrange((FILE_BYTES_MAX - len(code) - 4) // 2)).hex()}\n")
-        self.files = read_tree(self.top)
+        self.files, hour_ago_s = read_tree(self.top), time.time() - 3600
+        for name in self.files:  # git reads a file again if it is as new as the index
+            os.utime(f"{self.top}/{name}", (hour_ago_s, hour_ago_s))
         runner.run("tar", "-C", self.top, "-cf", self.archive, ".")
         for command in ("init", "add .", "commit -m sources", "gc"):
             runner.run(*GIT, "-C", self.top, *command.split())
@@ -118,10 +123,10 @@ def count_jobs(bed: Testbed, sources: Sources, top: Place) -> dict[str, Count]:
 
     def count(job: str, action: Callable[[], object]) -> None:
         progress(f"trips: {job}, {top.name}")
-        earlier, requests, round_trips = bed.kvfs.requests(), bed.kvfs.requests(), bed.link.round_trips()
+        requests, round_trips = bed.kvfs.requests(), bed.link.round_trips()
         action()
         round_trips = bed.link.round_trips() - round_trips
-        counts[job] = Count(round_trips, bed.kvfs.requests() - requests - (requests - earlier))
+        counts[job] = Count(round_trips, bed.kvfs.requests() - requests)
 
     def read_all(place: Place) -> None:
         place.check(read_tree(place.client) == sources.files, "reading all files")
@@ -135,7 +140,7 @@ def count_jobs(bed: Testbed, sources: Sources, top: Place) -> dict[str, Count]:
         path = f"{old.client}/{min(sources.files)}"
         os.stat(path)
         count("stat", lambda: [os.stat(path) for _ in range(STATS)])
-    if top.name != SUBMOUNTS:
+    if top.name != NEW_KERNEL:
         count("tar", lambda: sources.extract(new.client))
         count("read after write", lambda: read_all(new))
         sources.check_copy(new, "tar x")
@@ -147,8 +152,13 @@ def count_jobs(bed: Testbed, sources: Sources, top: Place) -> dict[str, Count]:
 
 def trips(runner: Runner, _options: Namespace, report: Report) -> None:
     """Counts round trips. They hardly vary, so there is one round, at a fixed scale."""
-    bed, sources = Testbed(runner, (SUBMOUNTS, WRITEBACK)), Sources(runner, COUNTED_FILES)
-    counts = {name: count_jobs(bed, sources, place) for name, place in bed.places.items()}
+    bed = Testbed(runner, with_new_kernel=HAS_EPOCHS)
+
+    def count_all() -> dict[str, dict[str, Count]]:
+        sources = Sources(runner, COUNTED_FILES)
+        return {name: count_jobs(bed, sources, place) for name, place in bed.places.items()}
+
+    counts = runner.as_user(count_all)
     progress("")
     first = len(report.rows)
 
@@ -160,7 +170,7 @@ def trips(runner: Runner, _options: Namespace, report: Report) -> None:
             report.beside(f"{name}: {title}", round_trips, sshfs, target, digits,
                           f"MooseFS: {moosefs:,.{digits}f}; requests of kvfs: {requests:,.{digits}f}")
 
-    for name in KVFS, SUBMOUNTS:
+    for name in KVFS, NEW_KERNEL:
         add(f"{STATS:,} warm stats of one file", "stat", name, 5)
         add("reading all files again", "second read", name, 25)
     add("reading all files for the first time", "first read", KVFS, 125)
@@ -236,26 +246,29 @@ def seconds_of(action: Callable[[], object]) -> float:
     return time.monotonic() - start_s
 
 
-def network(runner: Runner, options: Namespace, report: Report) -> None:
-    files = max(COMPILED_FILES, int(TIMED_FILES * options.scale))
-    bed, jobs = Testbed(runner, (WRITEBACK,)), Jobs(runner, Sources(runner, files))
+def time_jobs(runner: Runner, bed: Testbed, files: int, rounds: int) -> dict[str, dict[str, list[float]]]:
+    """Returns the seconds of each job, on each file system, in each round."""
+    jobs = Jobs(runner, Sources(runner, files))
     titles = {"tar x": jobs.tar, "git clone": jobs.clone, "grep -r": jobs.grep,
               f"ccache build, {COMPILED_FILES} hits": jobs.ccache}
-    took_s: dict[tuple[str, str], list[float]] = {}
-    round_trips_ms = []
-    for number in range(options.rounds):
-        round_trips_ms.append(bed.link.measure_ms())
+    took_s: dict[str, dict[str, list[float]]] = {title: {} for title in titles}
+    for number in range(rounds):
         for title, job in titles.items():
             for name, top in bed.places.items():
                 progress(f"network: {title}, {name}")
                 place = top.mkdir(f"{name.split()[-1]}.{job.__name__}.{number}")
-                took_s.setdefault((title, name), []).append(job(place))
+                took_s[title].setdefault(name, []).append(job(place))
     progress("")
-    first = len(report.rows)
-    for title in titles:
+    return took_s
+
+
+def network(runner: Runner, options: Namespace, report: Report) -> None:
+    files, first = max(COMPILED_FILES, int(TIMED_FILES * options.scale)), len(report.rows)
+    bed = Testbed(runner, with_new_kernel=False)
+    for title, took_s in runner.as_user(lambda: time_jobs(runner, bed, files, options.rounds)).items():
         for name in (name for name in bed.places if name not in PEERS):
             for peer in PEERS:
-                report.add(f"{title}: {name} / {peer}", took_s[title, name], took_s[title, peer], None, digits=3)
-    report.beside("measured round trip of the link, ms", statistics.median(round_trips_ms), None, None, digits=3)
+                report.add(f"{title}: {name} / {peer}", took_s[name], took_s[peer], None, digits=3)
+    report.beside("measured round trip of the link, ms", bed.link.measure_ms(), None, None, digits=3)
     report.table(f"Programs on a tree of {files} files, across a link with a round trip of "
                  f"{ROUND_TRIP_US / 1000:g} ms: seconds", first)

@@ -16,6 +16,7 @@ from typing import NamedTuple, Optional
 import durable
 import harness
 import stores
+from filesystems import mount_as_user, old_kernel_options
 from harness import Runner, progress, resident_bytes
 from report import Report, print_table
 
@@ -112,7 +113,11 @@ def eviction_options(memory_bytes: int) -> list[str]:
 def run_load(runner: Runner, servers: Sequence[Server], *options: str) -> list[int]:
     """Returns each server's misses, after its background work has ended."""
     targets = [f"files:{server.mount.path}" if server.mount else f"{server.protocol}:{server.port}" for server in servers]
-    output = runner.run(harness.tool("cacheload"), *options, *targets)
+    if any(server.mount for server in servers):
+        cacheload = runner.user_program(harness.tool("cacheload"))
+        output = runner.as_user(lambda: runner.run(cacheload, *options, *targets))
+    else:
+        output = runner.run(harness.tool("cacheload"), *options, *targets)
     runner.wait_until_idle()
     return [int(line) for line in output.split()]
 
@@ -203,11 +208,14 @@ def compare_with_log(runner: Runner, options: Namespace, report: Report) -> None
 
 
 def compare_mount(runner: Runner, options: Namespace, report: Report) -> None:
+    if os.geteuid() != 0 or not os.path.exists("/dev/fuse"):
+        print("Skipping the loads through a mount, which need root and /dev/fuse")
+        return
     comparison = Comparison(runner, report, "smaller, through a mount", MOUNT_READS * options.scale, MOUNT_MEMORY_MIB, 1)
     for number, shape in enumerate(TARGETS):
         ours, theirs = comparison.start_both()
-        mount = runner.mount(f"shape-{number}", os.path.join(harness.BIN, "kvfs"), "-f", f"kv://127.0.0.1:{ours.port}")
-        os.setxattr(mount.path, "user.kv.default-ttl", b"%d" % TTL_S)
+        mount = mount_as_user(runner, f"shape-{number}", *old_kernel_options(runner), f"kv://127.0.0.1:{ours.port}")
+        runner.as_user(lambda: os.setxattr(mount.path, "user.kv.default-ttl", b"%d" % TTL_S))
         comparison.add(shape, [ours._replace(name="kvfs + kvcored", mount=mount), theirs])
     comparison.show()
 
@@ -226,12 +234,10 @@ def compare_key_memory(runner: Runner, options: Namespace, report: Report) -> No
 
 
 def run(runner: Runner, options: Namespace, report: Report) -> None:
-    compare_in_memory(runner, options, report)
     if options.shape:
+        compare_in_memory(runner, options, report)
         return
-    compare_with_log(runner, options, report)
-    compare_key_memory(runner, options, report)
-    if os.geteuid() == 0 and os.path.exists("/dev/fuse"):
-        compare_mount(runner, options, report)
-    else:
-        print("Skipping the loads through a mount, which need root and /dev/fuse")
+    for title, compare in (("no persistence", compare_in_memory), ("with the log", compare_with_log),
+                           ("bytes per key", compare_key_memory), ("through a mount", compare_mount)):
+        if re.search(options.rows, title):
+            compare(runner, options, report)

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from filesystems import KV, Kvfs
+from filesystems import Kvfs
 from harness import Runner, progress
 from network import DelayedLink
 from report import Report
@@ -102,7 +102,7 @@ def run(runner: Runner, _options: Namespace, report: Report) -> None:
     for index, row in enumerate(list_rows(runner, source)):
         top = mount / str(index)
         progress(f"waits: {row.label}")
-        runner.run(*link.server.enter, KV, "-s", kvfs.address, "import", str(source), top.name)
+        kvfs.kv("import", str(source), top.name)
         report.beside(row.label, row.measure(link, top, numbers), None, row.target)
     progress("")
     report.table(f"Sequential round trips per operation, for {OPERATIONS} files in a directory of {FILES:,}", first)
