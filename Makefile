@@ -222,7 +222,7 @@ coverage-run:
 			--txt $(BUILD)/report/lines.txt --html-details $(BUILD)/report/index.html $(BUILD)/obj && \
 		echo 'The report is $(BUILD)/report/index.html.' && exit $$status
 
-check-kernel: all $(COHERENCE_TOOLS) $(REDIS_TOOLS)
+check-kernel: all $(COHERENCE_TOOLS) $(REDIS_TOOLS) $(BUILD)/tests/bench/relay
 	@KV_BUILD='$(BUILD)' KERNELS='$(KERNELS)' $(GIVEN_SEED) tests/kernel/run $(TESTS)
 
 # Runs at least one round. The timeout allows for the last round and for a busy machine.
