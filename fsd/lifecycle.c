@@ -12,6 +12,12 @@ static bool is_pinned(void *user, const struct kv_attr *attr)
     return S_ISDIR(attr->mode) ? fs_kernel_has_inode(user, attr->id) : fs_is_open(user, attr->id);
 }
 
+static bool has_kernel_listing(void *user, uint64_t dir)
+{
+    const struct fs *fs = user;
+    return attr_barrier_state(fs->barrier, dir)->contents == PART_CURRENT;
+}
+
 void fs_reset(struct fs *fs, struct fs_modules *modules)
 {
     *modules = (struct fs_modules){0};
@@ -42,6 +48,7 @@ int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct b
     fs->view = *view;
     meta_cache_init(&fs->meta_cache, seed, clock_system());
     fs->meta_cache.is_pinned = is_pinned;
+    fs->meta_cache.has_kernel_listing = has_kernel_listing;
     fs->meta_cache.user = fs;
     dentries_init(&fs->dentries, seed);
     prefetcher_init(&fs->prefetcher, loop, &fs->meta_cache, backend);

@@ -406,6 +406,8 @@ static struct cached_inode *apply_entry(struct meta_cache *cache, const struct m
     if (!inode)
         return NULL;
     inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
+    if (is_new)
+        meta_cache_count_new_entry(cache, sent, inode);
     set_entry(cache, sent, dir, hash_of(cache, dir, entry->name), inode);
     return inode;
 }
@@ -463,8 +465,11 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
 {
     struct cached_inode *inode = sent->is_lazy && S_ISDIR(reply->attr.mode) ? update_lazy_attr(cache, sent, reply->attr)
                                                                             : update_attr(cache, sent, &reply->attr);
-    if (sent->op == KV_OP_STAT)
-        meta_cache_count_lookup(cache, sent->dir);
+    if (sent->op == KV_OP_STAT && sent->dir) {
+        meta_cache_count_lookup(cache, sent->dir, inode, false);
+        if (!lru_table_find(&cache->entries, sent->name))
+            meta_cache_count_uncached_name(cache, sent->dir);
+    }
     if (!inode)
         return;
     if (sent->created)
@@ -590,12 +595,13 @@ static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, str
         *ret_reply = (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = *attr};
         struct cached_inode *inode = lru_table_find(&cache->inodes, entry->id);
         if (!inode->is_looked_up)
-            meta_cache_count_lookup(cache, ref->id);
+            meta_cache_count_lookup(cache, ref->id, inode, true);
         inode->is_looked_up = true;
         return true;
     }
     if (!entry || entry->id) {
         cache->prefetch.attrs_dir = ref->id;
+        cache->prefetch.is_name_uncached = !entry;
         return false;
     }
     *ret_reply = (struct kv_reply){.error = -ENOENT, .leased = true};

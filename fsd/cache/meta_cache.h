@@ -99,9 +99,12 @@ struct meta_cache_values {
 
 /* The state of prefetching. Private. */
 struct meta_cache_prefetch {
-    uint64_t names_dir; /* the directory whose next page of names should be prefetched, or 0 */
-    uint64_t attrs_dir; /* the directory whose next page of attributes should be prefetched, or 0 */
-    uint64_t files_dir; /* the directory whose next files may be read ahead, or 0 */
+    uint64_t names_dir;    /* the directory whose next page of names should be prefetched, or 0 */
+    uint64_t attrs_dir;    /* the directory whose next page of attributes should be prefetched, or 0 */
+    uint64_t files_dir;    /* the directory whose next files may be read ahead, or 0 */
+    bool is_name_uncached; /* the lookup that has set attrs_dir found no entry, not even one with a recalled inode */
+    int attrs_credit; /* pays for pages of attributes in the directories that the kernel lists from its own cache */
+    uint64_t attrs_request; /* the number of the last request for a page of attributes */
     struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
     uint32_t readers[META_CACHE_READERS];        /* threads that have opened or read a file since their last lookup */
     struct kv_ref batch[META_CACHE_BATCH_FILES]; /* the files of the read-ahead request in flight */
@@ -117,6 +120,8 @@ struct meta_cache {
     struct meta_cache_values values;
     /* Returns whether to keep an inode beyond META_CACHE_INODES, up to twice that number. May be NULL. */
     bool (*is_pinned)(void *user, const struct kv_attr *attr);
+    /* Returns whether the kernel can list the directory without a request. May be NULL. */
+    bool (*has_kernel_listing)(void *user, uint64_t dir);
     void *user;
     /* The fields below are private. */
     bool enabled;

@@ -23,6 +23,7 @@ struct cached_inode {
     bool is_incidental; /* with is_fetched: as in struct meta_cache_request */
     bool is_counted;    /* with is_fetched: the server has counted the fetch as a use */
     bool is_looked_up;  /* the record has served a lookup */
+    bool is_prefetched; /* the record came from a prefetched page of attributes, and no lookup has needed it yet */
     bool is_unreported; /* the record came from a listing, which the server does not count as a use */
 };
 
@@ -81,7 +82,8 @@ struct dir_history {
     int64_t recalled_ms[LEASE_THROTTLE_RECALLS]; /* a ring, indexed by `recalls` */
     bool lacks_attrs; /* a program has listed the entries after attrs_cookie without attributes */
     uint64_t attrs_cookie;
-    uint64_t lookups; /* of existing names, since the last page of attributes */
+    int64_t attrs_until_ms; /* until then, the next page of attributes continues at attrs_cookie */
+    uint64_t lookups;       /* of existing names, since the last page of attributes */
 };
 
 static inline uint64_t meta_cache_mix(uint64_t id)
@@ -163,8 +165,13 @@ void meta_cache_reset_misses(struct meta_cache *cache, uint64_t dir);
 /* Records that a thread starts to read a file that this mount has not just written. */
 void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *inode, uint32_t thread);
 void meta_cache_count_unused(struct meta_cache *cache, const struct cached_inode *inode);
-/* Records the lookup of an existing name. */
-void meta_cache_count_lookup(struct meta_cache *cache, uint64_t dir);
+/* Records the lookup of an existing name. `inode` may be NULL. */
+void meta_cache_count_lookup(struct meta_cache *cache, uint64_t dir, struct cached_inode *inode, bool is_hit);
+/* Records that the server has found a name of which the cache had no entry. */
+void meta_cache_count_uncached_name(struct meta_cache *cache, uint64_t dir);
+/* Records that a reply has added the inode's record, although no program has looked it up. */
+void meta_cache_count_new_entry(struct meta_cache *cache, const struct meta_cache_request *sent,
+                                struct cached_inode *inode);
 void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
 /* Call this before a recall drops the directory's record, which may be NULL. */
 void meta_cache_prefetch_on_recall(struct meta_cache *cache, const struct cached_dir *dir);

@@ -8,6 +8,11 @@
  * it lists. du(1), find(1) and tar(1) look them up afterwards. A lookup that misses in a listed directory therefore
  * fetches the next page again, with attributes. That needs no lease on the directory, so other hosts may write there.
  *
+ * The kernel may keep a listing after both caches have evicted its inodes. A second find(1) then sends only lookups.
+ * So a miss in such a directory fetches the next page too, if the mount has enough credit. Misses earn the credit for a
+ * first page, and lookups that a page serves earn more. All directories share the credit, because a small directory has
+ * too few lookups to show a pattern.
+ *
  * A value with its lookup: a LOOKUP does not say whether the program will open the file. A value of a few KiB costs
  * little, and comes with every stat. A larger one is requested only for a thread that has opened or read a file since
  * it last looked one up, which ls(1), find(1) and stat(1) never have. Rejected:
@@ -28,10 +33,18 @@
 #include "kvcore/base/id.h"
 #include "kvcore/os/clock.h"
 
+#include <sys/param.h>
+
 enum {
     PAUSE_MS = 1000,
     LOOKUPS_PER_PAGE = 16, /* limits the pages of attributes that a program with few lookups fetches in vain */
-    READS_MIN = 2,         /* files that programs read in a directory before the first batch */
+    /* The credit for pages of attributes. A miss earns 1. A page pays off if programs use about a third of it. */
+    CREDIT_PAGE = LOOKUPS_PER_PAGE, /* the cost of a request, which is sent only with this much credit */
+    CREDIT_NEW_ENTRY = 4,           /* the cost of an entry that was not cached */
+    ENTRIES_PER_CREDIT = 4,         /* the cost of any entry is the inverse */
+    CREDIT_HIT = 16,
+    CREDIT_MAX = 2 * META_CACHE_BATCH_FILES * CREDIT_NEW_ENTRY,
+    READS_MIN = 2, /* files that programs read in a directory before the first batch */
     FILES_PER_READ = 16,
     BATCH_FILES_MIN = READS_MIN * FILES_PER_READ,
     RESTART_SHARE = 8, /* a new pass starts after misses on 1/RESTART_SHARE of the files */
@@ -123,11 +136,23 @@ static bool next_names(struct meta_cache *cache, struct kv_request *ret_request)
 
 /* --- attributes --- */
 
+static bool has_kernel_listing(const struct meta_cache *cache, uint64_t dir)
+{
+    return cache->has_kernel_listing && cache->has_kernel_listing(cache->user, dir);
+}
+
+static void add_credit(struct meta_cache *cache, int credit)
+{
+    cache->prefetch.attrs_credit = MAX(MIN(cache->prefetch.attrs_credit + credit, CREDIT_MAX), -CREDIT_MAX);
+}
+
 void meta_cache_track_attrs(struct meta_cache *cache, const struct meta_cache_request *sent,
                             const struct kv_reply *reply)
 {
     struct dir_history *history = lru_table_find(&cache->histories, sent->dir);
     uint64_t last_cookie = reply->count ? reply->entries[reply->count - 1].cookie : 0;
+    if (sent->number == cache->prefetch.attrs_request)
+        add_credit(cache, -CREDIT_PAGE - (int)reply->count / ENTRIES_PER_CREDIT);
     if (!history || (history->lacks_attrs && sent->cookie > history->attrs_cookie))
         return;
     if (sent->omits_attrs && reply->count) {
@@ -135,31 +160,78 @@ void meta_cache_track_attrs(struct meta_cache *cache, const struct meta_cache_re
         history->attrs_cookie = sent->cookie;
         history->lookups = 0;
     } else if (sent->leased_limit) {
-        history->lacks_attrs &= reply->count > 0;
-        history->attrs_cookie = last_cookie > history->attrs_cookie ? last_cookie : history->attrs_cookie;
+        bool is_last =
+            reply->count < sent->leased_limit / 2; /* any page may lack a few entries, such as expired ones */
+        history->lacks_attrs &= !is_last;
+        history->attrs_cookie = is_last ? 0 : MAX(last_cookie, history->attrs_cookie);
     }
 }
 
-void meta_cache_count_lookup(struct meta_cache *cache, uint64_t dir)
+void meta_cache_count_new_entry(struct meta_cache *cache, const struct meta_cache_request *sent,
+                                struct cached_inode *inode)
+{
+    inode->is_prefetched = sent->number == cache->prefetch.attrs_request;
+    if (inode->is_prefetched)
+        add_credit(cache, -CREDIT_NEW_ENTRY);
+}
+
+void meta_cache_count_lookup(struct meta_cache *cache, uint64_t dir, struct cached_inode *inode, bool is_hit)
 {
     struct dir_history *history = lru_table_find(&cache->histories, dir);
     if (history)
         history->lookups++;
+    if (!inode || !inode->is_prefetched)
+        return;
+    inode->is_prefetched = false;
+    if (is_hit)
+        add_credit(cache, CREDIT_HIT);
+}
+
+void meta_cache_count_uncached_name(struct meta_cache *cache, uint64_t dir)
+{
+    if (cache->prefetch.attrs_credit < CREDIT_PAGE && has_kernel_listing(cache, dir))
+        add_credit(cache, 1);
+}
+
+/* Returns whether a listing that has passed through the mount is due for its next page of attributes. */
+static bool continue_after_listing(struct meta_cache *cache, uint64_t id, int64_t now_ms)
+{
+    struct dir_history *history = lru_table_find(&cache->histories, id);
+    if (!history || !history->lacks_attrs || history->lookups < LOOKUPS_PER_PAGE)
+        return false;
+    /* Long after the listing, a pass continues only for a program that has used most of the last page. */
+    history->lacks_attrs = now_ms < history->listed_until_ms || history->lookups > META_CACHE_BATCH_FILES / 2;
+    if (history->lacks_attrs)
+        history->attrs_until_ms = now_ms + META_CACHE_LISTED_MS;
+    return history->lacks_attrs;
+}
+
+/* Returns whether a listing from the kernel's cache is due for its next page of attributes. A program that begins after
+ * a pause probably begins at the start of the listing. */
+static bool continue_on_credit(struct meta_cache *cache, uint64_t id, int64_t now_ms)
+{
+    bool is_candidate = cache->prefetch.is_name_uncached && has_kernel_listing(cache, id);
+    struct dir_history *history = is_candidate ? meta_cache_open_history(cache, id) : NULL;
+    if (!history)
+        return false;
+    if (now_ms >= MAX(history->listed_until_ms, history->attrs_until_ms))
+        history->attrs_cookie = 0;
+    history->attrs_until_ms = now_ms + META_CACHE_LISTED_MS;
+    return cache->prefetch.attrs_credit >= CREDIT_PAGE;
 }
 
 static bool next_attrs(struct meta_cache *cache, struct kv_request *ret_request)
 {
     uint64_t id = cache->prefetch.attrs_dir;
-    struct dir_history *history = lru_table_find(&cache->histories, id);
     cache->prefetch.attrs_dir = 0;
-    if (!history || !history->lacks_attrs || history->lookups < LOOKUPS_PER_PAGE || !may_list(cache, id))
+    if (!id || !may_list(cache, id))
         return false;
-    /* Long after the listing, a pass continues only for a program that has used most of the last page. */
-    history->lacks_attrs =
-        clock_mono_ms(cache->clock) < history->listed_until_ms || history->lookups > META_CACHE_BATCH_FILES / 2;
-    if (!history->lacks_attrs)
+    int64_t now_ms = clock_mono_ms(cache->clock);
+    if (!continue_after_listing(cache, id, now_ms) && !continue_on_credit(cache, id, now_ms))
         return false;
+    struct dir_history *history = lru_table_find(&cache->histories, id);
     history->lookups = 0;
+    cache->prefetch.attrs_request = cache->last_sent + 1;
     *ret_request = leased_page(id, history->attrs_cookie, META_CACHE_BATCH_FILES);
     return true;
 }

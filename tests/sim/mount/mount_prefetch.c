@@ -1,6 +1,8 @@
 #include "tests/sim/mount/mount_prefetch.h"
 
 #include "fsd/cache/meta_cache_internal.h"
+#include "fsd/device.h"
+#include "fsd/state/fs.h"
 #include "tests/sim/mount/mount_hosts.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
@@ -132,6 +134,31 @@ static void change_modes_during_listing(const char *path)
             run_fail(VIOLATION_ATTRS, "a listing has restored the old mode of %s", path_of(path, i));
 }
 
+/* --- attributes of a listing that the kernel has cached --- */
+
+static void walk_after_eviction(void)
+{
+    static const char *const paths[] = {"e", "f", "g"};
+    enum { DIRS = sizeof paths / sizeof *paths };
+    struct vfs_listing listing;
+    struct fs *fs = sim.mount->device->conn.fs;
+    for (unsigned i = 0; i < DIRS; i++) /* an open directory keeps its listing */
+        CHECK(vfs_continue_listing(start_listing(paths[i], &listing), UINT_MAX, &listing) == 0);
+    vfs_drop_caches(&sim.mount->vfs);
+    meta_cache_set_enabled(&fs->meta_cache, true); /* empties the mount's cache */
+    for (unsigned i = 0; i < DIRS; i++) {
+        stat_path(paths[i]);
+        uint64_t requests = network_requests();
+        for (unsigned file = 0; file < FILES; file++)
+            stat_path(path_of(paths[i], file));
+        if (i == DIRS - 1)
+            expect_requests("a second walk of a directory", requests, FILES / 2);
+    }
+    write_key((struct kv_request){KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = NEW_MODE}, "g/5");
+    if (stat_path("g/5").mode != (S_IFREG | NEW_MODE))
+        run_fail(VIOLATION_ATTRS, "a prefetched file has kept its old mode");
+}
+
 /* --- the run --- */
 
 static void run_scripts(void *user)
@@ -141,6 +168,7 @@ static void run_scripts(void *user)
     remove_files_during_listing("b", false);
     remove_files_during_listing("c", true);
     change_modes_during_listing("d");
+    walk_after_eviction();
     run_exit();
 }
 

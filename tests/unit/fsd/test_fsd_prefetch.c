@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { DIR_ID = 7, FIRST_COOKIE = 100, REPLY_ENTRIES_MAX = 4096, ROUND_TRIP_MS = 300 };
+enum { UNLISTED_ID = 6, DIR_ID = 7, FIRST_COOKIE = 100, REPLY_ENTRIES_MAX = 4096, ROUND_TRIP_MS = 300 };
 
 static struct meta_cache cache;
 static int64_t now_ms;
@@ -77,6 +77,11 @@ static struct kv_reply receive(const struct meta_cache_request *sent, const stru
     struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr = attr_of(request->inode.id)};
     if (request->op == KV_OP_READDIR)
         reply = read_page(request);
+    if (request->inode.kind == KV_REF_NAME) {
+        uint64_t cookie;
+        memcpy(&cookie, request->inode.name.data, sizeof cookie);
+        reply.attr = attr_of(file_id(request->inode.id, cookie));
+    }
     server.requests++;
     now_ms += ROUND_TRIP_MS;
     meta_cache_on_reply(&cache, sent, &reply);
@@ -197,6 +202,79 @@ static void page_from_before_the_lease_is_not_kept(void **state)
     assert_false(meta_cache_serve(&cache, &request, 0, &reply));
 }
 
+/* --- attributes of a listing that the kernel has cached --- */
+
+static bool has_kernel_listing(void *user, uint64_t dir)
+{
+    (void)user;
+    return dir != UNLISTED_ID;
+}
+
+/* Returns whether the cache has served the lookup. As in the mount, a prefetch precedes the lookup's own request. */
+static bool look_up(uint64_t dir, uint64_t file)
+{
+    uint64_t cookie = FIRST_COOKIE + file;
+    struct kv_request page, stat = {.op = KV_OP_STAT, .inode = kv_ref_name(dir, bytes_make(&cookie, sizeof cookie))};
+    cache.has_kernel_listing = has_kernel_listing;
+    if (meta_cache_serve(&cache, &stat, 0, &(struct kv_reply){0}))
+        return true;
+    if (meta_cache_next_prefetch(&cache, &page))
+        fetch(page);
+    fetch(stat);
+    return false;
+}
+
+/* Looks up all files of `dirs` directories, and returns the number of requests. */
+static uint64_t walk(uint64_t dirs, uint64_t size)
+{
+    meta_cache_set_enabled(&cache, true);
+    now_ms += META_CACHE_LISTED_MS;
+    server.size = size;
+    server.requests = 0;
+    for (uint64_t i = 0; i < dirs * size; i++)
+        look_up(DIR_ID + i / size, i % size);
+    return server.requests;
+}
+
+static void second_walk_takes_two_requests_for_each_page(void **state)
+{
+    (void)state;
+    assert_in_range(walk(10, 1000), 1, 16 + 10 * 4 * 2);
+    assert_int_equal(walk(2 * META_CACHE_DIRS, 4), 2 * META_CACHE_DIRS * 2);
+    assert_int_equal(walk(1, 100 * 256), 100 * 2);
+}
+
+static void walk_after_an_abandoned_one_starts_at_the_first_page(void **state)
+{
+    (void)state;
+    server.size = 10000;
+    for (uint64_t i = 0; i < 5000; i++)
+        look_up(DIR_ID, i);
+    assert_int_equal(walk(1, 10000), 40 * 2);
+}
+
+static void random_lookups_fetch_few_pages(void **state)
+{
+    (void)state;
+    server.size = 1000000;
+    for (uint64_t i = 0; i < 10000; i++)
+        look_up(DIR_ID, (i + 1) * 7919 % server.size);
+    assert_in_range(server.entries, 1, 10000 / 3);
+}
+
+static void unlisted_directory_and_recalled_file_fetch_no_page(void **state)
+{
+    (void)state;
+    walk(1, 1000);
+    server.entries = 0;
+    for (uint64_t i = 0; i < 100; i++) {
+        recall(file_id(DIR_ID, FIRST_COOKIE), KV_INVAL_DATA);
+        assert_false(look_up(DIR_ID, 0));
+        assert_false(look_up(UNLISTED_ID, i));
+    }
+    assert_int_equal(server.entries, 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -205,6 +283,10 @@ int main(void)
         cmocka_unit_test_setup_teardown(changing_directory_gets_no_long_page, setup, teardown),
         cmocka_unit_test_setup_teardown(readers_at_different_positions_keep_their_pages, setup, teardown),
         cmocka_unit_test_setup_teardown(page_from_before_the_lease_is_not_kept, setup, teardown),
+        cmocka_unit_test_setup_teardown(second_walk_takes_two_requests_for_each_page, setup, teardown),
+        cmocka_unit_test_setup_teardown(walk_after_an_abandoned_one_starts_at_the_first_page, setup, teardown),
+        cmocka_unit_test_setup_teardown(random_lookups_fetch_few_pages, setup, teardown),
+        cmocka_unit_test_setup_teardown(unlisted_directory_and_recalled_file_fetch_no_page, setup, teardown),
     };
     return cmocka_run_group_tests_name("fsd_prefetch", tests, NULL, NULL);
 }
