@@ -1,6 +1,7 @@
 #include "fsd/handover.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/notify/replay.h"
 #include "fsd/restart/recorder.h"
 #include "fsd/store_events.h"
@@ -8,7 +9,7 @@
 
 #include <sys/param.h>
 
-enum { CHECK_MS = 1, PAUSE_MIN_MS = 8, PAUSE_MAX_MS = 250, PAUSE_PER_SERVICE = 4 };
+enum { CHECK_MS = 1, PAUSE_MIN_MS = 8, PAUSE_MAX_MS = 250, PAUSE_PER_SERVICE = 4, DRAIN_MS_MAX = 500 };
 
 void handover_init(struct handover *handover, uv_loop_t *loop)
 {
@@ -38,6 +39,8 @@ static void on_check(uv_timer_t *timer)
     struct handover *handover = timer->data;
     struct device *device = handover->device;
     uint64_t now_ms = uv_now(timer->loop);
+    if (now_ms < handover->drain_end_ms && !timed_names_poll_drained(handover->events->fs))
+        return;
     writeback_send_all(handover->events->fs);
     bool has_write = recorder_has_pending_write(handover->events->fs);
     if (!has_write && sync_recovery_file(handover->events->fs->writeback) &&
@@ -59,6 +62,8 @@ void handover_begin(struct handover *handover, uint32_t timeout_ms)
     if (uv_is_active((uv_handle_t *)&handover->timer))
         return;
     replay_pause(handover->events->fs, true);
+    timed_names_pause(handover->events->fs, true);
+    handover->drain_end_ms = uv_now(handover->timer.loop) + MIN(timeout_ms / 2, DRAIN_MS_MAX);
     handover->pause_ms = PAUSE_MIN_MS;
     handover->switch_ms = 0;
     handover->deadline_ms = uv_now(handover->timer.loop) + timeout_ms;
@@ -70,4 +75,5 @@ void handover_cancel(struct handover *handover)
     uv_timer_stop(&handover->timer);
     device_pause(handover->device, false);
     replay_pause(handover->events->fs, false);
+    timed_names_pause(handover->events->fs, false);
 }

@@ -1,6 +1,9 @@
 /* Finds a moment at which the daemon can exit without an error for any program: no write is pending.
  *
- * The daemon stops reading the device and flushes. A pending write may itself wait for a later request, so pauses
+ * First the daemon keeps serving until the names with short timeouts have expired (timed_names.h). Otherwise programs
+ * would wait for those in the successor, and release 0.3.0 would not know about them.
+ *
+ * The daemon then stops reading the device and flushes. A pending write may itself wait for a later request, so pauses
  * alternate with short periods of service. Each pause that was too short for the writes doubles the next one.
  */
 #ifndef KV_FSD_HANDOVER_H
@@ -19,7 +22,7 @@ struct handover {
     void (*on_done)(struct handover *handover, bool is_idle);
 
     uv_timer_t timer;
-    uint64_t pause_ms, switch_ms, deadline_ms;
+    uint64_t pause_ms, switch_ms, drain_end_ms, deadline_ms;
 };
 
 void handover_init(struct handover *handover, uv_loop_t *loop);

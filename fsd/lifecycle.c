@@ -18,6 +18,12 @@ static bool has_kernel_listing(void *user, uint64_t dir)
     return attr_barrier_state(fs->barrier, dir)->contents == PART_CURRENT;
 }
 
+static void on_reply_applied(void *user, const struct sent_reply *reply)
+{
+    late_timeouts_on_applied(user, reply);
+    timed_names_on_applied(user, reply);
+}
+
 void fs_reset(struct fs *fs, struct fs_modules *modules)
 {
     *modules = (struct fs_modules){0};
@@ -33,6 +39,7 @@ void fs_reset(struct fs *fs, struct fs_modules *modules)
                       .replay = &modules->replay,
                       .replay_gate = &modules->replay.gate,
                       .tables = &fs->own_tables,
+                      .timed_names = &modules->timed_names,
                       .trace = &modules->trace,
                       .unleased_names = &modules->unleased_names,
                       .meter = &modules->meter,
@@ -57,7 +64,7 @@ int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct b
     fs->deadlines.timer.data = &fs->deadlines;
     busy_poll_init(&fs->busy, loop);
     trace_init(fs->trace, loop);
-    sent_replies_init(&fs->sent_replies, loop, late_timeouts_on_applied, fs);
+    sent_replies_init(&fs->sent_replies, loop, on_reply_applied, fs);
     deferred_requests_init(fs, loop);
     inode_refresh_init(fs->refresh, loop, fs);
     lease_wait_init(fs, loop);
@@ -96,6 +103,7 @@ void fs_close(struct fs *fs)
     deferred_requests_close(fs);
     lease_wait_close(fs);
     unleased_names_close(fs);
+    timed_names_close(fs);
     inode_refresh_close(fs->refresh);
     kept_reads_close(&fs->kept_reads);
     pending_names_clear(&fs->pending_names);

@@ -7,6 +7,7 @@
 #include "fsd/coherence/deferred_requests.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/moved_dirs.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/control/call_meter.h"
 #include "fsd/control/control_files.h"
@@ -29,6 +30,7 @@ struct fs_modules {
     struct moved_dirs moved_dirs;
     struct recorder recorder;
     struct replay replay;
+    struct timed_names timed_names;
     struct trace trace;
     struct unleased_names unleased_names;
     struct call_meter meter;

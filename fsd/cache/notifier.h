@@ -37,7 +37,7 @@ struct notifier {
     /* notifications for inodes that the kernel did not have; owned by the thread while is_sending */
     struct buf missed;
     unsigned retries; /* how often the missed notifications have been retried */
-    bool no_epochs;   /* never increment the FUSE epoch, because no dentries are cached (recalls.h) */
+    bool no_epochs;   /* never increment the FUSE epoch (recalls.h) */
     uint64_t epochs;  /* how often the FUSE epoch was incremented */
     int64_t next_epoch_log_ms;
     bool started;

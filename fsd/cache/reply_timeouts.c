@@ -51,3 +51,19 @@ struct reply_timeouts reply_timeouts_decide(const struct reply_facts *facts)
         timeouts.name_s = 0;
     return timeouts;
 }
+
+/* The kernel drops a file's pages at a new mtime, before it sets the name's timeout (fuse_change_attributes). A thread
+ * that sleeps there looks like one that has applied its reply. Only the pages of an open file stay locked for long. */
+static bool may_wait_for_page(const struct reply_facts *facts)
+{
+    return facts->state->is_file && (!facts->has_handles || facts->is_open) &&
+           (facts->is_changed || facts->state->reply_bytes);
+}
+
+/* Only a revalidation qualifies. Before Linux 6.13, a first lookup may create its inode with attributes that an
+ * invalidation has superseded, and only the next lookup corrects them. */
+bool reply_timeouts_allows_timed_name(const struct reply_facts *facts)
+{
+    return facts->opcode == FUSE_LOOKUP && facts->had_name && !inode_state_stale(facts->state) &&
+           !may_wait_for_page(facts);
+}

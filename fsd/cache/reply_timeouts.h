@@ -21,8 +21,9 @@ struct reply_facts {
     bool is_shared;                  /* the store is a server */
     bool detects_evictions;          /* see struct kernel_features */
     bool has_notify;
-    bool is_new;   /* the kernel has had no other reply with this inode */
-    bool had_name; /* the kernel's dentry of this name has this inode */
+    bool is_new;     /* the kernel has had no other reply with this inode */
+    bool had_name;   /* the kernel's dentry of this name has this inode */
+    bool is_changed; /* the inode's last reply had another version */
 };
 
 struct reply_timeouts {
@@ -30,6 +31,8 @@ struct reply_timeouts {
 };
 
 struct reply_timeouts reply_timeouts_decide(const struct reply_facts *facts);
+/* Returns whether the name may get a short timeout on a mount without epochs (timed_names.h). */
+bool reply_timeouts_allows_timed_name(const struct reply_facts *facts);
 
 /* Returns whether the kernel applies this reply unchecked. For a getattr or lookup, the kernel checks whether something
  * newer, such as a recall, has arrived since the request. It does not check the attributes in the reply to a write,

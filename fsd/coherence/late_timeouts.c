@@ -19,9 +19,8 @@ static struct sent_reply *next_reply(const struct fs *fs, uint64_t dir, size_t *
     return sent_replies_next(&fs->sent_replies, SENT_TIMEOUT, dir, cursor);
 }
 
-void late_timeouts_on_applied(void *user, const struct sent_reply *reply)
+void late_timeouts_on_applied(struct fs *fs, const struct sent_reply *reply)
 {
-    struct fs *fs = user;
     if (reply->kind != SENT_TIMEOUT)
         return;
     int64_t end_ms = clock_now_ms() + reply->timeout_ms + ROUNDING_MS;

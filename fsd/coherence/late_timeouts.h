@@ -27,8 +27,8 @@ struct late_timeouts {
 double late_timeouts_record(const struct fs_call *call, uint64_t dir, double timeout_s);
 /* Records a reply of an earlier daemon, whose timeout is unknown. Returns -ENOMEM on failure. */
 int late_timeouts_inherit(struct fs *fs, int thread, uint64_t dir);
-/* The callback for sent_replies_init. `user` is the struct fs. */
-void late_timeouts_on_applied(void *user, const struct sent_reply *reply);
+/* Call this when sent_replies.h reports a reply as applied. */
+void late_timeouts_on_applied(struct fs *fs, const struct sent_reply *reply);
 /* Returns when the timeouts that have started end. Each other one is reported to unleased_names_on_late_timeout. */
 int64_t late_timeouts_on_leases_ended(struct fs *fs);
 

@@ -57,12 +57,12 @@ static void match_component(void *user, const char *path)
 }
 
 /* The directory's old path is unknown, so any mount whose path has that name counts. */
-static bool may_have_mount(const struct fs *fs, const struct old_name *old)
+bool moved_dirs_may_have_mount(const struct fs *fs, struct bytes name, pid_t thread)
 {
-    struct mount_search search = {name_of(old), false};
+    struct mount_search search = {name, false};
     mountinfo_visit_process_dirs(getpid(), fs->device_number, match_component, &search);
-    if (old->thread)
-        mountinfo_visit_process_dirs((pid_t)old->thread, fs->device_number, match_component, &search);
+    if (thread)
+        mountinfo_visit_process_dirs(thread, fs->device_number, match_component, &search);
     return search.is_found;
 }
 
@@ -80,7 +80,8 @@ static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *req
             invalidate_attrs(fs, old->new_dir);
         if (request->opcode == FUSE_LOOKUP || id != old->new_dir)
             continue;
-        if (!dentries_find(&fs->dentries, old->dir, name_of(old)) && !may_have_mount(fs, old))
+        if (!dentries_find(&fs->dentries, old->dir, name_of(old)) &&
+            !moved_dirs_may_have_mount(fs, name_of(old), (pid_t)old->thread))
             is_queued |= notifier_entry(fs->notifier, old->dir, name_of(old));
         old->dir = 0;
     }

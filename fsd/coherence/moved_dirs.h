@@ -17,6 +17,7 @@
 #define KV_FSD_COHERENCE_MOVED_DIRS_H
 
 #include "fsd/fuse/kernel_conn.h"
+#include "kvcore/base/bytes.h"
 #include "kvcore/base/limits.h"
 
 enum {
@@ -39,6 +40,8 @@ struct moved_dirs {
 
 /* Call this before replying to a lookup in `dir` that has found the directory `id`. */
 void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id);
+/* Returns whether the daemon or `thread`, which may be 0, sees a mount on or below a directory of this name. */
+bool moved_dirs_may_have_mount(const struct fs *fs, struct bytes name, pid_t thread);
 /* Returns true if the request is deferred (deferred_requests.h). */
 bool moved_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message);
 /* Call this when the notifier has drained its queue. */

@@ -13,11 +13,11 @@ enum {
     SPARE_BYTES = 64 * sizeof(struct sent_reply),
     RECENT_POLLS = 3,
     PROGRESS_TICKS = 3, /* user and system time are each rounded down, so this proves one whole tick of CPU time */
-    ALL_KINDS = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END | SENT_NAME_CHANGE,
+    ALL_KINDS = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME,
     /* Programs wait for these, so an estimate must suffice: some CPU time, or a sleep whose call /proc hides. */
-    AWAITED = SENT_TIMEOUT | SENT_LISTING_END | SENT_NAME_CHANGE,
+    AWAITED = SENT_TIMEOUT | SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME,
     /* The kernel applies these without sleeping. A thread in state D may wait for a program that waits for it. */
-    NEVER_SLEEPS = SENT_LISTING_END | SENT_NAME_CHANGE,
+    NEVER_SLEEPS = SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME,
     /* The thread may sleep in state S between two entries, in a page fault. */
     MAY_FAULT = SENT_PAGE,
 };
@@ -169,16 +169,18 @@ void sent_replies_poll_recent(struct sent_replies *replies)
 {
     struct sent_reply *reply;
     for (size_t cursor = 0; (reply = sent_replies_next(replies, ALL_KINDS, SENT_REPLIES_ANY_ID, &cursor));)
-        if (reply->polls < RECENT_POLLS || reply->kind == SENT_TIMEOUT)
+        if (reply->polls < RECENT_POLLS || reply->kind & (SENT_TIMEOUT | SENT_TIMED_NAME))
             poll_thread(replies, reply);
+    memset(replies->visible_threads, 0, sizeof replies->visible_threads); /* thread ids are reused */
     start_check(replies);
 }
 
 bool sent_replies_can_observe(struct sent_replies *replies, pid_t thread)
 {
-    if (thread && thread != replies->visible_thread && inode_probe_thread_state(thread) > 0)
-        replies->visible_thread = thread;
-    return thread && thread == replies->visible_thread;
+    pid_t *visible = &replies->visible_threads[(unsigned)thread % SENT_REPLIES_VISIBLE_MAX];
+    if (thread && thread != *visible && inode_probe_thread_state(thread) > 0)
+        *visible = thread;
+    return thread && thread == *visible;
 }
 
 /* The thread of the new reply is not checked, because it still sleeps in its request. */

@@ -33,9 +33,10 @@ enum sent_reply_kind {
     SENT_PAGE = 1 << 2,         /* entries of a listing of `id` (listing_end.h) */
     SENT_LISTING_END = 1 << 3,  /* the empty reply that completes the cached listing of `id` */
     SENT_NAME_CHANGE = 1 << 4,  /* changes a dentry in the directory `id` (name_checks.h) */
+    SENT_TIMED_NAME = 1 << 5,   /* a name with a short timeout in the directory `id` (timed_names.h) */
 };
 
-enum { SENT_REPLIES_ANY_ID = 0 };
+enum { SENT_REPLIES_ANY_ID = 0, SENT_REPLIES_VISIBLE_MAX = 64 };
 
 struct sent_reply {
     enum sent_reply_kind kind;
@@ -44,9 +45,10 @@ struct sent_reply {
     bool is_unsent;      /* the thread still waits for the reply */
     bool is_optional;    /* the reply is dropped if its thread turns out to be hidden */
     bool is_inherited;   /* an earlier daemon has sent it */
-    bool is_unleased;    /* SENT_TIMEOUT: the lease of the names has ended */
+    bool is_unleased;    /* SENT_TIMEOUT, SENT_TIMED_NAME: the lease of the names has ended */
     int64_t timeout_ms;  /* SENT_TIMEOUT */
     uint32_t generation; /* SENT_PAGE: that of the directory at the request */
+    uint32_t slot;       /* SENT_TIMED_NAME */
     /* The fields below are private. */
     bool is_visible, is_due;
     uint64_t polled_ms; /* in loop time */
@@ -60,8 +62,8 @@ struct sent_replies {
     struct buf table; /* an array of struct sent_reply */
     size_t kept;      /* the length of the table after the last poll for its growth */
     uint64_t last_number;
-    pid_t visible_thread;
-    struct thread_check *check; /* NULL while the worker is idle */
+    pid_t visible_threads[SENT_REPLIES_VISIBLE_MAX]; /* some that /proc has shown recently */
+    struct thread_check *check;                      /* NULL while the worker is idle */
     uv_loop_t *loop;
     void (*on_applied)(void *user, const struct sent_reply *reply);
     void *user;

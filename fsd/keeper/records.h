@@ -10,6 +10,7 @@ enum journal_flag {
     JOURNAL_CACHES_NAMES = 2,        /* the kernel has epochs, and may cache a server's names */
     JOURNAL_HAS_OVERLAY = 4,         /* that has ended, and no epoch may follow (overlay.h) */
     JOURNAL_NAMES_MISSING = 8,       /* dentries.incomplete */
+    JOURNAL_HAS_TIMED_NAMES = 16,    /* a name may still be valid (timed_names.h) */
     JOURNAL_ROOT_LACKS_XATTRS = 256, /* also uses bits 16 to 31 (recorder.c) */
 };
 
@@ -28,7 +29,7 @@ enum record_kind {
     RECORD_SNAPSHOT_KINDS = 32,
     RECORD_RETAINED_NAME = RECORD_SNAPSHOT_KINDS, /* 0; the name of a negative dentry without a timeout */
     RECORD_NEGATIVES_END,                         /* dentries.negatives_expire_ms */
-    RECORD_REVALIDATION,                          /* the thread */
+    RECORD_REVALIDATION,                          /* the thread; the root stands for a reply of timed_names.h */
     RECORD_LISTER,                                /* the thread; the flags are 1 if it has got entries */
     RECORD_RELEASE,                               /* the store may have a hold that the mount does not need */
     RECORD_OPEN,                                  /* the handle; for a writer, the opening thread as a uint32_t */

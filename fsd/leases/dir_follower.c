@@ -1,6 +1,7 @@
 #include "fsd/leases/dir_follower.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/host/inode_probe.h"
 #include "fsd/host/mountinfo.h"
 #include "fsd/leases/recalls.h"
@@ -164,11 +165,12 @@ void dir_follower_stop(struct dir_follower *follower)
 
 /* Returns the inode that the change may have moved, or 0. The mount of an embedded store records no dentries, but gets
  * every invalidation, and a rename invalidates the attributes of its inode after its names. */
-static uint64_t find_moved(const struct fs *fs, const struct kv_invalidation *change)
+static uint64_t find_moved(struct fs *fs, const struct kv_invalidation *change)
 {
     if (!fs_records_dentries(fs))
         return change->kind == KV_INVAL_ATTR && fs->pending_names.has_changes ? change->id : 0;
-    bool drops_dentry = change->kind == KV_INVAL_ENTRY && fs->recalls->recalls_entries;
+    bool drops_dentry = change->kind == KV_INVAL_ENTRY &&
+                        (fs->recalls->recalls_entries || timed_names_is_valid(fs, change->id, change->name));
     return drops_dentry ? dentries_find(&fs->dentries, change->id, change->name) : 0;
 }
 

@@ -8,8 +8,8 @@
  * The writer's reply waits for on_done. The lookup may need a lock whose holder waits for that writer, so the wait is
  * limited. After any failure, such as a server without `dirkey`, the dentry moves when a program looks up the new name.
  *
- * A mount that caches no names invalidates no dentry, and so cannot tell whether one is in use. Such a mount follows
- * only the directories that need a repair (attr_barrier.h).
+ * A mount without epochs invalidates only a dentry that is still valid (timed_names.h), and cannot tell whether another
+ * is in use. Of the others, it follows only the directories that need a repair (attr_barrier.h).
  */
 #ifndef KV_FSD_LEASES_DIR_FOLLOWER_H
 #define KV_FSD_LEASES_DIR_FOLLOWER_H

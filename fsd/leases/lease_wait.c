@@ -2,6 +2,7 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/deferred_requests.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/fuse/kernel_dispatch.h"
 #include "fsd/host/proc.h"
@@ -153,6 +154,16 @@ static enum wait_step await_names(struct fs *fs, struct deferred_request *waitin
     return unleased_names_must_wait(fs, id, waiting->since_ms) ? STEP_AWAIT_NAMES : STEP_DISPATCH;
 }
 
+/* The root stops waiting for a suspended cache lease, which a stalled thread may have let a name outlast. */
+static bool awaits_timed_names(struct fs *fs, uint64_t id)
+{
+    if (!fs->timed_names->is_enabled || (id != ROOT_ID && !lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY)))
+        return false;
+    if (!fs_has_leases(fs))
+        timed_names_on_leases_ended(fs);
+    return timed_names_blocks_dirs(fs);
+}
+
 static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
 {
     uint64_t id = id_of_ino(waiting->header.nodeid);
@@ -163,6 +174,8 @@ static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
     /* Both checks run, so that their waits overlap. */
     bool is_late = late_timeouts_must_wait(fs, id, waiting->since_ms);
     if (cache_lease_must_wait(&fs->lease, id == ROOT_ID, waiting->since_ms, clock_now_ms()) || is_late)
+        return STEP_AWAIT_STORE;
+    if (waiting->req->opcode == FUSE_GETATTR && awaits_timed_names(fs, id))
         return STEP_AWAIT_STORE;
     if (waiting->req->opcode != FUSE_GETATTR || !unleased_names_must_wait(fs, id, waiting->since_ms))
         return STEP_DISPATCH;

@@ -3,7 +3,7 @@
  *
  * An overlay keeps references to the dentries of its layers. A dentry from an older epoch never becomes valid again, so
  * the overlay fails there with ESTALE until it is unmounted. A dentry that has only timed out is revalidated. So once
- * an overlay has been mounted, the epoch is never incremented and the kernel caches no dentries.
+ * an overlay has been mounted, the epoch is never incremented, and dentries get short timeouts (timed_names.h).
  *
  * An overlay sends a statfs to each layer before its first lookup there, and nothing else sends a statfs from within
  * mount(2). Each statfs reply is deferred until /proc shows the caller's system call. The reply to an overlay is

@@ -2,6 +2,8 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/contended_dirs.h"
+#include "fsd/coherence/moved_dirs.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/coherence/unleased_names.h"
 #include "fsd/keeper/records.h"
 #include "fsd/request/call.h"
@@ -78,7 +80,7 @@ static void share_lease_end(const struct recalls *recalls)
         *recalls->shared_end_ms = recalls->fs->lease.end_ms;
 }
 
-static void acknowledge(struct recalls *recalls)
+static void acknowledge_now(struct recalls *recalls)
 {
     uint64_t recall_seq = recalls->recall_seq;
     recalls->recall_seq = 0;
@@ -89,14 +91,31 @@ static void acknowledge(struct recalls *recalls)
         recalls->acknowledge(recalls->user, recall_seq);
 }
 
+static void on_stuck(uv_timer_t *timer);
+
+static void start_timer(struct recalls *recalls)
+{
+    if (!uv_is_active((uv_handle_t *)&recalls->timer))
+        uv_timer_start(&recalls->timer, on_stuck, RECALLS_STUCK_MS, 0);
+}
+
+static void acknowledge(struct recalls *recalls)
+{
+    if (recalls->recall_seq && timed_names_has_stale(recalls->fs))
+        start_timer(recalls);
+    else
+        acknowledge_now(recalls);
+}
+
 static void end_epochs(void *user)
 {
     struct recalls *recalls = user;
     recalls->uses_epochs = false;
-    recalls->notifier->no_epochs = true;
+    recalls->notifier->no_epochs = recalls->fs->timed_names->is_enabled = true;
     if (recalls->fs->journal)
         recalls->fs->journal->header->flags |= JOURNAL_HAS_OVERLAY;
-    log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
+    log_info("an overlay uses this mount as a layer: the kernel caches each name only for %d ms from now on",
+             TIMED_NAMES_MS);
 }
 
 void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
@@ -106,7 +125,8 @@ void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struc
     uv_timer_init(loop, &recalls->timer);
     uv_timer_init(loop, &recalls->expire_timer);
     uv_timer_init(loop, &recalls->retry_timer);
-    recalls->timer.data = recalls->retry_timer.data = recalls->expire_timer.data = recalls;
+    uv_timer_init(loop, &recalls->rename_timer);
+    recalls->timer.data = recalls->rename_timer.data = recalls->retry_timer.data = recalls->expire_timer.data = recalls;
     overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
 }
 
@@ -134,6 +154,7 @@ void recalls_start(struct recalls *recalls, bool notifies)
         recalls->uses_epochs = fs->caches_entries = false;
     }
     recalls->notifier->no_epochs = !fs->caches_entries;
+    fs->timed_names->is_enabled = notifies && !fs->caches_entries && fs_records_dentries(fs);
     fs->lease.is_held = notifies && recalls->has_leases;
     meta_cache_set_enabled(&fs->meta_cache, fs->lease.is_held);
 }
@@ -141,7 +162,7 @@ void recalls_start(struct recalls *recalls, bool notifies)
 void recalls_close(struct recalls *recalls)
 {
     recalls->started = false;
-    acknowledge(recalls);
+    acknowledge_now(recalls);
     buf_close(&recalls->ids);
     buf_close(&recalls->dirs);
     buf_close(&recalls->unexpired);
@@ -149,6 +170,7 @@ void recalls_close(struct recalls *recalls)
     uv_close((uv_handle_t *)&recalls->timer, NULL);
     uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
     uv_close((uv_handle_t *)&recalls->retry_timer, NULL);
+    uv_close((uv_handle_t *)&recalls->rename_timer, NULL);
 }
 
 static bool expire_pending_attrs(struct recalls *recalls)
@@ -160,10 +182,12 @@ static bool expire_pending_attrs(struct recalls *recalls)
 }
 
 /* Invalidates everything that the pending notifications cover, without taking a lock. An inode that the kernel is still
- * creating from an older reply will be looked up again, because its dentry belongs to the previous epoch. */
+ * creating from an older reply will be looked up again, because its dentry belongs to the previous epoch or
+ * has timed out. */
 static void expire_pending(struct recalls *recalls, const char *cause)
 {
     notifier_begin_epoch(recalls->notifier, cause);
+    timed_names_on_dir_recall(recalls->fs, 0);
     expire_pending_attrs(recalls);
     recalls->stuck++;
 }
@@ -194,6 +218,7 @@ void recalls_expire_all(struct recalls *recalls)
     attr_barrier_on_leases_ended(fs->barrier);
     if (recalls->uses_epochs)
         unleased_names_mark_all(fs);
+    timed_names_on_leases_ended(fs);
     expire_attrs(fs, FUSE_ROOT_ID);
     recalls->unexpired.len = 0;
     for (size_t i = 0; i < fs->inodes.capacity; i++)
@@ -254,7 +279,7 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
         return;
     recalls->lost++;
     recalls_expire_all(recalls);
-    acknowledge(recalls); /* the session may still be alive, and the kernel now has no stale data */
+    acknowledge_now(recalls); /* the session may still be alive, and the kernel now has no stale data */
 }
 
 /* A dentry's notification may be queued after a page that stays locked until an earlier recall is acknowledged. */
@@ -313,8 +338,9 @@ static void on_stuck(uv_timer_t *timer)
     bool has_names = recalls->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
     /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
     bool is_expired = recalls->overlay.state != OVERLAY_EXPIRING && expire_pending_attrs(recalls);
-    if ((!is_expired || (has_names && should_await_names(recalls))) && recalls->waits < RECALLS_WAITS_MAX) {
-        recalls->waits++;
+    bool waits = (!is_expired || (has_names && should_await_names(recalls))) && recalls->waits < RECALLS_WAITS_MAX;
+    if (waits || (is_expired && timed_names_has_stale(recalls->fs))) {
+        recalls->waits += waits;
         uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
         if (is_expired)
             acknowledge_nameless(recalls);
@@ -403,13 +429,34 @@ static const char *epoch_cause_of(const struct recalls *recalls, const struct kv
     return NULL;
 }
 
+/* Dropping a dentry unmounts what is mounted there. A moved directory takes its mounts along if the dentry times out
+ * instead. Without FUSE_EXPIRE_ONLY, the notification for an unchanged name drops it too. */
+static bool may_unmount(const struct fs *fs, const struct kv_invalidation *change)
+{
+    if (change->kind == KV_INVAL_PERMS)
+        return !fs->conn->features.can_expire_entries;
+    uint64_t id = dentries_find(&fs->dentries, change->id, change->name);
+    return id && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY) &&
+           moved_dirs_may_have_mount(fs, change->name, 0);
+}
+
+/* Returns whether the kernel must get a notification for a recalled name. */
+static bool recall_name(struct recalls *recalls, const struct kv_invalidation *change)
+{
+    struct fs *fs = recalls->fs;
+    bool notifies =
+        recalls->recalls_entries || (timed_names_is_valid(fs, change->id, change->name) && !may_unmount(fs, change));
+    timed_names_on_recall(fs, change, notifies ? recalls->notifier->queued_entries + 1 : TIMED_NAMES_NO_SEQ);
+    return notifies;
+}
+
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 {
     bool must_notify = false;
     const char *epoch_cause = NULL;
     size_t missed = 0;
     recalls->fs->recall_count++;
-    if (!recalls->names)
+    if (!recalls->names && !timed_names_has_stale(recalls->fs))
         recalls->nameless_seq = recalls->recall_seq;
     recalls->recall_seq = recall->ticket;
     recalls->received += recall->count;
@@ -430,9 +477,11 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
             notifier_inode(recalls->notifier, change->id, true);
         inode_refresh_soon(recalls->fs->refresh, change->id);
         if (!fs_kernel_has_inode(recalls->fs, change->id) ||
-            (kv_invalidation_has_name(change) && !recalls->recalls_entries))
+            (kv_invalidation_has_name(change) && !recall_name(recalls, change)))
             continue;
         must_notify = true;
+        if (change->kind == KV_INVAL_NAMES)
+            timed_names_on_dir_recall(recalls->fs, change->id);
         if (!epoch_cause)
             epoch_cause = epoch_cause_of(recalls, change);
         if (change->kind == KV_INVAL_ENTRY || change->kind == KV_INVAL_DATA)
@@ -451,8 +500,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         if (recalls->names)
             fs_on_notifier_stuck(recalls->fs, recalls->notifier->queued_entries);
         acknowledge(recalls);
-    } else if (!uv_is_active((uv_handle_t *)&recalls->timer)) {
-        uv_timer_start(&recalls->timer, on_stuck, RECALLS_STUCK_MS, 0);
+    } else {
+        start_timer(recalls);
     }
     check_invariants(recalls);
 }
@@ -508,6 +557,26 @@ static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *fro
     if (!contended_dirs_on_rename(fs, from->dir, to, blocks) ||
         ((is_unleased || blocks) && !has_changed_inode(reply, from->id)))
         notifier_begin_epoch(recalls->notifier, "another host has replaced a file while this host renamed it");
+}
+
+static void on_rename_timer(uv_timer_t *timer)
+{
+    const struct recalls *recalls = timer->data;
+    for (struct fs_call *call = recalls->fs->calls.awaiting, *next; call; call = next) {
+        next = call->next_awaiting;
+        if (call->dentry.dir && call->target.dir)
+            fs_stop_awaiting(call, 0);
+    }
+}
+
+bool recalls_delay_rename(struct recalls *recalls, struct fs_call *call)
+{
+    if (!recalls->fs->client || !timed_names_delays_rename(call))
+        return false;
+    fs_await_kernel(call, false);
+    if (!uv_is_active((uv_handle_t *)&recalls->rename_timer))
+        uv_timer_start(&recalls->rename_timer, on_rename_timer, RECALLS_STUCK_MS, 0);
+    return true;
 }
 
 void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply)

@@ -8,8 +8,8 @@
  * mount, which in turn waits for this one. Two notifications take no lock: invalidating an inode's attributes, and
  * incrementing the FUSE epoch (Linux 6.16), which invalidates all dentries. After these two the kernel returns no stale
  * data, because it repeats each lookup, and sends a getattr before it uses pages (FUSE_AUTO_INVAL_DATA). That getattr
- * waits until the pages are gone (attr_barrier.h). A kernel without epochs caches no dentries at all, with or without
- * leases.
+ * waits until the pages are gone (attr_barrier.h). A mount without epochs gives each dentry a short timeout instead,
+ * and waits for that (timed_names.h).
  *
  * Avoiding epochs: the kernel detaches a dentry of an older epoch until its new lookup returns, so getcwd(2) fails
  * below it. Stuck pages therefore cause no epoch, and a stuck dentry only blocks its directory (contended_dirs.h). That
@@ -30,7 +30,7 @@
  * delayed there. So a reply is not cached if a recall may have overtaken it (fs_may_cache).
  *
  * Submounts: the kernel unmounts, in all namespaces, whatever is mounted on a dentry from an older epoch. So with the
- * option submounts, epochs are not used and no dentries are cached. The option soft is then rejected, because a lookup
+ * option submounts, epochs are not used. The option soft is then rejected, because a lookup
  * that times out also unmounts.
  *
  * Overlays: overlayfs does not tolerate epochs, so they are disabled when an overlay is mounted (overlay.h).
@@ -68,6 +68,7 @@ struct recalls {
     uv_timer_t expire_timer; /* coalesces the calls of recalls_expire_soon */
     struct buf unexpired;    /* the ids of inodes that the kernel was still creating when the leases ended */
     uv_timer_t retry_timer;  /* runs while there are any */
+    uv_timer_t rename_timer; /* runs while the reply to a rename is delayed */
     bool has_leases;         /* the server has granted leases */
     bool started;            /* the notifier is running */
     uint64_t recall_seq;     /* the recall to acknowledge when the notifier has drained, or 0 */
@@ -109,6 +110,8 @@ void recalls_await_expiry(struct recalls *recalls);
 void recalls_on_notified(struct recalls *recalls);
 /* Returns whether the reply to a successful rename lacks post-op attributes without which it would cause an epoch. */
 bool recalls_needs_moved_inode(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply);
+/* Returns true if the reply to a successful rename must wait (timed_names.h). call->finish then runs again shortly. */
+bool recalls_delay_rename(struct recalls *recalls, struct fs_call *call);
 /* Call this after a successful rename, before replying to the kernel. */
 void recalls_on_rename(struct recalls *recalls, const struct fs_call *call, const struct kv_reply *reply);
 /* Likewise, after a removal or rename. The store may have changed another inode than the one that the kernel had under

@@ -53,6 +53,8 @@ bool fs_awaits_store(const struct kernel_request *req);
  * On resuming, the call sends call->second if `sends_second` is true, and otherwise runs call->finish with an empty
  * reply. */
 void fs_await_kernel(struct fs_call *call, bool sends_second);
+/* Ends that wait early, and passes `code` to call->finish as the error. */
+void fs_stop_awaiting(struct fs_call *call, int code);
 /* Resumes the calls that wait for the notifier. Call it when the notifier has drained its queue or stopped. */
 void fs_on_notified(struct fs *fs);
 /* Like fs_await_kernel without `sends_second`, for a caller that holds an inode's lock. The notifier may be waiting for

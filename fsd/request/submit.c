@@ -7,6 +7,7 @@
 #include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/moved_dirs.h"
 #include "fsd/coherence/name_checks.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/host/signals.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
@@ -308,7 +309,7 @@ void fs_on_notified(struct fs *fs)
     }
 }
 
-static void stop_awaiting(struct fs_call *call, int code)
+void fs_stop_awaiting(struct fs_call *call, int code)
 {
     struct fs_call **at = &call->fs->calls.awaiting;
     while (*at != call)
@@ -325,7 +326,7 @@ static void abort_call(struct fs_call *call, int code)
         call->fs->buffer.ops->cancel(call);
         fs_resume(call, NULL, code);
     } else if (call->awaits_kernel) {
-        stop_awaiting(call, code);
+        fs_stop_awaiting(call, code);
     } else {
         backend_cancel(call->fs->backend, &call->call, code);
     }
@@ -515,6 +516,8 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
         return advance(call, &rejected);
     if (call->changed_dirs[0] || call->changed_dirs[1])
         contended_dirs_on_change(call);
+    if (call->dentry.dir && call->target.dir)
+        timed_names_on_rename(call);
     if (!advance(call, send_request(call, request)))
         return false;
     enum kv_reply_kind kind = kv_op_info(request->op)->reply;

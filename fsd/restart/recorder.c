@@ -3,6 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/revalidations.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/control/control_files.h"
 #include "fsd/fuse/kernel_dispatch.h"
 #include "fsd/keeper/records.h"
@@ -213,10 +214,12 @@ static void on_message(struct kernel_request *req, const struct fuse_in_header *
 static void save_sent_replies(const struct fs *fs)
 {
     const struct sent_reply *reply;
-    unsigned kinds = SENT_REVALIDATION | SENT_PAGE;
+    unsigned kinds = SENT_REVALIDATION | SENT_TIMED_NAME | SENT_PAGE;
     for (size_t cursor = 0; (reply = sent_replies_next(&fs->sent_replies, kinds, SENT_REPLIES_ANY_ID, &cursor));) {
         if (reply->kind == SENT_REVALIDATION)
             records_append(fs->journal, RECORD_REVALIDATION, ino_of_id(reply->id), (uint64_t)reply->thread);
+        else if (reply->kind == SENT_TIMED_NAME)
+            timed_names_journal_thread(fs, reply->thread);
         else if (!reply->is_unsent)
             record_lister(fs->journal, reply->thread, ino_of_id(reply->id), true);
     }

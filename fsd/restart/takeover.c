@@ -3,6 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/coherence/revalidations.h"
+#include "fsd/coherence/timed_names.h"
 #include "fsd/control/control_files.h"
 #include "fsd/fuse/kernel_dispatch.h"
 #include "fsd/keeper/records.h"
@@ -205,6 +206,7 @@ static int replay(void *user, const struct journal_record *record, bool is_old)
         fs->dentries.negatives_expire_ms = fs->dentries.aged_until_ms = (int64_t)record->value;
         return 0;
     case RECORD_REVALIDATION:
+        return id == ROOT_ID ? timed_names_restore_thread(fs, (pid_t)record->value) : revalidations_restore(fs, record);
     case RECORD_HIDDEN_REVALIDATION:
         return revalidations_restore(fs, record);
     case RECORD_LISTER:
@@ -404,6 +406,7 @@ unsigned takeover_resume(struct fs *fs)
     if (fs->notifier && fs->control->lookups[CONTROL_INO_DIR])
         drop_repair_aliases(fs);
     revalidations_resume(fs);
+    timed_names_inherit(fs);
     if (fs->recalls) {
         recalls_expire_all(fs->recalls);
         recalls_await_expiry(fs->recalls); /* `hello` ends the leases of the previous daemon's replies */

@@ -168,13 +168,13 @@ struct fs {
     struct journaled_tables *tables; /* in the journal, or else `own_tables` */
     struct journaled_tables own_tables;
     struct cache_lease lease;
-    bool caches_entries; /* the kernel may cache dentries (recalls.h) */
+    bool caches_entries; /* the kernel may cache dentries until their recall (recalls.h) */
     /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
      * only for FS_REPLICA_CACHE_MS. */
     bool from_replica;
     bool no_negative_dentries; /* the kernel must not cache negative lookups (kernel.h) */
     struct bytes subdir;       /* the key of the mounted directory; empty for the whole store (subdir.h) */
-    bool submounts;            /* other file systems may be mounted inside, so no dentries are cached (recalls.h) */
+    bool submounts;            /* other file systems may be mounted inside, so no epoch may start (recalls.h) */
     /* counts recalls and gains or losses of leases (fs_is_overtaken) */
     uint64_t recall_count;
     struct lock_release *lock_release; /* NULL if the kernel manages locks, for this host only */
@@ -222,6 +222,7 @@ struct fs {
     struct recorder *recorder;
     struct replay *replay;
     struct replay_gate *replay_gate;
+    struct timed_names *timed_names;
     struct trace *trace;
     struct unleased_names *unleased_names;
     struct call_meter *meter;

@@ -171,6 +171,16 @@ finally:
     fails grep nanosleep "$T/trace"
 }
 
+@test "a layer of an overlay still caches names, and sees their changes" {
+    is_long
+    mount_image
+    mount_overlay "$T/merged"
+    grep -x 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+    mount_kvfs "$KV_STORE" "$T/other"
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/../shared/timed_names.py" "$M" "$T/other" files missing changes
+    expect_usable_overlay
+}
+
 @test "df and a bind mount do not disable the kernel's dentry cache" {
     mount_image
     local before

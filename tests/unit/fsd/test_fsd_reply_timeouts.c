@@ -105,8 +105,32 @@ static void each_hazard_shortens_its_timeout(void **state)
     }
 }
 
+static void only_a_revalidation_that_cannot_sleep_gets_a_short_timeout(void **state)
+{
+    (void)state;
+    struct inode_state file = {.is_file = true, .reply_bytes = 1};
+    struct reply_facts facts = {FUSE_LOOKUP, .state = &file, .has_handles = true, .had_name = true, .is_changed = true};
+    assert_true(reply_timeouts_allows_timed_name(&facts));
+    facts.is_open = true;
+    facts.is_changed = false;
+    assert_false(reply_timeouts_allows_timed_name(&facts)); /* this mount has written the file */
+    file.reply_bytes = 0;
+    assert_true(reply_timeouts_allows_timed_name(&facts));
+    facts.is_changed = true;
+    assert_false(reply_timeouts_allows_timed_name(&facts));
+    facts.is_open = facts.has_handles = false;
+    assert_false(reply_timeouts_allows_timed_name(&facts));
+    facts.is_changed = false;
+    facts.opcode = FUSE_READDIRPLUS;
+    assert_false(reply_timeouts_allows_timed_name(&facts));
+    facts.opcode = FUSE_LOOKUP;
+    file.perms = PART_STALE;
+    assert_false(reply_timeouts_allows_timed_name(&facts));
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(each_hazard_shortens_its_timeout)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(each_hazard_shortens_its_timeout),
+                                       cmocka_unit_test(only_a_revalidation_that_cannot_sleep_gets_a_short_timeout)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
