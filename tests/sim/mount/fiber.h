@@ -30,6 +30,7 @@ struct fiber {
     uint64_t stalled_us;                       /* the time that stalls_lookup has taken from its CPU time */
     bool is_blocked;                           /* with stalls_lookup: /proc shows the state D */
     bool stalls_write;                         /* while set, the fiber does not apply the reply to a write */
+    bool stalls_rename;                        /* likewise for a rename */
     bool stalls_lookup; /* while set, the fiber does not apply the reply to the lookup of a file or of "later" */
 };
 

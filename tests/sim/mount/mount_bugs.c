@@ -11,6 +11,7 @@
 #include "fsd/writeback/writeback.h"
 #include "kvcore/coherence/leases.h"
 #include "tests/sim/mount/mount_run.h"
+#include "tests/sim/mount/mount_timed_names.h"
 
 WRAP(meta_cache_on_listing);
 WRAP(writeback_on_write_loss);
@@ -177,7 +178,8 @@ bool __wrap_leases_subscribe(struct leases *leases, struct lease_holder *holder,
 void __wrap_recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 {
     hides_open_files = run_has_bug(BUG_UNLEASED_PAGES) || run_has_bug(BUG_HIDDEN_CHANGE);
-    __real_recalls_on_recall(recalls, recall);
+    const struct kv_recall widened = timed_names_widen_recall(recall);
+    __real_recalls_on_recall(recalls, &widened);
     hides_open_files = false;
 }
 

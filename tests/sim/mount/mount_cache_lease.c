@@ -179,7 +179,7 @@ static void run_late_timeout(void)
     fiber_sleep(SETTLE_US);
     struct fiber *thread = fiber_start(sim.mount, "late", run_lookup, path);
     thread->is_hidden = run_one_in(3);
-    thread->is_blocked = run_one_in(2);
+    thread->is_blocked = run_one_in(2) && sim.mount->has_epochs; /* no reply with a short timeout makes it sleep */
     thread->stalls_lookup = true;
     fiber_sleep(SETTLE_US);
     if (run_one_in(2))

@@ -251,6 +251,16 @@ static void run_daemon(void *server)
     abort();
 }
 
+static enum mount_kernel choose_kernel(void)
+{
+    bool is_old = run_one_in(4);
+    if (mount_run.options.workload == WORKLOAD_SCRIPTED)
+        return LINUX_6_1;
+    if (mount_run.options.kernel)
+        return mount_run.options.kernel;
+    return !is_old ? LINUX_6_18 : run_one_in(2) ? LINUX_6_12 : LINUX_6_1;
+}
+
 static void run_kvfs(void *server)
 {
     struct host *host = fiber_self()->host;
@@ -258,12 +268,14 @@ static void run_kvfs(void *server)
     const char *mode = !server ? persistence : host->buffers_writes ? "writeback" : "rw";
     if (mount_run.options.workload == WORKLOAD_LAZY_TIMES)
         mode = "lazydirtimes";
-    bool is_old = run_one_in(4) || mount_run.options.workload == WORKLOAD_SCRIPTED;
-    host->mount_options = strdup(run_format("%s%s%s%s", mode, notify_is_enabled() ? ",notify=/" : "",
-                                            server && !host->has_cache_lease ? ",longlease" : "",
-                                            !is_old && run_one_in(5) ? ",direct_io" : ""));
-    vfs_init(&host->vfs, is_old, host);
-    TRACE("mounts on Linux %s with -o %s", host->vfs.is_old ? "6.1" : "6.18", host->mount_options);
+    enum mount_kernel kernel = choose_kernel();
+    host->has_epochs = kernel == LINUX_6_18 && mount_run.options.workload != WORKLOAD_TIMED_NAMES;
+    host->mount_options =
+        strdup(run_format("%s%s%s%s%s", mode, kernel == LINUX_6_18 && !host->has_epochs ? ",submounts" : "",
+                          notify_is_enabled() ? ",notify=/" : "", server && !host->has_cache_lease ? ",longlease" : "",
+                          kernel > LINUX_6_1 && run_one_in(5) ? ",direct_io" : ""));
+    vfs_init(&host->vfs, kernel, host);
+    TRACE("mounts on Linux %s with -o %s", mount_kernel_names[kernel], host->mount_options);
     run_daemon(server);
 }
 

@@ -107,7 +107,7 @@ static void on_step(void *user)
 void restarts_schedule(struct host *host, unsigned steps, bool is_upgrade)
 {
     host->keeper->steps_left = mount_run.result->restarts < RESTARTS_MAX ? steps : 0;
-    host->keeper->is_upgrade = is_upgrade || (!host->store_host && host->vfs.is_old);
+    host->keeper->is_upgrade = is_upgrade || (!host->store_host && host->vfs.kernel < LINUX_6_18);
 }
 
 /* --- the keeper --- */

@@ -8,6 +8,7 @@
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_scripted.h"
 #include "tests/sim/mount/mount_takeover.h"
+#include "tests/sim/mount/mount_timed_names.h"
 
 #include <fcntl.h>
 #include <ftw.h>
@@ -27,6 +28,7 @@ const char *const mount_setting_names[] = {MOUNT_SETTING_LIST(X) NULL};
 const char *const mount_violation_names[] = {MOUNT_VIOLATION_LIST(X) NULL};
 const char *const mount_bug_names[] = {MOUNT_BUG_LIST(X) NULL};
 #undef X
+const char *const mount_kernel_names[] = {"any", "6.1", "6.12", "6.18", NULL};
 
 static void run_child(const struct mount_options *options, const char *dir, uint64_t first_line,
                       struct mount_result *result)
@@ -58,6 +60,8 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         takeover_run();
     else if (options->workload == WORKLOAD_PREFETCH)
         prefetch_run();
+    else if (options->workload == WORKLOAD_TIMED_NAMES)
+        timed_names_run();
     else
         programs_run();
     run_exit();
@@ -93,10 +97,12 @@ void mount_sim_run(const struct mount_options *options, uint64_t first_line, str
 
 void mount_sim_report(const struct mount_options *options, const struct mount_result *result)
 {
-    printf("%s: %s\n    build/tests/sim/mount/simulate_mount --workload %s --setting %s%s%s%s%s%s --seed %" PRIu64 "\n",
+    printf("%s: %s\n    build/tests/sim/mount/simulate_mount --workload %s --setting %s%s%s%s%s%s%s --seed %" PRIu64
+           "\n",
            mount_violation_names[result->violation], result->text, mount_workload_names[options->workload],
            mount_setting_names[options->setting], options->has_restarts ? " --restarts" : "",
            options->has_notify ? " --notify" : "",
+           options->kernel ? run_format(" --kernel %s", mount_kernel_names[options->kernel]) : "",
            options->kill_step ? run_format(" --kill-step %u", options->kill_step) : "",
            options->bug ? run_format(" --bug %s", mount_bug_names[options->bug]) : "",
            options->wanted ? run_format(" --find %s", mount_violation_names[options->wanted]) : "", options->seed);

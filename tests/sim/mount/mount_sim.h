@@ -40,7 +40,8 @@
     X(SCRIPTED, "scripted")       /* see mount_scripted.h; always has a server */                                      \
     X(TAKEOVER, "takeover")       /* see mount_takeover.h; always has a server */                                      \
     X(NOTIFY, "notify")           /* see mount_notify.h */                                                             \
-    X(PREFETCH, "prefetch")       /* see mount_prefetch.h; always has a server */
+    X(PREFETCH, "prefetch")       /* see mount_prefetch.h; always has a server */                                      \
+    X(TIMED_NAMES, "timed-names") /* see mount_timed_names.h; always has a server */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
@@ -117,6 +118,20 @@
     X(UNLEASED_NAMES, "unleased-names")         /* names stay valid after a reconnect */                               \
     X(LATE_TIMEOUT, "late-timeout")             /* a timeout is assumed to start when the reply is sent */             \
     X(LATE_LOOKUP, "late-lookup")               /* an expired name is trusted although a thread is revalidating it */  \
+    X(FIRST_LOOKUP, "first-lookup")             /* a first lookup gets a short timeout, like a revalidation */         \
+    X(PAGE_WAIT, "page-wait")                   /* so does a revalidation that may wait for a page */                  \
+    X(EARLY_TIMEOUT, "early-timeout")           /* a short timeout is assumed to start with the reply */               \
+    X(UNRECALLED_NAME, "unrecalled-name")       /* a name with a short timeout survives its recall */                  \
+    X(UNRECALLED_PERMS, "unrecalled-perms")     /* likewise the recall of its permissions */                           \
+    X(UNRECALLED_DIR, "unrecalled-dir")         /* likewise that of its directory */                                   \
+    X(UNRECALLED_TREE, "unrecalled-tree")       /* likewise that of its tree */                                        \
+    X(EARLY_ACK, "early-ack")                   /* a stuck recall does not wait for the short timeout */               \
+    X(DROPPED_NAME, "dropped-name")             /* an unchanged name is dropped if it cannot be expired */             \
+    X(UNBLOCKED_DIRS, "unblocked-dirs")         /* path walks use short timeouts after the leases end */               \
+    X(UNRECORDED_THREAD, "unrecorded-thread")   /* the journal lacks the threads that start such timeouts */           \
+    X(UNMOVED_TIMEOUT, "unmoved-timeout")       /* a rename leaves the short timeout at the old name */                \
+    X(EARLY_RENAME, "early-rename")             /* a rename returns while its old name is stale */                     \
+    X(OLD_NAME, "old-name")                     /* the old name gets a timeout before the dentry has moved */          \
     X(NO_BARRIER, "no-barrier")                 /* no worker enters the mount */                                       \
     X(HANDLES_ONLY, "handles-only")             /* a worker opens no inode by path */                                  \
     X(LAZY_LISTING, "lazy-listing")             /* with lazydirtimes, the times still lag after a listing */           \
@@ -168,6 +183,10 @@ enum {
 extern const char *const mount_workload_names[], *const mount_setting_names[], *const mount_violation_names[],
                                                                                    *const mount_bug_names[];
 
+/* The versions of Linux that vfs.h models. */
+enum mount_kernel { LINUX_ANY, LINUX_6_1, LINUX_6_12, LINUX_6_18 };
+extern const char *const mount_kernel_names[];
+
 struct mount_options {
     uint64_t seed;
     enum mount_workload workload;
@@ -175,9 +194,10 @@ struct mount_options {
     enum mount_bug bug;
     /* If set, only this kind ends the run. Otherwise all do, except for MOUNT_EXCEPTIONS. */
     enum mount_violation wanted;
-    bool has_restarts;  /* daemons are killed and upgraded at random (mount_restarts.h) */
-    unsigned kill_step; /* if set, the workload `takeover` kills its daemon once, at this step */
-    bool has_notify;    /* the mounts have the option notify, as always in the workload of that name */
+    bool has_restarts;        /* daemons are killed and upgraded at random (mount_restarts.h) */
+    unsigned kill_step;       /* if set, the workload `takeover` kills its daemon once, at this step */
+    bool has_notify;          /* the mounts have the option notify, as always in the workload of that name */
+    enum mount_kernel kernel; /* if set, every mount has this kernel */
 };
 
 struct mount_result {

@@ -13,6 +13,7 @@ static const char usage[] =
     "       simulate_mount [OPTION...] --seconds N [FIRST_SEED]\n"
     "       simulate_mount [OPTION...] --seed SEED      prints the trace of one run\n"
     "  --workload NAME, --setting NAME   by default, the seeds cycle through all\n"
+    "  --kernel 6.1|6.12|6.18            by default, the seed chooses one for each mount\n"
     "  --find VIOLATION                  report only this kind, even if it is a documented exception\n"
     "  --bug NAME                        omit one rule of the protocol\n"
     "  --restarts                        kill and upgrade the daemons at random\n"
@@ -57,17 +58,13 @@ static uint64_t parse_number(const char *text)
 
 static struct plan parse_plan(int argc, char **argv)
 {
-    static const struct option known[] = {{"workload", required_argument, NULL, 'w'},
-                                          {"setting", required_argument, NULL, 's'},
-                                          {"find", required_argument, NULL, 'f'},
-                                          {"bug", required_argument, NULL, 'b'},
-                                          {"jobs", required_argument, NULL, 'j'},
-                                          {"seconds", required_argument, NULL, 't'},
-                                          {"seed", required_argument, NULL, 'r'},
-                                          {"restarts", no_argument, NULL, 'R'},
-                                          {"kill-step", required_argument, NULL, 'k'},
-                                          {"notify", no_argument, NULL, 'n'},
-                                          {0}};
+    static const struct option known[] = {
+        {"workload", required_argument, NULL, 'w'}, {"setting", required_argument, NULL, 's'},
+        {"kernel", required_argument, NULL, 'K'},   {"find", required_argument, NULL, 'f'},
+        {"bug", required_argument, NULL, 'b'},      {"jobs", required_argument, NULL, 'j'},
+        {"seconds", required_argument, NULL, 't'},  {"seed", required_argument, NULL, 'r'},
+        {"restarts", no_argument, NULL, 'R'},       {"kill-step", required_argument, NULL, 'k'},
+        {"notify", no_argument, NULL, 'n'},         {0}};
     struct plan plan = {.options = {.workload = MOUNT_WORKLOADS, .setting = MOUNT_SETTINGS},
                         .jobs = (uint64_t)sysconf(_SC_NPROCESSORS_ONLN)};
     for (int letter; (letter = getopt_long(argc, argv, "", known, NULL)) != -1;) {
@@ -75,6 +72,8 @@ static struct plan parse_plan(int argc, char **argv)
             plan.options.workload = parse_name(mount_workload_names, optarg);
         } else if (letter == 's') {
             plan.options.setting = parse_name(mount_setting_names, optarg);
+        } else if (letter == 'K') {
+            plan.options.kernel = parse_name(mount_kernel_names, optarg);
         } else if (letter == 'f') {
             plan.options.wanted = parse_name(mount_violation_names, optarg);
         } else if (letter == 'b') {

@@ -42,6 +42,21 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_UNLEASED_NAMES, .wanted = VIOLATION_NAME},
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_LATE_LOOKUP, .wanted = VIOLATION_NAME},
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_LATE_TIMEOUT, .wanted = VIOLATION_NAME},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_FIRST_LOOKUP, VIOLATION_ATTRS, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_PAGE_WAIT, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_TIMEOUT, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNRECALLED_NAME, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNRECALLED_PERMS, VIOLATION_ATTRS, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNRECALLED_DIR, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNRECALLED_TREE, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_ACK, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_DROPPED_NAME, VIOLATION_DETACHED, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNBLOCKED_DIRS, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNRECORDED_THREAD, VIOLATION_NAME, .has_restarts = true,
+     .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNMOVED_TIMEOUT, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_RENAME, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_OLD_NAME, VIOLATION_NAME, .kernel = LINUX_6_1},
     {1, WORKLOAD_APPEND, SETTING_EMBEDDED, BUG_NO_BARRIER, .wanted = VIOLATION_DATA},
     {1, WORKLOAD_REMOTE, SETTING_USER, BUG_HANDLES_ONLY, .wanted = VIOLATION_DATA},
     {1, WORKLOAD_SLOW_WRITE, SETTING_ROOT, BUG_SHORT_READ, .wanted = VIOLATION_NULLS},
@@ -208,6 +223,15 @@ static void write_from_before_a_restart_causes_no_null_bytes(void **state)
     expect_coherence((struct mount_options){772, WORKLOAD_SLOW_WRITE, SETTING_USER, .has_restarts = true});
 }
 
+static void short_timeouts_keep_no_stale_name(void **state)
+{
+    (void)state;
+    for (enum mount_kernel kernel = LINUX_6_1; kernel <= LINUX_6_18; kernel++)
+        for (unsigned restarts = 0; restarts <= 1; restarts++)
+            expect_coherence((struct mount_options){rng_seed(), WORKLOAD_TIMED_NAMES, SETTING_USER,
+                                                    .has_restarts = restarts, .kernel = kernel});
+}
+
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -247,6 +271,7 @@ int main(void)
         cmocka_unit_test(embedded_mapping_gets_no_kept_data),
         cmocka_unit_test(overtaken_write_causes_no_null_bytes),
         cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
+        cmocka_unit_test(short_timeouts_keep_no_stale_name),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(workloads_survive_kills_and_upgrades),

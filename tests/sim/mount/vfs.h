@@ -14,6 +14,7 @@
 
 #include "fsd/fuse/abi.h"
 #include "tests/sim/mount/fiber.h"
+#include "tests/sim/mount/mount_sim.h"
 
 #include <fcntl.h>
 #include <sys/queue.h>
@@ -101,7 +102,7 @@ struct vfs_file {
 struct vfs_request;
 
 struct vfs {
-    bool is_old;             /* Linux 6.1 instead of 6.18 */
+    enum mount_kernel kernel;
     uint64_t flags;          /* from the reply to FUSE_INIT */
     bool has_short_readdirs; /* requests SHORT_READDIR_BYTES instead of a page */
     bool skips_open, skips_opendir, skips_flush;
@@ -125,7 +126,7 @@ static inline unsigned vfs_size(const struct vfs_inode *inode) { return (unsigne
 /* --- the FUSE device --- */
 
 /* Queues FUSE_INIT. */
-void vfs_init(struct vfs *vfs, bool is_old, const void *reader);
+void vfs_init(struct vfs *vfs, enum mount_kernel kernel, const void *reader);
 /* Returns the next request, which the caller must free, or NULL. */
 struct fuse_in_header *vfs_read_device(struct vfs *vfs);
 /* Accepts a reply or a notification. A notification may block. */
@@ -168,6 +169,8 @@ int vfs_list(struct vfs_file *file, unsigned calls_max, struct vfs_listing *ret_
 /* Likewise, from the end of `listing`. */
 int vfs_continue_listing(struct vfs_file *file, unsigned calls_max, struct vfs_listing *listing);
 
+/* Expires or drops a dentry, as a notification does. */
+int vfs_invalidate_name(struct vfs_inode *dir, const char *name, bool expires_only);
 /* Evicts some of the unused pages, dentries and inodes. */
 void vfs_reclaim(struct vfs *vfs);
 /* Evicts all unused dentries and inodes. */

@@ -79,12 +79,14 @@ static void on_init(void *user, int result)
     call->vfs->flags = call->out.flags | (uint64_t)call->out.flags2 << 32;
 }
 
-void vfs_init(struct vfs *vfs, bool is_old, const void *reader)
+void vfs_init(struct vfs *vfs, enum mount_kernel kernel, const void *reader)
 {
-    struct abi_init_in in = {FUSE_KERNEL_VERSION, is_old ? 37 : 45, 1 << 17, INT32_MAX, is_old ? 0x3 : 0x7ff};
+    static const uint32_t minors[] = {[LINUX_6_1] = 37, [LINUX_6_12] = 41, [LINUX_6_18] = 45};
+    static const uint32_t flags2[] = {[LINUX_6_1] = 0x3, [LINUX_6_12] = 0x1ff, [LINUX_6_18] = 0x7ff};
+    struct abi_init_in in = {FUSE_KERNEL_VERSION, minors[kernel], 1 << 17, INT32_MAX, flags2[kernel]};
     struct fuse_entry_out root = {.nodeid = FUSE_ROOT_ID, .attr = {.ino = FUSE_ROOT_ID, .mode = S_IFDIR, .nlink = 1}};
     struct init_call *call = run_alloc(sizeof *call);
-    *vfs = (struct vfs){.is_old = is_old, .attr_version = 1, .evictions = 1, .reader = reader};
+    *vfs = (struct vfs){.kernel = kernel, .attr_version = 1, .evictions = 1, .reader = reader};
     TAILQ_INIT(&vfs->unread);
     TAILQ_INIT(&vfs->unreplied);
     vfs->root = vfs_instantiate(vfs, &root, (struct vfs_versions){0});
@@ -150,7 +152,7 @@ static int notify_entry(struct vfs *vfs, const struct abi_inval_entry_out *note)
 {
     struct vfs_inode *dir = vfs_find_inode(vfs, note->parent);
     const char *name = (const char *)(note + 1);
-    bool expires_only = !vfs->is_old && note->flags & FUSE_EXPIRE_ONLY;
+    bool expires_only = vfs->kernel > LINUX_6_1 && note->flags & FUSE_EXPIRE_ONLY;
     int rc = dir ? vfs_invalidate_name(dir, name, expires_only) : -ENOENT;
     TRACE("  %s %s/%s%s", expires_only ? "expires" : "invalidates", text_of_nodeid(note->parent), name,
           rc ? ": ENOENT" : "");
@@ -165,7 +167,7 @@ static int accept_notification(struct vfs *vfs, const struct fuse_out_header *he
     if (header->error == FUSE_NOTIFY_INVAL_ENTRY)
         return notify_entry(vfs, (const void *)(header + 1));
     CHECK(header->error == FUSE_NOTIFY_INC_EPOCH);
-    if (vfs->is_old)
+    if (vfs->kernel < LINUX_6_18)
         return -EINVAL;
     TRACE("  starts an epoch");
     vfs->epoch++;

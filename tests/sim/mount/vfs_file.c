@@ -71,7 +71,7 @@ static int flush(struct vfs_file *file)
     struct fuse_flush_in in = {.fh = file->opened.fh, .lock_owner = fiber_self()->tid};
     if (file->flags & O_PATH || S_ISDIR(inode->attr.mode) || file->opened.open_flags & FOPEN_NOFLUSH)
         return 0;
-    if (inode->vfs->is_old) {
+    if (inode->vfs->kernel < LINUX_6_18) {
         fiber_lock(&inode->lock, "the inode's lock");
         fiber_unlock(&inode->lock);
     }

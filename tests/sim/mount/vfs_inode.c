@@ -76,7 +76,7 @@ struct vfs_inode *vfs_instantiate(struct vfs *vfs, const struct fuse_entry_out *
         inode = run_alloc(sizeof *inode);
         *inode = (struct vfs_inode){.vfs = vfs, .nodeid = entry->nodeid, .refs = 1, .attr = entry->attr};
         LIST_INSERT_HEAD(&vfs->inodes, inode, link);
-        if (!vfs->is_old && sent.evictions && sent.evictions != vfs->evictions)
+        if (vfs->kernel == LINUX_6_18 && sent.evictions && sent.evictions != vfs->evictions)
             until_us = 0;
     }
     inode->lookups++;
@@ -152,7 +152,7 @@ int vfs_setattr(struct vfs_file *file, struct fuse_setattr_in change)
         vfs, &(struct vfs_args){FUSE_SETATTR, inode->nodeid, {BYTES_OF(change)}, &out, .out_bytes = sizeof out});
     if (rc >= 0) {
         bool is_resized = S_ISREG(out.attr.mode) && out.attr.size != inode->attr.size;
-        bool is_expired = !vfs->is_old && inode->attr_version > version;
+        bool is_expired = vfs->kernel == LINUX_6_18 && inode->attr_version > version;
         store_attrs(inode, &out.attr, is_expired ? 0 : vfs_deadline_us(out.attr_valid, out.attr_valid_nsec));
         if (is_resized) {
             vfs_truncate_pages(inode, out.attr.size);

@@ -80,6 +80,5 @@ void vfs_lock_dirop(struct vfs_inode *dir);
 void vfs_unlock_dirop(struct vfs_inode *dir);
 void vfs_add_listed_name(struct vfs_inode *dir, const char *name, const struct fuse_entry_out *entry,
                          struct vfs_versions sent);
-int vfs_invalidate_name(struct vfs_inode *dir, const char *name, bool expires_only);
 
 #endif

@@ -503,6 +503,8 @@ static int move_name(struct vfs_dentry *from, struct vfs_dentry *to)
                             .in = {BYTES_OF(in), vfs_name_bytes(from->name), vfs_name_bytes(to->name)}};
     lock_pair(from->inode, to->inode);
     int rc = vfs_call(from->dir->vfs, &args);
+    while (fiber_self()->stalls_rename)
+        fiber_sleep(STALL_POLL_US);
     unlock_pair(from->inode, to->inode);
     if (rc == 0) {
         from->inode->invalid |= STATX_CTIME;

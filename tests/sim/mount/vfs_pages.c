@@ -258,7 +258,7 @@ static int write_through(struct vfs_file *file, unsigned offset, unsigned end, c
 /* fuse_direct_io. Linux 6.1 leaves the cached pages alone. */
 static int write_direct(struct vfs_file *file, unsigned offset, unsigned count, char value)
 {
-    bool invalidates = !file->inode->vfs->is_old;
+    bool invalidates = file->inode->vfs->kernel > LINUX_6_1;
     if (invalidates)
         vfs_invalidate_pages(file->inode, (uint64_t)offset * CELL_BYTES, (uint64_t)count * CELL_BYTES);
     int rc = send_write(file, offset, count, value, NULL);
