@@ -578,10 +578,15 @@ bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes na
         return false;
     uint64_t hash = hash_of(cache, id, name);
     struct meta_cache_negative *negative = negative_at(cache, hash);
-    uint64_t lookups = negative->hash == hash ? negative->lookups : 0;
-    if (hash_set_has(dir->names, hash) || lookups == META_CACHE_ABSENT_LOOKUPS)
+    uint32_t lookups = negative->hash == hash ? negative->lookups : 0;
+    const struct cached_entry *entry = lru_table_find(&cache->entries, hash);
+    if (lookups == META_CACHE_ABSENT_LOOKUPS)
+        negative->hash = 0;
+    if (hash_set_has(dir->names, hash) || lookups == META_CACHE_ABSENT_LOOKUPS || (entry && !entry->id))
         return false;
-    *negative = (struct meta_cache_negative){hash, lookups + 1};
+    /* Names that share a counter take turns. If each replaced the other at once, neither would reach the limit. */
+    if (lookups || !negative->hash || ++negative->collisions > META_CACHE_ABSENT_COLLISIONS)
+        *negative = (struct meta_cache_negative){hash, .lookups = lookups + 1};
     dir->savings++;
     cache->hits++;
     return true;

@@ -46,6 +46,7 @@ enum {
     META_CACHE_DIRS = 1 << 13,      /* directories whose names are cached */
     META_CACHE_NAMES_MAX = 1 << 20, /* names and ids in all of these directories together: 8 to 22 MiB */
     META_CACHE_NEGATIVES = 256,
+    META_CACHE_ABSENT_COLLISIONS = 2, /* lookups of other names that a name's count survives */
     META_CACHE_ABSENT_LOOKUPS = 4, /* lookups of one absent name that a complete directory serves in a row */
     META_CACHE_OVERTAKEN_SLOTS = 4096,
     META_CACHE_LISTED_MS = 10000,        /* how long a directory counts as listed by a program */
@@ -73,7 +74,8 @@ struct meta_cache_misses {
 
 /* A name for which meta_cache_is_absent has recently returned true. */
 struct meta_cache_negative {
-    uint64_t hash, lookups;
+    uint64_t hash;
+    uint32_t lookups, collisions; /* the latter since its last lookup */
 };
 
 /* The mount's own writes to the entries and values with one hash. A collision only costs a request. */

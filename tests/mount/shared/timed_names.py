@@ -8,7 +8,7 @@ import sys
 import tempfile
 import time
 
-CALLS, LOOKUPS_PER_CALL_MAX, WAIT_S = 1000, 0.2, 60
+CALLS, LOOKUPS_PER_CALL_MAX, WAIT_S, MISSING_NAMES = 1000, 0.2, 60, 120
 MOUNT, OTHER = sys.argv[1:3]
 
 
@@ -17,16 +17,16 @@ def count_lookups():
         return next(int(line.split()[1]) for line in stats if line.startswith("calls.lookup:"))
 
 
-def await_cached(path, calls=20):
+def await_cached(*paths, calls=20):
     """A mount caches no names for a second after a writer has waited for it."""
     deadline = time.monotonic() + WAIT_S
     while time.monotonic() < deadline:
         before = count_lookups()
-        for _ in range(calls):
-            os.path.exists(path)
+        for number in range(calls):
+            os.path.exists(paths[number % len(paths)])
         if count_lookups() - before <= calls * LOOKUPS_PER_CALL_MAX:
             return
-    sys.exit(f"the kernel does not cache {path}")
+    sys.exit(f"the kernel does not cache {paths[0]}")
 
 
 def write(path, text):
@@ -44,11 +44,13 @@ def new_tree():
 
 
 def check_files():
-    await_cached(new_tree()[0] + "/sub/file", CALLS)
+    await_cached(new_tree()[0] + "/sub/file", calls=CALLS)
 
 
 def check_missing():
-    await_cached(new_tree()[0] + "/sub/missing", CALLS)
+    """The mount has the listing of a directory that it has created. Some of the names share a counter there."""
+    directory = tempfile.mkdtemp(dir=MOUNT)
+    await_cached(*(f"{directory}/{number}" for number in range(MISSING_NAMES)), calls=CALLS * 10)
 
 
 def check_changes():
