@@ -242,7 +242,6 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
 
 void fs_submit_buffered(struct fs_call *call, const struct kv_request *request)
 {
-    call->dentry.dir = call->target.dir = 0;
     advance(call, send_now(call, request));
 }
 
@@ -453,6 +452,7 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
     call->id = id;
     call->flags = 0;
     call->soft_end_ms = 0;
+    call->dentry.dir = call->target.dir = 0;
     call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
     call->is_open_file = call->is_direct = call->uses_blocks = call->is_mapped = false;
     call->waits = call->awaits_kernel = call->is_aborted = false;
