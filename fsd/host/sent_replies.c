@@ -6,6 +6,7 @@
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 
+#include <errno.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
@@ -20,6 +21,8 @@ enum {
     NEVER_SLEEPS = SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME,
     /* The thread may sleep in state S between two entries, in a page fault. */
     MAY_FAULT = SENT_PAGE,
+    /* Only a visible thread gets these. To become hidden, it must have run, for example a set-user-ID program. */
+    STARTS_VISIBLE = SENT_TIMED_NAME,
 };
 
 /* The worker's copies of the replies that were due. */
@@ -151,7 +154,8 @@ static void poll_thread(struct sent_replies *replies, struct sent_reply *reply)
     reply->is_due = reply->is_visible = state > 0;
     reply->polled_ms = uv_now(replies->loop);
     reply->polls++;
-    if (state > 0 && strchr("TtXZ", state))
+    bool has_become_hidden = reply->kind & STARTS_VISIBLE && (state == -ENOENT || state == -EACCES || state == -EPERM);
+    if (has_become_hidden || (state > 0 && strchr("ITtXZ", state))) /* with state I, a kernel thread has the id now */
         remove_reply(replies, reply, true);
     else if (state < 0 && reply->is_optional)
         remove_reply(replies, reply, false);

@@ -216,6 +216,22 @@ static void repeated_polls_in_one_iteration_read_each_status_once(void **state)
     assert_int_equal(status_reads, 1);
 }
 
+static void short_timeout_starts_when_its_thread_is_hidden_or_replaced(void **state)
+{
+    (void)state;
+    static const struct {
+        int state;
+        unsigned applied;
+    } cases[] = {{-EMFILE, 0}, {-ENOENT, SENT_TIMED_NAME}, {-EPERM, SENT_TIMED_NAME}, {'I', SENT_TIMED_NAME}};
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        applied = 0;
+        thread.state = cases[i].state;
+        assert_int_equal(sent_replies_add(&replies, (struct sent_reply){SENT_TIMED_NAME, THREAD, .id = DIR_ID}), 0);
+        sent_replies_poll(&replies, SENT_TIMED_NAME, DIR_ID);
+        assert_int_equal(applied, cases[i].applied);
+    }
+}
+
 static void optional_reply_of_a_hidden_thread_is_dropped(void **state)
 {
     (void)state;
@@ -238,6 +254,7 @@ int main(void)
         TEST(result_of_a_check_does_not_apply_to_a_later_reply),
         TEST(poll_during_a_blocked_check_is_served_after_it),
         TEST(repeated_polls_in_one_iteration_read_each_status_once),
+        TEST(short_timeout_starts_when_its_thread_is_hidden_or_replaced),
         TEST(optional_reply_of_a_hidden_thread_is_dropped),
         TEST(check_may_outlast_the_table),
         TEST(replies_of_exited_threads_do_not_accumulate),
