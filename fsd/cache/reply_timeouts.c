@@ -53,11 +53,13 @@ struct reply_timeouts reply_timeouts_decide(const struct reply_facts *facts)
 }
 
 /* The kernel drops a file's pages at a new mtime, before it sets the name's timeout (fuse_change_attributes). A thread
- * that sleeps there looks like one that has applied its reply. Only the pages of an open file stay locked for long. */
+ * that sleeps there looks like one that has applied its reply. That takes long only for the locked pages of an
+ * open file, or for a large file. */
 static bool may_wait_for_page(const struct reply_facts *facts)
 {
-    return facts->state->is_file && (!facts->has_handles || facts->is_open) &&
-           (facts->is_changed || facts->state->reply_bytes);
+    enum { LARGE_BYTES = 8 << 20 };
+    bool may_be_slow = !facts->has_handles || facts->is_open || facts->state->bytes > LARGE_BYTES;
+    return facts->state->is_file && may_be_slow && (facts->is_changed || facts->state->reply_bytes);
 }
 
 /* Only a revalidation qualifies. Before Linux 6.13, a first lookup may create its inode with attributes that an

@@ -111,6 +111,9 @@ static void only_a_revalidation_that_cannot_sleep_gets_a_short_timeout(void **st
     struct inode_state file = {.is_file = true, .reply_bytes = 1};
     struct reply_facts facts = {FUSE_LOOKUP, .state = &file, .has_handles = true, .had_name = true, .is_changed = true};
     assert_true(reply_timeouts_allows_timed_name(&facts));
+    file.bytes = 1 << 30;
+    assert_false(reply_timeouts_allows_timed_name(&facts));
+    file.bytes = 1;
     facts.is_open = true;
     facts.is_changed = false;
     assert_false(reply_timeouts_allows_timed_name(&facts)); /* this mount has written the file */
