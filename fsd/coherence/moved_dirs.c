@@ -45,21 +45,27 @@ void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t
 }
 
 struct mount_search {
+    const struct dentries *dentries;
+    uint64_t dir;
     struct bytes name;
     bool is_found;
 };
 
+/* A component without a record may lead to any directory. */
 static void match_component(void *user, const char *path)
 {
     struct mount_search *search = user;
-    for (const char *at = path; *at; at = strchrnul(at + 1, '/'))
-        search->is_found |= bytes_equal(bytes_make(at + 1, strcspn(at + 1, "/")), search->name);
+    uint64_t dir = search->dir ? ROOT_ID : 0;
+    for (const char *at = path; *at; at = strchrnul(at + 1, '/')) {
+        struct bytes name = bytes_make(at + 1, strcspn(at + 1, "/"));
+        search->is_found |= (!dir || dir == search->dir) && bytes_equal(name, search->name);
+        dir = dir ? dentries_find(search->dentries, dir, name) : 0;
+    }
 }
 
-/* The directory's old path is unknown, so any mount whose path has that name counts. */
-bool moved_dirs_may_have_mount(const struct fs *fs, struct bytes name, pid_t thread)
+bool moved_dirs_may_have_mount(const struct fs *fs, uint64_t dir, struct bytes name, pid_t thread)
 {
-    struct mount_search search = {name, false};
+    struct mount_search search = {&fs->dentries, dir, name, false};
     mountinfo_visit_process_dirs(getpid(), fs->device_number, match_component, &search);
     if (thread)
         mountinfo_visit_process_dirs(thread, fs->device_number, match_component, &search);
@@ -81,7 +87,7 @@ static bool invalidate_old_names(struct fs *fs, const struct fuse_in_header *req
         if (request->opcode == FUSE_LOOKUP || id != old->new_dir)
             continue;
         if (!dentries_find(&fs->dentries, old->dir, name_of(old)) &&
-            !moved_dirs_may_have_mount(fs, name_of(old), (pid_t)old->thread))
+            !moved_dirs_may_have_mount(fs, 0, name_of(old), (pid_t)old->thread))
             is_queued |= notifier_entry(fs->notifier, old->dir, name_of(old));
         old->dir = 0;
     }

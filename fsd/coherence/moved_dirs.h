@@ -40,8 +40,9 @@ struct moved_dirs {
 
 /* Call this before replying to a lookup in `dir` that has found the directory `id`. */
 void moved_dirs_on_lookup(struct fs *fs, uint32_t thread, uint64_t dir, uint64_t id);
-/* Returns whether the daemon or `thread`, which may be 0, sees a mount on or below a directory of this name. */
-bool moved_dirs_may_have_mount(const struct fs *fs, struct bytes name, pid_t thread);
+/* Returns whether the daemon or `thread`, which may be 0, sees a mount on or below this name. A `dir` of 0 stands
+ * for any directory, because the old path of a moved one is unknown. */
+bool moved_dirs_may_have_mount(const struct fs *fs, uint64_t dir, struct bytes name, pid_t thread);
 /* Returns true if the request is deferred (deferred_requests.h). */
 bool moved_dirs_defer(struct kernel_request *req, const struct fuse_in_header *message);
 /* Call this when the notifier has drained its queue. */

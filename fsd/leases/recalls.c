@@ -437,7 +437,7 @@ static bool may_unmount(const struct fs *fs, const struct kv_invalidation *chang
         return !fs->conn->features.can_expire_entries;
     uint64_t id = dentries_find(&fs->dentries, change->id, change->name);
     return id && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY) &&
-           moved_dirs_may_have_mount(fs, change->name, 0);
+           moved_dirs_may_have_mount(fs, change->id, change->name, 0);
 }
 
 /* Returns whether the kernel must get a notification for a recalled name. */
