@@ -47,6 +47,7 @@ static struct timed_slots *get_slots(struct timed_names *names)
 void timed_names_close(struct fs *fs)
 {
     free(fs->timed_names->slots);
+    buf_close(&fs->timed_names->unexpired);
     *fs->timed_names = (struct timed_names){0};
 }
 
@@ -166,6 +167,7 @@ static void clear_stale(struct fs *fs)
     for (size_t cursor = 0; (reply = next_reply(fs, all_names, &cursor));)
         reply->is_unleased = false;
     fs->timed_names->stale = (struct stale_names){0};
+    fs->timed_names->unexpired.len = 0;
     fs->timed_names->round++;
 }
 
@@ -179,12 +181,36 @@ static bool has_stalled_reply(struct fs *fs)
     return false;
 }
 
+/* An expiry keeps the dentry, so a late reply makes it valid again. Such a name is expired once more after that reply. */
+static void expire_again_later(struct fs *fs, const struct kv_invalidation *change)
+{
+    struct fs_dentry dentry = {change->id, .name_len = (uint8_t)MIN(change->name.len, NAME_BYTES_MAX)};
+    memcpy(dentry.name, change->name.data, dentry.name_len);
+    if (buf_append(&fs->timed_names->unexpired, &dentry, sizeof dentry) < 0)
+        fs->timed_names->stale.seq = TIMED_NAMES_NO_SEQ;
+}
+
+static void repeat_expiries(struct fs *fs)
+{
+    struct timed_names *names = fs->timed_names;
+    while (names->unexpired.len) {
+        const struct fs_dentry *last =
+            (const struct fs_dentry *)(void *)(names->unexpired.data + names->unexpired.len) - 1;
+        if (next_reply(fs, range_of(last->dir, name_of(last)), &(size_t){0}))
+            return;
+        bool is_queued = notifier_expire_entry(fs->notifier, last->dir, name_of(last));
+        names->stale.seq = MAX(names->stale.seq, is_queued ? fs->notifier->queued_entries : TIMED_NAMES_NO_SEQ);
+        names->unexpired.len -= sizeof *last;
+    }
+}
+
 bool timed_names_has_stale(struct fs *fs)
 {
     struct timed_names *names = fs->timed_names;
     if (!names->stale.seq)
         return false;
-    if (notifier_sent_seq(fs->notifier) < names->stale.seq) {
+    repeat_expiries(fs);
+    if (names->unexpired.len || notifier_sent_seq(fs->notifier) < names->stale.seq) {
         if (has_stalled_reply(fs) || clock_now_ms() < names->stale.end_ms)
             return true;
         if (names->slots && !names->stale.blocks_dirs)
@@ -196,15 +222,17 @@ bool timed_names_has_stale(struct fs *fs)
 
 void timed_names_on_recall(struct fs *fs, const struct kv_invalidation *change, uint64_t seq)
 {
-    struct timed_slots *slots = get_slots(fs->timed_names);
     if (!fs->timed_names->is_enabled)
         return;
+    struct timed_slots *slots = get_slots(fs->timed_names);
     if (slots)
         name_backoff_on_recall(&slots->backoff, change->id, hash_name(change->id, change->name),
                                fs->meta_cache.locking_writes, clock_now_ms());
     const struct name_range name = range_of(change->id, change->name);
     if (!mark_stale(fs, name, seq))
         return;
+    if (change->kind == KV_INVAL_PERMS && seq != TIMED_NAMES_NO_SEQ && next_reply(fs, name, &(size_t){0}))
+        expire_again_later(fs, change);
     /* The lookup of a directory's new name moves its dentry, even after the drop (d_splice_alias). */
     uint64_t id = dentries_find(&fs->dentries, change->id, change->name);
     if (change->kind == KV_INVAL_ENTRY && id && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY))

@@ -54,7 +54,8 @@ struct timed_names {
         bool has_whole_dir; /* their slots are not all marked */
         bool blocks_dirs;   /* no writer waits for an acknowledgement */
     } stale;
-    uint32_t round; /* counts how often `stale` has been cleared */
+    struct buf unexpired; /* an array of struct fs_dentry: stale names whose expiry a pending reply may undo */
+    uint32_t round;       /* counts how often `stale` has been cleared */
 };
 
 void timed_names_close(struct fs *fs);

@@ -1,5 +1,6 @@
 /* Omits one rule of fsd/coherence/timed_names.h at a time; see mount_bugs.c. */
 #include "fsd/cache/lookup_counts.h"
+#include "fsd/cache/notifier.h"
 #include "fsd/cache/reply_timeouts.h"
 #include "fsd/coherence/timed_names.h"
 #include "fsd/fuse/kernel_init.h"
@@ -13,6 +14,7 @@ WRAP(timed_names_is_valid);
 WRAP(timed_names_on_recall);
 WRAP(timed_names_has_stale);
 WRAP(timed_names_on_dir_recall);
+WRAP(notifier_expire_entry);
 WRAP(kernel_init_features);
 WRAP(timed_names_blocks_dirs);
 WRAP(timed_names_restore_thread);
@@ -63,6 +65,11 @@ void __wrap_timed_names_on_dir_recall(struct fs *fs, uint64_t dir)
 {
     if (!run_has_bug(dir ? BUG_UNRECALLED_DIR : BUG_UNRECALLED_TREE))
         __real_timed_names_on_dir_recall(fs, dir);
+}
+
+bool __wrap_notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes name)
+{
+    return run_has_bug(BUG_UNDONE_EXPIRY) || __real_notifier_expire_entry(notifier, dir, name);
 }
 
 struct kernel_features __wrap_kernel_init_features(const struct abi_init_in *init)

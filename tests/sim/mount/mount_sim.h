@@ -126,6 +126,7 @@
     X(UNRECALLED_DIR, "unrecalled-dir")         /* likewise that of its directory */                                   \
     X(UNRECALLED_TREE, "unrecalled-tree")       /* likewise that of its tree */                                        \
     X(EARLY_ACK, "early-ack")                   /* a stuck recall does not wait for the short timeout */               \
+    X(UNDONE_EXPIRY, "undone-expiry")           /* such a name is not expired again after a late reply */              \
     X(DROPPED_NAME, "dropped-name")             /* an unchanged name is dropped if it cannot be expired */             \
     X(UNBLOCKED_DIRS, "unblocked-dirs")         /* path walks use short timeouts after the leases end */               \
     X(UNRECORDED_THREAD, "unrecorded-thread")   /* the journal lacks the threads that start such timeouts */           \

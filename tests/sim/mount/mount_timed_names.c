@@ -247,6 +247,25 @@ static void change_permissions(void)
     vfs_close(file);
 }
 
+static void run_chown(void *task)
+{
+    write_key((struct kv_request){KV_OP_SETATTR, .options = KV_OPT_UID, .uid = PROGRAM_UID + 1},
+              ((struct task *)task)->path);
+    end_task(task);
+}
+
+static void change_permissions_beside_stalled_revalidation(void)
+{
+    struct task reader = {.path = "d/owned"}, writer = reader;
+    stall_revalidation(&reader);
+    start_task(&writer, run_chown);
+    fiber_sleep(TIMEOUT_US);
+    finish_task(&reader);
+    finish_task(&writer);
+    if (is_valid(reader.path))
+        run_fail(VIOLATION_ATTRS, "a late reply has undone the expiry for a new owner");
+}
+
 /* The inode is created by its handle, invalidated and evicted before a stalled thread creates it again. */
 static void evict_beside_first_lookup(void)
 {
@@ -361,6 +380,7 @@ static void run_scripts(void *user)
     change_name_with_wide_recall(KV_INVAL_NAMES);
     change_name_with_wide_recall(KV_INVAL_ALL);
     change_permissions();
+    change_permissions_beside_stalled_revalidation();
     evict_beside_first_lookup();
     change_moved_name();
     change_moved_name_beside_stalled_revalidation();
