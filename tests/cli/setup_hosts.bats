@@ -113,6 +113,14 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     is 1 grep -c restart a/systemctl.log
 }
 
+@test "the client of a cache is told about writeback, but does not get it" {
+    kv setup init --cache 64mb a
+    start_server_host a
+    installs 0 'add the option writeback in /etc/fstab' a client setup client /run/kv
+    grep ' kvfs .*,lazydirtimes ' a/fstab
+    fails grep writeback a/fstab
+}
+
 @test "a renewal keeps an edited member list, and files that an editor has converted" {
     kv setup init a,b,c,d
     start_host a

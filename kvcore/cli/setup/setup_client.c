@@ -195,6 +195,10 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
     if (rc < 0)
         return rc;
     setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted", mount->store, mount->dir);
+    if (setup->bundle.cache && !mount->is_in_fstab)
+        setup_report(setup,
+                     "To write large files faster, add the option writeback in " FSTAB ", and mount again. Other "
+                     "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
     return 0;
 }
 
