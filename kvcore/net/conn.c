@@ -382,8 +382,22 @@ int conn_send(struct conn *conn, struct buf *bytes)
 
 static bool can_send_directly(const struct conn *conn)
 {
-    return conn->started && !conn->closing && !conn->link && !conn->writing && conn->out.len < DIRECT_BYTES_MIN &&
-           !is_held_back(conn);
+    return conn->started && !conn->closing && !conn->writing && conn->out.len < DIRECT_BYTES_MIN &&
+           !is_held_back(conn) && (!conn->link || (conn->link->established && !conn->plaintext.len));
+}
+
+/* Sends `out` and then `bytes`, as far as the socket accepts them. Returns how much of `bytes` it has sent. */
+static size_t send_directly(struct conn *conn, struct bytes bytes)
+{
+    struct buf *out = &conn->out;
+    const uv_buf_t pieces[] = {{out->data, out->len}, {(char *)(uintptr_t)bytes.data, bytes.len}};
+    int rc = uv_try_write(&conn->stream, pieces, 2);
+    size_t sent = rc > 0 ? (size_t)rc : 0; /* after an error, the flush fails too and closes the connection */
+    conn->group->writes += sent > 0;
+    conn_count_sent(conn, sent);
+    size_t skipped = sent > out->len ? sent - out->len : 0;
+    buf_consume(out, sent - skipped);
+    return skipped;
 }
 
 int conn_append(struct conn *conn, struct bytes bytes)
@@ -394,16 +408,10 @@ int conn_append(struct conn *conn, struct bytes bytes)
     int rc = buf_reserve(out, bytes.len); /* nothing may fail once a part of the message is sent */
     if (rc < 0)
         return rc;
-    const uv_buf_t pieces[] = {{out->data, out->len}, {(char *)(uintptr_t)bytes.data, bytes.len}};
-    rc = uv_try_write(&conn->stream, pieces, 2);
-    size_t sent = rc > 0 ? (size_t)rc : 0; /* after an error, the flush fails too and closes the connection */
-    conn->group->writes += sent > 0;
-    conn_count_sent(conn, sent);
-    size_t skipped = sent > out->len ? sent - out->len : 0;
-    buf_consume(out, sent - skipped);
+    size_t sent = conn->link ? conn_tls_send_directly(conn, bytes) : send_directly(conn, bytes);
     /* buf_append could run the liveness observer, which would send a heartbeat in the middle of the message */
-    memcpy(out->data + out->len, bytes.data + skipped, bytes.len - skipped);
-    out->len += bytes.len - skipped;
+    memcpy(out->data + out->len, bytes.data + sent, bytes.len - sent);
+    out->len += bytes.len - sent;
     return 0;
 }
 

@@ -260,7 +260,7 @@ static inline void conn_reuse_buffer(struct conn *conn)
 
 /* Appends a message, or the end of one, to `out`; the caller must then flush. If possible, a large block is sent
  * immediately together with `out`, and only what the socket does not accept is copied. Returns -ENOMEM with nothing
- * sent or appended. */
+ * sent or appended. Other errors are reported through on_close. */
 int conn_append(struct conn *conn, struct bytes bytes);
 
 /* Sends as much of `out` as the socket accepts now; libuv sends the rest later. Errors are reported through

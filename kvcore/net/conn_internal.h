@@ -51,6 +51,10 @@ void conn_recycle(struct buf *spare, struct buf *buf);
  * set. */
 int conn_tls_send(struct conn *conn);
 
+/* Encrypts and sends `out` and then `bytes`, until the socket is full. Empties `out`, and returns how much of `bytes`
+ * it has encrypted. conn->plaintext must be empty, and conn->writing must not be set. An error closes `conn`. */
+size_t conn_tls_send_directly(struct conn *conn, struct bytes bytes);
+
 /* Sends the TLS records that a read has produced and, if the read completed the handshake, the held output. */
 void conn_tls_after_read(struct conn *conn, bool handshake_completed);
 

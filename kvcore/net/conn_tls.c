@@ -3,6 +3,7 @@
  *
  *    out ──flush──> plaintext ──one piece──> link->wire ──> the socket, or `sending` if the socket is full
  *
+ * A large block that is passed to conn_append skips the first two buffers, as far as the socket accepts it.
  * Handshake messages originate in link->wire and are never held back.
  */
 #include "kvcore/net/conn_internal.h"
@@ -10,7 +11,7 @@
 #include "kvcore/base/error.h"
 
 enum {
-    PIECE_BYTES = 65536,
+    PIECE_BYTES = 128 << 10,
     RECORD_OVERHEAD_BYTES = 256, /* for all TLS records of one piece */
 };
 
@@ -25,23 +26,48 @@ static int send_wire(struct conn *conn)
     return 1;
 }
 
-static int encrypt_piece(struct conn *conn)
+/* Returns the size of the next piece. It includes a short remainder, which would otherwise cost its own system call. */
+static size_t piece_bytes(size_t left) { return left <= PIECE_BYTES + PIECE_BYTES / 8 ? left : PIECE_BYTES; }
+
+/* Appends the TLS records for `plain` to link->wire. */
+static int append_records(struct conn *conn, struct bytes plain)
 {
     struct tls_link *link = conn->link;
-    size_t left = conn->plaintext.len - conn->encrypted_bytes, len = left < PIECE_BYTES ? left : PIECE_BYTES;
     if (!link->wire.data) {
         link->wire = conn->group->spare_wire;
         conn->group->spare_wire = (struct buf){0};
     }
-    int rc = buf_reserve(&link->wire, len + RECORD_OVERHEAD_BYTES);
-    if (rc == 0)
-        rc = link->ops->write(link, bytes_make(conn->plaintext.data + conn->encrypted_bytes, len));
+    int rc = buf_reserve(&link->wire, plain.len + RECORD_OVERHEAD_BYTES);
+    return rc < 0 ? rc : link->ops->write(link, plain);
+}
+
+static int encrypt_piece(struct conn *conn)
+{
+    size_t len = piece_bytes(conn->plaintext.len - conn->encrypted_bytes);
+    int rc = append_records(conn, bytes_make(conn->plaintext.data + conn->encrypted_bytes, len));
     conn->encrypted_bytes += len;
     if (conn->encrypted_bytes == conn->plaintext.len) {
         conn_recycle(&conn->group->spare, &conn->plaintext);
         conn->encrypted_bytes = 0;
     }
     return rc;
+}
+
+size_t conn_tls_send_directly(struct conn *conn, struct bytes bytes)
+{
+    size_t sent = 0;
+    int rc = conn->out.len ? append_records(conn, buf_bytes(&conn->out)) : 0;
+    conn->out.len = 0;
+    while (rc >= 0 && sent < bytes.len && !conn->writing) {
+        size_t len = piece_bytes(bytes.len - sent);
+        rc = append_records(conn, bytes_make(bytes.data + sent, len));
+        if (rc == 0)
+            rc = send_wire(conn);
+        sent += len;
+    }
+    if (rc < 0)
+        conn_close(conn, rc);
+    return sent;
 }
 
 int conn_tls_send(struct conn *conn)

@@ -24,6 +24,7 @@ static void send_append(struct replica_link *link, struct append append)
         append.membership = buf_bytes(&membership);
         link->has_membership = true;
     }
+    conn_reuse_buffer(link->conn);
     senders->scratch.len = 0;
     int rc = append_encode(&senders->scratch, &append);
     buf_close(&membership);

@@ -111,6 +111,19 @@ static void send_set(size_t len)
     conn_flush_soon(&f.client.conn);
 }
 
+/* Like send_set, but passes all except the first `split` bytes of the message to conn_append. */
+static void append_set(size_t len, size_t split)
+{
+    struct buf frame = {0};
+    f.sent++;
+    struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("k")), .value = value_of(f.sent, len)};
+    assert_int_equal(encode_request(&frame, f.sent, &set), 0);
+    assert_int_equal(buf_append(&f.client.conn.out, frame.data, split), 0);
+    assert_int_equal(conn_append(&f.client.conn, bytes_make(frame.data + split, frame.len - split)), 0);
+    conn_flush_soon(&f.client.conn);
+    buf_close(&frame);
+}
+
 static void run_loop(int times)
 {
     while (times--)
@@ -143,6 +156,51 @@ static void messages_of_any_size_arrive_despite_pauses_and_corks(void **state)
     }
     conn_group_cork(&f.server.group, false);
     loop_until(&f.loop, resume_server() && f.client.messages == f.sent);
+}
+
+static void large_blocks_stay_in_order_with_other_output(void **state)
+{
+    (void)state;
+    connect_with(client_tls, server_tls, "localhost");
+    f.pause_one_in = 5;
+    append_set(100000, 0); /* before the handshake */
+    for (int i = 0; i < 60; i++) {
+        send_set(rng_below(&f.rng, i % 4 ? 100 : 400000));
+        run_loop((int)rng_below(&f.rng, 3));
+        append_set(60000 + rng_below(&f.rng, 400000), rng_below(&f.rng, 20));
+        if (rng_below(&f.rng, 4))
+            loop_until(&f.loop, resume_server() && f.client.messages == f.sent);
+    }
+    loop_until(&f.loop, resume_server() && f.client.messages == f.sent);
+}
+
+static void a_large_block_is_not_copied_and_takes_one_write(void **state)
+{
+    uv_os_fd_t fd;
+    (void)state;
+    connect_with(client_tls, server_tls, "localhost");
+    loop_until(&f.loop, conn_is_secure(&f.server.conn));
+    assert_int_equal(uv_fileno(&f.client.conn.handle, &fd), 0);
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){200000}, sizeof(int)), 0);
+    uint64_t writes = f.client.group.writes;
+    append_set(128 << 10, 10);
+    assert_false(conn_has_output(&f.client.conn));
+    loop_until(&f.loop, f.client.messages == 1);
+    assert_int_equal(f.client.group.writes - writes, 1);
+}
+
+static void a_large_block_for_a_closed_peer_closes_the_connection(void **state)
+{
+    uv_os_fd_t fd;
+    (void)state;
+    connect_with(client_tls, server_tls, "localhost");
+    loop_until(&f.loop, conn_is_secure(&f.server.conn));
+    assert_int_equal(uv_fileno(&f.server.conn.handle, &fd), 0);
+    assert_int_equal(shutdown(fd, SHUT_RD), 0);
+    append_set(400000, 10);
+    assert_true(f.client.conn.closing);
+    loop_until(&f.loop, f.client.is_closed);
+    assert_int_equal(f.client.error, -EPIPE);
 }
 
 static void corked_server_completes_the_handshake_and_holds_its_replies(void **state)
@@ -232,6 +290,9 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(messages_of_any_size_arrive_despite_pauses_and_corks, teardown),
+        cmocka_unit_test_teardown(large_blocks_stay_in_order_with_other_output, teardown),
+        cmocka_unit_test_teardown(a_large_block_is_not_copied_and_takes_one_write, teardown),
+        cmocka_unit_test_teardown(a_large_block_for_a_closed_peer_closes_the_connection, teardown),
         cmocka_unit_test_teardown(corked_server_completes_the_handshake_and_holds_its_replies, teardown),
         cmocka_unit_test_teardown(server_stops_reading_from_a_client_that_does_not_read, teardown),
         cmocka_unit_test_teardown(requests_received_before_eof_are_handled_after_a_pause, teardown),
