@@ -25,7 +25,7 @@ BIN = os.environ.get("KV_BIN", os.path.join(BUILD, "bin"))
 PASSTHROUGH = "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c"
 PEER = os.environ.get("VALKEY") or shutil.which("valkey-server") or "redis-server"
 CPUS = sorted(os.sched_getaffinity(0))
-START_SECONDS = 10
+START_SECONDS = 120 if os.environ.get("KV_IN_GUEST") else 10  # a guest may be emulated
 IDLE_SHARE, IDLE_SAMPLE_S, IDLE_TIMEOUT_S = 0.1, 0.02, 5
 UID, GID = pwd.getpwnam("nobody")[2:4]  # the ordinary user
 LIBC = ctypes.CDLL(None, use_errno=True)

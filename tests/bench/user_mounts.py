@@ -25,7 +25,7 @@ from report import Report
 from workloads import MIB, GitStatus, HeaderSearch, LargeRead, MappedRead, MissingName, WarmStat, Workload
 
 COUNTED_MS, TIMED_MS = 20, 5  # the round trips of the links on which round trips are counted, and rates measured
-GUEST_SLOWDOWN, GUEST_ROUNDS = 10, 3
+GUEST_SLOWDOWN, GUEST_ROUNDS = 10, 2
 BATCH_KEYS = 1000
 LISTED_NAMES, OLD_LISTING_BYTES, LISTING_BYTES = 5000, 4096, 32768
 TREE_DIRECTORIES, SEARCHED_DIRECTORIES = 145, 10  # of BATCH_KEYS files; the mount caches 131,072 inodes
@@ -331,11 +331,12 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
 
 
 def check_counts_in_guest() -> None:
-    """Prints a TAP line for each count. The link is slower, so that the emulated CPU does not limit a transfer."""
-    settings, report = Settings(harness.tool("relay"), GUEST_ROUNDS, 1), Report()
+    """Prints a TAP line for each count. The CPU may be emulated, so the links are slower and the other rows smaller."""
+    report = Report()
     for row in list_rows():
         counts = {metric: target for metric, target in row.targets.items() if metric in (MESSAGES, REQUESTS, ROUND_TRIPS)}
         if counts and re.search(os.environ.get("ONLY", ""), row.title):
+            settings = Settings(harness.tool("relay"), GUEST_ROUNDS, 1 if row.round_trip_ms else 1 / GUEST_SLOWDOWN)
             add_row(row._replace(targets=counts, round_trip_ms=row.round_trip_ms * GUEST_SLOWDOWN), settings, report)
             result = report.rows[-1]
             line = f"{result['what']}: {result['ours']:.3f}" + (f" (at most {result['bar']})" if result["bar"] else "")

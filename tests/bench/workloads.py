@@ -46,15 +46,15 @@ class WarmStat(Workload):
     TITLE, FILES, PASSES, EXISTS = "warm stat", 20, 1000, True
 
     def fill(self, source: Path, scale: float) -> None:
-        self.passes = max(1, round(self.PASSES * scale))
-        self.operations = self.passes * self.FILES
+        self.files = max(1, round(self.FILES * scale))  # a slow guest must still repeat each name within its timeout
+        self.operations = self.PASSES * self.files
         (source / "a/b/c").mkdir(parents=True)
-        for number in range(self.FILES):
+        for number in range(self.files):
             (source / f"a/b/c/{'file' if self.EXISTS else 'other'}{number}").write_text("value")
 
     def run(self, top: Path) -> None:
-        paths = [f"{top}/a/b/c/file{number}" for number in range(self.FILES)]
-        self.check(sum(map(os.path.exists, paths * self.passes)) == self.operations * self.EXISTS)
+        paths = [f"{top}/a/b/c/file{number}" for number in range(self.files)]
+        self.check(sum(map(os.path.exists, paths * self.PASSES)) == self.operations * self.EXISTS)
 
 
 class MissingName(WarmStat):
