@@ -250,8 +250,10 @@ static int remove_source(struct exec *exec, const struct rename_intent *intent, 
                          struct rename_result *result)
 {
     const struct inode *inode = tree_find(exec->tree, intent->id);
-    if (!inode)
+    if (!inode) { /* a file from `tmpfile`, whose last holder has released it after it was sent */
+        result->attr = (struct kv_attr){.id = intent->id, .mode = S_IFREG, .nlink = 1};
         return 0;
+    }
     exec_fill_attr(exec, inode, &result->attr);
     result->attr.nlink = 1;
     int rc = inode_is_dir(inode) ? rename_tree_log_other_key(exec, new_key) : 0;

@@ -26,6 +26,30 @@ static void one_rename_moves_one_file_although_its_path_changes(void **state)
     expect_contents(pair, "m/two/f", "second");
 }
 
+static struct kv_ref linked_file;
+
+static void release_linked_file(struct side *target, struct buf *message)
+{
+    struct side *source = target->pair->sides;
+    (void)message;
+    run_as(source, &source->peer, (struct kv_request){.op = KV_OP_RELEASE, .inodes = &linked_file, .inode_count = 1});
+    assert_null(tree_find(source->store.state.tree, linked_file.id));
+}
+
+static void link_of_a_file_that_is_released_meanwhile_has_a_valid_reply(void **state)
+{
+    struct pair *pair = *state;
+    migrate_key(pair, "far");
+    put(pair, "m/a", "x");
+    assert_int_equal(run_as(pair->sides, &pair->sides->peer, on_key(KV_OP_TMPFILE, "m")), 0);
+    linked_file = kv_ref_id(pair->reply.attr.id);
+    const struct kv_request link = {.op = KV_OP_LINK, .inode = linked_file, .target = kv_ref_key(bytes_of("far"))};
+    pair->on_message = release_linked_file;
+    assert_int_equal(run_routed(pair, link), 0);
+    assert_int_equal(pair->reply.attr.id, linked_file.id);
+    assert_true(S_ISREG(pair->reply.attr.mode));
+}
+
 static void recreated_shard_does_not_match_its_old_commit_records(void **state)
 {
     struct pair *pair = *state;
@@ -481,6 +505,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         PAIR_TEST(one_rename_moves_one_file_although_its_path_changes),
+        PAIR_TEST(link_of_a_file_that_is_released_meanwhile_has_a_valid_reply),
         PAIR_TEST(recreated_shard_does_not_match_its_old_commit_records),
         PAIR_TEST(replacement_shard_does_not_reuse_the_ids_of_a_lost_shard),
         PAIR_TEST(lock_handoff_does_not_hide_a_sessions_expiry),
