@@ -435,6 +435,11 @@ static void await_event(struct keeper *keeper, int64_t now_ms, short device_even
 static void on_timeout(struct keeper *keeper, struct keeper_peer *peer)
 {
     peer->deadline_ms = 0;
+    if (peer->state == PEER_ACCEPTED && !keeper->policy.is_ending) { /* the old program may not be serving */
+        errmsg_set(&keeper->restart_error, 0,
+                   "the daemon does not respond; if it is stopped, send it SIGCONT, or SIGKILL to start another");
+        finish_restart(keeper);
+    }
     if (peer->state == PEER_STARTING && peer->pid)
         kill(peer->pid, SIGKILL);
     else if (peer->state != PEER_STARTING)

@@ -128,6 +128,17 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
     exits 2 'ends with its daemon' kvfs "redis+unix://$T/none" "$M" -o "keeper=$T/k.sock"
 }
 
+@test "a restart of a stopped daemon fails, and says how to resume it" {
+    is_long
+    start_mount -o timeo=1
+    daemon=$(serving_pid)
+    kill -STOP "$daemon"
+    run kvfs --restart "$M"
+    kill -CONT "$daemon"
+    [[ $status = 1 && $output = *'does not respond'*SIGCONT* && $output != *'keeps serving'* ]]
+    is value cat "$M/file"
+}
+
 @test "a missing or broken program leaves the old one serving, also after a crash" {
     start_mount
     daemon=$(serving_pid)
