@@ -186,6 +186,8 @@ int main(int argc, char **argv)
         return puts("kvsentinel: the configuration is valid") < 0;
     init_live_config(&daemon);
     daemon_raise_file_limit();
+    if (!daemon_check_file_limit("kvsentinel"))
+        return 1;
     uv_loop_init(&daemon.loop);
     if (rc == 0)
         rc = start(&daemon, &errmsg);

@@ -437,6 +437,8 @@ int main(int argc, char **argv)
         return puts("kvcored: the configuration is valid") < 0;
     init_live_config(&daemon);
     daemon_raise_file_limit();
+    if (!daemon_check_file_limit("kvcored"))
+        return 1;
     auth_warn_file_limit(config->connections_max);
     uv_loop_init(&daemon.loop);
     busy_poll_init(&daemon.busy_poll, &daemon.loop);

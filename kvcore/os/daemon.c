@@ -17,6 +17,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+enum { OPEN_FILES_MIN = 32 }; /* a node needs about 20 to start */
+
 static void on_signal(uv_signal_t *handle, int number)
 {
     struct daemon_signals *signals = handle->data;
@@ -87,6 +89,16 @@ void daemon_raise_file_limit(void)
         return;
     limit.rlim_cur = limit.rlim_max;
     setrlimit(RLIMIT_NOFILE, &limit);
+}
+
+bool daemon_check_file_limit(const char *name)
+{
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_NOFILE, &limit) < 0 || limit.rlim_cur >= OPEN_FILES_MIN)
+        return true;
+    log_print(STDERR_FILENO, "%s: the limit on open files is %u, but it needs at least %d; raise it with ulimit -n\n",
+              name, (unsigned)limit.rlim_cur, OPEN_FILES_MIN);
+    return false;
 }
 
 int daemon_check_directory(const char *path, struct errmsg *errmsg)

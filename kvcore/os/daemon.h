@@ -4,6 +4,7 @@
 
 #include "kvcore/base/errmsg.h"
 
+#include <stdbool.h>
 #include <stdint.h>
 #include <uv.h>
 
@@ -36,6 +37,8 @@ void daemon_notify_ready(void);
 
 /* Raises the soft limit on open files to the hard limit. */
 void daemon_raise_file_limit(void);
+/* Prints an error and returns false if the soft limit is too low for a daemon to start. */
+bool daemon_check_file_limit(const char *name);
 
 /* Checks, without modifying anything, that `path` is a writable directory or can be created as one. */
 int daemon_check_directory(const char *path, struct errmsg *errmsg);

@@ -143,6 +143,8 @@ int main(int argc, char **argv)
         return puts("kvproxy: the configuration is valid") < 0;
     init_live_config(&daemon);
     daemon_raise_file_limit();
+    if (!daemon_check_file_limit("kvproxy"))
+        return 1;
     auth_warn_file_limit(daemon.settings.connections_max);
     uv_loop_init(&daemon.loop);
     int started = start(&daemon, &errmsg);

@@ -28,6 +28,11 @@ fill() {
 
 limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
 
+@test "a daemon does not start with a tiny limit on open files" {
+    exits 1 'needs at least 32; raise it with ulimit -n' prlimit --nofile=7 kvcored --dir "$T/a" --unix "$T/a.sock"
+    exits 1 'needs at least 32' prlimit --nofile=16 kvcored --dir "$T/a" --unix "$T/a.sock"
+}
+
 @test "a node without spare file descriptors accepts a replica and writes a snapshot" {
     start_node a
     on a set key value
