@@ -1,6 +1,6 @@
 /* Each record is in three chained hash tables that share one array of buckets: by directory and name, by directory,
  * and by inode. A negative record has no inode, and is in the queue `negatives` or `retained` instead of the
- * third table. */
+ * third table. A directory's last removed name is in the third table under the directory's id. */
 #include "fsd/cache/dentries.h"
 
 #include "kvcore/base/limits.h"
@@ -20,7 +20,7 @@ struct dentry_record {
     uint64_t dir, id;
     uint64_t expiry_seq;
     uint32_t until_ticks; /* see dentries_set_timeout */
-    bool is_retained, is_replaced;
+    bool is_retained, is_replaced, is_last_removed;
     uint8_t name_len;
     char name[];
 };
@@ -63,8 +63,8 @@ static void link_name(struct dentries *dentries, struct dentry_record *record)
 
 static void link_inode(struct dentries *dentries, struct dentry_record *record)
 {
-    if (record->id) {
-        struct dentry_bucket *bucket = bucket_of_id(dentries, record->id);
+    if (record->id || record->is_last_removed) {
+        struct dentry_bucket *bucket = bucket_of_id(dentries, record->id ? record->id : record->dir);
         LIST_INSERT_HEAD(&bucket->by_inode, record, by_inode);
     } else {
         TAILQ_INSERT_TAIL(&dentries->negatives, record, by_age);
@@ -74,8 +74,9 @@ static void link_inode(struct dentries *dentries, struct dentry_record *record)
 
 static void unlink_inode(struct dentries *dentries, struct dentry_record *record)
 {
-    if (record->id) {
+    if (record->id || record->is_last_removed) {
         LIST_REMOVE(record, by_inode);
+        record->is_last_removed = false;
     } else if (record->is_retained) {
         TAILQ_REMOVE(&dentries->retained, record, by_age);
         record->is_retained = false;
@@ -108,7 +109,7 @@ static void resize(struct dentries *dentries, size_t capacity)
         for (struct dentry_record *record = LIST_FIRST(&old[i].by_name), *next; record; record = next) {
             next = LIST_NEXT(record, by_name);
             link_name(dentries, record);
-            if (record->id)
+            if (record->id || record->is_last_removed)
                 link_inode(dentries, record);
         }
     }
@@ -127,7 +128,7 @@ static struct dentry_record *add_record(struct dentries *dentries, uint64_t dir,
         return NULL;
     record->dir = dir;
     record->expiry_seq = record->until_ticks = 0;
-    record->is_retained = record->is_replaced = false;
+    record->is_retained = record->is_replaced = record->is_last_removed = false;
     record->name_len = (uint8_t)name.len;
     memcpy(record->name, name.data, name.len);
     link_name(dentries, record);
@@ -157,7 +158,7 @@ void dentries_close(struct dentries *dentries)
 void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, uint64_t id)
 {
     struct dentry_record *record = find(dentries, dir, name);
-    if (record && record->is_retained && !id)
+    if (record && (record->is_retained || record->is_last_removed) && !id)
         return;
     if (record) {
         record->is_replaced |= record->id && record->id != id;
@@ -173,6 +174,34 @@ void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, ui
     struct dentry_record *oldest = TAILQ_FIRST(&dentries->negatives);
     dentries->aged_until_ms = MAX(dentries->aged_until_ms, (int64_t)oldest->until_ticks * TICK_MS);
     remove_record(dentries, oldest);
+}
+
+static struct dentry_record *find_last_removed(const struct dentries *dentries, uint64_t dir)
+{
+    struct dentry_record *record = dentries->count ? LIST_FIRST(&bucket_of_id(dentries, dir)->by_inode) : NULL;
+    while (record && !(record->is_last_removed && record->dir == dir))
+        record = LIST_NEXT(record, by_inode);
+    return record;
+}
+
+void dentries_mark_removed(struct dentries *dentries, uint64_t dir, struct bytes name)
+{
+    struct dentry_record *record = find(dentries, dir, name), *previous = find_last_removed(dentries, dir);
+    if (!record || record->id || record->is_retained)
+        return;
+    if (previous) {
+        unlink_inode(dentries, previous);
+        link_inode(dentries, previous);
+    }
+    unlink_inode(dentries, record);
+    record->is_last_removed = record->is_replaced = true;
+    link_inode(dentries, record);
+}
+
+struct bytes dentries_last_removed(const struct dentries *dentries, uint64_t dir)
+{
+    const struct dentry_record *record = find_last_removed(dentries, dir);
+    return record ? name_of(record) : bytes_of("");
 }
 
 uint64_t *dentries_expiry_seq(struct dentries *dentries, uint64_t dir, struct bytes name)
@@ -253,7 +282,7 @@ size_t dentries_visit_aliases(const struct dentries *dentries, uint64_t id, dent
 {
     const struct dentry_record *record;
     size_t count = 0;
-    if (!dentries->count)
+    if (!dentries->count || !id)
         return 0;
     LIST_FOREACH(record, &bucket_of_id(dentries, id)->by_inode, by_inode) {
         if (record->id != id)

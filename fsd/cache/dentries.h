@@ -15,6 +15,9 @@
  * sufficient: invalidating a directory's dentry frees all unused dentries below it, so only a dentry that is in use at
  * that moment, or created later, can still pin the directory.
  *
+ * A removed name stays valid in the kernel until the thread that has removed it runs again. That thread holds the
+ * directory's lock, so only the last removal in a directory can be unfinished. Its record does not age out.
+ *
  * Mounting an overlay requires every valid dentry to be expired (overlay.h). So a negative dentry is cached without a
  * timeout only if its record is retained, that is, exempt from aging. Beyond DENTRIES_RETAINED_MAX it gets a short
  * timeout.
@@ -71,6 +74,11 @@ bool dentries_is_retained(const struct dentries *dentries, uint64_t dir, struct 
 /* Get and set whether the name has referred to another inode before. */
 bool dentries_is_replaced(const struct dentries *dentries, uint64_t dir, struct bytes name);
 void dentries_mark_replaced(struct dentries *dentries, uint64_t dir, struct bytes name);
+/* Records that an unlink, rmdir or rename has just made this record negative. The previous such record of
+ * the directory starts to age. */
+void dentries_mark_removed(struct dentries *dentries, uint64_t dir, struct bytes name);
+/* Returns the name of that record, or an empty name if it has an inode again or is retained. */
+struct bytes dentries_last_removed(const struct dentries *dentries, uint64_t dir);
 /* Returns the inode that the name refers to, or 0 if the dentry is negative or not recorded. */
 uint64_t dentries_find(const struct dentries *dentries, uint64_t dir, struct bytes name);
 /* Returns the location of the number of the notification that ends the dentry's validity (notifier.queued_entries), or

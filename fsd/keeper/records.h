@@ -66,7 +66,7 @@ enum record_inode_flag {
     RECORD_HOLD_UNIT = 1 << 24, /* the top 8 bits are the number of holds, which release 0.3.0 does not record */
 };
 
-enum record_name_flag { RECORD_IS_REPLACED = 1 };
+enum record_name_flag { RECORD_IS_REPLACED = 1, RECORD_IS_LAST_REMOVED = 2 };
 enum record_open_flag { RECORD_MAY_WRITE = 1, RECORD_MAY_BE_DIRTY = 2, RECORD_IS_DIRECT = 4 };
 enum record_lock_flag { RECORD_IS_POSIX = 1, RECORD_IS_SHARED = 2, RECORD_IS_LOST = 4 };
 enum record_file_flag { RECORD_HAS_CHANGES = 1 };
@@ -102,6 +102,13 @@ struct record_handle_errors {
 static inline void records_append(struct journal *journal, enum record_kind kind, uint64_t ino, uint64_t value)
 {
     journal_append(journal, (struct journal_record){kind, .ino = ino, .value = value}, (struct bytes){0});
+}
+
+/* Records a directory's last removed name (dentries.h). Release 0.3.0 ignores that flag. */
+static inline void records_append_removal(struct journal *journal, uint64_t dir_ino, struct bytes name)
+{
+    const uint32_t flags = RECORD_IS_REPLACED | RECORD_IS_LAST_REMOVED;
+    journal_append(journal, (struct journal_record){RECORD_NAME, .flags = flags, .ino = dir_ino}, name);
 }
 
 static inline struct bytes records_payload(const struct journal_record *record)

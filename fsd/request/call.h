@@ -119,6 +119,8 @@ void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id)
 void fs_journal_name(const struct fs *fs, uint64_t dir, struct bytes name, uint64_t id);
 /* Does both. */
 void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id);
+/* Like fs_record_dentry, for the name that an unlink, rmdir or rename removes. */
+void fs_record_removal(struct fs *fs, const struct fs_dentry *dentry);
 /* Call this when the kernel is about to cache a recorded negative dentry. Returns its timeout in seconds. */
 double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry);
 /* Invalidates the dentries that pin an unlinked inode, so that the kernel forgets it as soon as no program uses it.

@@ -239,6 +239,13 @@ static void save_name(void *user, uint64_t dir, struct bytes name)
         journal_append(inode->fs->journal, record, name);
 }
 
+static void save_last_removed(struct fs *fs, uint64_t dir)
+{
+    struct bytes name = dentries_last_removed(&fs->dentries, dir);
+    if (name.len && fs_records_dentries(fs))
+        records_append_removal(fs->journal, ino_of_id(dir), name);
+}
+
 static void save_retained_name(void *journal, uint64_t dir, struct bytes name)
 {
     journal_append(journal, (struct journal_record){RECORD_RETAINED_NAME, .ino = ino_of_id(dir)}, name);
@@ -258,6 +265,7 @@ static void save_snapshot(void *user)
     records_append(fs->journal, RECORD_NEGATIVES_END, 0, (uint64_t)fs->dentries.negatives_expire_ms);
     dentries_visit_replaced_negatives(&fs->dentries, save_name, &(struct saved_inode){fs, 0});
     dentries_visit_retained(&fs->dentries, save_retained_name, fs->journal);
+    save_last_removed(fs, ROOT_ID);
     save_sent_replies(fs);
     releases_save(&fs->releases);
     LIST_FOREACH(file, &fs->open_files.all, link)
@@ -281,6 +289,7 @@ static void save_inode(struct fs *fs, uint64_t id)
         lookups -= wait->attr.id == id && wait->counts_lookup;
     record_inode(fs, RECORD_INODE, id, lookups);
     dentries_visit_aliases(&fs->dentries, id, save_name, &(struct saved_inode){fs, id});
+    save_last_removed(fs, id);
     revalidations_save_hidden(fs, id);
 }
 

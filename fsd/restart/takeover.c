@@ -112,6 +112,8 @@ static int replay_name(struct fs *fs, const struct journal_record *record, uint6
     dentries_set(&fs->dentries, dir, name, record->value);
     if (record->flags & RECORD_IS_REPLACED)
         dentries_mark_replaced(&fs->dentries, dir, name);
+    if (record->flags & RECORD_IS_LAST_REMOVED)
+        dentries_mark_removed(&fs->dentries, dir, name);
     uint64_t *expiry_seq = dentries_expiry_seq(&fs->dentries, dir, name);
     if (expiry_seq)
         *expiry_seq = UINT64_MAX;

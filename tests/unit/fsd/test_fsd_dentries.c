@@ -150,6 +150,25 @@ static void retained_negative_dentries_are_limited_and_do_not_age_out(void **sta
     dentries_close(&dentries);
 }
 
+static void only_the_last_removed_name_of_a_directory_does_not_age_out(void **state)
+{
+    (void)state;
+    struct dentries dentries;
+    dentries_init(&dentries, 7);
+    for (size_t name = 0; name < 2; name++) {
+        dentries_set(&dentries, 1, name_of(name), 0);
+        dentries_mark_removed(&dentries, 1, name_of(name));
+    }
+    dentries_set(&dentries, 1, name_of(1), 0); /* a lookup of the removed name */
+    for (size_t name = 0; name < DENTRIES_NEGATIVE_MAX; name++)
+        dentries_set(&dentries, 2, name_of(name), 0);
+    assert_int_equal(dentries_visit_children(&dentries, 1, NULL, NULL), 1);
+    assert_true(bytes_equal(dentries_last_removed(&dentries, 1), name_of(1)));
+    dentries_forget(&dentries, 1);
+    assert_int_equal(dentries.count, DENTRIES_NEGATIVE_MAX);
+    dentries_close(&dentries);
+}
+
 static void scan_misses_no_dentry_while_the_table_grows_or_empties(void **state)
 {
     (void)state;
@@ -185,6 +204,7 @@ int main(void)
         cmocka_unit_test(agrees_with_a_naive_model_under_random_operations),
         cmocka_unit_test(only_the_most_recent_negative_dentries_are_recorded),
         cmocka_unit_test(retained_negative_dentries_are_limited_and_do_not_age_out),
+        cmocka_unit_test(only_the_last_removed_name_of_a_directory_does_not_age_out),
         cmocka_unit_test(scan_misses_no_dentry_while_the_table_grows_or_empties),
     };
     return cmocka_run_group_tests_name("fsd dentries", tests, NULL, NULL);

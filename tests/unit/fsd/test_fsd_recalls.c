@@ -436,6 +436,18 @@ static void name_check_compares_a_name_that_a_hidden_thread_has_removed(void **s
     assert_int_equal(name_checks_poll(&fs, 1, clock_now_ms()), NAME_CHECK_STALE);
 }
 
+static void removed_name_outlasts_the_misses_that_follow(void **state)
+{
+    (void)state;
+    remove_name_and_lose_the_leases(0);
+    for (uint64_t i = 0; i <= DENTRIES_NEGATIVE_MAX; i++)
+        dentries_set(&fs.dentries, 2 + i, bytes_of("absent"), 0);
+    store.replies[store.count] = attr_of(8, S_IFREG | 0644);
+    assert_int_equal(name_checks_poll(&fs, 1, clock_now_ms()), NAME_CHECK_STALE);
+    unleased_names_expire(&fs, 1);
+    assert_int_equal(notifier.queued_entries, 1);
+}
+
 static void repeated_expiry_requests_are_coalesced(void **state)
 {
     (void)state;
@@ -616,6 +628,7 @@ int main(void)
         TEST_RECALL(unlink_of_a_replaced_name_invalidates_the_removed_inode),
         TEST_RECALL(name_check_waits_for_a_change_from_before_the_loss_of_the_leases),
         TEST_RECALL(name_check_compares_a_name_that_a_hidden_thread_has_removed),
+        TEST_RECALL(removed_name_outlasts_the_misses_that_follow),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
         TEST_RECALL(top_directory_with_long_names_stays_unleased_until_they_are_expired),

@@ -254,6 +254,22 @@ static bool successor_drops_name(uint32_t opcode, const void *body, size_t len)
     return notifier.queue.len && memmem(notifier.queue.data, notifier.queue.len, "victim", strlen("victim"));
 }
 
+static void successor_knows_the_last_removed_name(void **state)
+{
+    static struct recalls recalls = {.notifier = &notifier};
+    (void)state;
+    fs.recalls = &recalls;
+    request(FUSE_UNLINK, ROOT_ID, "victim", sizeof "victim");
+    fs.recalls = NULL;
+    restart();
+    assert_true(bytes_equal(dentries_last_removed(&fs.dentries, ROOT_ID), bytes_of("victim")));
+    fs.recalls = &recalls;
+    recorder_compact_step(&fs);
+    fs.recalls = NULL;
+    restart();
+    assert_true(bytes_equal(dentries_last_removed(&fs.dentries, ROOT_ID), bytes_of("victim")));
+}
+
 static void interrupted_unlink_drops_its_dentry(void **state)
 {
     (void)state;
@@ -651,6 +667,7 @@ int main(void)
         TEST(read_of_inherited_file_fetches_its_size_first),
         TEST(owner_is_inherited_until_replies_differ),
         TEST(pending_write_fails_without_a_request),
+        TEST(successor_knows_the_last_removed_name),
         TEST(interrupted_unlink_drops_its_dentry),
         TEST(interrupted_rename_drops_the_dentry_of_its_target),
         TEST(interrupted_unlink_keeps_other_dentries),
