@@ -43,7 +43,10 @@ static void begin_call(struct fs *fs, const struct fuse_in_header *header)
 static void end_call(void *user, const struct iovec *reply, int count)
 {
     struct fs *fs = user;
+    const struct fuse_out_header *header = reply[0].iov_base;
     struct call_result result;
+    if (header->error == -ESTALE)
+        lease_wait_on_estale(fs, header->unique);
     if (call_meter_end(fs->meter, reply, count, uv_hrtime(), &result) && result.trace)
         trace_write(fs->trace, &result);
 }

@@ -100,24 +100,37 @@ static void tick(const struct fs *fs, struct deferred_request *waiting)
     waiting->sent_seq = sent;
 }
 
-/* Call this when the thread's call has passed its permission checks. */
+/* Call this when the thread's call has passed its permission checks. Also removes the expired entries. */
 static void end_restart(struct fs *fs, pid_t thread)
 {
+    int64_t now_ms = clock_now_ms();
     BUF_FILTER(struct restarted_call, call, &fs->lease_wait->restarts,
-               call->thread != thread && clock_now_ms() < call->until_ms);
+               call->thread != thread && now_ms < call->until_ms);
 }
 
-/* Returns false if the thread's call has been restarted already, or memory runs out. */
+/* Returns false if the thread's call has been restarted already, or memory runs out for lease_wait_on_estale. */
 static bool begin_restart(struct fs *fs, pid_t thread)
 {
-    struct buf *restarts = &fs->lease_wait->restarts;
-    end_restart(fs, 0); /* removes the expired entries */
-    BUF_FOREACH(const struct restarted_call, old, restarts)
-        if (old->thread == thread)
+    BUF_FOREACH(const struct restarted_call, call, &fs->lease_wait->restarts)
+        if (call->thread == thread && clock_now_ms() < call->until_ms)
             return false;
-    const struct restarted_call call = {thread, clock_now_ms() + LEASE_WAIT_RESTART_MS};
     fs->lease_wait->restarted_ms = clock_now_ms();
-    return buf_append(restarts, &call, sizeof call) == 0;
+    return buf_reserve(&fs->lease_wait->restarts, sizeof(struct restarted_call)) == 0;
+}
+
+void lease_wait_on_estale(struct fs *fs, uint64_t unique)
+{
+    struct buf *restarts = &fs->lease_wait->restarts;
+    const struct kernel_request *req = LIST_FIRST(&fs->conn->pending);
+    while (req && req->unique != unique)
+        req = LIST_NEXT(req, link);
+    if (!req || !fs->client || req->opcode == FUSE_READ || req->opcode == FUSE_WRITE)
+        return;
+    const struct restarted_call call = {req->caller.pid, clock_now_ms() + LEASE_WAIT_RESTART_MS};
+    end_restart(fs, call.thread);
+    if (restarts->len == LEASE_WAIT_RESTARTS_MAX * sizeof call)
+        buf_consume(restarts, sizeof call);
+    (void)buf_append(restarts, &call, sizeof call);
 }
 
 /* The caller may hold the lock for which the expiry of a stale dentry waits. */
@@ -255,7 +268,7 @@ static void on_due(struct fs *fs, struct deferred_request *waiting)
 bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
     struct fs *fs = fs_of(req);
-    if (fs->lease_wait->restarts.len && kernel_dispatch_is_write(req->opcode))
+    if (fs->lease_wait->restarts.len && (kernel_dispatch_is_write(req->opcode) || req->opcode == FUSE_OPEN))
         end_restart(fs, req->caller.pid);
     if ((req->opcode != FUSE_GETATTR && req->opcode != FUSE_STATX && req->opcode != FUSE_OPEN) || !fs->client ||
         deferred_requests_has_passed(req, DEFERRED_LEASE_WAIT) || control_inodes_has_call(message))

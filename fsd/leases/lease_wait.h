@@ -10,7 +10,8 @@
  *
  * If a name has changed, the caller's system call decides. A listing uses no dentry, and continues. A call that may
  * change a name gets ESTALE once, so it releases its locks and resolves its paths again (retry_estale in fs/namei.c).
- * Any other deadlock ends with an epoch.
+ * The kernel does that only once, so a call that has had ESTALE for another reason is not restarted. Any other
+ * deadlock ends with an epoch.
  *
  * Signals and the option soft end a wait as they end a call to the store.
  */
@@ -28,6 +29,7 @@ enum {
     LEASE_WAIT_LOCKED_MS = 250,     /* likewise, if the caller may hold the directory's lock */
     LEASE_WAIT_CHECK_DIVISOR = 8,   /* the names are checked at the server after this fraction of those times */
     LEASE_WAIT_RESTART_MS = 120000, /* a restarted call may wait for an outage, or end without a request */
+    LEASE_WAIT_RESTARTS_MAX = 1024, /* a further restarted call replaces the oldest */
     LEASE_WAIT_OPEN_MS = 20,        /* the attributes of a file get a timeout once it has been open for this long */
 };
 
@@ -39,7 +41,7 @@ struct lease_wait {
     /* The fields below are private. */
     struct buf opens;     /* an array of struct recent_open, oldest first */
     struct buf restarts;  /* an array of struct restarted_call */
-    int64_t restarted_ms; /* when the last of those got ESTALE, on clock_now_ms */
+    int64_t restarted_ms; /* when this module last restarted a call, on clock_now_ms */
     uv_timer_t open_timer;
 };
 
@@ -51,6 +53,8 @@ void lease_wait_close(struct fs *fs);
 bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *message);
 /* Checks the waiting requests in the next loop iteration. Call it when the notifier has drained its queue. */
 void lease_wait_wake(struct fs *fs);
+/* Call this before any reply with ESTALE. `unique` is the kernel's number of the request. */
+void lease_wait_on_estale(struct fs *fs, uint64_t unique);
 /* Like fs_awaits_store, but includes the wait for the cache lease. */
 bool lease_wait_awaits_store(const struct kernel_request *req);
 /* Call this before replying to an open. The kernel may have the file's attributes without a timeout. */

@@ -1,9 +1,14 @@
 /* Tests that a recall invalidates the kernel's caches, and is acknowledged only when no program can see stale data. */
+#include "kvcore/client/client_internal.h" /* before the global `conn` of the fixture */
+
 #include "tests/support/fsd_fixture.h"
 
 #include "fsd/host/proc.h"
 #include "fsd/leases/recalls.h"
 #include "tests/support/loop_until.h"
+
+#include <sys/prctl.h>
+#include <sys/wait.h>
 
 static struct recalls recalls;
 static struct notifier notifier;
@@ -448,6 +453,67 @@ static void removed_name_outlasts_the_misses_that_follow(void **state)
     assert_int_equal(notifier.queued_entries, 1);
 }
 
+/* Returns a process that stays in open(2), which the kernel would repeat after ESTALE. */
+static pid_t start_blocked_open(const char *fifo)
+{
+    assert_int_equal(mkfifo(fifo, 0600), 0);
+    pid_t child = fork();
+    if (child == 0)
+        _exit(prctl(PR_SET_PDEATHSIG, SIGKILL) < 0 || open(fifo, O_RDONLY) < 0);
+    return child;
+}
+
+/* Returns the reply to a getattr whose caller may hold the lock that the expiry of a changed name needs. An
+ * earlier create of that caller has got ESTALE. */
+static int getattr_in_deadlock(bool has_opened_since)
+{
+    static struct client client;
+    char dir[] = "/tmp/kvfs-fifo-XXXXXX", fifo[sizeof dir + 2];
+    assert_non_null(mkdtemp(dir));
+    snprintf(fifo, sizeof fifo, "%s/f", dir);
+    pid_t child = start_blocked_open(fifo);
+    enum proc_syscall_kind call;
+    while ((call = proc_syscall_classify(child)) != PROC_SYSCALL_NAME_CHANGE && call != PROC_SYSCALL_UNKNOWN)
+        sched_yield();
+    fs.recalls = &recalls;
+    send_lookup(7, "a");
+    fs.client = &client;
+    caller_pid = (uint32_t)child;
+    store.replies[store.count] = failure(-EEXIST);
+    send_message(FUSE_CREATE, 1, &(struct fuse_create_in){.mode = 0644}, sizeof(struct fuse_create_in), "b");
+    assert_int_equal(reply_error(), ESTALE);
+    if (has_opened_since)
+        send_message(FUSE_OPEN, 7, &(struct fuse_open_in){0}, sizeof(struct fuse_open_in), NULL);
+    lookup_counts_set_flag(&fs.inodes, 1, LOOKUP_LONG_NAMES);
+    unleased_names_mark_all(&fs);
+    for (size_t i = store.count; i < REQUESTS_MAX; i++)
+        store.replies[i] = attr_of(1, S_IFDIR | 0755); /* for the root, and as another inode for the name */
+    send_message(FUSE_GETATTR, 1, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
+    loop_until(&loop, LIST_EMPTY(&conn.pending));
+    fs.client = NULL;
+    caller_pid = 0;
+    kill(child, SIGKILL);
+    waitpid(child, NULL, 0);
+    assert_true(unlink(fifo) == 0 && rmdir(dir) == 0);
+    if (call == PROC_SYSCALL_UNKNOWN)
+        skip();
+    return reply_error();
+}
+
+static void call_is_not_restarted_after_another_estale(void **state)
+{
+    (void)state;
+    assert_int_equal(getattr_in_deadlock(false), 0);
+    assert_int_equal(notifier.epochs, 1);
+}
+
+static void call_is_restarted_after_the_estale_of_an_earlier_call(void **state)
+{
+    (void)state;
+    assert_int_equal(getattr_in_deadlock(true), ESTALE);
+    assert_int_equal(notifier.epochs, 0);
+}
+
 static void repeated_expiry_requests_are_coalesced(void **state)
 {
     (void)state;
@@ -629,6 +695,8 @@ int main(void)
         TEST_RECALL(name_check_waits_for_a_change_from_before_the_loss_of_the_leases),
         TEST_RECALL(name_check_compares_a_name_that_a_hidden_thread_has_removed),
         TEST_RECALL(removed_name_outlasts_the_misses_that_follow),
+        TEST_RECALL(call_is_not_restarted_after_another_estale),
+        TEST_RECALL(call_is_restarted_after_the_estale_of_an_earlier_call),
         TEST_RECALL(repeated_expiry_requests_are_coalesced),
         TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
         TEST_RECALL(top_directory_with_long_names_stays_unleased_until_they_are_expired),
