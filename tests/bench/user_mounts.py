@@ -337,7 +337,9 @@ def check_counts_in_guest() -> None:
         counts = {metric: target for metric, target in row.targets.items() if metric in (MESSAGES, REQUESTS, ROUND_TRIPS)}
         if counts and re.search(os.environ.get("ONLY", ""), row.title):
             settings = Settings(harness.tool("relay"), GUEST_ROUNDS, 1 if row.round_trip_ms else 1 / GUEST_SLOWDOWN)
-            add_row(row._replace(targets=counts, round_trip_ms=row.round_trip_ms * GUEST_SLOWDOWN), settings, report)
+            # The relay also counts heartbeats, of which a slow job sees many. With longlease, they are rare.
+            add_row(row._replace(targets=counts, round_trip_ms=row.round_trip_ms * GUEST_SLOWDOWN,
+                                 options=(*row.options, "-o", "longlease")), settings, report)
             result = report.rows[-1]
             line = f"{result['what']}: {result['ours']:.3f}" + (f" (at most {result['bar']})" if result["bar"] else "")
             print(f"{'ok' if result['ok'] else 'not ok'} {len(report.rows)} {line}", flush=True)
