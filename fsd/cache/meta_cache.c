@@ -10,12 +10,11 @@
 enum { BYTES_PER_NAME = 16 }; /* converts the size of a listing for META_CACHE_NAMES_MAX */
 
 struct cached_entry {
-    struct lru_entry lru; /* the key is from hash_of */
+    struct lru_entry lru; /* the key is from meta_cache_entry_key */
     uint64_t id;          /* 0 if the name is absent */
 };
 
-/* Returns the key of an entry, which is never 0. */
-static uint64_t hash_of(const struct meta_cache *cache, uint64_t dir, struct bytes name)
+uint64_t meta_cache_entry_key(const struct meta_cache *cache, uint64_t dir, struct bytes name)
 {
     uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, meta_cache_mix(meta_cache_mix(cache->seed + dir)));
     return hash ? hash : 1;
@@ -132,7 +131,7 @@ static void set_entry(struct meta_cache *cache, const struct meta_cache_request 
 
 struct cached_inode *meta_cache_find_entry(struct meta_cache *cache, uint64_t dir, struct bytes name)
 {
-    const struct cached_entry *entry = lru_table_find(&cache->entries, hash_of(cache, dir, name));
+    const struct cached_entry *entry = lru_table_find(&cache->entries, meta_cache_entry_key(cache, dir, name));
     return entry ? meta_cache_find_inode(cache, entry->id) : NULL;
 }
 
@@ -241,7 +240,7 @@ void meta_cache_set_enabled(struct meta_cache *cache, bool enabled)
 void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change)
 {
     bool has_name = kv_invalidation_has_name(change);
-    uint64_t key = has_name ? hash_of(cache, change->id, change->name) : change->id;
+    uint64_t key = has_name ? meta_cache_entry_key(cache, change->id, change->name) : change->id;
     bool covers_one_key = has_name || change->kind == KV_INVAL_ATTR || change->kind == KV_INVAL_DATA;
     *(covers_one_key ? overtaken_at(cache, key) : &cache->all_overtaken) = cache->last_sent;
     meta_cache_count_recall(cache, change);
@@ -260,6 +259,7 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
     meta_cache_prefetch_on_recall(cache, dir);
     drop_dir(cache, dir);
     if (change->kind == KV_INVAL_DATA && change->id == ROOT_ID) { /* the kernel drops its listing */
+        cache->refetch.was_root_listed = cache->is_root_listed;
         cache->is_root_listed = cache->root_readdirs > 0;
         meta_cache_reset_misses(cache, ROOT_ID);
     }
@@ -294,7 +294,7 @@ static void begin_write(struct meta_cache *cache, const struct kv_request *reque
     const struct kv_ref *created = removes || request->op == KV_OP_LINK ? &request->target : &request->inode;
     if (removes && request->inode.kind == KV_REF_NAME) {
         sent->dir = request->inode.id;
-        sent->name = hash_of(cache, sent->dir, request->inode.name);
+        sent->name = meta_cache_entry_key(cache, sent->dir, request->inode.name);
         sent->removes = !(request->options & KV_OPT_EXCHANGE);
         const struct cached_entry *entry = lru_table_find(&cache->entries, sent->name);
         sent->removed_id = entry && sent->removes ? entry->id : 0;
@@ -302,7 +302,7 @@ static void begin_write(struct meta_cache *cache, const struct kv_request *reque
     }
     if (created->kind == KV_REF_NAME) {
         sent->to_dir = created->id;
-        sent->created = hash_of(cache, created->id, created->name);
+        sent->created = meta_cache_entry_key(cache, created->id, created->name);
         drop_entry(cache, sent->created);
     }
     sent->written = meta_cache_write_value(cache, request);
@@ -318,7 +318,8 @@ void meta_cache_add_stat_options(struct meta_cache *cache, uint32_t thread, stru
         return;
     uint64_t id = request->inode.id;
     if (request->inode.kind == KV_REF_NAME) {
-        const struct cached_entry *entry = lru_table_find(&cache->entries, hash_of(cache, id, request->inode.name));
+        const struct cached_entry *entry =
+            lru_table_find(&cache->entries, meta_cache_entry_key(cache, id, request->inode.name));
         id = entry ? entry->id : 0;
     }
     if (meta_cache_lazy_deadline(cache, id, clock_mono_ms(cache->clock)))
@@ -349,7 +350,7 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
     }
     if (request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME) {
         sent.dir = request->inode.id;
-        sent.name = hash_of(cache, sent.dir, request->inode.name);
+        sent.name = meta_cache_entry_key(cache, sent.dir, request->inode.name);
     }
     if (sent.is_write)
         begin_write(cache, request, &sent);
@@ -388,7 +389,7 @@ static bool add_page(struct meta_cache *cache, struct cached_dir *dir, const str
     if (dir->is_complete || (sent->cookie >= COOKIE_FIRST && sent->cookie > dir->cookie))
         return true;
     for (size_t i = 0; i < reply->count; i++) {
-        if (!hash_set_add(&dir->names, hash_of(cache, sent->dir, reply->entries[i].name)))
+        if (!hash_set_add(&dir->names, meta_cache_entry_key(cache, sent->dir, reply->entries[i].name)))
             return false;
         dir->listed += reply->entries[i].cookie > dir->cookie;
     }
@@ -408,7 +409,7 @@ static struct cached_inode *apply_entry(struct meta_cache *cache, const struct m
     inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
     if (is_new)
         meta_cache_count_new_entry(cache, sent, inode);
-    set_entry(cache, sent, dir, hash_of(cache, dir, entry->name), inode);
+    set_entry(cache, sent, dir, meta_cache_entry_key(cache, dir, entry->name), inode);
     return inode;
 }
 
@@ -531,8 +532,10 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
         count_write(cache, sent, false);
     if (!cache->enabled)
         return;
-    if (sent->op == KV_OP_STAT)
+    if (sent->op == KV_OP_STAT) {
         cache->round_trip_ms = clock_mono_ms(cache->clock) - sent->sent_ms;
+        cache->last_replied = sent->number > cache->last_replied ? sent->number : cache->last_replied;
+    }
     if (reply->error) {
         apply_error(cache, sent, reply);
         return;
@@ -550,7 +553,9 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 {
     struct cached_inode *inode = meta_cache_find_inode(cache, id);
-    if (!inode || (inode->lazy_until_ms && inode->lazy_until_ms <= clock_mono_ms(cache->clock)))
+    bool is_hit = inode && (!inode->lazy_until_ms || inode->lazy_until_ms > clock_mono_ms(cache->clock));
+    meta_cache_count_use(cache, id, 0, is_hit);
+    if (!is_hit)
         return NULL;
     if (inode->is_unreported)
         meta_cache_record_use(cache, inode);
@@ -576,7 +581,7 @@ bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes na
     struct cached_dir *dir = lru_table_find(&cache->dirs, id);
     if (!dir || !dir->is_complete)
         return false;
-    uint64_t hash = hash_of(cache, id, name);
+    uint64_t hash = meta_cache_entry_key(cache, id, name);
     struct meta_cache_negative *negative = negative_at(cache, hash);
     uint32_t lookups = negative->hash == hash ? negative->lookups : 0;
     const struct cached_entry *entry = lru_table_find(&cache->entries, hash);
@@ -594,8 +599,10 @@ bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes na
 
 static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, struct kv_reply *ret_reply)
 {
-    const struct cached_entry *entry = lru_table_find(&cache->entries, hash_of(cache, ref->id, ref->name));
-    const struct kv_attr *attr = entry ? meta_cache_attr(cache, entry->id) : NULL;
+    uint64_t key = meta_cache_entry_key(cache, ref->id, ref->name);
+    const struct cached_entry *entry = lru_table_find(&cache->entries, key);
+    const struct kv_attr *attr = entry && entry->id ? meta_cache_attr(cache, entry->id) : NULL;
+    meta_cache_count_use(cache, ref->id, key, attr || (entry && !entry->id));
     if (attr) {
         *ret_reply = (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = *attr};
         struct cached_inode *inode = lru_table_find(&cache->inodes, entry->id);

@@ -54,6 +54,7 @@ enum {
     META_CACHE_MISS_COUNTERS = 64,
     META_CACHE_WRITE_COUNTERS = 1024,
     META_CACHE_READERS = 64,
+    META_CACHE_RECALLED_SLOTS = 2048,
     META_CACHE_PAGE = 64,          /* names per prefetch request; the store's minimum page size */
     META_CACHE_LISTED_MAX = 65536, /* the names of a larger directory are not prefetched */
     META_CACHE_ROOT_MISSES = 16,   /* lookups of absent names in the mount point before its listing is prefetched */
@@ -115,6 +116,22 @@ struct meta_cache_prefetch {
     bool lacks_peek;  /* the server has rejected the option `peek` */
 };
 
+/* The state of fetching again after a recall (meta_cache_refetch.c). Private. */
+struct meta_cache_refetch {
+    struct meta_cache_recalled {
+        uint64_t key;     /* an inode's id, or the complement of a directory's id for its entries */
+        uint64_t name;    /* the key of the entry that was recalled last, or 0 for an inode */
+        uint64_t request; /* the number of the last fetch */
+        uint16_t skips;   /* how many more uses cause no fetch */
+        uint8_t wastes;   /* consecutive fetches that saved no request */
+        enum __attribute__((packed)) { RECALLED_UNUSED, RECALLED_FETCHED, RECALLED_USED } state;
+        bool is_trusted; /* the last fetch has saved a request */
+        bool is_read;    /* a program has read the value since the recall */
+    } slots[META_CACHE_RECALLED_SLOTS];
+    int debt;             /* of the fetches that are not trusted */
+    bool was_root_listed; /* when it was last recalled */
+};
+
 struct meta_cache {
     uint64_t hits;           /* requests served without the server */
     size_t locking_writes;   /* writes in flight whose caller may hold a directory's lock */
@@ -130,6 +147,7 @@ struct meta_cache {
     struct clock *clock;
     uint64_t seed;
     uint64_t last_sent;    /* a request number */
+    uint64_t last_replied; /* the highest number of a stat that has had its reply */
     int64_t round_trip_ms; /* of the last stat */
     /* The replies to requests up to these numbers may be outdated: entirely, or for the ids and entries with one hash.
      * A collision only costs a request. */
@@ -140,6 +158,7 @@ struct meta_cache {
     struct meta_cache_negative negatives[META_CACHE_NEGATIVES];
     struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
     struct meta_cache_prefetch prefetch;
+    struct meta_cache_refetch refetch;
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
      * cache a reply that arrives after the recall. */
     bool is_root_listed;
@@ -175,6 +194,11 @@ void meta_cache_close(struct meta_cache *cache);
 void meta_cache_set_enabled(struct meta_cache *cache, bool enabled);
 /* Drops what one item of a recall covers. */
 void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change);
+/* Call this for each item of a recall, after meta_cache_recall has had all of them. Returns true if the caller must
+ * send the stat in *ret_request next, which borrows the item's name. The stat fetches a value of at most
+ * `value_bytes_max`. With 0, the item is only recorded. */
+bool meta_cache_plan_refetch(struct meta_cache *cache, const struct kv_invalidation *change, uint32_t value_bytes_max,
+                             struct kv_request *ret_request);
 /* Returns whether the daemon or the kernel may have cached a listing of the mount point. If not, a traversal lease is
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }

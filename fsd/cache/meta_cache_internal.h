@@ -108,6 +108,8 @@ static inline bool meta_cache_overlaps_write(struct meta_cache *cache, uint64_t 
 
 /* meta_cache.c */
 
+/* Returns the key of an entry, which is never 0. */
+uint64_t meta_cache_entry_key(const struct meta_cache *cache, uint64_t dir, struct bytes name);
 /* Returns the inode's record, or NULL if there is none or the inode has expired. */
 struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id);
 /* Returns the record of the inode that a leased name refers to, or NULL. */
@@ -137,6 +139,12 @@ size_t meta_cache_listing_bytes(const struct cached_dir *dir);
 /* Adds the page that was requested at `cookie`. */
 void meta_cache_fill_listing(struct cached_dir *dir, uint64_t cookie, const struct kv_reply *reply);
 bool meta_cache_serve_listing(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply);
+
+/* meta_cache_refetch.c */
+
+/* Records that a program needs the attributes of `id`, or with the key of an entry in `name`, that entry of `id`. */
+void meta_cache_count_use(struct meta_cache *cache, uint64_t id, uint64_t name, bool is_hit);
+void meta_cache_refetch_on_read(struct meta_cache *cache, const struct cached_inode *inode);
 
 /* meta_cache_values.c */
 

@@ -291,6 +291,7 @@ void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *
     unsigned relief = was_predicted ? PENALTY_STEP : 1;
     if (!is_small(cache, inode))
         return;
+    meta_cache_refetch_on_read(cache, inode);
     *reader_at(cache, thread) = thread;
     prefetch->penalty -= relief < prefetch->penalty ? relief : prefetch->penalty;
     struct cached_dir *dir = meta_cache_open_dir(cache, inode->parent);

@@ -3,8 +3,11 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/container_of.h"
+#include "kvcore/rpc/notifications.h"
 
 #include <stdlib.h>
+
+enum { REFETCHES_MAX = 64 };
 
 struct refresh_wait {
     struct attr_wait wait; /* its request is the lock, or NULL for a scheduled refresh */
@@ -112,6 +115,39 @@ void inode_refresh_soon(struct inode_refresh *refresh, uint64_t id)
     if (!uv_is_closing(timer) && needs_refresh(refresh->fs, id) && buf_append(&refresh->ids, &id, sizeof id) == 0 &&
         !uv_is_active(timer))
         uv_timer_start(&refresh->timer, on_timer, INODE_REFRESH_MS, 0);
+}
+
+static const struct kv_request *finish_refetch(struct fs_call *call, const struct kv_reply *reply)
+{
+    (void)reply;
+    call->fs->refresh->refetches--;
+    return NULL;
+}
+
+/* Returns the largest value to fetch, or 0 for no fetch. Large values would delay later recalls on a narrow link. */
+static uint32_t refetch_bytes_max(const struct inode_refresh *refresh, uint64_t id)
+{
+    const struct fs *fs = refresh->fs;
+    if (!fs_has_leases(fs) || fs->barrier->is_stopped || fs_is_open(fs, id) || refresh->refetches == REFETCHES_MAX)
+        return 0;
+    return refresh->refetches > 1 ? META_CACHE_STAT_BYTES_MAX : META_CACHE_FETCHED_BYTES_MAX;
+}
+
+void inode_refresh_on_recall(struct inode_refresh *refresh, const struct kv_recall *recall)
+{
+    struct fs *fs = refresh->fs;
+    struct kv_request request;
+    for (size_t i = 0; i < recall->count; i++) {
+        const struct kv_invalidation *change = &recall->invalidations[i];
+        if (!meta_cache_plan_refetch(&fs->meta_cache, change, refetch_bytes_max(refresh, change->id), &request))
+            continue;
+        struct fs_call *call = fs_call_buffered(fs, finish_refetch, 0);
+        if (!call)
+            continue;
+        call->is_direct = true;
+        refresh->refetches++;
+        fs_submit_buffered(call, &request);
+    }
 }
 
 void inode_refresh_init(struct inode_refresh *refresh, uv_loop_t *loop, struct fs *fs)

@@ -6,6 +6,9 @@
  *
  * If the kernel has no pages of the file, only its size has to follow. The scheduled refresh then requests a
  * subscription instead of a lease, so that no writer waits for an idle descriptor. The next read takes a lease.
+ *
+ * Other recalled inodes and entries are fetched only into the mount's cache, and only if a program will probably use
+ * them (meta_cache_refetch.c).
  */
 #ifndef KV_FSD_REQUEST_INODE_REFRESH_H
 #define KV_FSD_REQUEST_INODE_REFRESH_H
@@ -19,11 +22,13 @@ enum { INODE_REFRESH_MS = 20 };
 
 struct fs;
 struct kv_attr;
+struct kv_recall;
 
 struct inode_refresh {
     struct fs *fs;
     struct buf ids; /* the files to refresh when the timer fires */
     uv_timer_t timer;
+    unsigned refetches; /* in flight */
 };
 
 void inode_refresh_init(struct inode_refresh *refresh, uv_loop_t *loop, struct fs *fs);
@@ -32,6 +37,9 @@ void inode_refresh_close(struct inode_refresh *refresh);
 
 /* Schedules a refresh, if the file is open and may be stale. */
 void inode_refresh_soon(struct inode_refresh *refresh, uint64_t id);
+
+/* Fetches what programs will probably use of a recall. Call this after recalls_on_recall. */
+void inode_refresh_on_recall(struct inode_refresh *refresh, const struct kv_recall *recall);
 
 /* Returns whether the kernel's copy of the file needs no refresh. */
 bool inode_refresh_is_current(const struct fs *fs, uint64_t id);

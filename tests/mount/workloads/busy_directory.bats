@@ -16,6 +16,8 @@ check() {
 
 @test "files that are looked up after their listing take few requests, also beside a writer" { check stat_after_listing; }
 
+@test "a file that is used after each change is fetched again with its recall" { check refetch; }
+
 @test "a write removes capabilities that another client has just set" {
     printf '6.9\n%s\n' "$(uname -r)" | sort -CV || skip "writes may be paged before Linux 6.9"
     check capabilities

@@ -34,10 +34,14 @@ def wait_until(condition):
         assert time.monotonic() < deadline
 
 
+def stat_requests():
+    return CLIENT.call("info", "calls")["calls"].get("stat", 0)
+
+
 def is_cached():
-    before = CLIENT.call("info", "calls")["calls"]["stat"]
+    before = stat_requests()
     DIR.stat()
-    return CLIENT.call("info", "calls")["calls"]["stat"] == before
+    return stat_requests() == before
 
 
 def make_lazy():
@@ -69,6 +73,19 @@ def stat_after_listing():
         assert (DIR / name).stat().st_size == 1
     requests = counter("requests.total") - before
     assert requests <= 100, requests
+
+
+def refetch():
+    """A file that was used after its last change is fetched again without a program, but not for a new mode."""
+    for size in range(1, 4):
+        before = stat_requests()
+        CLIENT.call("set", "dir/file", "x" * size)
+        if size == 3:
+            wait_until(lambda: stat_requests() > before)
+        assert (DIR / "file").stat().st_size == size
+    before = counter("requests.total")
+    CLIENT.call("setattr", "dir/file", {"mode": 0o600})
+    assert counter("requests.total") == before
 
 
 def capabilities():

@@ -12,6 +12,7 @@ WRAP(meta_cache_drop_listing);
 WRAP(meta_cache_recall);
 
 enum { FILES = 12, DOTS = 2, STALL_US = 1000, DEADLOCK_US = 30000000, NEW_MODE = S_IRWXU };
+enum { CHANGES = 4, IDLE_US = 200000, REPLY_US = 20000 };
 
 static struct {
     struct host *mount, *writer;
@@ -159,6 +160,41 @@ static void walk_after_eviction(void)
         run_fail(VIOLATION_ATTRS, "a prefetched file has kept its old mode");
 }
 
+/* --- fetching again after a recall --- */
+
+static void expect_missing(const char *path)
+{
+    struct vfs_file *file;
+    CHECK(vfs_open(&sim.mount->vfs, path, O_PATH, &file) == -ENOENT);
+}
+
+static void set_cells(const char *key, unsigned count)
+{
+    static const char value[CHANGES * CELL_BYTES];
+    write_key((struct kv_request){KV_OP_SET, .value = bytes_make(value, count * CELL_BYTES)}, key);
+}
+
+/* The stats after the last change need no request. */
+static void stat_after_changes(const char *dir, bool creates)
+{
+    uint64_t requests = 0;
+    set_cells(path_of(dir, 0), 0);
+    for (unsigned size = 1; size <= CHANGES; size++) {
+        unsigned file = creates ? size : 0;
+        if (creates)
+            expect_missing(path_of(dir, file));
+        else
+            stat_path(path_of(dir, file));
+        fiber_sleep(IDLE_US);
+        set_cells(path_of(dir, file), size);
+        fiber_sleep(REPLY_US);
+        requests = network_requests();
+        if (stat_path(path_of(dir, file)).size != size * CELL_BYTES)
+            run_fail(VIOLATION_ATTRS, "a stat of %s misses the last change", path_of(dir, file));
+    }
+    expect_requests("a stat after a change", requests, 0);
+}
+
 /* --- the run --- */
 
 static void run_scripts(void *user)
@@ -169,6 +205,8 @@ static void run_scripts(void *user)
     remove_files_during_listing("c", true);
     change_modes_during_listing("d");
     walk_after_eviction();
+    stat_after_changes("h", false);
+    stat_after_changes("i", true);
     run_exit();
 }
 

@@ -1,5 +1,6 @@
 /* Counts the requests that the mount's cache saves by fetching in advance, with a scripted server and virtual time. */
 #include "fsd/cache/meta_cache.h"
+#include "kvcore/base/id.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/notifications.h"
 
@@ -275,6 +276,91 @@ static void unlisted_directory_and_recalled_file_fetch_no_page(void **state)
     assert_int_equal(server.entries, 0);
 }
 
+/* --- fetching again after a recall --- */
+
+/* Recalls the inode if it is leased. Returns whether it was, so that the writer has waited. */
+static bool change(uint64_t id, enum kv_invalidation_kind kind)
+{
+    struct kv_request request;
+    if (!meta_cache_has_inode(&cache, id))
+        return false;
+    recall(id, kind);
+    if (meta_cache_plan_refetch(&cache, &(struct kv_invalidation){.id = id, .kind = kind}, UINT32_MAX, &request))
+        fetch(request);
+    return true;
+}
+
+struct waits {
+    unsigned reader; /* in the last round */
+    unsigned writer; /* in all rounds */
+};
+
+/* In each round, a writer changes each file `changes` times, and then a program uses each file. */
+static struct waits alternate(unsigned rounds, unsigned files, unsigned changes, enum kv_invalidation_kind kind)
+{
+    struct waits waits = {0};
+    while (rounds--) {
+        waits.reader = 0;
+        for (unsigned i = 0; i < files * changes; i++)
+            waits.writer += change(file_id(DIR_ID, i / changes), kind);
+        for (unsigned i = 0; i < files; i++)
+            if (!meta_cache_attr(&cache, file_id(DIR_ID, i))) {
+                fetch_attr(file_id(DIR_ID, i));
+                waits.reader++;
+            }
+    }
+    return waits;
+}
+
+static void files_that_are_used_after_each_change_are_fetched_again(void **state)
+{
+    (void)state;
+    assert_int_equal(alternate(3, 1, 1, KV_INVAL_DATA).reader, 0);
+    assert_in_range(alternate(7, 50, 1, KV_INVAL_DATA).reader, 0, 2); /* two files may share a slot */
+}
+
+static void writer_of_bursts_rarely_waits_more(void **state)
+{
+    (void)state;
+    assert_in_range(alternate(1001, 1, 5, KV_INVAL_DATA).writer, 1000, 1006);
+    assert_in_range(alternate(6, 1000, 2, KV_INVAL_DATA).writer, 5000, 5000 + 5000 / 25);
+}
+
+static void recall_of_attributes_causes_no_fetch(void **state)
+{
+    (void)state;
+    alternate(5, 1, 1, KV_INVAL_DATA);
+    assert_int_equal(alternate(5, 1, 1, KV_INVAL_ATTR).reader, 1);
+    assert_int_equal(alternate(5, 1, 1, KV_INVAL_NAMES).reader, 1);
+}
+
+static void program_that_comes_before_the_reply_causes_few_fetches(void **state)
+{
+    (void)state;
+    const struct kv_invalidation item = {.id = DIR_ID, .kind = KV_INVAL_DATA};
+    unsigned fetches = 0;
+    for (unsigned i = 0; i < 300; i++) {
+        fetches += meta_cache_plan_refetch(&cache, &item, UINT32_MAX, &(struct kv_request){0});
+        assert_null(meta_cache_attr(&cache, DIR_ID));
+    }
+    assert_in_range(fetches, 2, 15);
+}
+
+static void root_is_fetched_again_only_if_it_was_not_listed(void **state)
+{
+    (void)state;
+    const struct kv_invalidation item = {.id = ROOT_ID, .kind = KV_INVAL_DATA};
+    struct kv_request request;
+    for (unsigned i = 0; i < 3; i++) {
+        if (i == 1)
+            fetch((struct kv_request){.op = KV_OP_READDIR, .inode = kv_ref_id(ROOT_ID), .limit = 64});
+        meta_cache_attr(&cache, ROOT_ID);
+        meta_cache_recall(&cache, &item);
+        assert_int_equal(meta_cache_plan_refetch(&cache, &item, UINT32_MAX, &request), i == 2);
+    }
+    assert_true(request.options & KV_OPT_TRAVERSE);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -287,6 +373,11 @@ int main(void)
         cmocka_unit_test_setup_teardown(walk_after_an_abandoned_one_starts_at_the_first_page, setup, teardown),
         cmocka_unit_test_setup_teardown(random_lookups_fetch_few_pages, setup, teardown),
         cmocka_unit_test_setup_teardown(unlisted_directory_and_recalled_file_fetch_no_page, setup, teardown),
+        cmocka_unit_test_setup_teardown(files_that_are_used_after_each_change_are_fetched_again, setup, teardown),
+        cmocka_unit_test_setup_teardown(writer_of_bursts_rarely_waits_more, setup, teardown),
+        cmocka_unit_test_setup_teardown(recall_of_attributes_causes_no_fetch, setup, teardown),
+        cmocka_unit_test_setup_teardown(program_that_comes_before_the_reply_causes_few_fetches, setup, teardown),
+        cmocka_unit_test_setup_teardown(root_is_fetched_again_only_if_it_was_not_listed, setup, teardown),
     };
     return cmocka_run_group_tests_name("fsd_prefetch", tests, NULL, NULL);
 }
