@@ -59,6 +59,7 @@ int fs_init(struct fs *fs, struct fs_modules *modules, uv_loop_t *loop, struct b
     fs->meta_cache.user = fs;
     dentries_init(&fs->dentries, seed);
     prefetcher_init(&fs->prefetcher, loop, &fs->meta_cache, backend);
+    block_prefetcher_init(&fs->block_prefetcher, &fs->meta_cache, backend);
     fs->root = attr_placeholder_root(clock_real_ns(clock_system()));
     inuse_replies_init(&fs->inuse, &fs->inodes);
     fs->deadlines.timer.data = &fs->deadlines;
@@ -94,6 +95,7 @@ void fs_close(struct fs *fs)
     trace_close(fs->trace);
     call_meter_close(fs->meter);
     prefetcher_close(&fs->prefetcher);
+    block_prefetcher_close(&fs->block_prefetcher);
     meta_cache_close(&fs->meta_cache);
     attr_barrier_stop(fs->barrier);
     attr_barrier_close(fs->barrier);

@@ -208,7 +208,7 @@ static void remove_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
 
 void meta_cache_init(struct meta_cache *cache, uint64_t seed, struct clock *clock)
 {
-    *cache = (struct meta_cache){.seed = seed, .clock = clock};
+    *cache = (struct meta_cache){.values.block_bytes = META_CACHE_BLOCK_BYTES, .seed = seed, .clock = clock};
 }
 
 void meta_cache_close(struct meta_cache *cache)

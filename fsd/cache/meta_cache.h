@@ -16,9 +16,10 @@
  *   directories  All names of directories that this mount created or listed completely, so that any other name is
  *                known to be absent. An extra hash costs a request, but a missing one would be an error. While a
  *                program lists a directory, the last pages are cached too (meta_cache_listing.c).
- *   values       Blocks of the files that are read through direct handles, and of small files that this mount has
- *                written or has fetched in advance (meta_cache_values.c, meta_cache_prefetch.c). A file's blocks are
- *                served only under its lease, but may outlast a recall of its attributes.
+ *   values       Blocks of the files that are read through direct handles or read ahead (block_prefetcher.h), and of
+ *                small files that this mount has written or has fetched in advance (meta_cache_values.c,
+ *                meta_cache_prefetch.c). A file's blocks are served only under its lease, but may outlast a recall of
+ *                its attributes.
  *
  * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
  * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
@@ -63,9 +64,8 @@ enum {
     META_CACHE_BATCH_FILES = 256,             /* files per read-ahead request */
     META_CACHE_BATCH_BYTES = 1 << 20,
     META_CACHE_BLOCK_BYTES = 64 << 10,
-    META_CACHE_READ_BLOCKS = 17,       /* the blocks that an unaligned read of 1 MiB touches */
-    META_CACHE_WINDOW_BYTES = 2 << 20, /* the read-ahead within a file */
-    META_CACHE_REPORT_FILES = 1024,    /* files per report of use */
+    META_CACHE_READ_BLOCKS = 17,    /* the blocks that an unaligned read of 1 MiB touches */
+    META_CACHE_REPORT_FILES = 1024, /* files per report of use */
 };
 
 /* The number of recent lookups of absent names in one directory. */
@@ -88,6 +88,7 @@ struct meta_cache_writes {
 /* The cached values, and their counters for .kvfs/stats. */
 struct meta_cache_values {
     uint64_t bytes, bytes_max;
+    uint64_t block_bytes;  /* a power of two; the simulator has smaller blocks than META_CACHE_BLOCK_BYTES */
     uint64_t hits, misses; /* reads */
     uint64_t fetched;      /* values that were read ahead, or came with a lookup */
     uint64_t unused;       /* those of them that were dropped before any read */
@@ -209,12 +210,23 @@ static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { r
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply);
 /* Likewise for a read through a direct handle. On a miss, may extend the request to whole blocks, and by read-ahead
- * to a length of `ahead_bytes_max`. */
+ * to a length of `extended_bytes`, which is 0 for a random read. */
 bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *request, uint32_t thread,
-                             uint64_t ahead_bytes_max, struct kv_reply *ret_reply);
+                             uint64_t extended_bytes, struct kv_reply *ret_reply);
 /* Caches the blocks that start within the reply to a read, unless a recall or write of the file has overlapped it. */
 void meta_cache_fill_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
                             struct bytes data);
+/* Likewise for a read that no program has requested yet. */
+void meta_cache_fill_ahead(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
+                           struct bytes data);
+/* Returns false if these two functions would ignore the reply. */
+bool meta_cache_accepts_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent);
+/* Returns whether the whole block at this offset is cached. */
+bool meta_cache_has_block(struct meta_cache *cache, uint64_t id, uint64_t start);
+/* Drops the blocks between two aligned offsets. Without `is_direct`, keeps those that a direct handle has read. */
+void meta_cache_drop_blocks(struct meta_cache *cache, uint64_t id, uint64_t start, uint64_t end, bool is_direct);
+/* Returns false if the file is not cached. *ret_lease changes when the cache drops the file and adds it again. */
+bool meta_cache_find_file(struct meta_cache *cache, uint64_t id, uint64_t *ret_bytes, uint64_t *ret_lease);
 /* Adds the options `value`, `long` and `short` to a stat, where they will probably save requests. */
 void meta_cache_add_stat_options(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
 /* Call this when a thread opens a file for reading. */

@@ -15,8 +15,6 @@ struct cached_inode {
     struct kv_attr attr;
     uint64_t added_at;     /* `last_sent` when the record was added */
     uint64_t parent;       /* the directory in which the inode was last seen, or 0 */
-    uint64_t read_end;     /* where the last direct read ended */
-    uint64_t window;       /* the bytes that the next sequential miss may fetch */
     int64_t lazy_until_ms; /* under a permission lease, when the times expire; otherwise 0 */
     LIST_HEAD(, cached_block) blocks;
     bool is_fetched;    /* the value came from the server, and has not been read yet */

@@ -20,7 +20,6 @@
 #include <sys/param.h>
 
 enum {
-    BLOCK_BYTES = META_CACHE_BLOCK_BYTES,
     RETAINED_FILES_MAX = 16384,
     VALUE_SHARE = 4, /* one written value or one request takes at most 1/VALUE_SHARE of the cache */
 };
@@ -44,16 +43,19 @@ uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t lim
 
 /* --- blocks --- */
 
-static uint64_t block_start(uint64_t offset) { return offset - offset % BLOCK_BYTES; }
-
-static uint64_t block_key(const struct cached_inode *inode, uint64_t start)
+static uint64_t block_start(const struct meta_cache *cache, uint64_t offset)
 {
-    return (meta_cache_mix(inode->attr.id) + start / BLOCK_BYTES) | 1ull << 63;
+    return offset & -cache->values.block_bytes;
+}
+
+static uint64_t block_key(const struct meta_cache *cache, const struct cached_inode *inode, uint64_t start)
+{
+    return (meta_cache_mix(inode->attr.id) + start / cache->values.block_bytes) | 1ull << 63;
 }
 
 static struct cached_block *find_block(struct meta_cache *cache, const struct cached_inode *inode, uint64_t start)
 {
-    struct cached_block *block = lru_table_find(&cache->values.blocks, block_key(inode, start));
+    struct cached_block *block = lru_table_find(&cache->values.blocks, block_key(cache, inode, start));
     return block && block->inode == inode ? block : NULL;
 }
 
@@ -92,7 +94,7 @@ void meta_cache_drop_values(struct meta_cache *cache)
 /* Returns an empty block, or NULL if memory runs out. */
 static struct cached_block *add_block(struct meta_cache *cache, struct cached_inode *inode, uint64_t start)
 {
-    uint64_t key = block_key(inode, start);
+    uint64_t key = block_key(cache, inode, start);
     drop_block(cache, lru_table_find(&cache->values.blocks, key)); /* another file's block may have the same key */
     struct cached_block *block = lru_table_add(&cache->values.blocks, key, sizeof *block);
     if (!block)
@@ -113,7 +115,7 @@ static void patch_block(struct meta_cache *cache, struct cached_block *block, ui
         drop_block(cache, block);
         return;
     }
-    if (!block->len && len == BLOCK_BYTES)
+    if (!block->len && len == values->block_bytes)
         mem_prefault(grown, len);
     memcpy(grown + offset, data.data, data.len);
     values->bytes += len - block->len;
@@ -126,17 +128,19 @@ static void patch_block(struct meta_cache *cache, struct cached_block *block, ui
 enum patch_mode {
     PATCH_CACHED, /* adds no block */
     PATCH_ALL,
-    PATCH_READ, /* adds only whole blocks, and sets was_read */
+    PATCH_AHEAD, /* adds only whole blocks */
+    PATCH_READ,  /* likewise, and sets was_read */
 };
 
 static void patch_blocks(struct meta_cache *cache, struct cached_inode *inode, uint64_t offset, struct bytes data,
                          enum patch_mode mode)
 {
-    for (uint64_t at = offset, end = offset + data.len; at < end; at = block_start(at) + BLOCK_BYTES) {
-        uint64_t start = block_start(at), len = MIN(end, start + BLOCK_BYTES) - at;
+    for (uint64_t at = offset, end = offset + data.len; at < end;
+         at = block_start(cache, at) + cache->values.block_bytes) {
+        uint64_t start = block_start(cache, at), len = MIN(end, start + cache->values.block_bytes) - at;
         struct cached_block *block = find_block(cache, inode, start);
-        bool is_whole = len == BLOCK_BYTES || end >= inode->attr.size;
-        if (!block && at == start && (mode == PATCH_ALL || (mode == PATCH_READ && is_whole)))
+        bool is_whole = len == cache->values.block_bytes || end >= inode->attr.size;
+        if (!block && at == start && (mode == PATCH_ALL || (mode != PATCH_CACHED && is_whole)))
             block = add_block(cache, inode, start);
         if (!block || at - start > block->len)
             continue;
@@ -224,7 +228,7 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
     if (has_data && !meta_cache_writes_of(cache, id)->in_flight) {
         patch_blocks(cache, inode, offset, request->value, is_small ? PATCH_ALL : PATCH_CACHED);
     } else if (has_data && end <= size) {
-        for (uint64_t start = block_start(offset); start < end; start += BLOCK_BYTES)
+        for (uint64_t start = block_start(cache, offset); start < end; start += cache->values.block_bytes)
             drop_block(cache, find_block(cache, inode, start));
     } else {
         meta_cache_drop_value(cache, inode);
@@ -246,12 +250,59 @@ void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode,
     cache->values.fetched += inode->is_fetched;
 }
 
+bool meta_cache_accepts_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent)
+{
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    return inode && inode->added_at < sent->number && !meta_cache_overlaps_write(cache, id, sent);
+}
+
+static void fill_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent, struct bytes data,
+                        enum patch_mode mode)
+{
+    struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    if (inode && meta_cache_accepts_blocks(cache, id, sent))
+        patch_blocks(cache, inode, sent->offset, data, mode);
+}
+
 void meta_cache_fill_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
                             struct bytes data)
 {
-    struct cached_inode *inode = meta_cache_find_inode(cache, id);
-    if (inode && inode->added_at < sent->number && !meta_cache_overlaps_write(cache, id, sent))
-        patch_blocks(cache, inode, sent->offset, data, PATCH_READ);
+    fill_blocks(cache, id, sent, data, PATCH_READ);
+}
+
+/* --- read-ahead --- */
+
+void meta_cache_fill_ahead(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent,
+                           struct bytes data)
+{
+    fill_blocks(cache, id, sent, data, PATCH_AHEAD);
+}
+
+bool meta_cache_find_file(struct meta_cache *cache, uint64_t id, uint64_t *ret_bytes, uint64_t *ret_lease)
+{
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    if (!inode)
+        return false;
+    *ret_bytes = inode->attr.size;
+    *ret_lease = inode->added_at;
+    return true;
+}
+
+bool meta_cache_has_block(struct meta_cache *cache, uint64_t id, uint64_t start)
+{
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    const struct cached_block *block = inode ? find_block(cache, inode, start) : NULL;
+    return block && start + block->len >= MIN(start + cache->values.block_bytes, inode->attr.size);
+}
+
+void meta_cache_drop_blocks(struct meta_cache *cache, uint64_t id, uint64_t start, uint64_t end, bool is_direct)
+{
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    for (; inode && start < end; start += cache->values.block_bytes) {
+        struct cached_block *block = find_block(cache, inode, start);
+        if (block && (is_direct || !block->was_read))
+            drop_block(cache, block);
+    }
 }
 
 /* --- reads --- */
@@ -270,8 +321,8 @@ static bool find_range(struct meta_cache *cache, const struct cached_inode *inod
 {
     uint64_t at = MIN(read->offset, inode->attr.size);
     *range = (struct block_range){.bytes = MIN(read->length, inode->attr.size - at), .was_read = true};
-    for (uint64_t end = at + range->bytes; at < end; at = block_start(at) + BLOCK_BYTES) {
-        uint64_t start = block_start(at), len = MIN(end - start, BLOCK_BYTES);
+    for (uint64_t end = at + range->bytes; at < end; at = block_start(cache, at) + cache->values.block_bytes) {
+        uint64_t start = block_start(cache, at), len = MIN(end - start, cache->values.block_bytes);
         struct cached_block *block = find_block(cache, inode, start);
         if (!block || block->len < len || range->count == META_CACHE_READ_BLOCKS)
             return false;
@@ -321,42 +372,32 @@ bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *re
 }
 
 /* A random read of a file that exceeds the cache stays as it is, because the rest of its block would not be used. */
-static void extend_read(struct meta_cache *cache, const struct cached_inode *inode, uint64_t ahead_bytes_max,
+static void extend_read(struct meta_cache *cache, const struct cached_inode *inode, uint64_t extended_bytes,
                         struct kv_request *read)
 {
-    enum { FIRST_WINDOW_READS = 4 }; /* many programs read only a header */
-    uint64_t start = block_start(read->offset), end = roundup(read->offset + read->length, BLOCK_BYTES);
-    uint64_t window =
-        meta_cache_value_bytes_max(cache, start ? MAX(inode->window, BLOCK_BYTES)
-                                                : MIN(FIRST_WINDOW_READS * read->length, META_CACHE_WINDOW_BYTES));
-    bool is_sequential = !start || read->offset == inode->read_end || find_block(cache, inode, start - BLOCK_BYTES);
-    if (inode->attr.size > cache->values.bytes_max && (!is_sequential || window < BLOCK_BYTES))
+    uint64_t block_bytes = cache->values.block_bytes;
+    uint64_t start = block_start(cache, read->offset), end = roundup(read->offset + read->length, block_bytes);
+    uint64_t window = meta_cache_value_bytes_max(cache, extended_bytes);
+    bool has_space = meta_cache_value_bytes_max(cache, block_bytes) == block_bytes;
+    if (inode->attr.size > cache->values.bytes_max && (!extended_bytes || !has_space))
         return;
-    window = MIN(window, ahead_bytes_max);
     /* A later read that is only partly cached would fetch all of its data again. */
-    uint64_t ahead_end = read->length > BLOCK_BYTES ? read->offset + window - window % read->length : start + window;
-    while (is_sequential && end < MIN(ahead_end, inode->attr.size) && !find_block(cache, inode, end))
-        end += BLOCK_BYTES;
+    uint64_t ahead_end = read->length > block_bytes ? read->offset + window - window % read->length : start + window;
+    while (end < MIN(ahead_end, inode->attr.size) && !find_block(cache, inode, end))
+        end += block_bytes;
     read->offset = start;
     read->length = end - start;
 }
 
 bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *request, uint32_t thread,
-                             uint64_t ahead_bytes_max, struct kv_reply *ret_reply)
+                             uint64_t extended_bytes, struct kv_reply *ret_reply)
 {
-    bool is_hit = serve_blocks(cache, request, thread, true, ret_reply);
-    struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
-    uint64_t length = request->length, end = request->offset + length;
-    if (!inode)
-        return is_hit;
-    if (!is_hit && !meta_cache_writes_of(cache, inode->attr.id)->in_flight)
-        extend_read(cache, inode, ahead_bytes_max, request);
-    /* Each read adds twice its length to the window, and each miss subtracts what it fetches. That limits the waste if
-     * blocks are dropped before they are read. */
-    inode->window -= is_hit ? 0 : MIN(inode->window, request->length);
-    inode->window = MIN(inode->window + 2 * length, META_CACHE_WINDOW_BYTES);
-    inode->read_end = end;
-    return is_hit;
+    if (serve_blocks(cache, request, thread, true, ret_reply))
+        return true;
+    const struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
+    if (inode && !meta_cache_writes_of(cache, inode->attr.id)->in_flight)
+        extend_read(cache, inode, extended_bytes, request);
+    return false;
 }
 
 /* --- reports of use --- */

@@ -11,6 +11,7 @@
 #include "fsd/host/signals.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
 
@@ -51,15 +52,21 @@ static bool is_synced(const struct fs *fs, const struct kv_request *request)
            request->op != KV_OP_APPEND;
 }
 
-static uint64_t ahead_bytes_max(const struct fs_call *call)
+/* Starts the read-ahead for a program's read that the mount's cache may serve. */
+static struct read_plan plan_read(struct fs_call *call, const struct kv_request *read)
 {
-    const struct client *client = call->fs->direct_io->client;
-    return client ? client_read_bytes_max(client, call->id) : UINT64_MAX;
+    struct fs *fs = call->fs;
+    if (call->is_direct || call->has_awaited_piece || !fs->client || !fs_has_leases(fs) ||
+        fence_forbids_caching(fs, call->id))
+        return (struct read_plan){0};
+    const struct read_link link = client_read_link(fs->client, call->id);
+    return block_prefetcher_begin_read(&fs->block_prefetcher, read, call->uses_blocks, &link,
+                                       (int64_t)uv_now(fs->deadlines.timer.loop));
 }
 
 /* Returns true if the mount's cache has put the reply into fs.cached_reply. Otherwise may add options to the request.
  * Read-ahead is sent before the read that causes it, so that its values arrive before the program continues. */
-static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
+static bool serve_from_cache(struct fs_call *call, struct kv_request *request, uint64_t extended_bytes)
 {
     struct fs *fs = call->fs;
     if (kv_op_info(request->op)->flags & KV_OP_W || call->is_direct || !fs_has_leases(fs))
@@ -68,9 +75,9 @@ static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
     bool uses_blocks = call->uses_blocks && request->op == KV_OP_READ;
     if (uses_blocks && fence_forbids_caching(fs, call->id))
         return false;
-    bool is_hit = uses_blocks ? meta_cache_serve_direct(&fs->meta_cache, request, thread, ahead_bytes_max(call),
-                                                        &fs->cached_reply)
-                              : meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
+    bool is_hit = uses_blocks
+                      ? meta_cache_serve_direct(&fs->meta_cache, request, thread, extended_bytes, &fs->cached_reply)
+                      : meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
     if (request->op == KV_OP_READ || (request->op == KV_OP_STAT && !is_hit))
         prefetcher_run(&fs->prefetcher);
     if (!is_hit) {
@@ -134,6 +141,35 @@ static const struct kv_reply *send_to_embedded(struct fs_call *call, const struc
     return reply;
 }
 
+/* `extended_bytes` is as in meta_cache_serve_direct. */
+static const struct kv_reply *serve_or_send(struct fs_call *call, struct kv_request *request, uint64_t extended_bytes)
+{
+    struct fs *fs = call->fs;
+    if (serve_from_cache(call, request, extended_bytes))
+        return &fs->cached_reply;
+    fs->calls.requests++;
+    call->sent = meta_cache_on_request(&fs->meta_cache, request);
+    const struct kv_reply *reply = backend_submit(fs->backend, request, &call->call);
+    if (reply)
+        meta_cache_on_reply(&fs->meta_cache, &call->sent, reply);
+    return reply;
+}
+
+static const struct kv_reply *send_read(struct fs_call *call, struct kv_request *read)
+{
+    struct block_prefetcher *prefetcher = &call->fs->block_prefetcher;
+    const struct read_plan plan = plan_read(call, read);
+    if (block_prefetcher_await(prefetcher, &plan, &call->read_waiter)) {
+        call->has_awaited_piece = true;
+        block_prefetcher_end_read(prefetcher, &plan, NULL);
+        return NULL;
+    }
+    const struct kv_reply *reply = serve_or_send(call, read, block_prefetcher_extended_bytes(prefetcher, &plan));
+    if (!reply || !reply->error)
+        block_prefetcher_end_read(prefetcher, &plan, reply ? NULL : read);
+    return reply;
+}
+
 /* Sends a request to the store. Returns the reply if it is available immediately, or NULL. While the session has
  * leases, adds KV_OPT_LEASE so that the reply can be cached. A readdir sets that option itself. */
 static const struct kv_reply *send_now(struct fs_call *call, const struct kv_request *request)
@@ -167,14 +203,7 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
     const struct kv_reply *reply = fence_prepare(call, request, &fs->request.options);
     if (reply)
         return reply;
-    if (serve_from_cache(call, &fs->request))
-        return &fs->cached_reply;
-    fs->calls.requests++;
-    call->sent = meta_cache_on_request(&fs->meta_cache, &fs->request);
-    reply = backend_submit(fs->backend, &fs->request, &call->call);
-    if (reply)
-        meta_cache_on_reply(&fs->meta_cache, &call->sent, reply);
-    return reply;
+    return request->op == KV_OP_READ ? send_read(call, &fs->request) : serve_or_send(call, &fs->request, 0);
 }
 
 /* Like send_now, but the request first waits for the buffered changes that it depends on. */
@@ -238,6 +267,14 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
     busy_poll_served(&fs->busy);
     if (missed)
         prefetcher_run(&fs->prefetcher);
+}
+
+/* After most errors, the read gets its own request. A closing backend accepts none, and a timeout is not repeated. */
+static void on_piece(struct read_waiter *waiter, int error)
+{
+    struct fs_call *call = container_of(waiter, struct fs_call, read_waiter);
+    bool fails = error == -ECANCELED || error == -ETIMEDOUT || (error && !call->fs->client);
+    advance(call, fails ? &(struct kv_reply){.error = error} : send_request(call, &call->second));
 }
 
 void fs_submit_buffered(struct fs_call *call, const struct kv_request *request)
@@ -323,6 +360,9 @@ static void abort_call(struct fs_call *call, int code)
     call->is_aborted = true;
     if (call->waiter) {
         call->fs->buffer.ops->cancel(call);
+        fs_resume(call, NULL, code);
+    } else if (call->read_waiter.piece) {
+        block_prefetcher_cancel_wait(&call->read_waiter);
         fs_resume(call, NULL, code);
     } else if (call->awaits_kernel) {
         fs_stop_awaiting(call, code);
@@ -446,6 +486,7 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
         fs->calls.allocated = call;
         call->fs = fs;
         call->call.on_reply = on_reply;
+        call->read_waiter.on_piece = on_piece;
     }
     call->req = req;
     call->finish = finish;
@@ -455,7 +496,7 @@ static struct fs_call *call_new(struct fs *fs, struct kernel_request *req, fs_fi
     call->dentry.dir = call->target.dir = 0;
     call->dentry.id = call->target.id = call->changed_dirs[0] = call->changed_dirs[1] = 0;
     call->is_open_file = call->is_direct = call->uses_blocks = call->is_mapped = false;
-    call->waits = call->awaits_kernel = call->is_aborted = false;
+    call->waits = call->awaits_kernel = call->is_aborted = call->has_awaited_piece = false;
     return call;
 }
 

@@ -4,6 +4,7 @@
 #define KV_FSD_STATE_FS_H
 
 #include "fsd/cache/attr.h"
+#include "fsd/cache/block_prefetcher.h"
 #include "fsd/cache/cache_lease.h"
 #include "fsd/cache/dentries.h"
 #include "fsd/cache/inuse_replies.h"
@@ -88,6 +89,7 @@ struct fs_call {
     bool is_open_file;        /* a getattr that refers to an open file */
     bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
     bool uses_blocks;         /* a read for which the mount's cache takes the place of the page cache */
+    bool has_awaited_piece;   /* a read that waits or has waited in `read_waiter` */
     bool is_mapped;           /* the write-back of a mapping */
     bool truncates;           /* setattr: the request has a size */
     bool waits;               /* a blocking lock request, which a signal withdraws immediately */
@@ -105,6 +107,7 @@ struct fs_call {
     uint64_t interrupted_ms;         /* in loop time; valid if req->is_interrupted */
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
+    struct read_waiter read_waiter;
     struct fs_call *next_allocated;
     uint64_t changed_dirs[2];        /* the directories whose names the request changes, or 0 */
     struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
@@ -184,6 +187,7 @@ struct fs {
     bool forces_direct_io;             /* the option direct_io */
     struct meta_cache meta_cache;
     struct prefetcher prefetcher;
+    struct block_prefetcher block_prefetcher;
     struct kv_reply cached_reply; /* the last reply from meta_cache */
     struct kv_request request;    /* scratch space for adding options to a request */
     struct attr_view view;

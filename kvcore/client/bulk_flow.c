@@ -111,8 +111,13 @@ bool bulk_flow_admit(struct bulk_flow *flow, struct bulk_request *request, int64
     if (request->bytes && direction == BULK_UPLOAD)
         flow->excess_bytes = is_full ? flow->excess_bytes + request->bytes : 0;
     request->found_idle = !flight_bytes(flow, BULK_DOWNLOAD) && !flight_bytes(flow, BULK_UPLOAD);
+    if (request->found_idle) {
+        flow->idle_ms = now_ms;
+        flow->read_bytes = 0;
+    }
     request->sent_ms = now_ms;
     flow->sent_bytes[direction] += request->bytes;
+    request->download_bytes = flight_bytes(flow, BULK_DOWNLOAD);
     memcpy(request->sent_bytes, flow->sent_bytes, sizeof request->sent_bytes);
     return true;
 }
@@ -143,8 +148,7 @@ static int64_t lease_ms_of(const struct send_window *window, int64_t delay_ms)
 static void update_base(struct send_window *window, const struct bulk_request *request, int64_t round_trip_ms)
 {
     enum { RISE_MS_MAX = BULK_FLOW_DELAY_MS / 8 };
-    bool measures_route = request->found_idle && request->order == BULK_QUERY && !request->bytes;
-    window->base_ms = MIN(round_trip_ms, window->base_ms + (measures_route ? RISE_MS_MAX : 0));
+    window->base_ms = MIN(round_trip_ms, window->base_ms + (bulk_flow_measures_route(request) ? RISE_MS_MAX : 0));
 }
 
 /* Halving a window of a few large requests would leave a distant link idle. So it keeps the size that, at the measured
@@ -161,6 +165,7 @@ static void update_window(struct send_window *window, const struct send_window_s
 void bulk_flow_on_reply(struct bulk_flow *flow, const struct bulk_request *request, uint64_t read_bytes, int64_t now_ms)
 {
     int64_t round_trip_ms = now_ms - request->sent_ms;
+    flow->read_bytes += read_bytes;
     for (enum bulk_direction direction = 0; direction < BULK_DIRECTIONS; direction++) {
         struct send_window *window = &flow->windows[direction];
         update_base(window, request, round_trip_ms);
@@ -172,8 +177,9 @@ void bulk_flow_on_reply(struct bulk_flow *flow, const struct bulk_request *reque
         flow->acked_bytes[direction] = request->sent_bytes[direction];
         int64_t delay_ms = delay_ms_of(flow, window);
         update_window(window, &sample, delay_ms, now_ms);
-        if (request->found_idle)
-            send_window_raise(window, direction == BULK_UPLOAD ? request->bytes : read_bytes, round_trip_ms,
-                              lease_ms_of(window, delay_ms));
+        if (direction == BULK_DOWNLOAD) /* several reads prove the link's rate as well as one of their total size */
+            send_window_raise(window, flow->read_bytes, now_ms - flow->idle_ms, lease_ms_of(window, delay_ms));
+        else if (request->found_idle)
+            send_window_raise(window, request->bytes, round_trip_ms, lease_ms_of(window, delay_ms));
     }
 }

@@ -44,6 +44,7 @@ struct bulk_request {
     /* The fields below are set when the request is sent. */
     bool found_idle; /* no data was in flight */
     int64_t sent_ms;
+    uint64_t download_bytes;              /* the reads in flight, including this request */
     uint64_t sent_bytes[BULK_DIRECTIONS]; /* those of struct bulk_flow, including this request */
 };
 
@@ -52,6 +53,8 @@ struct bulk_flow {
     struct send_window windows[BULK_DIRECTIONS];
     uint64_t sent_bytes[BULK_DIRECTIONS], acked_bytes[BULK_DIRECTIONS]; /* totals of the connection */
     uint64_t excess_bytes; /* of the small writes since the upload window last had space */
+    int64_t idle_ms;       /* when a request last found no data in flight */
+    uint64_t read_bytes;   /* the data that has arrived since then */
     /* The requests that the current pass has held. */
     bool holds_any, holds_named, holds_global;
     uint8_t held_ids[(1 << BULK_FLOW_ID_BITS) / 8]; /* one bit for each hash; a collision only delays a request */
@@ -72,6 +75,12 @@ static inline bool bulk_flow_needs_probe(const struct bulk_flow *flow) { return 
 /* `read_bytes` is the length of the data in the reply to a read, and otherwise 0. */
 void bulk_flow_on_reply(struct bulk_flow *flow, const struct bulk_request *request, uint64_t read_bytes,
                         int64_t now_ms);
+
+/* Returns whether the request's round-trip time is that of the idle link. */
+static inline bool bulk_flow_measures_route(const struct bulk_request *request)
+{
+    return request->found_idle && request->order == BULK_QUERY && !request->bytes;
+}
 
 /* Returns the length up to which a read may be extended by read-ahead. */
 uint64_t bulk_flow_read_bytes_max(const struct bulk_flow *flow);

@@ -52,7 +52,7 @@ void channel_notify(struct channel *channel, const struct kv_request *request);
 void channel_confirm_locks(struct channel *channel);
 bool channel_may_have_lost_state(const struct channel *channel);
 void channel_check_lease(struct channel *channel);
-uint64_t channel_read_bytes_max(const struct channel *channel);
+struct read_link channel_read_link(const struct channel *channel);
 void channel_set_root(struct channel *channel, uint64_t id);
 
 struct primary_conn *channel_link(struct channel *channel);

@@ -22,6 +22,7 @@ struct channel {
     struct primary_conn link;
     struct pending_table table;
     struct bulk_flow flow;
+    struct read_window read_window;
     struct kv_call probe; /* the ping for `flow`; in flight while is_probing */
     bool is_probing;
     struct unsynced unsynced;
@@ -61,6 +62,11 @@ void channel_lease_up(struct channel *channel);
 void channel_lease_down(struct channel *channel);
 /* Returns whether the node grants leases and may have expired the session by now. */
 bool channel_lease_has_expired(const struct channel *channel);
+/* Call this for a message that should not wait behind read-ahead (read_window.h). */
+void channel_share_link(struct channel *channel);
+void channel_on_sent(struct channel *channel, struct pending_request *pending);
+/* `read_bytes` is as in bulk_flow_on_reply. */
+void channel_update_windows(struct channel *channel, const struct pending_request *pending, uint64_t read_bytes);
 /* Sends the ping of bulk_flow_needs_probe, unless it is in flight. */
 void channel_send_probe(struct channel *channel);
 void channel_on_pong(struct primary_conn *link, int64_t sent_ms);

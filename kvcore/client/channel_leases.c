@@ -181,4 +181,36 @@ void channel_send_probe(struct channel *channel)
         channel->is_probing = false;
 }
 
-uint64_t channel_read_bytes_max(const struct channel *channel) { return bulk_flow_read_bytes_max(&channel->flow); }
+void channel_share_link(struct channel *channel)
+{
+    if (channel->flow.sent_bytes[BULK_DOWNLOAD] > channel->flow.acked_bytes[BULK_DOWNLOAD])
+        read_window_on_other(&channel->read_window, (int64_t)uv_now(channel->loop));
+}
+
+/* A download itself causes pings and reports of use, for which no program waits. */
+void channel_on_sent(struct channel *channel, struct pending_request *pending)
+{
+    pending->sent_ns = clock_now_ns();
+    if (pending->op != KV_OP_READ && pending->op != KV_OP_PING && pending->op != KV_OP_EXISTS)
+        channel_share_link(channel);
+}
+
+void channel_update_windows(struct channel *channel, const struct pending_request *pending, uint64_t read_bytes)
+{
+    const struct bulk_request *bulk = &pending->bulk;
+    int64_t elapsed_us = (clock_now_ns() - pending->sent_ns) / 1000;
+    bulk_flow_on_reply(&channel->flow, bulk, read_bytes, (int64_t)uv_now(channel->loop));
+    if (bulk_flow_measures_route(bulk))
+        read_window_on_query(&channel->read_window, elapsed_us);
+    else if (bulk->bytes && read_bytes >= bulk->bytes)
+        read_window_on_read(&channel->read_window, bulk->download_bytes, elapsed_us);
+}
+
+struct read_link channel_read_link(const struct channel *channel)
+{
+    return (struct read_link){.key = channel,
+                              .round_trip_us = channel->read_window.round_trip_us,
+                              .window_bytes = read_window_bytes(&channel->read_window, (int64_t)uv_now(channel->loop)),
+                              .flight_bytes_max = channel->flow.windows[BULK_DOWNLOAD].bytes,
+                              .read_bytes_max = bulk_flow_read_bytes_max(&channel->flow)};
+}

@@ -211,10 +211,10 @@ bool client_lacks_short_stat(const struct client *client, uint64_t id)
     return channel && !(channel_link(channel)->machine.session.capabilities & PEER_SHORT_STAT);
 }
 
-uint64_t client_read_bytes_max(const struct client *client, uint64_t id)
+struct read_link client_read_link(const struct client *client, uint64_t id)
 {
     const struct channel *channel = find_channel(client, id);
-    return channel ? channel_read_bytes_max(channel) : BULK_FLOW_FIRST_BYTES;
+    return channel ? channel_read_link(channel) : (struct read_link){.read_bytes_max = BULK_FLOW_FIRST_BYTES};
 }
 
 /* --- shards --------------------------------------------------------------------------------------------------- */

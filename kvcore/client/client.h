@@ -43,6 +43,7 @@
 #define KV_CLIENT_CLIENT_H
 
 #include "kvcore/base/errmsg.h"
+#include "kvcore/client/read_window.h"
 #include "kvcore/rpc/backend.h"
 #include "kvcore/rpc/notifications.h"
 #include "kvcore/topology/address.h"
@@ -175,8 +176,8 @@ int64_t client_cache_lease_ms(const struct client *client);
 
 /* Returns a low estimate of the Unix time at the node that has this inode, or 0 if it is unknown. Needs leases. */
 int64_t client_store_time_ms(const struct client *client, uint64_t id);
-/* Returns the length up to which a read of this inode may be extended by read-ahead (bulk_flow.h). Needs leases. */
-uint64_t client_read_bytes_max(const struct client *client, uint64_t id);
+/* Returns the limits of read-ahead on the link to this inode's shard. Needs leases. */
+struct read_link client_read_link(const struct client *client, uint64_t id);
 /* Returns whether the node that has this inode is too old to grant permission leases. Needs leases. */
 bool client_lacks_short_stat(const struct client *client, uint64_t id);
 

@@ -77,6 +77,18 @@ static void one_fast_reply_allows_the_full_read_ahead(void **state)
     assert_int_equal(bulk_flow_read_bytes_max(&flow), 2 << 20);
 }
 
+static void reads_that_were_sent_together_count_as_one(void **state)
+{
+    (void)state;
+    struct bulk_request first = describe(KV_OP_READ, 1, PIECE), second = first;
+    bulk_flow_init(&flow, 100);
+    assert_true(bulk_flow_admit(&flow, &first, 0));
+    assert_true(bulk_flow_admit(&flow, &second, 0));
+    bulk_flow_on_reply(&flow, &first, PIECE, 102);
+    bulk_flow_on_reply(&flow, &second, PIECE, 104);
+    assert_int_equal(bulk_flow_read_bytes_max(&flow), 4 << 20);
+}
+
 static void expect_full_link_and_short_queue(enum kv_op op, int64_t bytes_per_ms, int64_t round_trip_ms)
 {
     struct bulk_request requests[FLIGHT_MAX];
@@ -177,6 +189,7 @@ int main(void)
         cmocka_unit_test(dependent_changes_follow_a_held_write),
         cmocka_unit_test(write_that_waits_at_the_node_leaves_the_window),
         cmocka_unit_test(one_fast_reply_allows_the_full_read_ahead),
+        cmocka_unit_test(reads_that_were_sent_together_count_as_one),
         cmocka_unit_test(slow_fast_and_distant_links_are_full_with_a_short_queue),
         cmocka_unit_test(keep_and_locks_overtake_changes_to_other_files),
         cmocka_unit_test(create_follows_the_release_that_frees_its_memory),

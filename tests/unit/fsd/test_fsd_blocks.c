@@ -1,6 +1,7 @@
 /* Tests the blocks of the mount's cache against a plain copy of one file, and the time until a file is quiet. */
-#include "fsd/cache/meta_cache.h"
+#include "fsd/cache/block_prefetcher.h"
 #include "fsd/cache/quiet_time.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/rpc/notifications.h"
 #include "tests/support/rng.h"
 
@@ -14,8 +15,9 @@
 enum { BLOCK = META_CACHE_BLOCK_BYTES, FILE_BYTES = 100 * BLOCK, PAGE = 4096, ID = 7 };
 
 static struct meta_cache cache;
+static struct block_prefetcher prefetcher;
 static struct kv_attr attr;
-static uint64_t ahead_bytes_max;
+static struct read_link short_link;
 static char contents[FILE_BYTES];
 static struct kv_request last_read; /* as sent to the server */
 
@@ -36,8 +38,9 @@ static int setup(void **state)
 {
     (void)state;
     attr = (struct kv_attr){.id = ID, .mode = S_IFREG, .nlink = 1, .size = FILE_BYTES, .leased = true};
-    ahead_bytes_max = UINT64_MAX;
-    meta_cache_init(&cache, 1, NULL);
+    short_link = (struct read_link){.read_bytes_max = UINT64_MAX};
+    meta_cache_init(&cache, 1, clock_system());
+    block_prefetcher_init(&prefetcher, &cache, NULL);
     cache.values.bytes_max = 64 << 20;
     meta_cache_set_enabled(&cache, true);
     lease_file();
@@ -47,6 +50,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+    block_prefetcher_close(&prefetcher);
     meta_cache_close(&cache);
     return cache.values.bytes != 0;
 }
@@ -62,7 +66,11 @@ static bool read_file(uint64_t offset, uint64_t length, uint64_t options)
 {
     struct kv_request read = {KV_OP_READ, options, .inode = kv_ref_id(attr.id), .offset = offset, .length = length};
     struct kv_reply reply;
-    if (!meta_cache_serve_direct(&cache, &read, 0, ahead_bytes_max, &reply)) {
+    const struct read_plan plan = block_prefetcher_begin_read(&prefetcher, &read, true, &short_link, 0);
+    bool is_hit =
+        meta_cache_serve_direct(&cache, &read, 0, block_prefetcher_extended_bytes(&prefetcher, &plan), &reply);
+    block_prefetcher_end_read(&prefetcher, &plan, is_hit ? NULL : &read);
+    if (!is_hit) {
         assert_true(read.offset <= offset && read.offset + read.length >= offset + length);
         struct meta_cache_request sent = meta_cache_on_request(&cache, &read);
         meta_cache_fill_blocks(&cache, attr.id, &sent, range_of(read.offset, read.length));
@@ -138,8 +146,9 @@ static void sequential_reads_fetch_ahead(void **state)
     (void)state;
     for (uint64_t offset = 0; offset <= FILE_BYTES; offset += PAGE)
         read_file(offset, PAGE, 0);
-    enum { SMALLER_WINDOWS = 5 }; /* of 1, 2, 4, 8 and 16 blocks */
-    assert_int_equal(cache.values.misses, SMALLER_WINDOWS + howmany(FILE_BYTES - 31 * BLOCK, META_CACHE_WINDOW_BYTES));
+    enum { SMALLER_WINDOWS = 4 }; /* of 1, 2, 6 and 18 blocks */
+    assert_int_equal(cache.values.misses,
+                     SMALLER_WINDOWS + howmany(FILE_BYTES / BLOCK - 27, READ_STREAMS_EXTENDED_BLOCKS));
     assert_true(read_file(1, 1 << 20, 0));
 }
 
@@ -289,12 +298,12 @@ static void blocks_with_a_write_in_flight_are_not_retained(void **state)
 static void slow_link_limits_read_ahead_but_not_the_read(void **state)
 {
     (void)state;
-    ahead_bytes_max = 2 * BLOCK;
+    short_link.read_bytes_max = 2 * BLOCK;
     assert_false(read_file(0, BLOCK, 0));
     assert_int_equal(last_read.length, 2 * BLOCK);
     assert_false(read_file(2 * BLOCK, 5 * BLOCK, 0));
     assert_int_equal(last_read.length, 5 * BLOCK);
-    ahead_bytes_max = 5 * BLOCK;
+    short_link.read_bytes_max = 5 * BLOCK;
     assert_false(read_file(7 * BLOCK, 2 * BLOCK, 0));
     assert_int_equal(last_read.length, 4 * BLOCK);
 }
