@@ -150,6 +150,20 @@ static void run_read(struct program *program, struct vfs_file *file)
         program->valid_tick = MAX(program->valid_tick, call.start);
 }
 
+static void run_scan(struct program *program, struct vfs_file *file)
+{
+    unsigned step = 1 + run_below(PAGE_CELLS);
+    for (unsigned offset = 0; offset + step <= program->size_max; offset += step) {
+        struct observer call = begin_file_call(program, "read", file);
+        struct cells cells = {.offset = offset, .wanted = step};
+        if (!end_handle_io(&call, file, vfs_read(file, &cells)))
+            return;
+        past_check_cells(&call, id_of(file), &cells);
+        if (cells.count < step)
+            return;
+    }
+}
+
 static void run_seek(struct program *program, struct vfs_file *file)
 {
     struct observer call = begin_file_call(program, "lseek", file);
@@ -427,7 +441,8 @@ static void run_on_file(struct program *program, enum call call)
         [CALL_READ] = run_read, [CALL_SEEK] = run_seek,
         [CALL_MAP] = run_map,   [CALL_STAT_DIR] = run_stat,
         [CALL_LIST] = run_list, [CALL_LIST_PART] = run_list_part,
-        [CALL_LINK] = run_link, [CALL_LOCKED_WRITE] = run_locked_write};
+        [CALL_LINK] = run_link, [CALL_LOCKED_WRITE] = run_locked_write,
+        [CALL_SCAN] = run_scan};
     struct vfs_file *file = get_file(program, call);
     if (file && runs[call])
         runs[call](program, file);

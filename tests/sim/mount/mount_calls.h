@@ -9,6 +9,7 @@ enum call {
     CALL_STAT,
     CALL_ACCESS,
     CALL_READ,
+    CALL_SCAN, /* reads the file from its start, in several calls */
     CALL_SEEK,
     CALL_MAP,
     CALL_STAT_DIR,

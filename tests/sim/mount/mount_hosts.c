@@ -1,5 +1,6 @@
 #include "tests/sim/mount/mount_hosts.h"
 
+#include "fsd/cache/meta_cache.h"
 #include "fsd/cache/quiet_time.h"
 #include "fsd/device.h"
 #include "fsd/fuse/kernel_dispatch.h"
@@ -25,6 +26,7 @@ WRAP(device_mount);
 WRAP(device_pause);
 WRAP(engine_open);
 WRAP(quiet_time_left_ms);
+WRAP(meta_cache_init);
 
 /* --- the event loops --- */
 
@@ -235,6 +237,14 @@ int __wrap_device_mount(struct device *device, uv_loop_t *loop, const struct opt
 uint32_t __wrap_quiet_time_left_ms(const struct kv_attr *attr, int64_t store_time_ms)
 {
     return run_one_in(4) ? __real_quiet_time_left_ms(attr, store_time_ms) : 0;
+}
+
+/* The model's files are smaller than one real block, and all limits of read-ahead count blocks. */
+void __wrap_meta_cache_init(struct meta_cache *cache, uint64_t seed, struct clock *clock)
+{
+    __real_meta_cache_init(cache, seed, clock);
+    if (mount_run.options.workload == WORKLOAD_DOWNLOADS)
+        cache->values.block_bytes = 2 * CELL_BYTES;
 }
 
 static void run_daemon(void *server)

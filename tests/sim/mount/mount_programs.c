@@ -16,6 +16,7 @@ enum {
     ROUNDS = 12,
     ROUND_CALLS_MAX = 6,
     PAUSE_EVENTS_MAX = 8,
+    DOWNLOAD_CELLS = 6 * PAGE_CELLS + 1,
     SHORT_STALL_US = 3000,
     LONG_STALL_US = 16000, /* longer than RECALLS_STUCK_MS */
     PREEMPTION_US = 3 * ATTR_BARRIER_OPTIONAL_MS * 1000,
@@ -72,6 +73,9 @@ static const struct workload {
                         IN_PLACE | RESIZES | RENAMES | BIT(SET), .names_max = FILE_NAMES},
     [WORKLOAD_NOTIFY] = {FILE_READS | DIR_READS | BIT(CUT), IN_PLACE | RESIZES | RENAMES | BIT(SET),
                          .names_max = FILE_NAMES},
+    [WORKLOAD_DOWNLOADS] = {BIT(SCAN) | BIT(READ) | BIT(MAP) | BIT(REOPEN) | BIT(RECLAIM) | BIT(CUT) | BIT(OVERWRITE) |
+                                BIT(WRITE),
+                            IN_PLACE | RESIZES | BIT(SET), .names_max = 1},
 };
 
 /* A program, and the fiber that runs its tasks. */
@@ -199,11 +203,14 @@ static void add_programs(struct host *host, struct program program, unsigned cal
 static void start_hosts(const struct workload *workload, enum mount_setting setting)
 {
     bool is_privileged = setting == SETTING_ROOT || setting == SETTING_EMBEDDED;
-    bool buffers_writes = mount_run.options.workload == WORKLOAD_WRITEBACK;
+    bool buffers_writes = mount_run.options.workload == WORKLOAD_WRITEBACK ||
+                          (mount_run.options.workload == WORKLOAD_DOWNLOADS && run_one_in(4));
     struct host *server = sim.server =
         setting == SETTING_ROOT || setting == SETTING_USER ? host_start_server(NULL) : NULL;
     struct host *mount = host_start_mount('A', server, is_privileged, buffers_writes);
     struct program program = {.size_max = run_one_in(2) ? PAGE_CELLS - 1 : 2 * PAGE_CELLS + 1};
+    if (mount_run.options.workload == WORKLOAD_DOWNLOADS)
+        program.size_max = DOWNLOAD_CELLS;
     program.names = workload->names_max > 2 && run_one_in(2) ? 2 : workload->names_max;
     add_programs(host_start_client('K', server ? server : mount), program, workload->key_calls);
     add_programs(host_start_client('L', server ? server : mount), program, workload->key_calls);
@@ -216,7 +223,11 @@ static void run_round(const struct workload *workload, unsigned stall_us_max)
 {
     sim.round_calls = 0;
     for (unsigned call = 0; call < CALLS; call++)
-        sim.round_calls |= (unsigned)run_one_in(workload->slow_point ? 1 : RARE & 1u << call ? 6 : 2) << call;
+        sim.round_calls |= call == CALL_SCAN ? BIT(SCAN)
+                                             : (unsigned)run_one_in(workload->slow_point ? 1
+                                                                    : RARE & 1u << call  ? 6
+                                                                                         : 2)
+                                                   << call;
     if (network_is_paused(0))
         sim.round_calls = ~0u;
     sim.round_calls &= workload->mount_calls | workload->key_calls;

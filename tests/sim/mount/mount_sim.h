@@ -41,7 +41,8 @@
     X(TAKEOVER, "takeover")       /* see mount_takeover.h; always has a server */                                      \
     X(NOTIFY, "notify")           /* see mount_notify.h */                                                             \
     X(PREFETCH, "prefetch")       /* see mount_prefetch.h; always has a server */                                      \
-    X(TIMED_NAMES, "timed-names") /* see mount_timed_names.h; always has a server */
+    X(TIMED_NAMES, "timed-names") /* see mount_timed_names.h; always has a server */                                   \
+    X(DOWNLOADS, "downloads")     /* sequential reads of a file of many blocks, so that the mounts read ahead */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
@@ -146,6 +147,8 @@
     X(RETAINED_BLOCKS, "retained-blocks")       /* retained blocks return whatever the data version is */              \
     X(NO_SUBSCRIPTION, "no-subscription")       /* a refresh without a lease learns of no further change */            \
     X(STALE_BLOCKS, "stale-blocks")             /* the mount's own write leaves its cached blocks unchanged */         \
+    X(RECALLED_PIECE, "recalled-piece")         /* read-ahead is cached although a recall has overtaken it */          \
+    X(OVERWRITTEN_PIECE, "overwritten-piece")   /* likewise although the mount has written meanwhile */                \
     X(OTHER_NAMESPACE, "other-namespace")       /* a successor from another PID namespace is accepted */               \
     X(UNRECORDED_NAMES, "unrecorded-names")     /* the journal lacks the kernel's dentries */                          \
     X(NO_EXPIRY, "no-expiry")                   /* the keeper leaves the attributes valid when the daemon dies */      \

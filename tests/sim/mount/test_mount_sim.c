@@ -74,6 +74,8 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_LOCKS, SETTING_ROOT, BUG_STALE_LOCK, .wanted = VIOLATION_LOCK},
     {1, WORKLOAD_APPEND, SETTING_ROOT, BUG_CACHED_APPEND, .wanted = VIOLATION_SPLIT},
     {1, WORKLOAD_OVERWRITE, SETTING_ROOT, BUG_STALE_BLOCKS, .wanted = VIOLATION_DATA},
+    {1, WORKLOAD_DOWNLOADS, SETTING_ROOT, BUG_RECALLED_PIECE, .wanted = VIOLATION_DATA},
+    {1, WORKLOAD_DOWNLOADS, SETTING_ROOT, BUG_OVERWRITTEN_PIECE, .wanted = VIOLATION_DATA},
     {1, WORKLOAD_REMOTE, SETTING_ROOT, BUG_OTHER_NAMESPACE, VIOLATION_STALL, .has_restarts = true},
     {1, WORKLOAD_TAKEOVER, SETTING_ROOT, BUG_UNRECORDED_NAMES, .wanted = VIOLATION_LEAK},
     {1, WORKLOAD_TAKEOVER, SETTING_ROOT, BUG_NO_EXPIRY, .wanted = VIOLATION_ATTRS},
@@ -139,6 +141,12 @@ static void replayed_calls_disturb_no_workload(void **state)
     for (unsigned workload = is_long_run() ? 0 : WORKLOAD_MIXED; workload <= WORKLOAD_MIXED; workload++)
         expect_coherence((struct mount_options){rng_seed(), workload, workload % MOUNT_SETTINGS, .has_notify = true});
     expect_coherence((struct mount_options){rng_seed(), WORKLOAD_NOTIFY, SETTING_USER, .has_restarts = true});
+}
+
+static void read_ahead_survives_kills_and_upgrades(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){rng_seed(), WORKLOAD_DOWNLOADS, SETTING_USER, .has_restarts = true});
 }
 
 static void one_epoch_ends_every_wait_for_a_locked_directory(void **state)
@@ -276,6 +284,7 @@ int main(void)
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(workloads_survive_kills_and_upgrades),
+        cmocka_unit_test(read_ahead_survives_kills_and_upgrades),
         cmocka_unit_test(mount_survives_a_kill_at_every_step),
         cmocka_unit_test(crash_loses_no_queued_invalidation),
         cmocka_unit_test(one_epoch_ends_every_wait_for_a_locked_directory),

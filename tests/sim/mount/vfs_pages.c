@@ -122,7 +122,8 @@ static void read_ahead(struct vfs_file *file, unsigned first)
 {
     struct vfs_inode *inode = file->inode;
     unsigned end = first;
-    while (end * PAGE_CELLS < vfs_size(inode) && !inode->pages[end])
+    unsigned pages_max = mount_run.options.workload == WORKLOAD_DOWNLOADS ? 1 + run_below(2) : FILE_PAGES;
+    while (end * PAGE_CELLS < vfs_size(inode) && !inode->pages[end] && end - first < pages_max)
         lock_or_add_page(inode, end++);
     if (end > first)
         read_pages(file, first, end - first, true);
