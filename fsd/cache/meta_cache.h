@@ -48,7 +48,7 @@ enum {
     META_CACHE_NAMES_MAX = 1 << 20, /* names and ids in all of these directories together: 8 to 22 MiB */
     META_CACHE_NEGATIVES = 256,
     META_CACHE_ABSENT_COLLISIONS = 2, /* lookups of other names that a name's count survives */
-    META_CACHE_ABSENT_LOOKUPS = 4, /* lookups of one absent name that a complete directory serves in a row */
+    META_CACHE_ABSENT_LOOKUPS = 4,    /* lookups of one absent name that a complete directory serves in a row */
     META_CACHE_OVERTAKEN_SLOTS = 4096,
     META_CACHE_LISTED_MS = 10000,        /* how long a directory counts as listed by a program */
     META_CACHE_STAT_BYTES_MAX = 4 << 10, /* the largest file that is fetched with any stat */

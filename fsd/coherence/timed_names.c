@@ -181,7 +181,7 @@ static bool has_stalled_reply(struct fs *fs)
     return false;
 }
 
-/* An expiry keeps the dentry, so a late reply makes it valid again. Such a name is expired once more after that reply. */
+/* An expiry keeps the dentry, so a late reply makes it valid again. A second expiry follows that reply. */
 static void expire_again_later(struct fs *fs, const struct kv_invalidation *change)
 {
     struct fs_dentry dentry = {change->id, .name_len = (uint8_t)MIN(change->name.len, NAME_BYTES_MAX)};
