@@ -33,6 +33,7 @@ struct store_events {
     uint64_t delayed_seq;               /* the recall whose acknowledgement waits for the follower, or 0 */
     uint32_t timeout_ms;                /* with the option soft; otherwise 0 */
     int64_t lease_end_ms, cache_end_ms; /* the last deadlines, which may precede fs_init */
+    int64_t connect_ms;                 /* when a shard last replied to `hello` */
     uint64_t early_query;               /* the number of an in-use query that arrived before the mount was up, or 0 */
     uv_timer_t overdue_timer;           /* runs while a cluster's in-use queries wait (inuse_replies_send_overdue) */
     uv_timer_t unpin_timer;             /* fires when inuse_replies_on_unpinned is due */

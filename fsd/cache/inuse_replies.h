@@ -18,6 +18,10 @@
  * out, and these shards would delete files that are open here. So in a cluster a query waits at most about twice
  * INUSE_OVERDUE_MS. With a single shard, a request may wait as long for write-back over a slow link. The mount then
  * holds the inodes that the kernel already references, and completes the query later.
+ *
+ * A query may also list an inode that the server holds for this mount because of a reply that a crashed daemon never
+ * received (exec_hold.c). So the inodes that are not in use are reported too, and a successor releases them. An overdue
+ * query reports none, because a request in flight may be about to return one as an open O_TMPFILE file.
  */
 #ifndef KV_FSD_CACHE_INUSE_REPLIES_H
 #define KV_FSD_CACHE_INUSE_REPLIES_H
@@ -38,6 +42,7 @@ struct inuse_reply_batch {
     uint64_t number; /* the number of the last query, or 0 if the batch is empty */
     struct buf ids;  /* an array of uint64_t */
     bool unpinning;  /* the batch waits for inuse_replies_on_unpinned */
+    bool is_overdue; /* the reply does not wait for all earlier requests */
 };
 
 struct inuse_replies {
@@ -48,6 +53,8 @@ struct inuse_replies {
     /* Starts to invalidate the dentries that pin the inode. Returns true if there are any, and
      * inuse_replies_on_unpinned must then be called later. May be NULL. */
     bool (*unpin)(void *user, uint64_t id);
+    /* Reports an inode of a query that the kernel neither references nor is about to receive. May be NULL. */
+    void (*on_unused)(void *user, uint64_t id);
     void *user;
     struct inuse_reply_batch current; /* queries that wait for the requests of the previous generation */
     struct inuse_reply_batch next;    /* queries that arrived after those */

@@ -235,6 +235,8 @@ bool exec_is_orphan(const struct exec *exec, const struct inode *inode);
 void exec_release(struct exec *exec, uint64_t id);
 /* Reserves the unlinked inodes in the cached replies of a session that has reconnected after a restart. */
 void exec_reserve_cached_holds(struct exec *exec, struct resumable_session *resumable);
+/* Starts an in-use query for the unlinked inodes that a mount holds through replies that it may not have received. */
+void exec_query_cached_holds(struct exec *exec, const struct resumable_session *resumable);
 /* Turns the reservation of inode `id` into a hold, because the client has resent `request`, which left that inode
  * unlinked. */
 void store_take_reserved(struct store *store, struct session *session, const struct kv_request *request, uint64_t id);

@@ -10,6 +10,10 @@
  * of all cached replies for the session, and turns a reservation into a hold when the session resends the request. A
  * client resends its requests as soon as it connects, so the remaining reservations end one lease duration later.
  *
+ * A mount's daemon may crash before it receives such a reply, and its successor resends nothing. So when a session
+ * resumes, the store repeats the in-use query for the inodes of its cached replies. The successor releases those that
+ * its kernel does not reference. The store never ends such a hold itself, because the file may be open.
+ *
  * In the grace period, the holders of an inode from before the restart are not all known yet. So with its first
  * holder, the store holds it too. Otherwise one session could reclaim and release an inode before another reclaims it.
  *
@@ -233,17 +237,33 @@ static bool may_be_open_elsewhere(const struct exec *exec, const struct effect *
 }
 
 /* Makes the store hold the inode until every mount has reported whether it is in use. */
+static int add_to_query(struct exec *exec, const struct inode *inode)
+{
+    uint64_t id = inode->id, bytes = inode_stored_bytes(inode) + INODE_BYTES;
+    int rc = exec_hold(exec, NULL, id);
+    if (rc == 0 && (rc = coherence_add_unlinked(exec->store->coherence, id, bytes)) < 0)
+        exec_drop_hold(exec, id);
+    return rc;
+}
+
+/* Until a mount replies, its user keeps access to the inode. If memory runs out, non-admin users lose that access. */
 static void query_mounts(struct exec *exec, uint64_t id)
 {
-    const struct inode *inode = tree_find(exec->tree, id);
     struct store *store = exec->store;
     uintptr_t query_number = store->coherence->inuse_queries.last_sealed + 1;
-    if (exec_hold(exec, NULL, id) < 0)
-        return;
-    if (coherence_add_unlinked(store->coherence, id, inode_stored_bytes(inode) + INODE_BYTES) < 0)
-        exec_drop_hold(exec, id);
-    else if (store->users) /* if memory runs out here, non-admin users lose access to the inode */
+    if (add_to_query(exec, tree_find(exec->tree, id)) == 0 && store->users)
         (void)radix_set(&store->queried_inodes, &exec->tree->mem, id, (void *)query_number);
+}
+
+/* A second hold is from a `keep`, so the mount knows the inode. Each further query would only add another hold. */
+void exec_query_cached_holds(struct exec *exec, const struct resumable_session *resumable)
+{
+    for (uint32_t i = 0; i < resumable->slot_count; i++) {
+        const struct cached_reply *cached = resumable->slots[i];
+        const struct inode *inode = cached && cached->message ? tree_find(exec->tree, cached->held) : NULL;
+        if (inode && !inode_nlink(inode) && (uintptr_t)radix_find(&resumable->session.held, inode->id) == 1)
+            (void)add_to_query(exec, inode); /* if memory runs out, the hold may last until the session ends */
+    }
 }
 
 int exec_remove(struct exec *exec, struct effect *effect)

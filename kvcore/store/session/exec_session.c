@@ -448,6 +448,8 @@ int exec_HELLO(struct exec *exec)
     /* An older client does not know the in-use query (`gone`), and would close the connection. */
     if (leases && session->resumable)
         inuse_queries_join(&coherence->inuse_queries, &session->lease_client.inuse);
+    if (leases && resumed)
+        exec_query_cached_holds(exec, resumable);
     if (resumable && (!resumed || expired)) {
         resumable->locks_unchecked = expired;
         session_reset_scopes(resumable, store->is_replicated);

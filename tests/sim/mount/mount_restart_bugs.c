@@ -5,6 +5,7 @@
 #include "fsd/leases/recalls.h"
 #include "fsd/locks/held_locks.h"
 #include "kvcore/client/pending.h"
+#include "kvcore/store/exec/exec.h"
 #include "tests/sim/mount/mount_hosts.h"
 #include "tests/sim/mount/mount_run.h"
 
@@ -15,6 +16,7 @@ WRAP(held_locks_reclaim);
 WRAP(pending_set_first_round);
 WRAP(slots_fail_blocking);
 WRAP(recalls_await_expiry);
+WRAP(exec_query_cached_holds);
 
 int __wrap_inherited_check(const struct keeper_message *message, const struct options *options,
                            const char *pid_namespace, struct errmsg *errmsg)
@@ -65,4 +67,10 @@ void __wrap_recalls_await_expiry(struct recalls *recalls)
 {
     if (!run_has_bug(BUG_LATE_INODE))
         __real_recalls_await_expiry(recalls);
+}
+
+void __wrap_exec_query_cached_holds(struct exec *exec, const struct resumable_session *resumable)
+{
+    if (!run_has_bug(BUG_LOST_HOLD))
+        __real_exec_query_cached_holds(exec, resumable);
 }

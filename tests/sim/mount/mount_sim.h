@@ -159,6 +159,7 @@
     X(UNRECORDED_BUFFERS, "unrecorded-buffers") /* likewise the files with buffered changes */                         \
     X(BLOCKED_EXIT, "blocked-exit")             /* the keeper fails no request for which a killed daemon waits */      \
     X(LATE_INODE, "late-inode")                 /* a successor connects while the kernel is still creating an inode */ \
+    X(LOST_HOLD, "lost-hold")                   /* `hello` starts no in-use query for the holds of cached replies */   \
     X(CACHED_PLACEHOLDER, "cached-placeholder") /* the dentry of a replayed name has a timeout */                      \
     X(OLD_WORKER, "old-worker") /* a successor executes the calls that its predecessor was replaying */                \
     X(LOST_STEP, "lost-step")   /* a step that has raised no event has no successor */                                 \

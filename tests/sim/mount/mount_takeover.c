@@ -1,5 +1,6 @@
 #include "tests/sim/mount/mount_takeover.h"
 
+#include "fsd/device.h"
 #include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_leaks.h"
 #include "tests/sim/mount/mount_network.h"
@@ -285,6 +286,48 @@ static void lose_inuse_query(void)
     CALL(vfs_close(file));
 }
 
+static bool has_pending_rename(void)
+{
+    const struct kernel_request *request;
+    LIST_FOREACH(request, &sim.mount->device->conn.pending, link)
+        if (request->opcode == FUSE_RENAME)
+            return true;
+    return false;
+}
+
+static void create_target(void *user)
+{
+    (void)user;
+    set_key("d/target", "n");
+}
+
+static void kill_during_rename(void *user)
+{
+    (void)user;
+    while (!has_pending_rename())
+        fiber_sleep(1);
+    network_pause(sim.mount, fiber_now_us() + PREEMPTION_US);
+    network_pause(sim.other_mount, fiber_now_us() + GRACE_US);
+    start_program(sim.client, "writer", create_target, NULL);
+    fiber_sleep(WRITE_STALL_US);
+    restarts_kill(sim.mount);
+}
+
+/* A rename replaces a file that the kernel has never seen. The daemon replies to the in-use query, and is killed while
+ * the rename waits for the other mount's recall. Only the lost reply names the inode that the store holds. */
+static void lose_rename_reply(void)
+{
+    void (*on_daemon_end)(void) = sim.mount->on_daemon_end;
+    sim.mount->on_daemon_end = NULL; /* a crash of the server would end the hold */
+    set_key("d/source", "o");
+    read_on_other_mount("d/source");
+    start_program(sim.mount, "killer", kill_during_rename, NULL);
+    CHECK(!CHANGE(vfs_rename(sim.vfs, "d/source", "d/target")));
+    restarts_finish();
+    leaks_check_store(sim.server);
+    sim.mount->on_daemon_end = on_daemon_end;
+}
+
 static void change_without_daemon(void)
 {
     set_key("d/absent", "nn");
@@ -408,7 +451,7 @@ static void run_script(void *user)
 {
     static void (*const races[])(void) = {stall_lookup,  lose_inuse_query,        repeat_message_id,
                                           outlast_lease, stall_lookup_past_hello, stall_directory_lookup,
-                                          stall_write};
+                                          stall_write,   lose_rename_reply};
     static void (*const parts[])(void) = {take_lock,     fill_caches,          unlink_open_files,
                                           append,        replace_file,         read_remote_change,
                                           release_locks, close_unlinked_files, remove_unused_file};

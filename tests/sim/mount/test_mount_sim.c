@@ -86,6 +86,7 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_WRITEBACK, SETTING_ROOT, BUG_UNRECORDED_BUFFERS, VIOLATION_LOST, .has_restarts = true},
     {1, WORKLOAD_RESIZE, SETTING_ROOT, BUG_BLOCKED_EXIT, VIOLATION_DEADLOCK, .has_restarts = true},
     {1, WORKLOAD_TAKEOVER, SETTING_ROOT, BUG_LATE_INODE, .wanted = VIOLATION_ATTRS},
+    {14, WORKLOAD_TAKEOVER, SETTING_ROOT, BUG_LOST_HOLD, .wanted = VIOLATION_LEAK},
     {1, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_CACHED_PLACEHOLDER, .wanted = VIOLATION_NAME},
     {1, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_OLD_WORKER, VIOLATION_REPLAYED, .has_restarts = true},
     {1, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_LOST_STEP, .wanted = VIOLATION_MISSED},
@@ -223,6 +224,14 @@ static void overtaken_write_causes_no_null_bytes(void **state)
     expect_coherence((struct mount_options){61300446, WORKLOAD_SLOW_WRITE, .setting = SETTING_EMBEDDED});
 }
 
+static void lost_reply_to_a_rename_leaks_no_inode(void **state)
+{
+    enum { LOST_REPLY_SEED = 14 }; /* this seed and the next select lose_rename_reply in mount_takeover.c */
+    (void)state;
+    expect_coherence((struct mount_options){LOST_REPLY_SEED, WORKLOAD_TAKEOVER, .setting = SETTING_ROOT});
+    expect_coherence((struct mount_options){LOST_REPLY_SEED + 1, WORKLOAD_TAKEOVER, .setting = SETTING_USER});
+}
+
 static void write_from_before_a_restart_causes_no_null_bytes(void **state)
 {
     enum { STALL_WRITE_SEED = 12 }; /* this seed and the next select stall_write in mount_takeover.c */
@@ -279,6 +288,7 @@ int main(void)
         cmocka_unit_test(every_workload_is_coherent),
         cmocka_unit_test(embedded_mapping_gets_no_kept_data),
         cmocka_unit_test(overtaken_write_causes_no_null_bytes),
+        cmocka_unit_test(lost_reply_to_a_rename_leaks_no_inode),
         cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
         cmocka_unit_test(short_timeouts_keep_no_stale_name),
         cmocka_unit_test(seed_repeats_its_run),

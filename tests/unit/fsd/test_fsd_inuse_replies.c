@@ -14,7 +14,7 @@ struct fixture {
     struct inuse_replies replies;
     uint64_t number;  /* the number of the last query that was replied to */
     uint64_t held[8]; /* the inodes in the last reply */
-    size_t count, total, unpinned;
+    size_t count, total, unpinned, unused;
 };
 
 static void on_keep(void *user, uint64_t number, const struct kv_ref *inodes, size_t count)
@@ -77,6 +77,34 @@ static void inode_from_a_reply_in_flight_is_held(void **state)
     inuse_replies_end_request(&fixture->replies, generation);
     assert_int_equal(fixture->number, 1);
     assert_int_equal(fixture->held[0], 42);
+}
+
+static void on_unused(void *user, uint64_t id)
+{
+    assert_int_equal(id, 7);
+    ((struct fixture *)user)->unused++;
+}
+
+static void inode_is_unused_only_after_all_earlier_requests(void **state)
+{
+    struct fixture *fixture = *state;
+    struct inuse_replies *replies = &fixture->replies;
+    replies->on_unused = on_unused;
+    unsigned generation = inuse_replies_begin_request(replies);
+    inuse_replies_add_query(replies, &(struct kv_inuse_query){1, (const uint64_t[]){6, 7}, 2});
+    lookup_counts_add(&fixture->inodes, 6);
+    inuse_replies_end_request(replies, generation);
+    assert_int_equal(fixture->unused, 1);
+
+    generation = inuse_replies_begin_request(replies);
+    add_query(fixture, 2, 8);
+    inuse_replies_begin_request(replies);
+    add_query(fixture, 3, 9);
+    inuse_replies_send_overdue(replies);
+    inuse_replies_send_overdue(replies);
+    inuse_replies_end_request(replies, generation);
+    assert_int_equal(fixture->number, 3);
+    assert_int_equal(fixture->unused, 1);
 }
 
 static void continuous_requests_do_not_stall_replies(void **state)
@@ -219,6 +247,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(inode_that_the_kernel_references_is_held_for_each_query),
         TEST(inode_from_a_reply_in_flight_is_held),
+        TEST(inode_is_unused_only_after_all_earlier_requests),
         TEST(continuous_requests_do_not_stall_replies),
         TEST(queries_of_an_ended_session_are_discarded),
         TEST(stuck_request_delays_a_query_for_two_timer_periods),
