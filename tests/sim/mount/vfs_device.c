@@ -142,6 +142,7 @@ static int notify_inode(struct vfs *vfs, const struct fuse_notify_inval_inode_ou
     if (!inode)
         return -ENOENT;
     vfs_supersede_attrs(inode, STATX_BASIC_STATS);
+    fiber_self()->is_in_kernel = true; /* even the loop of a killed daemon finishes this call, and puts the inode */
     if (note->off >= 0)
         vfs_invalidate_pages(inode, (uint64_t)note->off, (uint64_t)note->len);
     vfs_put_inode(inode);
