@@ -97,7 +97,7 @@ static void finish_listing(struct vfs_file *dir, struct vfs_listing *listing)
 
 static void list_unchanged_dir(const char *path)
 {
-    struct vfs_listing listing;
+    struct vfs_listing listing = {0};
     struct vfs_file *dir = start_listing(path, &listing);
     uint64_t requests = network_requests();
     finish_listing(dir, &listing);
@@ -108,7 +108,7 @@ static void list_unchanged_dir(const char *path)
 
 static void remove_files_during_listing(const char *path, bool is_local)
 {
-    struct vfs_listing listing;
+    struct vfs_listing listing = {0};
     struct vfs_file *dir = start_listing(path, &listing);
     for (unsigned i = 0; i < FILES; i++)
         if (is_local)
@@ -125,7 +125,7 @@ static void remove_files_during_listing(const char *path, bool is_local)
 
 static void change_modes_during_listing(const char *path)
 {
-    struct vfs_listing listing;
+    struct vfs_listing listing = {0};
     struct vfs_file *dir = start_listing(path, &listing);
     for (unsigned i = 0; i < FILES; i++)
         write_key((struct kv_request){KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = NEW_MODE}, path_of(path, i));
@@ -141,7 +141,7 @@ static void walk_after_eviction(void)
 {
     static const char *const paths[] = {"e", "f", "g"};
     enum { DIRS = sizeof paths / sizeof *paths };
-    struct vfs_listing listing;
+    struct vfs_listing listing = {0};
     struct fs *fs = sim.mount->device->conn.fs;
     for (unsigned i = 0; i < DIRS; i++) /* an open directory keeps its listing */
         CHECK(vfs_continue_listing(start_listing(paths[i], &listing), UINT_MAX, &listing) == 0);
