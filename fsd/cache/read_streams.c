@@ -47,8 +47,16 @@ static void deactivate(struct read_streams *streams, struct read_stream *stream)
     stream->is_active = false;
 }
 
+static bool is_idle(const struct read_stream *stream, int64_t now_ms)
+{
+    return now_ms - stream->last_read_ms >= READ_STREAMS_IDLE_MS;
+}
+
 static void update_active(struct read_streams *streams, struct read_stream *stream, const struct stream_read *read)
 {
+    struct read_stream *oldest = TAILQ_FIRST(&streams->active);
+    if (oldest && !oldest->flight_bytes && is_idle(oldest, read->now_ms))
+        deactivate(streams, oldest);
     deactivate(streams, stream);
     if (MIN(stream->sent_end, read->file_bytes) <= roundup(stream->end, read->block_bytes) && !stream->flight_bytes)
         return;
@@ -57,11 +65,6 @@ static void update_active(struct read_streams *streams, struct read_stream *stre
     TAILQ_INSERT_TAIL(&streams->active, stream, by_use);
     streams->active_count++;
     stream->is_active = true;
-}
-
-static bool is_idle(const struct read_stream *stream, int64_t now_ms)
-{
-    return now_ms - stream->last_read_ms >= READ_STREAMS_IDLE_MS;
 }
 
 /* What the other streams use of the cache, or of a link. */
@@ -156,6 +159,13 @@ static struct read_stream *open_stream(struct read_streams *streams, struct stre
     return oldest;
 }
 
+static void reset_credit(struct read_stream *stream, uint64_t read_bytes)
+{
+    stream->is_from_start = false;
+    stream->earlier_bytes = 0;
+    stream->read_bytes = read_bytes;
+}
+
 struct read_stream *read_streams_advance(struct read_streams *streams, const struct stream_read *read)
 {
     struct stream_file *file = read->file_bytes > read->block_bytes ? open_file(streams, read) : NULL;
@@ -163,6 +173,8 @@ struct read_stream *read_streams_advance(struct read_streams *streams, const str
         return NULL;
     streams->reads++;
     struct read_stream *stream = open_stream(streams, file, read);
+    if (stream->read_bytes && read->offset > stream->end + read->block_bytes)
+        reset_credit(stream, 0); /* otherwise sparse reads would enlarge the window that catches their next jump */
     stream->last_read = streams->reads;
     stream->last_read_ms = read->now_ms;
     stream->end = read->offset + read->length;
@@ -220,11 +232,8 @@ uint64_t read_streams_extended_bytes(struct read_streams *streams, const struct 
 void read_streams_on_miss(struct read_streams *streams, struct read_stream *stream, const struct stream_read *read,
                           uint64_t end)
 {
-    if (stream->end <= stream->sent_end) {
-        stream->is_from_start = false;
-        stream->earlier_bytes = 0;
-        stream->read_bytes = read->length;
-    }
+    if (stream->end <= stream->sent_end)
+        reset_credit(stream, read->length);
     stream->sent_end = MAX(stream->sent_end, round_down(end, read->block_bytes));
     update_active(streams, stream, read);
 }

@@ -191,7 +191,7 @@ void channel_share_link(struct channel *channel)
 void channel_on_sent(struct channel *channel, struct pending_request *pending)
 {
     pending->sent_ns = clock_now_ns();
-    if (pending->op != KV_OP_READ && pending->op != KV_OP_PING && pending->op != KV_OP_EXISTS)
+    if ((pending->op != KV_OP_READ || !pending->bulk.bytes) && pending->op != KV_OP_PING && pending->op != KV_OP_EXISTS)
         channel_share_link(channel);
 }
 

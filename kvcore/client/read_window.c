@@ -3,7 +3,6 @@
 #include <sys/param.h>
 
 enum {
-    FIRST_TRIP_BYTES = 256 << 10,
     PROCESSING_US = 1000, /* the node and the mount need about this long for a large read */
     JITTER_US = 2000,     /* a busy host delays replies by this much on any link */
     RISE_DIVISOR = 8,
@@ -12,7 +11,7 @@ enum {
 
 void read_window_init(struct read_window *window, int64_t round_trip_ms)
 {
-    *window = (struct read_window){.trip_bytes = FIRST_TRIP_BYTES, .round_trip_us = (round_trip_ms + 1) * 1000};
+    *window = (struct read_window){.round_trip_us = (round_trip_ms + 1) * 1000};
 }
 
 /* Follows a longer route slowly, because a single reply may have waited at the node. */

@@ -31,13 +31,14 @@ struct read_link {
     uint64_t read_bytes_max;   /* the length up to which one read may be extended */
 };
 
-/* Call this for each new connection, with the round-trip time of its `hello`. */
+/* Call this for each new connection, with the round-trip time of its `hello`. The window is 0 until a large read has
+ * measured the link, because a guess could fill a narrow one for seconds. */
 void read_window_init(struct read_window *window, int64_t round_trip_ms);
 /* Call this for the reply to a small query that had the link to itself. */
 void read_window_on_query(struct read_window *window, int64_t elapsed_us);
 /* Call this for the reply to a large read. `flight_bytes` were in flight when it was sent, including its own. */
 void read_window_on_read(struct read_window *window, uint64_t flight_bytes, int64_t elapsed_us);
-/* Call this for a recall, or for a request other than a read, while large reads are in flight. */
+/* Call this for a recall, or for a request other than a large read, while large reads are in flight. */
 void read_window_on_other(struct read_window *window, int64_t now_ms);
 
 uint64_t read_window_bytes(const struct read_window *window, int64_t now_ms);

@@ -42,6 +42,8 @@ static void link_is_shared_only_for_a_while(void **state)
 {
     (void)state;
     read_window_init(&window, 10);
+    assert_int_equal(read_window_bytes(&window, 0), 0);
+    download(10000, 100000);
     uint64_t bytes = read_window_bytes(&window, 0);
     read_window_on_other(&window, 0);
     assert_true(read_window_bytes(&window, READ_WINDOW_SHARED_MS - 1) < bytes);

@@ -251,6 +251,18 @@ static void random_reads_fetch_nothing_ahead(void **state)
     assert_int_equal(f.fetched_blocks, 10 * MIB + 15 + 1);
 }
 
+static void sparse_reads_do_not_enlarge_the_window(void **state)
+{
+    (void)state;
+    add_reader(1, 0, 2, 2, true);
+    run();
+    for (uint64_t block = 8; block < 64 * MIB; block += 8) {
+        add_reader(1, block, 1, 1, true);
+        run();
+    }
+    assert_in_range(f.fetched_blocks, 8 * MIB, 10 * MIB);
+}
+
 static void long_read_from_the_middle_becomes_a_stream(void **state)
 {
     (void)state;
@@ -414,6 +426,7 @@ int main(void)
         TEST(download_takes_few_round_trips_and_fetches_each_block_once),
         TEST(unaligned_reads_fetch_little_twice),
         TEST(random_reads_fetch_nothing_ahead),
+        TEST(sparse_reads_do_not_enlarge_the_window),
         TEST(long_read_from_the_middle_becomes_a_stream),
         TEST(short_links_and_locked_reads_get_no_pieces),
         TEST(streams_share_the_link),
