@@ -436,8 +436,7 @@ static void on_timeout(struct keeper *keeper, struct keeper_peer *peer)
 {
     peer->deadline_ms = 0;
     if (peer->state == PEER_ACCEPTED && !keeper->policy.is_ending) { /* the old program may not be serving */
-        errmsg_set(&keeper->restart_error, 0,
-                   "the daemon does not respond; if it is stopped, send it SIGCONT, or SIGKILL to start another");
+        errmsg_set(&keeper->restart_error, 0, "the daemon does not respond; if it is stopped, send it SIGCONT");
         finish_restart(keeper);
     }
     if (peer->state == PEER_STARTING && peer->pid)
