@@ -118,13 +118,23 @@ static bool begin_restart(struct fs *fs, pid_t thread)
     return buf_reserve(&fs->lease_wait->restarts, sizeof(struct restarted_call)) == 0;
 }
 
+/* The ESTALE of a call such as fstat(2) says nothing about the thread's next call. */
+static bool may_be_in_name_change(const struct fs *fs, const struct kernel_request *req)
+{
+    uint32_t opcode = req->opcode;
+    if (opcode == FUSE_READ || opcode == FUSE_WRITE || opcode == FUSE_FLUSH || opcode == FUSE_FSYNC)
+        return false;
+    bool is_query = opcode == FUSE_GETATTR || opcode == FUSE_STATX || opcode == FUSE_LOOKUP;
+    return !is_query || fs->barrier->doubts_thread_ids || proc_syscall_classify(req->caller.pid) != PROC_SYSCALL_OTHER;
+}
+
 void lease_wait_on_estale(struct fs *fs, uint64_t unique)
 {
     struct buf *restarts = &fs->lease_wait->restarts;
     const struct kernel_request *req = LIST_FIRST(&fs->conn->pending);
     while (req && req->unique != unique)
         req = LIST_NEXT(req, link);
-    if (!req || !fs->client || req->opcode == FUSE_READ || req->opcode == FUSE_WRITE)
+    if (!req || !fs->client || !may_be_in_name_change(fs, req))
         return;
     const struct restarted_call call = {req->caller.pid, clock_now_ms() + LEASE_WAIT_RESTART_MS};
     end_restart(fs, call.thread);
