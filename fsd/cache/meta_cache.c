@@ -532,10 +532,8 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
         count_write(cache, sent, false);
     if (!cache->enabled)
         return;
-    if (sent->op == KV_OP_STAT) {
-        cache->round_trip_ms = clock_mono_ms(cache->clock) - sent->sent_ms;
+    if (sent->op == KV_OP_STAT)
         cache->last_replied = sent->number > cache->last_replied ? sent->number : cache->last_replied;
-    }
     if (reply->error) {
         apply_error(cache, sent, reply);
         return;

@@ -149,7 +149,6 @@ struct meta_cache {
     uint64_t seed;
     uint64_t last_sent;    /* a request number */
     uint64_t last_replied; /* the highest number of a stat that has had its reply */
-    int64_t round_trip_ms; /* of the last stat */
     /* The replies to requests up to these numbers may be outdated: entirely, or for the ids and entries with one hash.
      * A collision only costs a request. */
     uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
@@ -237,7 +236,7 @@ bool meta_cache_on_listing(struct meta_cache *cache, uint64_t id);
 /* Caches the entries of the listing that is starting, until the directory changes. */
 void meta_cache_keep_listing(struct meta_cache *cache, uint64_t id);
 /* Raises the limit of a program's readdir, if it continues a listing at the end of a cached page. */
-void meta_cache_extend_page(struct meta_cache *cache, struct kv_request *request);
+void meta_cache_extend_page(struct meta_cache *cache, struct kv_request *request, int64_t idle_round_trip_ms);
 /* Caches the server's reply to a program's readdir, for its next requests. Call this after meta_cache_on_reply. */
 void meta_cache_keep_page(struct meta_cache *cache, const struct meta_cache_request *sent,
                           const struct kv_reply *reply);

@@ -51,9 +51,9 @@ struct cached_listing {
 struct cached_page {
     TAILQ_ENTRY(cached_page) link;
     struct entry_list list;
-    uint64_t cookie;     /* at which it was requested */
-    int64_t transfer_ms; /* how much longer than a stat the request took */
-    bool has_attrs;      /* its entries were leased */
+    uint64_t cookie;    /* at which it was requested */
+    int64_t elapsed_ms; /* how long the request took */
+    bool has_attrs;     /* its entries were leased */
 };
 
 /* A directory whose names are cached, or are being listed. */

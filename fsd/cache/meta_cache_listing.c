@@ -146,7 +146,7 @@ static struct cached_page *find_page(const struct cached_dir *dir, const struct 
     return page;
 }
 
-void meta_cache_extend_page(struct meta_cache *cache, struct kv_request *request)
+void meta_cache_extend_page(struct meta_cache *cache, struct kv_request *request, int64_t idle_round_trip_ms)
 {
     const struct cached_dir *dir = lru_table_find(&cache->dirs, request->inode.id);
     if (!dir || dir->listing.is_complete || find_page(dir, request))
@@ -159,7 +159,7 @@ void meta_cache_extend_page(struct meta_cache *cache, struct kv_request *request
     uint64_t count = count_of(&page->list);
     uint64_t limit = request->options & KV_OPT_SHORT ? MIN(NAMES_GROWTH * count, PAGE_NAMES_MAX)
                                                      : MIN(ATTRS_GROWTH * count, PAGE_ATTRS_MAX);
-    limit = MIN(limit, count * TRANSFER_MS_MAX / (uint64_t)MAX(page->transfer_ms, 1));
+    limit = MIN(limit, count * TRANSFER_MS_MAX / (uint64_t)MAX(page->elapsed_ms - idle_round_trip_ms, 1));
     request->limit = MAX(request->limit, (uint32_t)limit);
 }
 
@@ -171,8 +171,8 @@ void meta_cache_keep_page(struct meta_cache *cache, const struct meta_cache_requ
     if (!page)
         return;
     *page = (struct cached_page){.cookie = sent->cookie,
-                                 .transfer_ms = clock_mono_ms(cache->clock) - sent->sent_ms - cache->round_trip_ms,
-                                 .has_attrs = sent->leased_limit != 0};
+                                 .elapsed_ms = clock_mono_ms(cache->clock) - sent->sent_ms,
+                                 .has_attrs = sent->leased_limit && reply->entries[0].attr.leased};
     trim_pages(dir, PAGES_MAX - 1);
     TAILQ_INSERT_HEAD(&dir->pages, page, link);
     if (!append_entries(&page->list, reply))

@@ -14,6 +14,7 @@
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/client/client.h"
 
 enum {
     COOKIE_DOT = 1,
@@ -184,7 +185,8 @@ void op_readdir(struct kernel_request *req, uint64_t ino, size_t size, off_t off
         request.options |= KV_OPT_LEASE | KV_OPT_LONG;
     struct fs *fs = call->fs;
     uint64_t unique = req->unique;
-    meta_cache_extend_page(&fs->meta_cache, &request);
+    if (fs->client)
+        meta_cache_extend_page(&fs->meta_cache, &request, client_read_link(fs->client, call->id).round_trip_us / 1000);
     if (rc < 0 || contended_dirs_is_end(fs, call->id, call->offset))
         fs_resume(call, NULL, rc);
     else

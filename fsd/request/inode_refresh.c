@@ -3,6 +3,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/container_of.h"
+#include "kvcore/client/client.h"
 #include "kvcore/rpc/notifications.h"
 
 #include <stdlib.h>
@@ -128,9 +129,13 @@ static const struct kv_request *finish_refetch(struct fs_call *call, const struc
 static uint32_t refetch_bytes_max(const struct inode_refresh *refresh, uint64_t id)
 {
     const struct fs *fs = refresh->fs;
-    if (!fs_has_leases(fs) || fs->barrier->is_stopped || fs_is_open(fs, id) || refresh->refetches == REFETCHES_MAX)
+    if (!fs->client || !fs_has_leases(fs) || fs->barrier->is_stopped || fs_is_open(fs, id) ||
+        refresh->refetches == REFETCHES_MAX)
         return 0;
-    return refresh->refetches > 1 ? META_CACHE_STAT_BYTES_MAX : META_CACHE_FETCHED_BYTES_MAX;
+    uint64_t link_bytes = client_read_link(fs->client, id).read_bytes_max;
+    if (refresh->refetches < 2 && link_bytes >= 4 * META_CACHE_FETCHED_BYTES_MAX)
+        return META_CACHE_FETCHED_BYTES_MAX;
+    return (uint64_t)refresh->refetches * META_CACHE_STAT_BYTES_MAX < link_bytes / 2 ? META_CACHE_STAT_BYTES_MAX : 0;
 }
 
 void inode_refresh_on_recall(struct inode_refresh *refresh, const struct kv_recall *recall)

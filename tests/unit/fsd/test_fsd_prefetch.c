@@ -118,7 +118,7 @@ static bool read_dir(uint64_t *cookie, bool with_attrs)
 {
     struct kv_request request = page_request(*cookie, with_attrs || !*cookie);
     struct kv_reply reply;
-    meta_cache_extend_page(&cache, &request);
+    meta_cache_extend_page(&cache, &request, ROUND_TRIP_MS);
     if (!meta_cache_serve(&cache, &request, 0, &reply)) {
         const struct meta_cache_request sent = meta_cache_on_request(&cache, &request);
         reply = receive(&sent, &request);
