@@ -42,6 +42,7 @@ static enum bulk_order order_of(enum kv_op op)
     case KV_OP_UNLOCK:
     case KV_OP_GETLOCK:
     case KV_OP_KEEP:
+    case KV_OP_RELEASE:
     case KV_OP_INUSE:
         return BULK_INDEPENDENT;
     default:

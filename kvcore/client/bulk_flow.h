@@ -5,7 +5,8 @@
  *
  * Order: other requests overtake those that are held, with two exceptions. Requests that name the same inode keep their
  * order. So do two changes if one of them may affect inodes that it does not name (enum bulk_order).
- * Locks and `keep` do not count as changes: other hosts wait for them, and a late `keep` loses an open file.
+ * Locks and `keep` do not count as changes: other hosts wait for them, and a late `keep` loses an open file. Nor
+ * does `release`, which would end the hold of a `keep` that has overtaken it.
  *
  * A reply may wait at the node for a recall or a disk, while the link is idle. So acknowledgements are cumulative: any
  * reply removes all requests that were sent before its own from the windows. The caller sends a ping to get such a

@@ -132,12 +132,12 @@ static void keep_and_locks_overtake_changes_to_other_files(void **state)
     assert_false(admits(KV_OP_UNLOCK, 2, 0));
 }
 
-static void create_follows_the_release_that_frees_its_memory(void **state)
+static void keep_and_create_cannot_overtake_a_release(void **state)
 {
     (void)state;
     fill(KV_OP_WRITE);
-    assert_false(admits(KV_OP_RELEASE, 0, 0));
-    assert_false(admits(KV_OP_CREATE, 3, 0));
+    assert_false(admits(KV_OP_UNLINK, 4, 0));
+    assert_true(admits(KV_OP_RELEASE, 0, 0));
 }
 
 static void small_writes_exceed_the_window_by_a_fixed_amount(void **state)
@@ -192,7 +192,7 @@ int main(void)
         cmocka_unit_test(reads_that_were_sent_together_count_as_one),
         cmocka_unit_test(slow_fast_and_distant_links_are_full_with_a_short_queue),
         cmocka_unit_test(keep_and_locks_overtake_changes_to_other_files),
-        cmocka_unit_test(create_follows_the_release_that_frees_its_memory),
+        cmocka_unit_test(keep_and_create_cannot_overtake_a_release),
         cmocka_unit_test(small_writes_exceed_the_window_by_a_fixed_amount),
         cmocka_unit_test(large_or_blocked_reply_does_not_measure_the_route),
         cmocka_unit_test(cache_lease_shortens_the_queue_of_a_distant_link),
