@@ -7,6 +7,7 @@
 #include "kvcore/rpc/notifications.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 enum { REFETCHES_MAX = 64 };
 
@@ -132,8 +133,9 @@ static uint32_t refetch_bytes_max(const struct inode_refresh *refresh, uint64_t 
     if (!fs->client || !fs_has_leases(fs) || fs->barrier->is_stopped || fs_is_open(fs, id) ||
         refresh->refetches == REFETCHES_MAX)
         return 0;
-    uint64_t link_bytes = client_read_link(fs->client, id).read_bytes_max;
-    if (refresh->refetches < 2 && link_bytes >= 4 * META_CACHE_FETCHED_BYTES_MAX)
+    const struct read_link link = client_read_link(fs->client, id);
+    uint64_t link_bytes = link.window_bytes ? link.read_bytes_max : 2 * META_CACHE_FETCHED_BYTES_MAX; /* not measured */
+    if (refresh->refetches < MIN(2, link_bytes / 2 / META_CACHE_FETCHED_BYTES_MAX))
         return META_CACHE_FETCHED_BYTES_MAX;
     return (uint64_t)refresh->refetches * META_CACHE_STAT_BYTES_MAX < link_bytes / 2 ? META_CACHE_STAT_BYTES_MAX : 0;
 }
