@@ -121,11 +121,22 @@ static bool begin_restart(struct fs *fs, pid_t thread)
 /* The ESTALE of a call such as fstat(2) says nothing about the thread's next call. */
 static bool may_be_in_name_change(const struct fs *fs, const struct kernel_request *req)
 {
-    uint32_t opcode = req->opcode;
-    if (opcode == FUSE_READ || opcode == FUSE_WRITE || opcode == FUSE_FLUSH || opcode == FUSE_FSYNC)
+    switch (req->opcode) {
+    case FUSE_LOOKUP:
+    case FUSE_GETATTR:
+    case FUSE_STATX:
+    case FUSE_SETATTR:
+    case FUSE_GETXATTR:
+        return fs->barrier->doubts_thread_ids || proc_syscall_classify(req->caller.pid) != PROC_SYSCALL_OTHER;
+    case FUSE_WRITE:
+    case FUSE_FALLOCATE:
+    case FUSE_COPY_FILE_RANGE:
+    case FUSE_SETXATTR:
+    case FUSE_REMOVEXATTR:
         return false;
-    bool is_query = opcode == FUSE_GETATTR || opcode == FUSE_STATX || opcode == FUSE_LOOKUP;
-    return !is_query || fs->barrier->doubts_thread_ids || proc_syscall_classify(req->caller.pid) != PROC_SYSCALL_OTHER;
+    default:
+        return req->opcode == FUSE_OPEN || kernel_dispatch_is_write(req->opcode);
+    }
 }
 
 void lease_wait_on_estale(struct fs *fs, uint64_t unique)
