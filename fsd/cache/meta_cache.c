@@ -584,7 +584,7 @@ bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes na
     uint32_t lookups = negative->hash == hash ? negative->lookups : 0;
     const struct cached_entry *entry = lru_table_find(&cache->entries, hash);
     if (lookups == META_CACHE_ABSENT_LOOKUPS)
-        negative->hash = 0;
+        negative->collisions = META_CACHE_ABSENT_COLLISIONS;
     if (hash_set_has(dir->names, hash) || lookups == META_CACHE_ABSENT_LOOKUPS || (entry && !entry->id))
         return false;
     /* Names that share a counter take turns. If each replaced the other at once, neither would reach the limit. */
