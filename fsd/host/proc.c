@@ -7,6 +7,7 @@
 #include <stdarg.h>
 #include <stdbool.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -39,6 +40,18 @@ char proc_stat_read(int thread, uint64_t *ret_ticks)
         return 0;
     *ret_ticks = user + kernel;
     return state;
+}
+
+/* The flag PF_SIGNALED would not do, because an ordinary exit(3) ends the other threads with a signal too. */
+bool proc_stat_is_signaled(int thread)
+{
+    enum { EXIT_CODE_FIELD = 52 }; /* proc(5) */
+    char text[1280];
+    proc_read(text, sizeof text, "/proc/%d/task/%d/stat", thread, thread);
+    const char *at = strrchr(text, ')');
+    for (int field = 2; at && field < EXIT_CODE_FIELD; field++)
+        at = strchr(at + 1, ' ');
+    return at && WIFSIGNALED((int)strtol(at, NULL, 10));
 }
 
 static enum proc_syscall_kind kind_of(long number)

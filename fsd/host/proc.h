@@ -8,6 +8,7 @@
 #ifndef KV_FSD_HOST_PROC_H
 #define KV_FSD_HOST_PROC_H
 
+#include <stdbool.h>
 #include <stdint.h>
 #include <sys/types.h>
 
@@ -34,6 +35,8 @@ ssize_t proc_read(char *text, size_t text_bytes, const char *format, ...) __attr
 
 /* Returns the letter of the thread's state and sets its CPU time in clock ticks, or returns 0 if /proc lacks it. */
 char proc_stat_read(int thread, uint64_t *ret_ticks);
+/* Returns whether a signal is ending the thread's process. Call it only for a thread that is exiting. */
+bool proc_stat_is_signaled(int thread);
 /* Identifies the system call in which the thread is blocked. Does not wait for the thread to block. */
 enum proc_syscall_kind proc_syscall_classify(int thread);
 /* Determines why the thread has sent a getattr for a directory. */

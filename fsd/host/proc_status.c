@@ -37,6 +37,7 @@ static void parse_line(struct proc_status *status, struct buf *groups, const cha
         status->fsuid = (uid_t)strtoul(strrchr(line, '\t'), NULL, 10);
     if (strncmp(line, "State:\t", 7) == 0)
         status->state = line[7];
+    status->has_memory |= strncmp(line, "VmSize:", 7) == 0;
     if (strncmp(line, "Name:\t", 6) == 0)
         snprintf(status->name, sizeof status->name, "%.*s", (int)strcspn(line + 6, "\n"), line + 6);
     if (groups && strncmp(line, "Groups:", 7) == 0)

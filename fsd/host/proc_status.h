@@ -12,6 +12,7 @@ struct proc_status {
     uid_t fsuid;           /* the user id for file access */
     char name[16];         /* the thread's name, which for the main thread is the program's */
     char state;            /* the letter that ps(1) shows */
+    bool has_memory;       /* false late in the thread's exit, when it closes its files */
     uint64_t capabilities; /* effective set, one bit for each number in capabilities(7) */
     /* Signal masks, with signal 1 in the lowest bit. `pending` includes the signals pending for the whole process. */
     uint64_t pending, blocked, ignored, caught;

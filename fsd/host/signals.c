@@ -1,5 +1,6 @@
 #include "fsd/host/signals.h"
 
+#include "fsd/host/proc.h"
 #include "fsd/host/proc_status.h"
 
 #include <errno.h>
@@ -16,11 +17,17 @@ static bool has_fatal(struct proc_status status, bool include_handled)
     return status.pending & ~status.blocked & ~ignored & ~stops & (~status.caught | terminating);
 }
 
+/* A signal that dumps core, or that was blocked when it arrived, is no longer pending during the exit (get_signal). */
+static bool has_taken_fatal(pid_t thread, struct proc_status status)
+{
+    return !status.has_memory && status.state != 'Z' && proc_stat_is_signaled(thread);
+}
+
 int signals_check_fatal(pid_t thread, bool include_handled)
 {
     struct proc_status status;
     int rc = proc_status_read(thread, &status, NULL);
-    return rc < 0 ? rc : has_fatal(status, include_handled);
+    return rc < 0 ? rc : has_fatal(status, include_handled) || has_taken_fatal(thread, status);
 }
 
 bool signals_is_killed(pid_t thread) { return signals_check_fatal(thread, false) > 0; }

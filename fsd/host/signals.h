@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-/* Returns 1 if the thread has a pending signal that will terminate its process, or 0. With `include_handled`, SIGINT,
+/* Returns 1 if the thread has a signal that terminates its process, or 0. With `include_handled`, SIGINT,
  * SIGTERM, SIGHUP and SIGQUIT count even if the process has a handler for them. Handled timer signals, SIGCHLD and
  * Ctrl-Z never count. Returns -errno if the thread is not visible in /proc. */
 int signals_check_fatal(pid_t thread, bool include_handled);

@@ -165,6 +165,13 @@ check() {
     grep -q '(timeout): .*1 buffered changes with 4 bytes may or may not have been applied; saved in ' "$T/mount.log"
 }
 
+@test "a process that had blocked its fatal signal does not wait for a stopped server either" {
+    is_long
+    start_server --cache-lease 10s
+    mount_writeback
+    check killed_while_blocking
+}
+
 @test "the log reports a change that cannot be saved, and later ones are saved again" {
     is_long
     start_server --cache-lease 10s

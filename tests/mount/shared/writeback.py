@@ -408,6 +408,24 @@ def killed():
     wait_until(lambda: store.call("get", "killed") == b"data\n")
 
 
+def killed_while_blocking():
+    """The signal is no longer pending when the process closes its files."""
+    script = f"""import os, signal, sys
+file = os.open("{M}/blocking", os.O_WRONLY | os.O_CREAT)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print(flush=True)
+sys.stdin.read()
+os.write(file, b"data")
+os.kill(os.getpid(), signal.SIGTERM)
+signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])"""
+    with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+        writer.stdout.readline()
+        with stopped(SERVER_PID):
+            writer.stdin.close()
+            wait_until(lambda: writer.poll() is not None)
+    wait_until(lambda: store.call("get", "blocking") == b"data")
+
+
 def timeout():
     file = create("timeout")
     with stopped(SERVER_PID):
