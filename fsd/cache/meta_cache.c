@@ -5,20 +5,12 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/notifications.h"
 
-#include <xxhash.h>
-
 enum { BYTES_PER_NAME = 16 }; /* converts the size of a listing for META_CACHE_NAMES_MAX */
 
 struct cached_entry {
     struct lru_entry lru; /* the key is from meta_cache_entry_key */
     uint64_t id;          /* 0 if the name is absent */
 };
-
-uint64_t meta_cache_entry_key(const struct meta_cache *cache, uint64_t dir, struct bytes name)
-{
-    uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, meta_cache_mix(meta_cache_mix(cache->seed + dir)));
-    return hash ? hash : 1;
-}
 
 static struct meta_cache_negative *negative_at(struct meta_cache *cache, uint64_t hash)
 {

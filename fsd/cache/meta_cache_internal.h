@@ -7,6 +7,8 @@
 #include "kvcore/base/hash_set.h"
 #include "kvcore/rpc/notifications.h"
 
+#include <xxhash.h>
+
 enum { COOKIE_FIRST = 3 }; /* the lowest cookie of an entry; a lower one restarts the listing (ops_dir.c) */
 
 /* An inode that has been leased without interruption since the record was added. */
@@ -90,6 +92,21 @@ static inline uint64_t meta_cache_mix(uint64_t id)
     return id ^ id >> 32;
 }
 
+/* Returns the key of an entry, which is never 0. */
+static inline uint64_t meta_cache_entry_key(const struct meta_cache *cache, uint64_t dir, struct bytes name)
+{
+    uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, meta_cache_mix(meta_cache_mix(cache->seed + dir)));
+    return hash ? hash : 1;
+}
+
+/* Returns the size of the largest value that may be kept, given the limit for its origin. */
+static inline uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t limit)
+{
+    enum { VALUE_SHARE = 4 }; /* one written value or one request takes at most 1/VALUE_SHARE of the cache */
+    uint64_t share = cache->values.bytes_max / VALUE_SHARE;
+    return share < limit ? share : limit;
+}
+
 /* `key` is a file's id, or the key of an entry. */
 static inline struct meta_cache_writes *meta_cache_writes_of(struct meta_cache *cache, uint64_t key)
 {
@@ -106,8 +123,6 @@ static inline bool meta_cache_overlaps_write(struct meta_cache *cache, uint64_t 
 
 /* meta_cache.c */
 
-/* Returns the key of an entry, which is never 0. */
-uint64_t meta_cache_entry_key(const struct meta_cache *cache, uint64_t dir, struct bytes name);
 /* Returns the inode's record, or NULL if there is none or the inode has expired. */
 struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id);
 /* Returns the record of the inode that a leased name refers to, or NULL. */
@@ -146,8 +161,6 @@ void meta_cache_refetch_on_read(struct meta_cache *cache, const struct cached_in
 
 /* meta_cache_values.c */
 
-/* Returns the size of the largest value that may be kept, given the limit for its origin. */
-uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t limit);
 void meta_cache_drop_value(struct meta_cache *cache, struct cached_inode *inode);
 void meta_cache_drop_values(struct meta_cache *cache);
 /* Takes the blocks of a record that is about to be dropped, if they are worth keeping until the next lease. */

@@ -21,7 +21,6 @@
 
 enum {
     RETAINED_FILES_MAX = 16384,
-    VALUE_SHARE = 4, /* one written value or one request takes at most 1/VALUE_SHARE of the cache */
 };
 
 /* The first `len` bytes of a block of a file. */
@@ -34,12 +33,6 @@ struct cached_block {
     uint32_t len;
     bool was_read; /* by a direct handle; a cached handle would have the data in its pages */
 };
-
-uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t limit)
-{
-    uint64_t share = cache->values.bytes_max / VALUE_SHARE;
-    return share < limit ? share : limit;
-}
 
 /* --- blocks --- */
 
