@@ -132,7 +132,7 @@ static void keep_and_locks_overtake_changes_to_other_files(void **state)
     assert_false(admits(KV_OP_UNLOCK, 2, 0));
 }
 
-static void keep_and_create_cannot_overtake_a_release(void **state)
+static void release_is_never_held(void **state)
 {
     (void)state;
     fill(KV_OP_WRITE);
@@ -192,7 +192,7 @@ int main(void)
         cmocka_unit_test(reads_that_were_sent_together_count_as_one),
         cmocka_unit_test(slow_fast_and_distant_links_are_full_with_a_short_queue),
         cmocka_unit_test(keep_and_locks_overtake_changes_to_other_files),
-        cmocka_unit_test(keep_and_create_cannot_overtake_a_release),
+        cmocka_unit_test(release_is_never_held),
         cmocka_unit_test(small_writes_exceed_the_window_by_a_fixed_amount),
         cmocka_unit_test(large_or_blocked_reply_does_not_measure_the_route),
         cmocka_unit_test(cache_lease_shortens_the_queue_of_a_distant_link),
