@@ -16,8 +16,10 @@
  * (lock_trace in fs/proc/base.c). Some kernels take that lock for /proc/PID/stat too. So the event loop may read those
  * files only for a thread whose request it has not replied to, and only if that is no FLUSH. Here it reads just
  * /proc/PID/status. A worker reads the rest, and removes the applied replies shortly after a poll. While that worker
- * waits for an execve(2), the replies of other sleeping threads stay pending too. The one exception is the stat file of a
- * thread that is exiting: an execve(2) in its process waits for that exit before it takes the lock (de_thread).
+ * waits for an execve(2), the replies of other sleeping threads stay pending too.
+ *
+ * The loop may also read the stat file of an exiting thread: an execve(2) in its process waits for that exit before it
+ * takes the lock (de_thread).
  *
  * The table has about one reply of each kind for each thread. It drops exited threads whenever it has doubled.
  */
