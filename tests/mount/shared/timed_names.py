@@ -8,7 +8,7 @@ import sys
 import tempfile
 import time
 
-CALLS, LOOKUPS_PER_CALL_MAX, WAIT_S, MISSING_NAMES = 1000, 0.2, 60, 120
+CALLS, LOOKUPS_PER_CALL_MAX, WAIT_S = 1000, 0.2, 60
 MOUNT, OTHER = sys.argv[1:3]
 
 
@@ -17,16 +17,16 @@ def count_lookups():
         return next(int(line.split()[1]) for line in stats if line.startswith("calls.lookup:"))
 
 
-def await_cached(*paths, calls=20):
+def await_cached(path, calls=20):
     """A mount caches no names for a second after a writer has waited for it."""
     deadline = time.monotonic() + WAIT_S
     while time.monotonic() < deadline:
         before = count_lookups()
-        for number in range(calls):
-            os.path.exists(paths[number % len(paths)])
+        for _ in range(calls):
+            os.path.exists(path)
         if count_lookups() - before <= calls * LOOKUPS_PER_CALL_MAX:
             return
-    sys.exit(f"the kernel does not cache {paths[0]}")
+    sys.exit(f"the kernel does not cache {path}")
 
 
 def write(path, text):
@@ -48,9 +48,7 @@ def check_files():
 
 
 def check_missing():
-    """The mount has the listing of a directory that it has created. Some of the names share a counter there."""
-    directory = tempfile.mkdtemp(dir=MOUNT)
-    await_cached(*(f"{directory}/{number}" for number in range(MISSING_NAMES)), calls=CALLS * 10)
+    await_cached(new_tree()[0] + "/sub/missing", calls=CALLS)
 
 
 def check_changes():

@@ -144,6 +144,24 @@ static void absent_name_is_served_four_times(void **state)
         assert_int_equal(meta_cache_is_absent(&cache, DIR_ID, bytes_of("name")), i < 4);
 }
 
+/* The kernel caches a name once the server has replied, and then sends no further lookup. */
+static void absent_names_that_share_a_counter_reach_the_server(void **state)
+{
+    (void)state;
+    enum { NAMES = 100, ROUNDS = 40 };
+    bool is_cached[NAMES] = {0};
+    unsigned cached = 0;
+    count_pages(10, 2);
+    for (unsigned i = 0; i < NAMES * ROUNDS; i++) {
+        unsigned name = i % NAMES;
+        if (is_cached[name] || meta_cache_is_absent(&cache, DIR_ID, bytes_make(&name, sizeof name)))
+            continue;
+        is_cached[name] = true;
+        cached++;
+    }
+    assert_in_range(cached, NAMES * 9 / 10, NAMES);
+}
+
 static void names_are_not_prefetched_for_a_second_after_a_recall(void **state)
 {
     (void)state;
@@ -249,6 +267,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(written_file_survives_unrelated_recalls_and_replies, setup, teardown),
         cmocka_unit_test_setup_teardown(unused_value_of_a_stat_does_not_pause_read_ahead, setup, teardown),
         cmocka_unit_test_setup_teardown(absent_name_is_served_four_times, setup, teardown),
+        cmocka_unit_test_setup_teardown(absent_names_that_share_a_counter_reach_the_server, setup, teardown),
         cmocka_unit_test_setup_teardown(names_are_not_prefetched_for_a_second_after_a_recall, setup, teardown),
         cmocka_unit_test_setup_teardown(large_listing_is_finished_or_ends_after_one_page, setup, teardown),
         cmocka_unit_test_setup_teardown(repeated_lookups_of_one_name_prefetch_no_attributes, setup, teardown),
