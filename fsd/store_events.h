@@ -37,7 +37,7 @@ struct store_events {
     uint64_t early_query;               /* the number of an in-use query that arrived before the mount was up, or 0 */
     uv_timer_t overdue_timer;           /* runs while a cluster's in-use queries wait (inuse_replies_send_overdue) */
     uv_timer_t unpin_timer;             /* fires when inuse_replies_on_unpinned is due */
-    uv_timer_t outage_timer;
+    uv_timer_t check_timer;
     void (*on_stopped)(void *user);
     void *stopped_user;
 };

@@ -18,7 +18,7 @@
  * A removed name stays valid in the kernel until the thread that has removed it runs again. That thread holds the
  * directory's lock, so only the last removal in a directory can be unfinished. Its record does not age out.
  *
- * Mounting an overlay requires every valid dentry to be expired (overlay.h). So a negative dentry is cached without a
+ * Ending the epochs requires every valid dentry to expire (stacked_mounts.h). So a negative dentry is cached without a
  * timeout only if its record is retained, that is, exempt from aging. Beyond DENTRIES_RETAINED_MAX it gets a short
  * timeout.
  *

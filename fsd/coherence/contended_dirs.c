@@ -131,7 +131,7 @@ void contended_dirs_on_change(const struct fs_call *call)
 {
     struct fs *fs = call->fs;
     struct contended_dirs *contended = fs->contended_dirs;
-    if (!fs_records_dentries(fs) || !fs->caches_entries)
+    if (!fs_records_dentries(fs) || !fs->uses_epochs)
         return;
     if (now_ms(fs) >= contended->next_stack_check_ms) {
         contended->next_stack_check_ms = now_ms(fs) + CONTENDED_DIRS_QUIET_MS;

@@ -6,8 +6,8 @@
  * directory wait if there is an outage.
  *
  * A blocked or starved thread may stay so until the end of the outage. That must not block .kvfs and the
- * reachable shards, so an epoch ends the wait after a few seconds, or after a minute if that would unmount a nested
- * mount. A hidden thread cannot be observed, and gets no timeout.
+ * reachable shards, so an epoch ends the wait after a few seconds, or after a minute while the mount is ending its
+ * epochs (stacked_mounts.h). A hidden thread cannot be observed, and gets no timeout.
  */
 #ifndef KV_FSD_COHERENCE_LATE_TIMEOUTS_H
 #define KV_FSD_COHERENCE_LATE_TIMEOUTS_H

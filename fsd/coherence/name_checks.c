@@ -74,7 +74,7 @@ static bool may_be_valid(struct fs *fs, uint64_t dir, struct bytes name)
 /* A recall that is still being applied counts too, because the leases may end before that. */
 static bool may_have_stale_names(const struct fs *fs, uint64_t dir)
 {
-    return fs->caches_entries && fs_records_dentries(fs) &&
+    return fs->uses_epochs && fs_records_dentries(fs) &&
            (fs->notifier->unsent_entries || lookup_counts_has_flag(&fs->inodes, dir, LOOKUP_UNLEASED_NAMES));
 }
 
@@ -107,7 +107,7 @@ static void record_change(struct kernel_request *req, uint64_t dir, uint64_t id)
 {
     struct fs *fs = fs_of(req);
     name_checks_cancel(fs, dir);
-    if (is_uncheckable(fs, dir) || !dir || !fs->caches_entries)
+    if (is_uncheckable(fs, dir) || !dir || !fs->uses_epochs)
         return;
     pid_t thread = req->caller.pid;
     bool may_be_stale = may_have_stale_names(fs, dir);

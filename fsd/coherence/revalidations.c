@@ -96,6 +96,12 @@ bool revalidations_is_pending(struct fs *fs, uint64_t id)
     return next_reply(fs, id, &(size_t){0}) || has_hidden_reply(fs, id);
 }
 
+bool revalidations_has_any(struct fs *fs)
+{
+    sent_replies_poll(&fs->sent_replies, SENT_REVALIDATION, SENT_REPLIES_ANY_ID);
+    return next_reply(fs, SENT_REPLIES_ANY_ID, &(size_t){0}) || state_of(fs)->hidden.count;
+}
+
 struct alias_scan {
     struct fs *fs;
     uint64_t dir, id;

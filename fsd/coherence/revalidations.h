@@ -49,6 +49,8 @@ void revalidations_forget(struct fs *fs, uint64_t id);
 double revalidations_on_lookup(const struct fs_call *call, const struct kv_attr *attr, double timeout_s);
 /* Returns whether a thread may still apply a reply that has this inode, and so undo an expiry. */
 bool revalidations_is_pending(struct fs *fs, uint64_t id);
+/* Likewise, for any inode. The reply to a hidden thread counts until the kernel forgets its inode. */
+bool revalidations_has_any(struct fs *fs);
 /* Call this before expiring the names and attributes of `dir`. Returns false if memory runs out. */
 bool revalidations_on_leases_ended(struct fs *fs, uint64_t dir);
 

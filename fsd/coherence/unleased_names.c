@@ -1,16 +1,12 @@
 #include "fsd/coherence/unleased_names.h"
 
 #include "fsd/coherence/contended_dirs.h"
-#include "fsd/host/mountinfo.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 #include "kvcore/client/client.h"
 
 #include <sys/param.h>
-#include <unistd.h>
-
-enum { MOUNT_SCAN_MS = 1000 };
 
 struct expiring_dir {
     uint64_t id;
@@ -59,22 +55,9 @@ void unleased_names_abort(struct fs *fs, const char *reason)
     revalidations_clear(fs);
 }
 
-static void set_true(void *flag, const char *path)
+bool unleased_names_postpones_epoch(const struct fs *fs, int64_t since_ms)
 {
-    (void)path;
-    *(bool *)flag = true;
-}
-
-bool unleased_names_postpones_epoch(struct fs *fs, int64_t since_ms)
-{
-    struct unleased_names *names = fs->unleased_names;
-    int64_t now_ms = clock_now_ms();
-    if (now_ms >= names->next_mount_scan_ms) {
-        names->next_mount_scan_ms = now_ms + MOUNT_SCAN_MS;
-        names->has_nested_mount = false;
-        mountinfo_visit_process_dirs(getpid(), fs->device_number, set_true, &names->has_nested_mount);
-    }
-    return names->has_nested_mount && now_ms - since_ms < UNLEASED_NAMES_NESTED_WAIT_MS;
+    return fs->uses_epochs && !fs->caches_entries && clock_now_ms() - since_ms < UNLEASED_NAMES_NESTED_WAIT_MS;
 }
 
 static void update_ends(struct fs *fs)
@@ -143,7 +126,7 @@ void unleased_names_on_late_timeout(struct fs *fs, uint64_t id, int64_t end_ms)
 void unleased_names_on_map(struct fs *fs)
 {
     const struct slot_map *map = fs->client ? client_map(fs->client) : NULL;
-    for (size_t i = 0; map && fs->caches_entries && i < map->spreads.count; i++)
+    for (size_t i = 0; map && fs->uses_epochs && i < map->spreads.count; i++)
         if (!has_only_short_names(fs, map->spreads.dirs[i].id))
             unleased_names_mark(fs, map->spreads.dirs[i].id);
 }

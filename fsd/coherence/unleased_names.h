@@ -12,7 +12,8 @@
  *
  * If the notifier cannot get the directory's lock, the server may confirm the names instead (name_checks.h). An epoch
  * ends any other wait that makes no progress, so that the root stays usable in an outage. A lost mount does not come
- * back, so that epoch is postponed for UNLEASED_NAMES_NESTED_WAIT_MS while kvfs sees a nested mount.
+ * back, so that epoch is postponed for UNLEASED_NAMES_NESTED_WAIT_MS while the mount is ending its epochs
+ * (stacked_mounts.h).
  *
  * A getattr may hold the lock that the expiry needs, so a small cache is expired right after the reconnect. Rejected:
  * always doing so. Each call would wait for all names, and for any directory that a slow request has locked.
@@ -40,8 +41,6 @@ struct unleased_names {
     struct revalidations revalidations;
     struct late_timeouts late_timeouts;
     struct name_checks checks;
-    int64_t next_mount_scan_ms; /* until then, has_nested_mount counts as current */
-    bool has_nested_mount;
     bool has_new_marks; /* since the last eager expiry */
 };
 
@@ -79,7 +78,7 @@ void unleased_names_expire(struct fs *fs, uint64_t id);
 /* Like name_checks_poll, and ends the directory's mark once its names are leased. */
 enum name_check_result unleased_names_check(struct fs *fs, uint64_t id, int64_t since_ms);
 /* Returns whether a request that arrived at `since_ms` must keep waiting instead of causing an epoch. */
-bool unleased_names_postpones_epoch(struct fs *fs, int64_t since_ms);
+bool unleased_names_postpones_epoch(const struct fs *fs, int64_t since_ms);
 /* Invalidates all names by an epoch, as a last resort. */
 void unleased_names_abort(struct fs *fs, const char *reason);
 

@@ -8,6 +8,7 @@
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <limits.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -143,20 +144,23 @@ static void report_mount_point(const struct mountinfo_entry *parent, const struc
 {
     char path[2 * PATH_MAX];
     size_t len = strcmp(parent->path, "/") == 0 ? 0 : strlen(parent->path);
+    if (parent->root[1] && strcmp(child->path, parent->path) == 0) /* it covers a bind mount of a directory */
+        on_directory(user, parent->root);
     if (strncmp(child->path, parent->path, len) != 0 || child->path[len] != '/' || !child->path[len + 1])
         return;
     snprintf(path, sizeof path, "%s%s", parent->root[1] ? parent->root : "", child->path + len);
     on_directory(user, path);
 }
 
-void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_dir_visitor *on_directory, void *user)
+static void visit_dirs(const char *device, const char *mountinfo, bool has_sources, mountinfo_dir_visitor *on_directory,
+                       void *user)
 {
     struct mountinfo_entry entry;
     struct buf found = {0};
     for (const char *text = mountinfo; next_entry(&text, &entry);) {
         if (strcmp(entry.device, device) != 0)
             continue;
-        if (entry.root[0] == '/' && entry.root[1])
+        if (has_sources && entry.root[0] == '/' && entry.root[1])
             on_directory(user, entry.root);
         (void)buf_append(&found, &entry, sizeof entry);
     }
@@ -166,6 +170,17 @@ void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_d
             if (parent->id == entry.parent_id)
                 report_mount_point(parent, &entry, on_directory, user);
     buf_close(&found);
+}
+
+void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_dir_visitor *on_directory, void *user)
+{
+    visit_dirs(device, mountinfo, true, on_directory, user);
+}
+
+static void set_true(void *flag, const char *path)
+{
+    (void)path;
+    *(bool *)flag = true;
 }
 
 /* Returns the contents of /proc/PID/mountinfo, or an empty buffer on failure. The caller closes the buffer. */
@@ -197,6 +212,25 @@ void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_d
     struct buf text = read_mountinfo(process);
     mountinfo_visit_dirs(device, text.data, on_directory, user);
     buf_close(&text);
+}
+
+int mountinfo_has_nested(const char *device)
+{
+    struct buf text = read_mountinfo(getpid());
+    bool is_found = false;
+    if (!text.data)
+        return -EIO;
+    visit_dirs(device, text.data, false, set_true, &is_found);
+    buf_close(&text);
+    return is_found;
+}
+
+bool mountinfo_has_changed(int *fd)
+{
+    if (*fd >= 0)
+        return poll(&(struct pollfd){.fd = *fd, .events = POLLPRI}, 1, 0) > 0;
+    *fd = open("/proc/self/mountinfo", O_RDONLY | O_CLOEXEC);
+    return *fd >= 0;
 }
 
 /* Returns the id of the process's mount namespace, or 0 if it is not accessible. */

@@ -52,17 +52,18 @@ static void remove_reply(struct sent_replies *replies, struct sent_reply *reply,
 static bool is_applied(struct sent_reply *reply)
 {
     uint64_t ticks = 0;
+    bool is_awaited = reply->is_awaited || reply->kind & AWAITED;
     char state = proc_stat_read(reply->thread, &ticks);
     if (state == 'S' || (state == 'D' && reply->kind & NEVER_SLEEPS)) {
         enum proc_syscall_kind call = proc_syscall_classify(reply->thread);
         if (call == PROC_SYSCALL_UNKNOWN)
-            return reply->kind & AWAITED;
+            return is_awaited;
         bool may_list = call == PROC_SYSCALL_GETDENTS || call == PROC_SYSCALL_COMPAT;
         return call != PROC_SYSCALL_RUNNING && !(may_list && reply->kind & MAY_FAULT);
     }
     if (state && !reply->goal_ticks)
         reply->goal_ticks = ticks + PROGRESS_TICKS;
-    return state && reply->kind & AWAITED && ticks >= reply->goal_ticks;
+    return state && is_awaited && ticks >= reply->goal_ticks;
 }
 
 static void on_work(uv_work_t *work)
@@ -167,6 +168,18 @@ void sent_replies_poll(struct sent_replies *replies, unsigned kinds, uint64_t id
     for (size_t cursor = 0; (reply = sent_replies_next(replies, kinds, id, &cursor));)
         poll_thread(replies, reply);
     start_check(replies);
+}
+
+bool sent_replies_await(struct sent_replies *replies, enum sent_reply_kind kind)
+{
+    struct sent_reply *reply;
+    bool has_visible = false;
+    sent_replies_poll(replies, kind, SENT_REPLIES_ANY_ID);
+    for (size_t cursor = 0; (reply = sent_replies_next(replies, kind, SENT_REPLIES_ANY_ID, &cursor));) {
+        reply->is_awaited = true;
+        has_visible |= reply->is_visible;
+    }
+    return has_visible;
 }
 
 void sent_replies_poll_recent(struct sent_replies *replies)

@@ -53,7 +53,7 @@ struct sent_reply {
     uint32_t generation; /* SENT_PAGE: that of the directory at the request */
     uint32_t slot;       /* SENT_TIMED_NAME */
     /* The fields below are private. */
-    bool is_visible, is_due;
+    bool is_visible, is_due, is_awaited;
     uint64_t polled_ms; /* in loop time */
     unsigned polls;
     uint64_t number;
@@ -90,6 +90,9 @@ void sent_replies_clear(struct sent_replies *replies, enum sent_reply_kind kind)
 
 /* Checks the threads of the matching replies. `kinds` is a mask. Never blocks. */
 void sent_replies_poll(struct sent_replies *replies, unsigned kinds, uint64_t id);
+/* Likewise, and returns whether a visible thread has such a reply. An estimate then suffices as evidence for those
+ * replies. */
+bool sent_replies_await(struct sent_replies *replies, enum sent_reply_kind kind);
 /* Checks the threads of recent replies, so that few are pending when the mount needs a decision. Call it regularly. */
 void sent_replies_poll_recent(struct sent_replies *replies);
 /* Returns the next pending reply that matches, or NULL. *cursor starts at 0. The result is valid until the table

@@ -8,9 +8,10 @@
 enum journal_flag {
     JOURNAL_CLEAN_EXIT = 1,          /* the last daemon has exited for an upgrade */
     JOURNAL_CACHES_NAMES = 2,        /* the kernel has epochs, and may cache a server's names */
-    JOURNAL_HAS_OVERLAY = 4,         /* that has ended, and no epoch may follow (overlay.h) */
+    JOURNAL_EPOCHS_ENDED = 4,        /* that has ended, and no epoch may follow (stacked_mounts.h) */
     JOURNAL_NAMES_MISSING = 8,       /* dentries.incomplete */
     JOURNAL_HAS_TIMED_NAMES = 16,    /* a name may still be valid (timed_names.h) */
+    JOURNAL_LACKS_OVERLAY = 32,      /* only a nested mount has ended the epochs */
     JOURNAL_ROOT_LACKS_XATTRS = 256, /* also uses bits 16 to 31 (recorder.c) */
 };
 

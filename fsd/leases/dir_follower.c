@@ -169,8 +169,8 @@ static uint64_t find_moved(struct fs *fs, const struct kv_invalidation *change)
 {
     if (!fs_records_dentries(fs))
         return change->kind == KV_INVAL_ATTR && fs->pending_names.has_changes ? change->id : 0;
-    bool drops_dentry = change->kind == KV_INVAL_ENTRY &&
-                        (fs->recalls->recalls_entries || timed_names_is_valid(fs, change->id, change->name));
+    bool drops_dentry =
+        change->kind == KV_INVAL_ENTRY && (fs->uses_epochs || timed_names_is_valid(fs, change->id, change->name));
     return drops_dentry ? dentries_find(&fs->dentries, change->id, change->name) : 0;
 }
 

@@ -55,6 +55,8 @@ bool lease_wait_defer(struct kernel_request *req, const struct fuse_in_header *m
 void lease_wait_wake(struct fs *fs);
 /* Call this before any reply with ESTALE. `unique` is the kernel's number of the request. */
 void lease_wait_on_estale(struct fs *fs, uint64_t unique);
+/* Returns whether a request to an unreachable shard may keep a directory locked, and so block the notifier. */
+bool lease_wait_has_locked_dir(const struct fs *fs);
 /* Like fs_awaits_store, but includes the wait for the cache lease. */
 bool lease_wait_awaits_store(const struct kernel_request *req);
 /* Call this before replying to an open. The kernel may have the file's attributes without a timeout. */

@@ -11,7 +11,6 @@
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/log.h"
 
 #include <stdio.h>
 #include <sys/param.h>
@@ -107,17 +106,6 @@ static void acknowledge(struct recalls *recalls)
         acknowledge_now(recalls);
 }
 
-static void end_epochs(void *user)
-{
-    struct recalls *recalls = user;
-    recalls->uses_epochs = false;
-    recalls->notifier->no_epochs = recalls->fs->timed_names->is_enabled = true;
-    if (recalls->fs->journal)
-        recalls->fs->journal->header->flags |= JOURNAL_HAS_OVERLAY;
-    log_info("an overlay uses this mount as a layer: the kernel caches each name only for %d ms from now on",
-             TIMED_NAMES_MS);
-}
-
 void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
                   void (*on_done)(void *user, uint64_t recall_seq), void *user)
 {
@@ -127,7 +115,7 @@ void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struc
     uv_timer_init(loop, &recalls->retry_timer);
     uv_timer_init(loop, &recalls->rename_timer);
     recalls->timer.data = recalls->rename_timer.data = recalls->retry_timer.data = recalls->expire_timer.data = recalls;
-    overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
+    stacked_mounts_init(&recalls->stacked, loop, fs);
 }
 
 /* The probe is an epoch, so a successor uses the first daemon's result. */
@@ -147,12 +135,7 @@ void recalls_start(struct recalls *recalls, bool notifies)
 {
     struct fs *fs = recalls->fs;
     recalls->started = notifies;
-    fs->caches_entries = notifies && has_epochs(fs);
-    recalls->uses_epochs = recalls->recalls_entries = fs->caches_entries;
-    if (fs->journal && fs->journal->header->flags & JOURNAL_HAS_OVERLAY) {
-        recalls->overlay.state = OVERLAY_READY;
-        recalls->uses_epochs = fs->caches_entries = false;
-    }
+    fs->uses_epochs = fs->caches_entries = notifies && !stacked_mounts_inherit(&recalls->stacked) && has_epochs(fs);
     recalls->notifier->no_epochs = !fs->caches_entries;
     fs->timed_names->is_enabled = notifies && !fs->caches_entries && fs_records_dentries(fs);
     fs->lease.is_held = notifies && recalls->has_leases;
@@ -166,7 +149,7 @@ void recalls_close(struct recalls *recalls)
     buf_close(&recalls->ids);
     buf_close(&recalls->dirs);
     buf_close(&recalls->unexpired);
-    overlay_close(&recalls->overlay);
+    stacked_mounts_close(&recalls->stacked);
     uv_close((uv_handle_t *)&recalls->timer, NULL);
     uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
     uv_close((uv_handle_t *)&recalls->retry_timer, NULL);
@@ -216,7 +199,7 @@ void recalls_expire_all(struct recalls *recalls)
     if (!recalls->started)
         return;
     attr_barrier_on_leases_ended(fs->barrier);
-    if (recalls->uses_epochs)
+    if (fs->uses_epochs)
         unleased_names_mark_all(fs);
     timed_names_on_leases_ended(fs);
     expire_attrs(fs, FUSE_ROOT_ID);
@@ -328,7 +311,7 @@ static void check_invariants(const struct recalls *recalls)
     bool has_work = recalls->recall_seq || recalls->names || recalls->ids.len;
     CHECK(!has_work || uv_is_active((const uv_handle_t *)&recalls->timer));
     CHECK(!count || (recalls->names && dirs[count - 1].seq <= recalls->notifier->queued_entries));
-    CHECK(!recalls->uses_epochs || recalls->recalls_entries);
+    CHECK(!recalls->fs->uses_epochs || !recalls->fs->timed_names->is_enabled);
 }
 
 static void on_stuck(uv_timer_t *timer)
@@ -336,10 +319,11 @@ static void on_stuck(uv_timer_t *timer)
     struct recalls *recalls = timer->data;
     if (recalls->names)
         fs_on_notifier_stuck(recalls->fs, recalls->notifier->queued_entries);
-    bool has_names = recalls->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
-    /* A recall that only waits for a batch of an overlay's notifications must not cause an epoch. */
-    bool is_expired = recalls->overlay.state != OVERLAY_EXPIRING && expire_pending_attrs(recalls);
-    bool waits = (!is_expired || (has_names && should_await_names(recalls))) && recalls->waits < RECALLS_WAITS_MAX;
+    bool has_names = recalls->fs->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
+    bool is_expired = expire_pending_attrs(recalls);
+    /* The recall may only be waiting for one batch of expiries. */
+    bool awaits_names = has_names && (recalls->stacked.state == STACKED_EXPIRING || should_await_names(recalls));
+    bool waits = (!is_expired || awaits_names) && recalls->waits < RECALLS_WAITS_MAX;
     if (waits || (is_expired && timed_names_has_stale(recalls->fs))) {
         recalls->waits += waits;
         uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
@@ -407,7 +391,7 @@ static bool queue_notification(struct recalls *recalls, const struct kv_invalida
         return false;
     }
     return notifier_change(recalls->notifier, change) &&
-           (change->kind != KV_INVAL_NAMES || !recalls->recalls_entries || queue_all_names(recalls, change->id));
+           (change->kind != KV_INVAL_NAMES || !fs->uses_epochs || queue_all_names(recalls, change->id));
 }
 
 /* Returns whether the notifier is probably waiting for a directory's lock, on which no pending recall depends. */
@@ -424,8 +408,7 @@ static const char *epoch_cause_of(const struct recalls *recalls, const struct kv
     if (change->kind == KV_INVAL_ALL &&
         (change->id == FUSE_ROOT_ID || lookup_counts_has_flag(&fs->inodes, change->id, LOOKUP_DIRECTORY)))
         return "the server has recalled a whole tree";
-    if (change->kind == KV_INVAL_NAMES && recalls->recalls_entries &&
-        !dentries_is_complete(&fs->dentries, clock_now_ms()))
+    if (change->kind == KV_INVAL_NAMES && fs->uses_epochs && !dentries_is_complete(&fs->dentries, clock_now_ms()))
         return "the server has recalled a whole directory, and not all cached names are recorded";
     return NULL;
 }
@@ -445,8 +428,7 @@ static bool may_unmount(const struct fs *fs, const struct kv_invalidation *chang
 static bool recall_name(struct recalls *recalls, const struct kv_invalidation *change)
 {
     struct fs *fs = recalls->fs;
-    bool notifies =
-        recalls->recalls_entries || (timed_names_is_valid(fs, change->id, change->name) && !may_unmount(fs, change));
+    bool notifies = fs->uses_epochs || (timed_names_is_valid(fs, change->id, change->name) && !may_unmount(fs, change));
     timed_names_on_recall(fs, change, notifies ? recalls->notifier->queued_entries + 1 : TIMED_NAMES_NO_SEQ);
     return notifies;
 }
@@ -510,7 +492,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 void recalls_on_notified(struct recalls *recalls)
 {
     acknowledge(recalls);
-    overlay_on_notified(&recalls->overlay);
+    stacked_mounts_on_notified(&recalls->stacked);
 }
 
 static bool is_pending(const struct recalls *recalls, const struct fs_dentry *dentry)
@@ -533,7 +515,7 @@ static bool is_recalled(const struct recalls *recalls, const struct fs_dentry *d
 
 static bool may_be_stale(const struct recalls *recalls, const struct fs_dentry *dentry)
 {
-    return recalls->uses_epochs && contended_dirs_may_be_valid(recalls->fs, dentry) &&
+    return recalls->fs->uses_epochs && contended_dirs_may_be_valid(recalls->fs, dentry) &&
            (is_recalled(recalls, dentry) || unleased_names_has(recalls->fs, dentry->dir));
 }
 
@@ -548,8 +530,8 @@ static void on_dentry_moved(struct recalls *recalls, const struct fs_dentry *fro
                             const struct kv_reply *reply)
 {
     struct fs *fs = recalls->fs;
-    overlay_on_rename(&recalls->overlay, to);
-    if (!recalls->uses_epochs || !contended_dirs_may_be_valid(fs, from))
+    stacked_mounts_on_rename(&recalls->stacked, to);
+    if (!fs->uses_epochs || !contended_dirs_may_be_valid(fs, from))
         return;
     unleased_names_on_rename(fs, from->dir, to);
     bool is_unleased = unleased_names_has(fs, from->dir), blocks = is_recalled(recalls, from);

@@ -29,11 +29,9 @@
  * Replies in flight: replies and recalls arrive in the server's order, except that the reply to a write may have been
  * delayed there. So a reply is not cached if a recall may have overtaken it (fs_may_cache).
  *
- * Submounts: the kernel unmounts, in all namespaces, whatever is mounted on a dentry from an older epoch. So with the
- * option submounts, epochs are not used. The option soft is then rejected, because a lookup
+ * Nested mounts and overlays do not tolerate epochs. The mount stops using epochs when it detects either
+ * (stacked_mounts.h), and never uses them with the option submounts. That option conflicts with soft, because a lookup
  * that times out also unmounts.
- *
- * Overlays: overlayfs does not tolerate epochs, so they are disabled when an overlay is mounted (overlay.h).
  *
  * Renames: another mount may change a name while this mount's rename is in flight. The notification for that recall
  * waits for the directory's lock, which the rename holds. The server moves the inode that the name refers to now, but
@@ -48,7 +46,7 @@
 #ifndef KV_FSD_LEASES_RECALLS_H
 #define KV_FSD_LEASES_RECALLS_H
 
-#include "fsd/leases/overlay.h"
+#include "fsd/leases/stacked_mounts.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/rpc/notifications.h"
@@ -79,11 +77,7 @@ struct recalls {
     unsigned waits;          /* how often the timer was restarted without acknowledging */
     bool needs_notifier;     /* invalidating attributes cannot replace the pending notifications */
     uint64_t sent_seq;       /* the notifier's progress when the timer last fired */
-    bool uses_epochs;
-    /* Dentry recalls are passed to the kernel. That continues under an overlay, because a reply that was in flight may
-     * have revalidated a dentry after it was expired. */
-    bool recalls_entries;
-    struct overlay overlay;
+    struct stacked_mounts stacked;
     uint64_t received, stuck, lost;
 };
 

@@ -206,8 +206,9 @@ static int prepare_step(struct fs *fs, struct replay_target *target)
 {
     if (target->kind == REPLAY_SELF)
         return prepare_self(fs, target);
-    /* A replayed name loses its dentry, on which a nested mount or an overlay may depend. */
-    bool pins_dentries = fs->submounts || (fs->recalls && fs->recalls->overlay.state != OVERLAY_UNDETECTED);
+    /* A replayed name loses its dentry, on which an overlay or a nested mount may depend. A nested mount that is only
+     * detected does not count, because watchers on such a mount rely on these events. */
+    bool pins_dentries = fs->submounts || (fs->recalls && fs->recalls->stacked.has_overlay);
     bool is_name = target->kind == REPLAY_CREATE || target->kind == REPLAY_DELETE || target->kind == REPLAY_MOVE;
     return is_name && pins_dentries ? -EBUSY : 0;
 }

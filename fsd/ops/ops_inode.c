@@ -215,8 +215,8 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
         .f_namemax = NAME_BYTES_MAX,
     };
     struct recalls *recalls = call->fs->recalls;
-    if (recalls && recalls->started && recalls->uses_epochs)
-        overlay_reply_statfs(&recalls->overlay, call->req, &stat);
+    if (recalls && recalls->started)
+        stacked_mounts_reply_statfs(&recalls->stacked, call->req, &stat);
     else
         kernel_reply_statfs(call->req, &stat);
     return NULL;

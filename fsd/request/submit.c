@@ -197,7 +197,7 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
         releases_send(&fs->releases); /* this write may need the memory of released inodes */
     fs->request = *request;
     /* Only with this option does the reply show which inode a rename has moved, which saves an epoch (recalls.c). */
-    bool needs_moved_inode = request->op == KV_OP_RENAME && fs->recalls && fs->caches_entries;
+    bool needs_moved_inode = request->op == KV_OP_RENAME && fs->uses_epochs;
     if ((fs->lease.is_held && request->op != KV_OP_READDIR) || needs_moved_inode)
         fs->request.options |= info->options & KV_OPT_LEASE;
     const struct kv_reply *reply = fence_prepare(call, request, &fs->request.options);

@@ -171,6 +171,7 @@ struct fs {
     struct journaled_tables *tables; /* in the journal, or else `own_tables` */
     struct journaled_tables own_tables;
     struct cache_lease lease;
+    bool uses_epochs;    /* some dentries may be valid until their recall or an epoch; implied by caches_entries */
     bool caches_entries; /* the kernel may cache dentries until their recall (recalls.h) */
     /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
      * only for FS_REPLICA_CACHE_MS. */

@@ -14,7 +14,6 @@ setup() {
 teardown() {
     resume || true
     [ ${#INNER[@]} -eq 0 ] || kill -KILL "${INNER[@]}" || true
-    [ -z "${NESTED:-}" ] || umount "$NESTED" || true
     umount_all
     teardown_nodes
 }
@@ -161,13 +160,13 @@ expect_long_wait() {
     start_store
     cache_files
     mkdir "$M/dir/volume"
-    mount -t tmpfs none "${NESTED:=$M/dir/volume}"
+    mount_unseen_tmpfs "$M/dir/volume"
     stop_host
     stop_node a
     start_store
     change_files
     expect_new_state
-    mountpoint "$NESTED"
+    has_unseen_tmpfs
     has_stat 'cache.epochs: 0'
 }
 

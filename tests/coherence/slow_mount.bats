@@ -182,8 +182,7 @@ check_dead_mount() {
     kv mkdir -p dir/removed project/volume
     mount_leased "$KV_STORE" "$SLOW"
     mount_leased "$KV_STORE" "$FAST"
-    mount -t tmpfs none "$FAST/project/volume"
-    touch "$FAST/project/volume/file"
+    mount_unseen_tmpfs "$FAST/project/volume"
     is removed ls "$SLOW/dir"
     [ -d "$FAST/dir/removed" ]
     stop_mount "$SLOW"
@@ -197,7 +196,6 @@ check_dead_mount() {
     resume_mounts
     wait "$maker"
     wait "$mover"
-    [ -e "$FAST/project/volume/file" ]
-    umount "$FAST/project/volume"
+    has_unseen_tmpfs
     is 124 echo "$status"
 }

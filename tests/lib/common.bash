@@ -213,9 +213,21 @@ no_kvfs_runs() {
     done
 }
 
+# mount_unseen_tmpfs DIR: mounts a tmpfs in another mount namespace, where kvfs does not detect it. umount_all ends it.
+mount_unseen_tmpfs() {
+    UNSEEN_DIR=$1
+    # shellcheck disable=SC2016 # the inner shell's arguments
+    unshare --mount sh -c 'mount -t tmpfs none "$1" && touch "$1/mark" "$2" && exec sleep 600' sh "$1" "$T/unseen" 3>&- &
+    UNSEEN_PID=$!
+    wait_until test -e "$T/unseen"
+}
+
+has_unseen_tmpfs() { [ -e "/proc/$UNSEEN_PID/root$UNSEEN_DIR/mark" ]; }
+
 # umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount is busy.
 umount_all() {
     local point points status=0
+    [ -z "${UNSEEN_PID:-}" ] || { kill "$UNSEEN_PID" && wait "$UNSEEN_PID"; } || UNSEEN_PID=
     points=$(mounts_below "$T")
     [ -n "$points" ] || return 0
     while IFS= read -r point; do

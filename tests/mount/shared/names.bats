@@ -155,12 +155,10 @@ expect_cwd_to_follow() (
     kv mkdir -p project/volume spool1 spool3
     mount_kvfs "$KV_STORE" "$T/mnt"
     mount_kvfs "$KV_STORE" "$T/other"
-    mount -t tmpfs none "$T/mnt/project/volume"
-    touch "$T/mnt/project/volume/file"
+    mount_unseen_tmpfs "$T/mnt/project/volume"
     for writers in 1 3; do
         env -C "$T/mnt/project" /usr/bin/python3 "$BATS_TEST_DIRNAME/contend_names.py" "$writers" \
             "$T"/{mnt,other}/"spool$writers"
-        [ -e "$T/mnt/project/volume/file" ]
+        has_unseen_tmpfs
     done
-    umount "$T/mnt/project/volume"
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
 # A mount that loses its leases keeps its nested mounts, whatever calls are in flight. A relay holds those calls.
+# Most nested mounts here are in another mount namespace, where kvfs does not detect them, so it still uses epochs.
 
 load ../../lib/common
 load ../../lib/lost_reply
@@ -10,20 +11,20 @@ setup() {
     is_long
     setup_kvfs
     needs_root "to mount a tmpfs"
-    M=$T/mnt CALLERS=()
+    M=$T/mnt NESTED=$T/mnt/app/data/volume CALLERS=()
 }
 
 teardown() {
     [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
     [ -z "${SERVER_PID:-}" ] || start_mute_relay "$T/s.sock" unused
-    [ -z "${NESTED:-}" ] || umount "$NESTED" || true
+    [ -z "${IS_DETECTED:-}" ] || umount "$NESTED" || true
     umount_all
     stop_mute_relay
     teardown_kvfs
 }
 
-# mount_nested TEXT: the relay loses all replies from the first request that contains the text.
-mount_nested() {
+# mount_store TEXT: the relay loses all replies from the first request that contains the text.
+mount_store() {
     start_server --lease 60s --cache-lease "${CACHE_LEASE:-60s}"
     kv mset top x other x app/data/first 1 app/data/second 2 app/data/third 3
     kv mkdir -p app/data/volume
@@ -31,8 +32,30 @@ mount_nested() {
     "${MOUNT:-mount_kvfs}" "kv+unix://$T/mute.sock" "$M"
     grep -x 'cache.timeout: leased' "$M/.kvfs/stats" || skip "the kernel caches no names"
     cat "$M"/{top,other} "$M"/app/data/{first,second,third}
-    mount -t tmpfs none "${NESTED:=$M/app/data/volume}"
+}
+
+mount_nested() {
+    mount_store "$1"
+    mount_unseen_tmpfs "$NESTED"
+}
+
+mount_tmpfs() {
+    mount -t tmpfs none "$NESTED"
+    IS_DETECTED=yes
     touch "$NESTED/mark"
+}
+
+mount_detected() {
+    mount_store "$1"
+    mount_tmpfs
+    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+}
+
+# This daemon has its own PID namespace, so all its callers are hidden.
+mount_hidden() {
+    mkdir "$2"
+    unshare --pid --fork kvfs -f "$1" "$2" 2>"$T/kvfs.log" </dev/null 3>&- &
+    wait_until grep -qs '^cache.timeout: leased' "$2/.kvfs/stats"
 }
 
 mount_nested_without_stacks() { KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_nested "$1"; }
@@ -77,7 +100,7 @@ finish_calls() {
 
 expect_nested() {
     finish_calls
-    [ -e "$NESTED/mark" ]
+    [ -e "/proc/${UNSEEN_PID:-self}/root$NESTED/mark" ]
     grep -x 'cache.epochs: 0' "$M/.kvfs/stats"
 }
 
@@ -186,7 +209,8 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
 }
 
 @test "a long outage in which the root stays locked after a rename into it" {
-    mount_nested made
+    mount_store made
+    mount_tmpfs
     kill -STOP "$SERVER_PID"
     start_call rename "$M/app/data/first" "$M/first"
     wait_until waits_for_mount $!
@@ -198,4 +222,62 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     run timeout 4 test -d "$M/."
     start_mute_relay "$T/s.sock" unused
     expect_nested
+}
+
+# change_name_in_locked_dir: the mount can neither expire that name nor restart the call that holds the lock.
+change_name_in_locked_dir() {
+    start_call mkdir "$M/app/data/made"
+    wait_until waits_for_mount $!
+    kv mv app/data/first app/data/fourth
+    start_blocked test ! -e "$M/app/data/first"
+    break_connections
+    expect_nested
+    [ "$(cd "$M/app/data" && echo *)" = 'fourth made second third volume' ]
+}
+
+@test "a detected mount stays if a name has changed in a locked directory, without stacks and system calls" {
+    CACHE_LEASE=1s KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_detected made
+    change_name_in_locked_dir
+}
+
+@test "a detected mount stays if a hidden process has locked that directory" {
+    unshare --pid --fork true 2>/dev/null || skip "cannot create a PID namespace here"
+    CACHE_LEASE=1s MOUNT=mount_hidden mount_detected made
+    change_name_in_locked_dir
+}
+
+@test "a detected mount stays if a tree expires, also after a crash of the daemon" {
+    local round
+    mount_detected unused
+    for round in before after; do
+        kv set "$round/dir/file" 1
+        cat "$M/$round/dir/file"
+        kv expire "$round" 1ms
+        wait_until test ! -e "$M/$round/dir/file"
+        expect_nested
+        kill_daemon "$M"
+        wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+    done
+    umount "$NESTED" # so that only the journal can inform the next daemon
+    kill_daemon "$M"
+    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+}
+
+@test "a detected mount follows a directory that another client renames" {
+    mount_detected unused
+    kv mv app/data app/moved
+    NESTED=$M/app/moved/volume
+    expect_nested
+}
+
+@test "a bind mount of a directory ends the epochs only once another mount covers it" {
+    mount_store unused
+    mkdir "$T/bound"
+    NESTED=$T/bound IS_DETECTED=yes
+    mount --bind "$M/app" "$NESTED"
+    run timeout 2 sh -c "until grep -q 'names not' '$M/.kvfs/stats'; do sleep 0.1; done"
+    [ "$status" = 124 ]
+    mount -t tmpfs none "$NESTED"
+    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+    umount "$NESTED"
 }

@@ -152,6 +152,18 @@ PYTHON
     umount "$M/config/sub"
 }
 
+@test "names still raise their events after the mount has detected a nested mount" {
+    is_long
+    needs_root 'to mount a tmpfs'
+    BATS_TEST_FILENAME=notify_over_unix.bats watch_config # an embedded store uses no epochs
+    mkdir "$M/volume"
+    mount -t tmpfs tmpfs "$M/volume" || skip "cannot mount a tmpfs here"
+    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+    umount "$M/volume"
+    kv set config/new 1
+    events_are config 'CREATE config/new' 'MODIFY config/new'
+}
+
 @test "a read-only bind mount gets the events, and the mount itself cannot become read-only" {
     needs_root 'for a bind mount'
     watch_config

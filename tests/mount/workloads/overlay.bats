@@ -108,9 +108,9 @@ mount_inside() {
 @test "an overlay unmounts nothing and shows no stale name after more misses than the mount records" {
     is_long
     mount_image
-    mount_inside
     cache_names
     look_up_missing_names 90000
+    mount_inside
     mount_overlay "$M/merged"
     is bound cat "$BOUND/file"
     restart_server
@@ -126,7 +126,6 @@ mount_inside() {
 @test "an overlay unmounts nothing and shows no stale name while a program renames among many cached names" {
     is_long
     mount_image
-    mount_inside
     mkdir "$M/many"
     python3 -c 'import os, sys
 for number in range(70000):
@@ -138,6 +137,7 @@ for number in range(70000):
         break' "$M/many" "$T/stop" 3>&- &
     RENAMER=$!
     wait_until test -e "$M/many/renamed-0"
+    mount_inside
     mount_overlay "$M/merged"
     stop_renamer
     is bound cat "$BOUND/file"

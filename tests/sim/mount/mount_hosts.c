@@ -4,6 +4,8 @@
 #include "fsd/cache/quiet_time.h"
 #include "fsd/device.h"
 #include "fsd/fuse/kernel_dispatch.h"
+#include "fsd/host/mountinfo.h"
+#include "fsd/leases/recalls.h"
 #include "kvcore/client/client.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/server/server.h"
@@ -27,6 +29,8 @@ WRAP(device_pause);
 WRAP(engine_open);
 WRAP(quiet_time_left_ms);
 WRAP(meta_cache_init);
+WRAP(mountinfo_has_changed);
+WRAP(mountinfo_has_nested);
 
 /* --- the event loops --- */
 
@@ -45,6 +49,35 @@ bool host_read_device(struct host *host, struct fuse_in_header *buffer)
     return true;
 }
 
+bool __wrap_mountinfo_has_changed(int *fd)
+{
+    *fd = -1;
+    return fiber_self()->host->has_nested_mount;
+}
+
+int __wrap_mountinfo_has_nested(const char *device)
+{
+    (void)device;
+    return 1;
+}
+
+/* Most runs are shorter than the interval at which the daemon checks its mount table. */
+static void add_nested_mount(struct host *host)
+{
+    enum { BATCHES_MEAN = 100, REVALIDATIONS_MEAN = 8 };
+    struct fs *fs = host->device->conn.fs;
+    if (!mount_run.options.has_nested_mount || host->has_nested_mount || !fs->dentries.count ||
+        mount_run.options.workload == WORKLOAD_TIMED_NAMES)
+        return;
+    bool has_revalidation = sent_replies_next(&fs->sent_replies, SENT_REVALIDATION, SENT_REPLIES_ANY_ID, &(size_t){0});
+    if (!run_one_in(has_revalidation ? REVALIDATIONS_MEAN : BATCHES_MEAN))
+        return;
+    TRACE("--- a file system is mounted inside %c ---", host->name);
+    host->has_nested_mount = true;
+    host->has_epochs = false;
+    stacked_mounts_poll(&fs->recalls->stacked);
+}
+
 /* Takes the place of on_poll in device.c. */
 static void serve_device(struct host *host)
 {
@@ -56,6 +89,7 @@ static void serve_device(struct host *host)
         kernel_dispatch(&device->conn, device->shared_buffer);
     } while (has_requests(host) && run_one_in(2));
     device->on_batch_end(device);
+    add_nested_mount(host);
     if (!device->ready) {
         device->ready = true;
         device->on_ready(device);
@@ -279,7 +313,8 @@ static void run_kvfs(void *server)
     if (mount_run.options.workload == WORKLOAD_LAZY_TIMES)
         mode = "lazydirtimes";
     enum mount_kernel kernel = choose_kernel();
-    host->has_epochs = kernel == LINUX_6_18 && mount_run.options.workload != WORKLOAD_TIMED_NAMES;
+    host->has_epochs = kernel == LINUX_6_18 &&
+                       (mount_run.options.workload != WORKLOAD_TIMED_NAMES || mount_run.options.has_nested_mount);
     host->mount_options =
         strdup(run_format("%s%s%s%s%s", mode, kernel == LINUX_6_18 && !host->has_epochs ? ",submounts" : "",
                           notify_is_enabled() ? ",notify=/" : "", server && !host->has_cache_lease ? ",longlease" : "",

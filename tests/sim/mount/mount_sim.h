@@ -134,6 +134,7 @@
     X(UNMOVED_TIMEOUT, "unmoved-timeout")       /* a rename leaves the short timeout at the old name */                \
     X(EARLY_RENAME, "early-rename")             /* a rename returns while its old name is stale */                     \
     X(OLD_NAME, "old-name")                     /* the old name gets a timeout before the dentry has moved */          \
+    X(EARLY_END, "early-end")                   /* the end of epochs does not wait for pending lookup replies */       \
     X(NO_BARRIER, "no-barrier")                 /* no worker enters the mount */                                       \
     X(HANDLES_ONLY, "handles-only")             /* a worker opens no inode by path */                                  \
     X(LAZY_LISTING, "lazy-listing")             /* with lazydirtimes, the times still lag after a listing */           \
@@ -203,6 +204,7 @@ struct mount_options {
     unsigned kill_step;       /* if set, the workload `takeover` kills its daemon once, at this step */
     bool has_notify;          /* the mounts have the option notify, as always in the workload of that name */
     enum mount_kernel kernel; /* if set, every mount has this kernel */
+    bool has_nested_mount;    /* each mount detects a nested mount at a random time, and so ends its epochs */
 };
 
 struct mount_result {

@@ -57,6 +57,8 @@ static const struct mount_options searches[] = {
      .kernel = LINUX_6_1},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNMOVED_TIMEOUT, VIOLATION_NAME, .kernel = LINUX_6_1},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_RENAME, VIOLATION_NAME, .kernel = LINUX_6_1},
+    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_END, VIOLATION_NAME, .kernel = LINUX_6_18,
+     .has_nested_mount = true},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_OLD_NAME, VIOLATION_NAME, .kernel = LINUX_6_1},
     {1, WORKLOAD_APPEND, SETTING_EMBEDDED, BUG_NO_BARRIER, .wanted = VIOLATION_DATA},
     {1, WORKLOAD_REMOTE, SETTING_USER, BUG_HANDLES_ONLY, .wanted = VIOLATION_DATA},
@@ -250,6 +252,15 @@ static void short_timeouts_keep_no_stale_name(void **state)
                                                     .has_restarts = restarts, .kernel = kernel});
 }
 
+static void end_of_epochs_keeps_no_stale_name(void **state)
+{
+    (void)state;
+    static const enum mount_workload workloads[] = {WORKLOAD_TIMED_NAMES, WORKLOAD_MIXED, WORKLOAD_OUTAGES};
+    for (size_t i = 0; i < sizeof workloads / sizeof *workloads; i++)
+        expect_coherence((struct mount_options){rng_seed(), workloads[i], SETTING_USER, .has_restarts = true,
+                                                .kernel = LINUX_6_18, .has_nested_mount = true});
+}
+
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -291,6 +302,7 @@ int main(void)
         cmocka_unit_test(lost_reply_to_a_rename_leaks_no_inode),
         cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
         cmocka_unit_test(short_timeouts_keep_no_stale_name),
+        cmocka_unit_test(end_of_epochs_keeps_no_stale_name),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(workloads_survive_kills_and_upgrades),

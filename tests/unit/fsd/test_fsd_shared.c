@@ -68,7 +68,7 @@ static void write_reply_is_not_cached(void **state)
 {
     (void)state;
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
-    store.backend.shared = fs.lease.is_held = fs.caches_entries = true;
+    store.backend.shared = fs.lease.is_held = fs.uses_epochs = fs.caches_entries = true;
     fs.lease.session_end_ms = INT64_MAX;
     cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     meta_cache_set_enabled(&fs.meta_cache, true);
@@ -95,7 +95,7 @@ static void create_that_truncates_does_not_cache_the_name(void **state)
     (void)state;
     struct fuse_create_in create = {.flags = O_WRONLY | O_TRUNC};
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
-    store.backend.shared = fs.lease.is_held = fs.caches_entries = file.attr.leased = true;
+    store.backend.shared = fs.lease.is_held = fs.uses_epochs = fs.caches_entries = file.attr.leased = true;
     fs.lease.session_end_ms = INT64_MAX;
     cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     file.attr.uid = 1000;

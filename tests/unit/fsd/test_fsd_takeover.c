@@ -305,7 +305,7 @@ static void rename_before_the_first_lease_requests_the_changed_inodes(void **sta
     resume_with_notifier();
     recalls_init(&recalls, &loop, &fs, &notifier, NULL, NULL);
     fs.recalls = &recalls;
-    fs.caches_entries = store.defer_replies = true;
+    fs.uses_epochs = fs.caches_entries = store.defer_replies = true;
     request(FUSE_RENAME, ROOT_ID, &body, sizeof body);
     assert_true(store.requests[0].op == KV_OP_RENAME && store.requests[0].options & KV_OPT_LEASE);
     deliver(&(struct kv_reply){.error = -EACCES});
