@@ -70,7 +70,10 @@ static bool may_stay_locked(const struct fs *fs, uint64_t dir)
     return !client_has_all_leases(fs->client) && has_request_at_store(fs, dir);
 }
 
-bool lease_wait_has_locked_dir(const struct fs *fs) { return fs->client && may_stay_locked(fs, ANY_DIR); }
+bool lease_wait_has_locked_dir(const struct fs *fs)
+{
+    return fs->client && !fs->from_replica && may_stay_locked(fs, ANY_DIR);
+}
 
 /* A request in another directory, or for a file, matters only while the notifier is blocked on its lock or page. */
 static bool is_blocked_by_outage(const struct fs *fs, const struct deferred_request *waiting)

@@ -322,7 +322,8 @@ static void on_stuck(uv_timer_t *timer)
     bool has_names = recalls->fs->uses_epochs && recalls->names && recalls->notifier->unsent_entries;
     bool is_expired = expire_pending_attrs(recalls);
     /* The recall may only be waiting for one batch of expiries. */
-    bool awaits_names = has_names && (recalls->stacked.state == STACKED_EXPIRING || should_await_names(recalls));
+    bool is_expiring = recalls->stacked.state == STACKED_EXPIRING && !recalls->stacked.is_paused;
+    bool awaits_names = has_names && (is_expiring || should_await_names(recalls));
     bool waits = (!is_expired || awaits_names) && recalls->waits < RECALLS_WAITS_MAX;
     if (waits || (is_expired && timed_names_has_stale(recalls->fs))) {
         recalls->waits += waits;

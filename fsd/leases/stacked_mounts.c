@@ -10,6 +10,7 @@
 #include "kvcore/base/log.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 struct deferred_statfs {
@@ -88,7 +89,9 @@ static bool awaits_replies(struct stacked_mounts *stacked)
         return revalidations_has_any(stacked->fs);
     if (!sent_replies_await(&stacked->fs->sent_replies, SENT_REVALIDATION))
         return false;
-    if (now_ms(stacked) < stacked->step_ms + STACKED_STALL_MS_MAX)
+    if (lease_wait_has_locked_dir(stacked->fs)) /* the thread may be waiting for a page of the unreachable shard */
+        stacked->outage_ms = now_ms(stacked);
+    if (now_ms(stacked) < MAX(stacked->step_ms, stacked->outage_ms) + STACKED_STALL_MS_MAX)
         return true;
     log_warning("a thread has been blocked since its last lookup, so the name that it has looked up may stay stale; "
                 "to prevent that, mount kvfs with -o submounts");

@@ -15,9 +15,12 @@
  *        └──────────────── a name cannot be expired ───────────┘
  *
  * No name gets a long timeout after the detection, and all rules for epochs apply until READY. A thread that applied an
- * earlier reply late would undo an expiry (revalidations.h), so those replies come first. For a hidden thread there is
- * no evidence, so it gets STACKED_APPLY_MS. The dentries are then expired in small batches, so that neither the event
- * loop nor a recall waits long. Negative dentries without a record time out by themselves (dentries.h).
+ * earlier reply late would undo an expiry (revalidations.h), so the mount first waits for those replies. For a hidden
+ * thread there is no evidence, so it gets STACKED_APPLY_MS. A visible one gets STACKED_STALL_MS_MAX more.
+ *
+ * The dentries are then expired in small batches, so that neither the event loop nor a recall waits long. The batches
+ * pause while an outage may keep a directory locked. Negative dentries without a record time out by themselves
+ * (dentries.h).
  *
  * Rejected: incrementing the epoch one last time. That would unmount everything inside this mount. Also
  * rejected: verifying the names in late replies for ever, which would need an epoch in a deadlock.
@@ -41,13 +44,14 @@ enum stacked_state { STACKED_UNDETECTED, STACKED_APPLYING, STACKED_EXPIRING, STA
 struct stacked_mounts {
     enum stacked_state state;
     bool has_overlay;
+    bool is_paused; /* the next batch waits for an outage to end */
     /* The fields below are private. */
     struct fs *fs;
     uv_timer_t timer;
     LIST_HEAD(, deferred_statfs) deferred;
-    uint64_t step_ms; /* when the last batch was queued, or when STACKED_APPLY_MS ends, in loop time */
+    uint64_t step_ms;   /* when the last batch was queued, or when STACKED_APPLY_MS ends, in loop time */
+    uint64_t outage_ms; /* when an outage last prolonged the wait for the replies */
     bool is_last_batch;
-    bool is_paused;          /* the next batch waits for an outage to end */
     bool has_failed;         /* the notifier's queue was full */
     int mountinfo_fd;        /* see mountinfo_has_changed */
     bool must_scan;          /* no scan has succeeded since the last change */
