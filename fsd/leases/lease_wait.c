@@ -216,6 +216,8 @@ static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
         return STEP_AWAIT_STORE;
     if (waiting->req->opcode == FUSE_GETATTR && awaits_timed_names(fs, id))
         return STEP_AWAIT_STORE;
+    if (waiting->req->opcode == FUSE_GETATTR && fs_has_taken_name(fs, id, waiting->req->caller.pid))
+        return STEP_AWAIT_NAMES;
     if (waiting->req->opcode != FUSE_GETATTR || !unleased_names_must_wait(fs, id, waiting->since_ms))
         return STEP_DISPATCH;
     bool is_top = unleased_names_is_top_dir(fs, id);

@@ -1,7 +1,7 @@
 /* Delays the getattrs and opens after which the kernel would use cached data that may be stale.
  *
  *   request ──> waits for the cache lease ──> waits for the directory's unleased names ──> dispatched
- *               (cache_lease.h)               (unleased_names.h, timed_names.h)
+ *               (cache_lease.h)               (unleased_names.h, timed_names.h, taken_names.h)
  *
  * Requests wait before they are dispatched, so that contended_dirs.h sees them after the recalls that have arrived
  * meanwhile. Other requests never wait here, because notifications need their callers' locks. For the same reason a

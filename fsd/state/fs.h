@@ -17,6 +17,7 @@
 #include "fsd/cache/prefetcher.h"
 #include "fsd/cache/releases.h"
 #include "fsd/cache/root_xattrs.h"
+#include "fsd/cache/taken_names.h"
 #include "fsd/cache/write_buffer.h"
 #include "fsd/fuse/kernel_notify.h"
 #include "fsd/fuse/kernel_reply.h"
@@ -205,6 +206,7 @@ struct fs {
     atomic_int replay_thread;      /* likewise for replay_worker.h */
     struct own_writes *own_writes; /* NULL without the option notify */
     struct kept_reads kept_reads;
+    struct taken_names taken_names;
     struct releases releases;
     struct inuse_replies inuse;
     struct kv_attr root; /* the root's last known attributes */
@@ -300,6 +302,12 @@ static inline bool fs_apply_buffered(const struct fs *fs, struct kv_attr *attr)
 static inline bool fs_is_dirty(const struct fs *fs, uint64_t id)
 {
     return fs->writeback && write_buffer_is_dirty(fs->buffer.changes, id);
+}
+
+static inline bool fs_has_taken_name(const struct fs *fs, uint64_t dir, int thread)
+{
+    return fs->taken_names.last_seq &&
+           taken_names_has(&fs->taken_names, dir, thread, notifier_sent_seq(fs->notifier), clock_now_ms());
 }
 
 #endif

@@ -162,3 +162,16 @@ expect_cwd_to_follow() (
         has_unseen_tmpfs
     done
 }
+
+@test "a call that loses the race for a name finds that name afterwards" {
+    local option rounds=10
+    [ -z "${LONG:-}" ] || rounds=60
+    start_server
+    for option in lazydirtimes submounts; do
+        kv mkdir "$option"
+        mount_kvfs "$KV_STORE" "$T/a$option" -o "$option"
+        mount_kvfs "$KV_STORE" "$T/b$option" -o "$option"
+        /usr/bin/python3 "$BATS_TEST_DIRNAME/lost_race.py" "$rounds" "$T"/{a,b}"$option/$option"
+        grep -x 'cache.epochs: 0' "$T/a$option/.kvfs/stats"
+    done
+}
