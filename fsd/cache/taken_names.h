@@ -4,7 +4,8 @@
  * still waiting. Its next call could therefore get ENOENT. So the directory's attributes are not cached until that
  * notification is sent, and the getattr of the loser's next path walk waits for it.
  *
- * Other threads do not wait, because they may hold the lock. Hidden threads all have the id 0, so the wait has a limit.
+ * Another thread may hold the lock, so it waits only if its stack shows a path walk. Hidden threads all have the id 0,
+ * so the wait has a limit.
  *
  * Rejected: replying ESTALE, which the program sees if its call has been repeated already.
  */
@@ -14,7 +15,11 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum { TAKEN_NAMES_MAX = 32, TAKEN_NAMES_WAIT_MS = 100, TAKEN_NAMES_ANY_THREAD = -1 };
+enum {
+    TAKEN_NAMES_MAX = 32,
+    TAKEN_NAMES_WAIT_MS = 150, /* by then a short timeout has ended, or a stuck recall has blocked the directory */
+    TAKEN_NAMES_ANY_THREAD = -1,
+};
 
 struct taken_name {
     uint64_t dir;

@@ -203,6 +203,14 @@ static bool awaits_timed_names(struct fs *fs, uint64_t id)
     return timed_names_blocks_dirs(fs);
 }
 
+static bool awaits_taken_name(struct fs *fs, struct deferred_request *waiting)
+{
+    uint64_t id = id_of_ino(waiting->header.nodeid);
+    return fs_has_taken_name(fs, id, waiting->req->caller.pid) ||
+           (fs_has_taken_name(fs, id, TAKEN_NAMES_ANY_THREAD) && !deferred_requests_holds_dir_lock(waiting) &&
+            waiting->is_path_walk);
+}
+
 static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
 {
     uint64_t id = id_of_ino(waiting->header.nodeid);
@@ -216,7 +224,7 @@ static enum wait_step advance(struct fs *fs, struct deferred_request *waiting)
         return STEP_AWAIT_STORE;
     if (waiting->req->opcode == FUSE_GETATTR && awaits_timed_names(fs, id))
         return STEP_AWAIT_STORE;
-    if (waiting->req->opcode == FUSE_GETATTR && fs_has_taken_name(fs, id, waiting->req->caller.pid))
+    if (waiting->req->opcode == FUSE_GETATTR && awaits_taken_name(fs, waiting))
         return STEP_AWAIT_NAMES;
     if (waiting->req->opcode != FUSE_GETATTR || !unleased_names_must_wait(fs, id, waiting->since_ms))
         return STEP_DISPATCH;

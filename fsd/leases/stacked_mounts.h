@@ -16,7 +16,8 @@
  *
  * No name gets a long timeout after the detection, and all rules for epochs apply until READY. A thread that applied an
  * earlier reply late would undo an expiry (revalidations.h), so the mount first waits for those replies. For a hidden
- * thread there is no evidence, so it gets STACKED_APPLY_MS. A visible one gets STACKED_STALL_MS_MAX more.
+ * thread there is no evidence, so it gets STACKED_APPLY_MS. A visible one gets STACKED_STALL_MS_MAX more, and
+ * the whole of an outage.
  *
  * The dentries are then expired in small batches, so that neither the event loop nor a recall waits long. The batches
  * pause while an outage may keep a directory locked. Negative dentries without a record time out by themselves

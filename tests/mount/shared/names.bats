@@ -172,6 +172,6 @@ expect_cwd_to_follow() (
         mount_kvfs "$KV_STORE" "$T/a$option" -o "$option"
         mount_kvfs "$KV_STORE" "$T/b$option" -o "$option"
         /usr/bin/python3 "$BATS_TEST_DIRNAME/lost_race.py" "$rounds" "$T"/{a,b}"$option/$option"
-        grep -x 'cache.epochs: 0' "$T/a$option/.kvfs/stats"
+        is 2 grep -cx 'cache.epochs: 0' <(cat "$T"/{a,b}"$option/.kvfs/stats")
     done
 }
