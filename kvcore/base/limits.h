@@ -43,6 +43,10 @@
 #define XATTR_EVICT        "user.kv.evict"
 #define XATTR_DEFAULT_TTL  "user.kv.default-ttl"
 #define XATTR_SET          "user.kv.set"
+#define XATTR_LIMIT        "user.kv.limit"
+#define XATTR_USAGE        "user.kv.usage" /* virtual: the bytes that are charged below a directory */
+#define XATTR_ENTRY        "user.kv.entry" /* virtual: the directory is marked as an entry */
+#define DIR_LIMITS_MAX     10000           /* directories with XATTR_LIMIT that clients can create on one shard */
 #define DEFAULT_TTL_MS_MAX (36500ll * 86400 * 1000) /* 100 years; timestamps overflow in 2262 */
 
 /* Protocol */

@@ -231,6 +231,11 @@ size_t xattrs_memory_bytes(const struct xattrs *xattrs)
     return bytes;
 }
 
+size_t xattrs_total_bytes(const struct xattrs *xattrs)
+{
+    return index_of(xattrs) ? index_of(xattrs)->total_bytes : xattrs ? xattrs->total_bytes : 0;
+}
+
 void xattrs_free(struct xattrs *xattrs, struct mem *mem)
 {
     const struct xattr_index *index = index_of(xattrs);

@@ -13,6 +13,8 @@ struct xattrs; /* NULL is the empty list */
 void xattrs_free(struct xattrs *xattrs, struct mem *mem);
 /* Returns the memory that the list occupies. */
 size_t xattrs_memory_bytes(const struct xattrs *xattrs);
+/* Returns the total length of the names and values. */
+size_t xattrs_total_bytes(const struct xattrs *xattrs);
 /* Looks up an attribute. Returns false if it is absent. The value is borrowed until the list changes. */
 bool xattrs_get(const struct xattrs *xattrs, struct bytes name, struct bytes *ret_value);
 /* Adds or replaces an attribute. Returns -ENOSPC if the total would exceed XATTR_TOTAL_BYTES_MAX, or -ENOMEM. On error

@@ -57,6 +57,30 @@ static void log_rejections(struct memory *memory, int64_t now_ms)
     memory->logged_advice = store->stats.rejected_advice;
 }
 
+static void log_warnings(struct store *store)
+{
+    for (int i = 0; i < WARNING_COUNT; i++) {
+        if (store->eviction.warnings[i][0])
+            log_warning("a write was rejected: %s", store->eviction.warnings[i]);
+        store->eviction.warnings[i][0] = '\0';
+    }
+}
+
+static bool may_evict(const struct store *store)
+{
+    return !store->role.is_loading && !store->role.is_replica && !store->role.readonly_reason && store_may_log(store);
+}
+
+/* Evicts for one time slice from the directories that are above their limits. Returns whether more may remain. */
+static bool shrink_limits(struct store *store)
+{
+    uint64_t start = uv_hrtime();
+    int rc = store->state.tree->limits.count && may_evict(store) ? -EINPROGRESS : 0;
+    while (rc == -EINPROGRESS && uv_hrtime() - start < SHRINK_SLICE_NS)
+        rc = eviction_shrink_limits(store);
+    return rc == -EINPROGRESS;
+}
+
 /* Evicts for one time slice, and returns the delay before the next. A replica applies its primary's evictions, and
  * starts its own only if it is promoted. */
 static uint64_t shrink(struct memory *memory)
@@ -64,7 +88,7 @@ static uint64_t shrink(struct memory *memory)
     struct store *store = memory->store;
     uint64_t start = uv_hrtime();
     int rc;
-    if (store->role.is_loading || store->role.is_replica || store->role.readonly_reason || !store_may_log(store))
+    if (!may_evict(store))
         return SHRINK_RETRY_MS;
     do
         rc = eviction_shrink(store);
@@ -94,6 +118,8 @@ static void on_timer(uv_timer_t *timer)
     struct store *store = memory->store;
     memory->is_shrinking |= has_outgrown_limit(memory);
     uint64_t delay_ms = memory->is_shrinking ? shrink(memory) : MEMORY_POLL_MS;
+    if (shrink_limits(store))
+        delay_ms = SLICE_PAUSE_MS;
     if (!store->role.is_loading &&
         defragmenter_run(&memory->defragmenter, store->state.tree, store->options.memory_bytes_max))
         delay_ms = SLICE_PAUSE_MS;
@@ -101,6 +127,7 @@ static void on_timer(uv_timer_t *timer)
         memory->next_poll_ms = uv_now(timer->loop) + MEMORY_POLL_MS;
         update_limit(memory);
         log_rejections(memory, (int64_t)uv_now(timer->loop));
+        log_warnings(store);
     }
     uv_update_time(timer->loop); /* the pause starts after the slice */
     uv_timer_start(timer, on_timer, delay_ms, 0);

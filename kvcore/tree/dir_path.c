@@ -21,7 +21,7 @@ static void rebuild(const struct tree *tree, struct dir_path *path, const struct
 {
     const struct dentry *name;
     path->dir = dir;
-    path->setting_dir = path->setting_child = NULL;
+    path->setting_dir = path->setting_child = path->entry = NULL;
     path->len = 0;
     for (const struct inode *child = NULL, *step = dir; step; child = step, step = name ? name->dir : NULL) {
         name = inode_dir_dentry(step);
@@ -32,6 +32,8 @@ static void rebuild(const struct tree *tree, struct dir_path *path, const struct
             path->setting_dir = step;
             path->setting_child = child;
         }
+        if (!path->setting_dir && tree->has_entries && dir_policy_is_entry(tree, step))
+            path->entry = step;
     }
     for (size_t at = path->len; (name = inode_dir_dentry(dir)); dir = name->dir) {
         at -= name->name_len + 1u;
@@ -49,10 +51,12 @@ static void descend(const struct tree *tree, struct dir_path *path, const struct
     path->steps++;
     if (has_setting(tree, child)) {
         path->setting_dir = child;
-        path->setting_child = NULL;
+        path->setting_child = path->entry = NULL;
     } else if (path->setting_dir && !path->setting_child) {
         path->setting_child = child;
     }
+    if (!path->entry && tree->has_entries && dir_policy_is_entry(tree, child))
+        path->entry = child;
 }
 
 /* Moves the cache to the parent. Empties it if the directory has a setting, because the next setting up is unknown. */
@@ -61,6 +65,8 @@ static void ascend(struct dir_path *path)
     const struct dentry *name = inode_dir_dentry(path->dir);
     if (path->setting_child == path->dir)
         path->setting_child = NULL;
+    if (path->entry == path->dir)
+        path->entry = NULL;
     path->len -= name->name_len + 1u;
     path->dir = path->setting_dir == path->dir ? NULL : name->dir;
     path->steps++;

@@ -3,28 +3,48 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/text/duration.h"
+#include "kvcore/text/size.h"
 
-enum { DURATION_TEXT_BYTES = 64 };
+enum { SETTING_TEXT_BYTES = 64 };
 
 static bool get(const struct inode *dir, const char *name, struct bytes *ret_value)
 {
     return inode_get_xattr(dir, bytes_of(name), ret_value);
 }
 
-static bool parse_ttl(struct bytes value, int64_t *ret_ms)
+static bool copy_text(struct bytes value, char text[SETTING_TEXT_BYTES])
 {
-    char text[DURATION_TEXT_BYTES];
-    if (value.len == 0 || value.len >= sizeof text || memchr(value.data, '\0', value.len))
+    if (value.len == 0 || value.len >= SETTING_TEXT_BYTES || memchr(value.data, '\0', value.len))
         return false;
     memcpy(text, value.data, value.len);
     text[value.len] = '\0';
-    return duration_parse(text, ret_ms) == 0 && *ret_ms > 0 && *ret_ms <= DEFAULT_TTL_MS_MAX;
+    return true;
+}
+
+static bool parse_ttl(struct bytes value, int64_t *ret_ms)
+{
+    char text[SETTING_TEXT_BYTES];
+    return copy_text(value, text) && duration_parse(text, ret_ms) == 0 && *ret_ms > 0 && *ret_ms <= DEFAULT_TTL_MS_MAX;
+}
+
+/* Returns 0 if the value is invalid. The maximum lets callers add to a limit without an overflow. */
+static uint64_t parse_limit(struct bytes value)
+{
+    char text[SETTING_TEXT_BYTES];
+    uint64_t bytes;
+    return copy_text(value, text) && size_parse(text, &bytes) && bytes <= INT64_MAX ? bytes : 0;
+}
+
+uint64_t dir_policy_limit_bytes(const struct inode *dir)
+{
+    struct bytes value;
+    return get(dir, XATTR_LIMIT, &value) ? parse_limit(value) : 0;
 }
 
 bool dir_policy_is_setting(struct bytes name)
 {
     return bytes_equal(name, bytes_of(XATTR_EVICT)) || bytes_equal(name, bytes_of(XATTR_DEFAULT_TTL)) ||
-           bytes_equal(name, bytes_of(XATTR_SET));
+           bytes_equal(name, bytes_of(XATTR_SET)) || bytes_equal(name, bytes_of(XATTR_LIMIT));
 }
 
 bool dir_policy_is_valid(struct bytes name, struct bytes value)
@@ -34,14 +54,17 @@ bool dir_policy_is_valid(struct bytes name, struct bytes value)
         return parse_ttl(value, &ms);
     if (bytes_equal(name, bytes_of(XATTR_SET)))
         return bytes_equal(value, bytes_of("replace")) || bytes_equal(value, bytes_of("in-place"));
-    return bytes_equal(value, bytes_of("never")) || bytes_equal(value, bytes_of("unit"));
+    if (bytes_equal(name, bytes_of(XATTR_LIMIT)))
+        return parse_limit(value) > 0;
+    return bytes_equal(value, bytes_of("never")) || bytes_equal(value, bytes_of("unit")) ||
+           bytes_equal(value, bytes_of("entries"));
 }
 
 bool dir_policy_has_setting(const struct inode *dir)
 {
     struct bytes value;
-    return dir->flags & INODE_EXT &&
-           (get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value) || get(dir, XATTR_SET, &value));
+    return dir->flags & INODE_EXT && (get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value) ||
+                                      get(dir, XATTR_SET, &value) || get(dir, XATTR_LIMIT, &value));
 }
 
 unsigned dir_policy_flags(const struct inode *dir)
@@ -50,6 +73,18 @@ unsigned dir_policy_flags(const struct inode *dir)
     if (inode_is_dir(dir) && !(dir->flags & INODE_EXT))
         return (unsigned char)inode_dir_part(dir)->flags;
     return get(dir, XATTR_DIR_FLAGS, &value) && value.len ? (unsigned char)value.data[0] : 0;
+}
+
+bool dir_policy_is_marked_entry(const struct inode *inode)
+{
+    return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_ENTRY;
+}
+
+bool dir_policy_is_entry(const struct tree *tree, const struct inode *inode)
+{
+    return tree->has_entries && dir_policy_is_marked_entry(inode) && inode_dir_parent(inode) &&
+           inode_dir_parent(inode) != tree->root && !(tree->has_settings && dir_policy_has_setting(inode)) &&
+           !tree_spread_of(tree, inode);
 }
 
 bool dir_policy_has_other_xattrs(const struct inode *inode)
@@ -69,6 +104,7 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
     struct bytes value;
     tree->has_set_setting |= get(inode, XATTR_SET, &value);
     tree->has_settings |= dir_policy_has_setting(inode);
+    tree->has_entries |= dir_policy_is_marked_entry(inode);
     if (dir_policy_flags(inode) & DIR_EMPTIED)
         (void)radix_set(&tree->emptied, &tree->mem, inode->id, tree);
     dir_policy_index_transient(tree, inode);
@@ -107,9 +143,10 @@ static const struct inode *unit_below_spread(const struct tree *tree, const stru
     return dentry_inode(name);
 }
 
-static enum evict_scope scope_of_name(const struct tree *tree, const struct dentry *name, const struct inode **ret_unit)
+enum evict_scope dir_policy_name_scope(const struct tree *tree, const struct dentry *name,
+                                       const struct inode **ret_unit)
 {
-    if (!name->dir)
+    if (!name->dir || !tree->has_settings)
         return SCOPE_DEFAULT;
     const struct dir_path *path = dir_path_of(tree, name->dir);
     const struct inode *inode = dentry_inode(name), *child = path->setting_child ? path->setting_child : inode;
@@ -117,6 +154,8 @@ static enum evict_scope scope_of_name(const struct tree *tree, const struct dent
     for (const struct inode *dir = path->setting_dir; dir; child = dir, dir = inode_dir_parent(dir)) {
         if (!get(dir, XATTR_EVICT, &value))
             continue;
+        if (bytes_equal(value, bytes_of("entries")))
+            return SCOPE_DEFAULT;
         if (!bytes_equal(value, bytes_of("unit")))
             return SCOPE_NEVER;
         if (tree_spread_of(tree, inode))
@@ -138,13 +177,31 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *i
         return SCOPE_NEVER;
     for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
         const struct inode *unit = inode;
-        enum evict_scope of_name = scope_of_name(tree, name, &unit);
+        enum evict_scope of_name = dir_policy_name_scope(tree, name, &unit);
         if (of_name > scope) {
             scope = of_name;
             *ret_unit = unit;
         }
     }
     return scope;
+}
+
+const struct inode *dir_policy_entry(const struct tree *tree, const struct dentry *name)
+{
+    if (!tree->has_entries || name->dir == tree->root)
+        return NULL;
+    bool is_below_top_level = inode_dir_parent(name->dir) != tree->root; /* spares flat caches the path's lookup */
+    const struct inode *entry = is_below_top_level ? dir_path_of(tree, name->dir)->entry : NULL;
+    return entry || !dir_policy_is_entry(tree, dentry_inode(name)) ? entry : dentry_inode(name);
+}
+
+bool dir_policy_makes_entries(const struct tree *tree, const struct inode *dir)
+{
+    struct bytes value;
+    for (dir = tree->has_settings ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = inode_dir_parent(dir))
+        if (get(dir, XATTR_EVICT, &value))
+            return bytes_equal(value, bytes_of("entries"));
+    return false;
 }
 
 const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct inode *dir, int64_t *ret_ms)

@@ -3,12 +3,18 @@
  * The policy is stored in the directory's xattrs. The AOF, snapshots, replication and slot migration therefore carry it
  * without a dedicated format, and nodes of an earlier version preserve it.
  *
- *   user.kv.evict        "never": nothing in the subtree is evicted. "unit": each child is evicted as a whole
+ *   user.kv.evict        "never": nothing in the subtree is evicted. "unit": each child is evicted as a whole.
+ *                        "entries": each new directory in the subtree becomes an entry
  *   user.kv.default-ttl  a duration (duration.h): the TTL of files that are created or replaced in the subtree
  *   user.kv.set          "replace": setting a key in the subtree gives it a new inode. "in-place": the inode stays
+ *   user.kv.limit        a size (size.h): the most that the subtree may be charged (dir_limit.h)
  *   user.kv.marks        one byte of enum dir_flag, set by the store; clients cannot read, set or list it
  *
- * The first three are called settings. For each of them, the value on an inode's nearest ancestor applies.
+ * The first four are called settings. Every limit above an inode applies. For the other settings, the value on the
+ * nearest ancestor applies.
+ *
+ * An entry is a directory that the store has recognized as one item of a cache, such as an unpacked package
+ * (kvcore/store/exec/entries.h). LRU and LFU evict the outermost entry as a whole, unless "never" or "unit" applies.
  */
 #ifndef KV_TREE_DIR_POLICY_H
 #define KV_TREE_DIR_POLICY_H
@@ -16,9 +22,13 @@
 #include "kvcore/tree/tree.h"
 
 enum dir_flag {
-    DIR_IMPLICIT = 1,  /* created as a missing parent by a key operation */
-    DIR_EMPTIED = 2,   /* emptied by expiry or eviction at least once */
-    DIR_TRANSIENT = 4, /* created as a missing parent by a Redis command, and removed when it is empty */
+    DIR_IMPLICIT = 1,    /* created as a missing parent by a key operation */
+    DIR_EMPTIED = 2,     /* emptied by expiry or eviction at least once */
+    DIR_TRANSIENT = 4,   /* created as a missing parent by a Redis command, and removed when it is empty */
+    DIR_PUBLISHED = 8,   /* renamed or made read-only soon after its creation */
+    DIR_NEW_ENTRY = 16,  /* created below user.kv.evict=entries, and not extended since it was filled */
+    DIR_INCOMPLETE = 32, /* lost a file to eviction soon after its creation */
+    DIR_ENTRY = DIR_PUBLISHED | DIR_NEW_ENTRY,
 };
 
 /* How user.kv.evict applies to an inode. For a file with several links, the highest value applies. */
@@ -35,12 +45,19 @@ bool dir_policy_is_setting(struct bytes name);
 bool dir_policy_is_valid(struct bytes name, struct bytes value);
 bool dir_policy_has_setting(const struct inode *dir);
 
+/* Returns the value of the directory's user.kv.limit, or 0 if that is absent or invalid. */
+uint64_t dir_policy_limit_bytes(const struct inode *dir);
+
 /* Returns the directory's flags (enum dir_flag). */
 unsigned dir_policy_flags(const struct inode *dir);
+/* Returns whether the inode is a directory with a flag of DIR_ENTRY. */
+bool dir_policy_is_marked_entry(const struct inode *inode);
+/* Returns whether the inode is an entry: it is marked, is below the top level, is not spread and has no setting. */
+bool dir_policy_is_entry(const struct tree *tree, const struct inode *inode);
 /* Returns whether the inode has any xattr other than XATTR_DIR_FLAGS. */
 bool dir_policy_has_other_xattrs(const struct inode *inode);
 
-/* Updates tree->has_settings, tree->emptied and tree->empty_transient. Must be called after an xattr is set on an
+/* Updates the tree's has_ flags, tree->emptied and tree->empty_transient. Must be called after an xattr is set on an
  * inode, and when a directory with DIR_EMPTIED becomes empty again. If out of memory, omits the directory. */
 void dir_policy_index(struct tree *tree, const struct inode *inode);
 /* Updates only tree->empty_transient. A directory counts as empty there if its only entry is "@value". Must be called
@@ -54,6 +71,15 @@ void dir_policy_flush_transient(struct tree *tree);
 /* Returns the inode's eviction scope. Sets *ret_unit to the enclosing unit for SCOPE_UNIT and SCOPE_UNIT_MEMBER, and to
  * `inode` otherwise. */
 enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *inode, const struct inode **ret_unit);
+
+/* Like dir_policy_scope, for one name of an inode. *ret_unit is set only for SCOPE_UNIT and SCOPE_UNIT_MEMBER. */
+enum evict_scope dir_policy_name_scope(const struct tree *tree, const struct dentry *name,
+                                       const struct inode **ret_unit);
+
+/* Returns the outermost entry at or above the name, or NULL. The search ends at a directory with a setting. */
+const struct inode *dir_policy_entry(const struct tree *tree, const struct dentry *name);
+/* Returns whether the nearest user.kv.evict, from `dir` upwards, is "entries". */
+bool dir_policy_makes_entries(const struct tree *tree, const struct inode *dir);
 
 /* Returns the nearest directory, from `dir` upwards, that has user.kv.default-ttl, and stores the TTL in *ret_ms.
  * Returns NULL if there is none. */

@@ -1,10 +1,10 @@
 /* Eviction: chooses the next inode to remove when the store is out of memory. No I/O; the store removes the victim
  * (kvcore/store/exec/eviction.c).
  *
- * Candidates are regular files, units (subtrees that are evicted as a whole, see dir_policy.h), and empty directories
- * that were emptied by expiry or eviction or created implicitly by a key operation. Symlinks, special files and other
- * empty directories are secondary candidates. Programs rely on them, so they are evicted only when they occupy a
- * quarter of the memory, and never at the top level.
+ * Candidates are regular files, units and entries (subtrees that are evicted as a whole, see dir_policy.h), and empty
+ * directories that were emptied by expiry or eviction or created implicitly by a key operation. Symlinks, special files
+ * and other empty directories are secondary candidates. Programs rely on them, so they are evicted only when they
+ * occupy a quarter of the memory, and never at the top level.
  *
  * LRU and LFU: as in CLOCK, a hand sweeps over all inodes in id order, and builds a histogram of the candidates'
  * idleness (lrulfu.h). The histogram determines a cutoff, and the next pass evicts the candidates at or beyond it. They
@@ -26,6 +26,10 @@
  *
  * volatile-ttl evicts the file that expires next, and emptied directories. noeviction removes only emptied directories
  * that were created implicitly. Both find these directories in tree->emptied.
+ *
+ * A directory with a limit (dir_limit.h) has a hand of its own, which walks only its subtree and evicts the idlest of
+ * every EVICT_WINDOW candidates. A small, busy directory may be replaced many times within one of the store's ticks, so
+ * this hand also ages each candidate that it passes.
  */
 #ifndef KV_TREE_EVICT_H
 #define KV_TREE_EVICT_H
@@ -39,7 +43,7 @@ enum evict_policy {
     EVICT_TTL,
 };
 
-enum { EVICT_STEPS_PER_VICTIM = 16, EVICT_BLOCKED_MAX = 61 };
+enum { EVICT_STEPS_PER_VICTIM = 16, EVICT_BLOCKED_MAX = 61, EVICT_WINDOW = 8 };
 
 enum evict_priority {
     EVICT_NORMAL,
@@ -64,6 +68,31 @@ struct evict_pass {
     uint64_t secondary_bytes;
 };
 
+/* The clock hand of a directory with a limit. A zeroed hand is at the start. Its sizes are charges (file_counts.h). */
+struct evict_hand {
+    uint64_t dir_id; /* with `name`: the next dentry to visit */
+    char name[NAME_BYTES_MAX];
+    size_t name_len;
+    struct evict_name {
+        uint64_t dir_id, id;
+    } window[EVICT_WINDOW]; /* the candidates that have been passed since the last choice */
+    size_t window_len;
+    struct evict_hand_pass {
+        uint64_t candidate_bytes, secondary_bytes, protected_bytes;
+        bool has_allowed; /* some candidate was not exempt */
+    } current, last;
+    bool has_passed;           /* a pass has ended, or evict_scan_below has run */
+    unsigned fruitless_passes; /* since the last victim */
+    uint64_t fruitless_steps;
+};
+
+/* Identifies the newest files of a store or a limit by their birth time. A period ends when an eighth of the capacity
+ * has been written. Index 0 is the current period, and 1 the previous one. */
+struct evict_recent {
+    int64_t start_ns[2];
+    uint64_t bytes[2];
+};
+
 struct evict {
     enum evict_policy policy;
     struct lrulfu lrulfu;
@@ -76,7 +105,8 @@ struct evict {
     uint64_t ticks;                  /* the LRU tick to which `counts` and `cutoff` are relative */
     bool exhausted;                  /* the last search found no victim, and no candidate has appeared since */
     uint64_t next_id;                /* an inode to consider before the hand advances, or 0 */
-    uint64_t next_emptied;           /* cursor in tree->emptied */
+    uint64_t configured_id; /* a directory whose setting has kept a unit or an entry from being evicted, or 0 */
+    uint64_t next_emptied;  /* cursor in tree->emptied */
     struct expiry_key next_expiring; /* cursor in the expiry index of files */
     uint64_t victims_until_rewind;   /* of that cursor */
     uint64_t blocked[2]
@@ -104,6 +134,14 @@ void evict_record_emptied(struct evict *evict, struct inode *dir, bool was_cache
  * from *steps. Returns NULL if the steps ran out or there is no victim. The latter sets evict->exhausted, which the
  * caller clears when an inode may have become a candidate. */
 struct inode *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps);
+
+/* Like evict_next, for the names below `top`. Returns the victim's name, because only that link of a file is evicted.
+ * If there is no victim, returns NULL and leaves *steps above 0. */
+const struct dentry *evict_next_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner,
+                                      const struct inode *top, struct evict_hand *hand, uint64_t *steps);
+/* Measures the contents of `top` for hand->last, unless that takes more than `steps`. Does not move the hand. */
+void evict_scan_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
+                      struct evict_hand *hand, uint64_t steps);
 
 /* Advances the hand without evicting: probes cached files, and updates the cutoff and the statistics. */
 void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps);

@@ -96,6 +96,7 @@ struct inode_attrs {
 struct file_counts {
     uint64_t files;
     uint64_t expiring; /* those of the files that have a TTL of their own */
+    uint64_t bytes;    /* the charges of all names; read it with file_counts_bytes */
 };
 
 struct dir_part {
@@ -103,7 +104,8 @@ struct dir_part {
     struct file_counts below;
     struct inode_owner owner; /* a default, so it changes only while no inode relies on it */
     uint32_t nlink;
-    char flags; /* without an extension: the value of XATTR_DIR_FLAGS, or 0 if that is absent */
+    uint16_t limits; /* directories with a limit (dir_limit.h) in the subtree, including this one */
+    char flags;      /* without an extension: the value of XATTR_DIR_FLAGS, or 0 if that is absent */
 };
 
 struct inode_ext {

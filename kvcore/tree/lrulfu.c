@@ -46,6 +46,19 @@ void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct inode *inode, unsig
         set(inode, LRULFU_MAX - idleness);
 }
 
+void lrulfu_age(struct lrulfu *lrulfu, struct inode *inode)
+{
+    if (lrulfu_idleness(lrulfu, inode) >= (lrulfu->kind == LRULFU_LRU ? LRULFU_AGE_MAX : LRULFU_MAX))
+        return;
+    set(inode, get(inode) - 1);
+    /* The aging cursor's pause assumes that no inode is older than those that it has seen. */
+    uint64_t due = lrulfu->ticks + LRULFU_AGE_MAX + AGING_DELAY - age_of(lrulfu, inode);
+    if (lrulfu->kind == LRULFU_LRU && due < lrulfu->aging_from)
+        lrulfu->aging_from = due;
+    if (lrulfu->kind == LRULFU_LRU && age_of(lrulfu, inode) > lrulfu->ticks - lrulfu->oldest_tick)
+        lrulfu->oldest_tick = lrulfu->ticks - age_of(lrulfu, inode);
+}
+
 void lrulfu_decay(struct lrulfu *lrulfu, struct inode *inode, unsigned period)
 {
     if (lrulfu->kind == LRULFU_LFU && get(inode) > 0 && lrulfu_one_in(lrulfu, period))

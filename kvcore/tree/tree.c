@@ -61,6 +61,9 @@ void tree_free(struct tree *tree)
             free_with_links(tree, inode);
     }
     id_map_close(tree);
+    for (uint64_t id = 0; radix_next(&tree->limits, id, &id); id++)
+        mem_free(&tree->mem, radix_find(&tree->limits, id));
+    radix_close(&tree->limits, &tree->mem);
     radix_close(&tree->emptied, &tree->mem);
     radix_close(&tree->empty_transient, &tree->mem);
     expiry_index_close(&tree->expiry.files, &tree->mem);

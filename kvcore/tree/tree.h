@@ -15,6 +15,7 @@
  * - Every dentry in a directory refers to an inode that has this dentry among its names.
  * - nlink is the number of names. For a directory it is 2 plus the number of subdirectories, or 0 if unlinked.
  * - A directory's file counts are the sum over its entries (file_counts.h).
+ * - tree->limits contains exactly the directories with a valid user.kv.limit (dir_limit.h).
  * - An unlinked inode has a hold and no expiry time.
  * - The expiry index contains exactly the inodes with INODE_EXPIRES.
  */
@@ -36,6 +37,12 @@ struct tree_slot {
     struct radix inodes;    /* keyed by sequence number minus base_sequence (id_map.h) */
 };
 
+/* Bytes that have yet to be added to the counts of `dir` and its ancestors (file_counts.h). */
+struct pending_bytes {
+    struct inode *dir; /* NULL if there are none */
+    uint64_t bytes;    /* wraps around for a decrease */
+};
+
 struct tree {
     struct mem mem;
     struct mem order_mem; /* the name indexes (dir.h); separate, so that a listing never fills the store */
@@ -45,8 +52,11 @@ struct tree {
     struct inode *root;
     uint64_t inode_count;
     struct expiry expiry;
-    bool has_settings;                  /* some directory has, or once had, a policy setting (dir_policy.h) */
-    bool has_set_setting;               /* the same for user.kv.set alone */
+    bool has_settings;    /* some directory has, or once had, a policy setting (dir_policy.h) */
+    bool has_set_setting; /* the same for user.kv.set alone */
+    bool has_entries;     /* some directory has, or once had, a flag of DIR_ENTRY */
+    struct radix limits;  /* id of each directory with a limit -> struct dir_limit */
+    struct pending_bytes pending_bytes;
     struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
     struct radix empty_transient;       /* ids of empty directories with DIR_TRANSIENT; the values are the store's */
     uint64_t pending_transient;         /* an id that has yet to be added to empty_transient (dir_policy.h), or 0 */

@@ -2,6 +2,8 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/containers/dir.h"
+#include "kvcore/tree/dir_limit.h"
+#include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
 enum { PAGE = 64 };
@@ -17,6 +19,31 @@ static void verify_name_order(const struct dir *dir)
             CHECK(dir_find(dir, after) == page[i]);
         }
     CHECK(seen == dir_count(dir));
+}
+
+/* Computes the charge of a name without the code under test. */
+static uint64_t charge_of(const struct inode *inode)
+{
+    uint64_t size = inode_size(inode), stored = inode_stored_bytes(inode);
+    uint64_t bytes = 96 + (inode_is_dir(inode) ? 0 : size < stored ? size : stored);
+    struct bytes name, value;
+    for (size_t at = 0; inode_ext(inode) && inode_next_xattr(inode, &at, &name, &value);)
+        if (!inode_is_dir(inode) || !bytes_equal(name, bytes_of(XATTR_DIR_FLAGS)))
+            bytes += name.len + value.len;
+    return bytes;
+}
+
+static void verify_charges(const struct tree *tree, const struct inode *dir)
+{
+    const struct dir_limit *limit = dir_limit_of(tree, dir);
+    uint64_t bytes = 0, limits = limit != NULL;
+    CHECK(dir_policy_limit_bytes(dir) == (limit ? limit->max_bytes : 0));
+    for (const struct dentry *name = NULL; (name = dir_next(inode_dir(dir), name));) {
+        const struct inode *inode = dentry_inode(name);
+        bytes += charge_of(inode) + (inode_is_dir(inode) ? file_counts_bytes(tree, inode) : 0);
+        limits += inode_is_dir(inode) ? inode_dir_part(inode)->limits : 0;
+    }
+    CHECK(bytes == file_counts_bytes(tree, dir) && limits == inode_dir_part(dir)->limits);
 }
 
 /* Verifies both indexes of a directory, and that each dentry is consistent with its inode. Returns the number of
@@ -75,6 +102,7 @@ static void verify_inode(const struct tree *tree, const struct inode *inode)
     CHECK((inode_attrs(inode).expires_ns != INT64_MAX) == ((inode->flags & INODE_EXPIRES) != 0));
     if (inode_is_dir(inode)) {
         uint32_t subdirs = verify_dir(tree, inode);
+        verify_charges(tree, inode);
         CHECK(inode_nlink(inode) == (inode_dir_dentry(inode) || inode->id == ROOT_ID ? 2 + subdirs : 0));
     }
 }
@@ -125,6 +153,8 @@ void tree_verify(const struct tree *tree)
             count++;
         }
     }
+    for (const struct dir_limit *limit = NULL; (limit = dir_limit_next(tree, limit ? limit->id : 0));)
+        CHECK(limit->max_bytes && tree_find(tree, limit->id));
     CHECK(count == tree->inode_count);
     CHECK(names == entries);
     CHECK(expiring == expiry_count(&tree->expiry));

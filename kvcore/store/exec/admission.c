@@ -4,7 +4,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/rpc/cause.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/charges.h"
+#include "kvcore/store/exec/entries.h"
 
 #include <stdio.h>
 
@@ -39,22 +40,32 @@ int exec_admit(struct exec *exec, uint64_t bytes)
             "%s: too many changes for one request, so only the first keys were set; send fewer keys at a time",
             kv_op_info(exec->request->op)->name);
     int rc = exec->copied_xattr_bytes && !exec->is_admitted ? admit_copied_xattrs(exec) : 0;
-    if (rc < 0)
+    if (rc < 0 || exec->is_admitted)
         return rc;
-    if (!exec->is_admitted && bytes > exec->granted_bytes) {
+    bool has_charges = exec->has_charges;
+    if (has_charges && (rc = charges_check(exec)) < 0)
+        return rc;
+    if (bytes > exec->granted_bytes) {
         uint64_t limit = store_limit(exec->store);
         uint64_t reserved = eviction_reserved_bytes(&exec->store->eviction, exec->session ? exec->session->id : 0);
         if (bytes > limit || store_used(exec->store) + reserved > limit - bytes) {
             exec->need.bytes = bytes;
+            exec->need.limit_id = 0;
+            if (!has_charges)
+                exec->store->eviction.charges.len = 0;
             return -ENOSPC;
         }
     }
+    if (exec->store->evict.policy == EVICT_LFU)
+        entries_count_write(exec, bytes, has_charges);
     exec->is_admitted = true;
     return 0;
 }
 
-int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t bytes)
+int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t end, uint64_t bytes)
 {
+    if (exec_is_charging(exec))
+        exec_charge_value(exec, file, end > inode_size(file) ? end : inode_size(file), bytes);
     exec->need.growing_id = file->id;
     return exec_admit(exec, bytes);
 }
@@ -78,6 +89,8 @@ static const char *advice(const struct store *store, int cause)
 int exec_reject_full(struct exec *exec, int cause)
 {
     struct store *store = exec->store;
+    if (exec->need.limit_id && radix_find(&exec->tree->limits, exec->need.limit_id))
+        return charges_reject(exec, cause);
     store->stats.rejected++;
     store->stats.rejected_advice = advice(store, cause);
     char shard[32] = "";
@@ -90,6 +103,26 @@ int exec_reject_full(struct exec *exec, int cause)
                   store->stats.rejected_advice);
     exec->reply->cause = ERROR_CAUSE_MAXMEMORY;
     return -ENOSPC;
+}
+
+const char *exec_show_key(const struct inode *inode, char out[EXEC_SHOWN_KEY_BYTES])
+{
+    char key[KEY_BYTES_MAX];
+    int len = tree_key_of(inode, key), max = EXEC_SHOWN_KEY_BYTES - (int)sizeof "...";
+    int shown = len < 0 ? 0 : len < max ? len : max;
+    for (int i = 0; i < shown; i++) /* a name must not start a new line in the log */
+        out[i] = (unsigned char)key[i] < ' ' ? '?' : key[i];
+    strcpy(out + shown, shown == len ? "" : "...");
+    return out;
+}
+
+void exec_warn(struct exec *exec, char warning[ERROR_TEXT_BYTES], int64_t *next_ms, int64_t interval_ms)
+{
+    int64_t now_ms = clock_mono_ms(exec->store->options.clock);
+    if (warning[0] || now_ms < *next_ms)
+        return;
+    *next_ms = now_ms + interval_ms;
+    memcpy(warning, exec->reply->text, ERROR_TEXT_BYTES);
 }
 
 int exec_evict(struct exec *exec)
@@ -108,7 +141,7 @@ int exec_evict(struct exec *exec)
     exec_refresh(exec);
     if (rc < 0)
         return rc;
-    exec->granted_bytes = exec->need.bytes;
+    *(exec->need.limit_id ? &exec->granted_charge_bytes : &exec->granted_bytes) = exec->need.bytes;
     exec->need = (struct memory_need){0};
     return 0;
 }

@@ -2,9 +2,10 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
 
 #include <stdlib.h>
 
@@ -16,6 +17,9 @@ enum {
      * requests continue the search. Passing a million hot or protected files therefore stalls no request. */
     REQUEST_STEPS = 4096,
     SHRINK_STEPS = 256, /* for each call of eviction_shrink */
+    /* A search below a limit that has found nothing is not repeated for one millisecond for each of this many steps. */
+    RETRY_STEPS_PER_MS = 2000,
+    SHRINK_RETRY_STEPS_PER_MS = 100,
     FRUITLESS_PASSES = 4,
     SMALL_SHARE = 64,
     GRACE_SHARE = 4, /* while locks are unknown, the store may exceed its limit by 1/GRACE_SHARE before it evicts */
@@ -37,6 +41,8 @@ struct chooser {
     uint64_t request_bytes;         /* memory of the request's own inodes, unless they count as protected */
     uint64_t growing_id;            /* the file or unit that the request extends, or 0 */
     uint64_t displaced_bytes;       /* memory evicted for growing_id so far */
+    struct dir_limit *limit;        /* the limit below which victims are chosen, or NULL for the whole store */
+    struct spared_files spared;
 };
 
 /* --- classifying candidates --- */
@@ -60,7 +66,7 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
     if (!open_inodes_has(store, inode->id))
-        return EVICT_NORMAL;
+        return entries_is_spared(&chooser->spared, inode) ? EVICT_LAST : EVICT_NORMAL;
     return inode_is_dir(inode) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
 }
 
@@ -87,10 +93,21 @@ static bool probe(struct evict_owner *owner, struct inode *inode)
     return true;
 }
 
-static struct chooser chooser_of(struct store *store, const struct memory_need *need)
+static struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
 {
     int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
-    return (struct chooser){.owner = {priority_of, probe, store_limit(store), recent_ns}, .store = store, .need = need};
+    struct chooser chooser = {.owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns},
+                              .store = store,
+                              .need = need,
+                              .limit = limit};
+    entries_find_spared(store, limit, &chooser.spared);
+    return chooser;
+}
+
+/* Returns whether eviction for this chooser can reach the inode. */
+static bool is_in_scope(const struct chooser *chooser, const struct inode *inode)
+{
+    return !chooser->limit || inode_is_within(inode, tree_find(chooser->store->state.tree, chooser->limit->id));
 }
 
 /* --- removing a victim --- */
@@ -126,20 +143,30 @@ static int remove_subtree(struct exec *exec, const struct inode *top)
     return rc;
 }
 
-/* Writes one record for each victim, so that a crash or a failover never leaves a partial unit. */
-static int remove_victim(struct store *store, struct inode *victim)
+/* Writes one record for each victim, so that a crash or a failover never leaves a partial unit. Of a file, removes
+ * only the link `name`, or all links if that is NULL. */
+static int remove_victim(struct store *store, struct inode *victim, const struct dentry *name)
 {
-    struct inode *parent = inode_first_dentry(victim)->dir;
-    uint64_t names = count_names(victim);
+    struct inode *parent = (name ? name : inode_first_dentry(victim))->dir;
+    uint64_t names = name && !inode_is_dir(victim) ? 1 : count_names(victim);
     bool is_dir = inode_is_dir(victim), was_cached = dir_count(inode_dir(parent)) <= names && is_cached(store, parent);
     if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
     struct exec exec;
     exec_init(&exec, store, NULL, NULL, NULL);
     exec_set_time(&exec);
+    if (!is_dir || names > 1)
+        entries_mark_incomplete(&exec, parent);
+    for (const struct dentry *link = name ? NULL : inode_first_dentry(victim);
+         link && (link = inode_next_dentry(link));)
+        entries_mark_incomplete(&exec, link->dir);
     int rc;
     if (is_dir && names <= UNIT_NAMES_MAX) {
         rc = remove_subtree(&exec, victim);
+        exec_flag_if_emptied(&exec, parent);
+    } else if (name && !is_dir) {
+        rc = exec_remove_name(&exec, name, EFFECT_UNLINK, EFFECT_EVICTED);
+        store->stats.evicted += rc == 0;
         exec_flag_if_emptied(&exec, parent);
     } else {
         rc = exec_drop(&exec, victim, EFFECT_EVICTED);
@@ -158,14 +185,14 @@ static void analyze_request(struct chooser *chooser)
 {
     struct store *store = chooser->store;
     const struct tree *tree = store->state.tree;
-    uint64_t *ids = (uint64_t *)store->eviction.request_ids.data, small = store_limit(store) / SMALL_SHARE;
+    uint64_t *ids = (uint64_t *)store->eviction.request_ids.data, small = chooser->owner.memory_bytes_max / SMALL_SHARE;
     size_t count = store->eviction.request_ids.len / sizeof *ids;
     const struct inode *inode = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
     if (inode && (dir_policy_scope(tree, inode, &unit) == SCOPE_NEVER || !inode_is_dir(unit) ||
                   dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
         unit = NULL;
     const struct inode *file = chooser->need->growing_id ? tree_find(tree, chooser->need->growing_id) : NULL;
-    if (unit || (file && inode_stored_bytes(file) > small)) {
+    if (unit ? is_in_scope(chooser, unit) : file && inode_stored_bytes(file) > small && is_in_scope(chooser, file)) {
         chooser->growing_id = unit ? unit->id : file->id;
         chooser->displaced_bytes = (uintptr_t)radix_find(&store->eviction.displaced, chooser->growing_id);
         chooser->displaced_bytes += unit || chooser->displaced_bytes ? 0 : small;
@@ -173,9 +200,11 @@ static void analyze_request(struct chooser *chooser)
     if (count)
         qsort(ids, count, sizeof *ids, compare_ids);
     for (size_t i = 0; i < count; i++)
-        if ((i == 0 || ids[i] != ids[i - 1]) && (inode = tree_find(tree, ids[i])) &&
+        if ((i == 0 || ids[i] != ids[i - 1]) && (inode = tree_find(tree, ids[i])) && is_in_scope(chooser, inode) &&
             !evict_is_protected(&store->evict, tree, &chooser->owner, inode))
-            chooser->request_bytes += inode_is_file(inode) ? inode_stored_bytes(inode) : 0;
+            chooser->request_bytes += !inode_is_file(inode) ? 0
+                                      : chooser->limit      ? file_counts_value_bytes(inode)
+                                                            : inode_stored_bytes(inode);
 }
 
 /* Returns the memory of the growing file or unit. This walks the whole unit. */
@@ -196,7 +225,7 @@ static void record_displaced(const struct chooser *chooser, uint64_t freed)
 {
     struct eviction *eviction = &chooser->store->eviction;
     const struct inode *growing = tree_find(chooser->store->state.tree, chooser->growing_id);
-    uint64_t small = store_limit(chooser->store) / SMALL_SHARE;
+    uint64_t small = chooser->owner.memory_bytes_max / SMALL_SHARE;
     uintptr_t displaced = chooser->displaced_bytes + freed;
     if (!growing || !displaced)
         return;
@@ -214,9 +243,10 @@ static bool seems_too_large(const struct chooser *chooser)
     const struct store *store = chooser->store;
     const struct mem *mem = &store->state.tree->mem;
     const struct inode *growing = chooser->growing_id ? tree_find(store->state.tree, chooser->growing_id) : NULL;
-    uint64_t limit = store_limit(store), need = chooser->need->bytes, displaced = chooser->displaced_bytes;
-    uint64_t protected = evict_protected_bytes(&store->evict),
-             freed_soon = mem->used - mem->retained - store_used(store);
+    uint64_t limit = chooser->owner.memory_bytes_max, need = chooser->need->bytes, displaced = chooser->displaced_bytes;
+    uint64_t protected =
+        chooser->limit ? chooser->limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict);
+    uint64_t freed_soon = chooser->limit ? 0 : mem->used - mem->retained - store_used(store);
     uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->request_bytes;
     uint64_t evictable = limit > fixed ? limit - fixed : 0;
     if (displaced + need <= limit / SMALL_SHARE)
@@ -232,12 +262,19 @@ static bool is_too_large(struct chooser *chooser)
 {
     struct store *store = chooser->store;
     uint64_t two_passes = 2 * (store->state.tree->inode_count + 1);
-    if (store->evict.policy == EVICT_NONE || !seems_too_large(chooser))
+    struct dir_limit *limit = chooser->limit;
+    bool is_unmeasured = limit && !limit->hand.has_passed &&
+                         chooser->displaced_bytes + chooser->need->bytes > limit->max_bytes / SMALL_SHARE;
+    if (store->evict.policy == EVICT_NONE || !(is_unmeasured || seems_too_large(chooser)))
         return false;
     uint64_t bytes = chooser->growing_id ? growing_bytes(chooser) : 0;
     if (chooser->displaced_bytes > bytes) /* the file or unit has shrunk */
         chooser->displaced_bytes = bytes;
-    if (evict_protected_bytes(&store->evict)) /* protected files may have been removed since */
+    /* protected files may have been removed since they were counted */
+    if (limit && (is_unmeasured || limit->hand.last.protected_bytes))
+        evict_scan_below(&store->evict, store->state.tree, &chooser->owner, tree_find(store->state.tree, limit->id),
+                         &limit->hand, RECOUNT_STEPS_MAX);
+    else if (!limit && evict_protected_bytes(&store->evict))
         evict_scan(&store->evict, store->state.tree, &chooser->owner,
                    two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
     return seems_too_large(chooser);
@@ -274,8 +311,9 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
         if (is_too_large(chooser))
             return -EFBIG;
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
+        entries_dissolve_configured(store);
         if (victim)
-            rc = remove_victim(store, victim);
+            rc = remove_victim(store, victim, NULL);
         else if (store->evict.exhausted)
             rc = -ENOSPC;
     }
@@ -315,7 +353,7 @@ static int evict_for(struct chooser *chooser, uint64_t used_before)
 static int free_memory(struct store *store, const struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
-    struct chooser chooser = chooser_of(store, need);
+    struct chooser chooser = chooser_of(store, need, NULL);
     uint64_t limit = store_limit(store);
     bool evicts = store->evict.policy != EVICT_NONE;
     if (need->bytes > limit)
@@ -347,9 +385,173 @@ static int free_memory(struct store *store, const struct memory_need *need)
     return rc;
 }
 
-int eviction_free_memory(struct store *store, const struct memory_need *need)
+/* --- below a directory with a limit --- */
+
+/* Removes victims until at most `goal` bytes are charged. Returns -EINPROGRESS if the steps are used up first. */
+static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t steps)
+{
+    struct store *store = chooser->store;
+    const struct tree *tree = store->state.tree;
+    struct dir_limit *limit = chooser->limit;
+    const struct inode *top = tree_find(tree, limit->id);
+    int rc = 0;
+    while (rc == 0 && file_counts_bytes(tree, top) > goal) {
+        const struct dentry *name = evict_next_below(&store->evict, tree, &chooser->owner, top, &limit->hand, &steps);
+        if (entries_dissolve_configured(store) && !name)
+            continue;
+        if (!name)
+            return steps ? -ENOSPC : -EINPROGRESS;
+        uint64_t files = file_counts_of(dentry_inode(name)).files;
+        store->eviction.current_limit = limit;
+        rc = remove_victim(store, dentry_inode(name), name);
+        store->eviction.current_limit = NULL;
+        limit->evicted += rc == 0 ? files : 0;
+    }
+    return rc;
+}
+
+/* Like evict_below, but does not soon repeat a long search that has found nothing. */
+static int search_below(struct chooser *chooser, uint64_t goal, uint64_t steps, unsigned retry_steps_per_ms)
+{
+    struct store *store = chooser->store;
+    struct dir_limit *limit = chooser->limit;
+    if (store->evict.policy == EVICT_NONE && !store->state.tree->emptied.count)
+        return -ENOSPC;
+    if (limit->exhausted_steps && clock_mono_ms(store->options.clock) - limit->exhausted_ms <
+                                      (int64_t)(limit->exhausted_steps / retry_steps_per_ms))
+        return -ENOSPC;
+    open_inodes_query(store);
+    int rc = evict_below(chooser, goal, steps);
+    limit->exhausted_steps = rc == -ENOSPC ? limit->hand.fruitless_steps : 0;
+    if (rc == -ENOSPC) {
+        limit->exhausted_ms = clock_mono_ms(store->options.clock);
+        limit->hand.fruitless_steps = 0;
+    }
+    return rc;
+}
+
+/* Makes room for need->bytes below need->limit_id. A directory that is already above its limit only must not grow. */
+static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit)
 {
     struct eviction *eviction = &store->eviction;
+    uint64_t before = dir_limit_used(store->state.tree, limit), max = limit->max_bytes, room = max - need->bytes;
+    uint64_t reserved = lower(eviction_reserved_below(eviction, limit->id, need->session), room);
+    bool evicts = store->evict.policy != EVICT_NONE;
+    if (before <= room - reserved)
+        return 0;
+    /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
+    if (evicts && before <= room + max / GRACE_SHARE && sessions_may_reclaim_any(&store->state.sessions))
+        return 0;
+    struct chooser chooser = chooser_of(store, need, limit);
+    analyze_request(&chooser);
+    uint64_t goal = evicts && before > max ? before - need->bytes : room - reserved;
+    int rc = is_too_large(&chooser)
+                 ? -EFBIG
+                 : search_below(&chooser, goal, need->slice_steps ? need->slice_steps : UINT64_MAX, RETRY_STEPS_PER_MS);
+    if (rc == 0 && evicts) {
+        (void)evict_below(&chooser, goal - lower(goal, lower(max / BATCH_SHARE, BATCH_BYTES_MAX)), SHRINK_STEPS);
+        limit->hand.fruitless_passes = 0;
+    }
+    uint64_t used = dir_limit_used(store->state.tree, limit);
+    if (chooser.growing_id)
+        record_displaced(&chooser, before - used);
+    if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
+        eviction->reserved_for = need->session;
+        eviction->reserved_claim = (struct claim){limit->id, max - lower(max, used)};
+    }
+    return rc != -EINPROGRESS && used <= room ? 0 : rc; /* a reservation never makes a write fail */
+}
+
+/* The first round evicts nothing, and finds a claim that can never fit. */
+static int free_claims(struct store *store, struct memory_need *need)
+{
+    const struct claim *claims = (const struct claim *)store->eviction.claims.data;
+    size_t count = store->eviction.claims.len / sizeof *claims;
+    uint64_t largest = 0;
+    for (size_t freed = 0; freed < REQUEST_STEPS && store_has_expired(store); freed += REMOVALS_PER_RECORD)
+        store_expire(store, REMOVALS_PER_RECORD);
+    for (size_t i = 0; i < 2 * count; i++) {
+        struct dir_limit *limit = radix_find(&store->state.tree->limits, claims[i % count].limit_id);
+        if (!limit) /* its directory has expired */
+            continue;
+        need->limit_id = limit->id;
+        need->bytes = claims[i % count].bytes;
+        largest = need->bytes > largest ? need->bytes : largest;
+        int rc = need->bytes > limit->max_bytes ? -EFBIG : i < count ? 0 : free_below(store, need, limit);
+        if (rc < 0)
+            return rc;
+    }
+    need->bytes = largest;
+    return 0;
+}
+
+/* Evicts for up to `steps` from a directory that is above its limit. */
+static int shrink_below(struct store *store, struct dir_limit *limit, uint64_t steps)
+{
+    if (dir_limit_used(store->state.tree, limit) <= limit->max_bytes ||
+        sessions_may_reclaim_any(&store->state.sessions))
+        return 0;
+    const struct memory_need nothing = {0};
+    struct chooser chooser = chooser_of(store, &nothing, limit);
+    store->eviction.request_ids.len = 0;
+    return search_below(&chooser, limit->max_bytes, steps, SHRINK_RETRY_STEPS_PER_MS);
+}
+
+int eviction_shrink_limits(struct store *store)
+{
+    struct eviction *eviction = &store->eviction;
+    struct dir_limit *limit =
+        store->evict.policy == EVICT_NONE ? NULL : dir_limit_next(store->state.tree, eviction->shrunk_id);
+    if (!limit || shrink_below(store, limit, SHRINK_STEPS) != -EINPROGRESS)
+        eviction->shrunk_id = limit ? limit->id : 0;
+    return limit ? -EINPROGRESS : 0;
+}
+
+void eviction_repay_overdraft(struct store *store)
+{
+    const struct tree *tree = store->state.tree;
+    struct dir_limit *limit = dir_limit_above(tree, tree_find(tree, store->eviction.overdrawn_id));
+    store->eviction.overdrawn_id = 0;
+    for (; limit && store->evict.policy != EVICT_NONE; limit = dir_limit_outer(tree, limit))
+        (void)shrink_below(store, limit, REQUEST_STEPS);
+}
+
+uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_limit *limit)
+{
+    const struct tree *tree = store->state.tree;
+    const struct inode *top = limit ? tree_find(tree, limit->id) : tree->root, *unit;
+    const struct dentry *first = dir_next(inode_dir(top), NULL);
+    if (store->evict.policy == EVICT_NONE || (store->evict.policy == EVICT_TTL && !file_counts_of(top).expiring) ||
+        (first && dir_policy_name_scope(tree, first, &unit) == SCOPE_NEVER))
+        return 0;
+    uint64_t used = limit ? dir_limit_used(tree, limit) : store_used(store);
+    return used - lower(used, limit ? limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict));
+}
+
+struct dir_limit *eviction_tightest_limit(const struct store *store, const struct inode *inode,
+                                          uint64_t *ret_available_bytes)
+{
+    const struct tree *tree = store->state.tree;
+    struct dir_limit *tightest = NULL;
+    for (struct dir_limit *limit = dir_limit_above(tree, inode); limit; limit = dir_limit_outer(tree, limit)) {
+        uint64_t kept = dir_limit_used(tree, limit) - eviction_evictable_bytes(store, limit);
+        uint64_t available = limit->max_bytes - lower(limit->max_bytes, kept);
+        if (tightest && available >= *ret_available_bytes)
+            continue;
+        tightest = limit;
+        *ret_available_bytes = available;
+    }
+    return tightest;
+}
+
+/* --- the store's limit --- */
+
+int eviction_free_memory(struct store *store, struct memory_need *need)
+{
+    struct eviction *eviction = &store->eviction;
+    entries_dissolve_large(store);
+    if (need->limit_id)
+        return free_claims(store, need);
     int rc = free_memory(store, need);
     uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));
     if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
@@ -383,13 +585,14 @@ int eviction_shrink(struct store *store)
         return -EINPROGRESS;
     open_inodes_query(store);
     const struct memory_need nothing = {0};
-    struct chooser chooser = chooser_of(store, &nothing);
+    struct chooser chooser = chooser_of(store, &nothing, NULL);
     uint64_t steps = SHRINK_STEPS;
     store->eviction.request_ids.len = 0;
     store->evict.exhausted = false;
     while (steps > 0 && !store_is_reaping(store) && is_over_limit_without_victims(store)) {
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser.owner, &steps);
-        if (victim && remove_victim(store, victim) < 0)
+        entries_dissolve_configured(store);
+        if (victim && remove_victim(store, victim, NULL) < 0)
             return -EAGAIN;
         if (!victim && store->evict.exhausted)
             return 0;
@@ -422,7 +625,7 @@ void eviction_prepare(struct store *store)
     uint64_t steps = eviction->scan_steps < SCAN_STEPS_MAX ? eviction->scan_steps : SCAN_STEPS_MAX;
     if (steps == 0)
         return;
-    struct chooser chooser = chooser_of(store, NULL);
+    struct chooser chooser = chooser_of(store, NULL, NULL);
     eviction->scan_steps -= steps;
     evict_scan(&store->evict, tree, &chooser.owner, steps);
 }

@@ -18,13 +18,15 @@
  * incrementally. The memory evicted for it is therefore tracked, and its writes are rejected before that reaches half
  * of all other evictable memory. A request of known size may evict all that it needs, and is rejected early if that
  * cannot be enough.
+ *
+ * The same rules apply below a directory with a limit, with that limit in place of the store's (charges.h).
  */
 #ifndef KV_STORE_EXEC_EVICTION_H
 #define KV_STORE_EXEC_EVICTION_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/containers/radix.h"
-#include "kvcore/tree/effect.h"
+#include "kvcore/tree/dir_limit.h"
 
 struct store;
 
@@ -32,6 +34,7 @@ struct store;
 struct memory_need {
     uint64_t bytes;      /* 0 unless the request has run out of memory */
     uint64_t growing_id; /* the file that the request extends, or 0 */
+    uint64_t limit_id;   /* the directory whose limit has no room for `bytes`, or 0 if the store has none */
     uint64_t session;    /* id of the requesting session, or 0 */
     size_t slice_steps;  /* additional clock-hand steps after which the request yields; 0 if it cannot yield */
 };
@@ -41,6 +44,25 @@ struct draining {
     struct radix sizes; /* id -> bytes */
     uint64_t bytes;
 };
+
+/* What a request adds below a directory, and below a limit (charges.h). */
+struct charge {
+    uint64_t dir_id, from_id, bytes;
+};
+
+struct claim {
+    uint64_t limit_id, bytes;
+};
+
+/* A new directory that has recently gained a descendant (entries.h). */
+struct filling_dir {
+    uint64_t id;
+    int64_t added_ns;
+};
+
+enum { FILLING_DIRS_MAX = 16 };
+
+enum eviction_warning { WARNING_LIMIT, WARNING_INCOMPLETE, WARNING_COUNT };
 
 struct eviction {
     struct mem mem;
@@ -54,18 +76,49 @@ struct eviction {
     int64_t period_ms;           /* start of the current period */
     uint64_t peak_bytes;         /* memory usage up to which growth has advanced the clock hand */
     uint64_t scan_steps;         /* steps that the clock hand still has to take for that growth */
+
+    struct buf charges, claims;                   /* of the last write that had any */
+    struct dir_limit *current_limit;              /* the limit for which a victim is being removed, or NULL */
+    struct claim reserved_claim;                  /* like reserved_bytes, below a limit */
+    uint64_t overdrawn_id;                        /* a limit that a script has exceeded, or 0 */
+    uint64_t shrunk_id;                           /* eviction_shrink_limits continues after this limit */
+    struct filling_dir filling[FILLING_DIRS_MAX]; /* the most recent first */
+    struct evict_recent recent;
+    char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* messages of failed requests; the engine logs and clears them */
+    int64_t next_incomplete_warning_ms;
 };
 
 void eviction_close(struct eviction *eviction);
 
 /* Frees memory until the need fits, writing its own log records. Returns 0, -EFBIG (the file or value is too large for
  * this store), -ENOSPC (nothing more can be removed), -EDQUOT (the log has no space for the removals) or -EINPROGRESS
- * (the request must yield). */
-int eviction_free_memory(struct store *store, const struct memory_need *need);
+ * (the request must yield). With need->limit_id, makes room for all claims instead, and sets *need to the largest one,
+ * or to the one that has failed. */
+int eviction_free_memory(struct store *store, struct memory_need *need);
 
 /* Evicts one small batch from a store that is above its limit. Returns 0 if it is within the limit or nothing more can
  * be evicted, -EINPROGRESS if the caller should call again, or -EAGAIN if it should do so after a pause. */
 int eviction_shrink(struct store *store);
+
+/* Like eviction_shrink, for the directories that are above their limits. Returns 0 once it has visited them all. */
+int eviction_shrink_limits(struct store *store);
+/* Evicts what a script has written beyond a limit. Call this before a write if eviction.overdrawn_id is set. */
+void eviction_repay_overdraft(struct store *store);
+
+/* Estimates how much eviction could free in the store or, if `limit` is not NULL, below that limit. */
+uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_limit *limit);
+/* Returns the limit at or above the inode that has the fewest free and evictable bytes, and stores that sum. Returns
+ * NULL if there is no limit. */
+struct dir_limit *eviction_tightest_limit(const struct store *store, const struct inode *inode,
+                                          uint64_t *ret_available_bytes);
+
+/* Returns the room below a limit that is reserved for another session. */
+static inline uint64_t eviction_reserved_below(const struct eviction *eviction, uint64_t limit_id, uint64_t session)
+{
+    return eviction->reserved_for != session && eviction->reserved_claim.limit_id == limit_id
+               ? eviction->reserved_claim.bytes
+               : 0;
+}
 
 /* Returns the free memory that is reserved for another session. */
 static inline uint64_t eviction_reserved_bytes(const struct eviction *eviction, uint64_t session)
@@ -77,7 +130,7 @@ static inline uint64_t eviction_reserved_bytes(const struct eviction *eviction, 
 static inline void eviction_end_reservation(struct eviction *eviction, uint64_t session)
 {
     if (eviction->reserved_for == session)
-        eviction->reserved_for = eviction->reserved_bytes = 0;
+        eviction->reserved_for = eviction->reserved_bytes = eviction->reserved_claim.bytes = 0;
 }
 
 /* Call this after each write. Once half of the memory limit is used, it probes the files that clients cache, so that

@@ -6,6 +6,8 @@ enum { DRAINING_PERIOD_MS = 1000 }; /* a victim that is held for two periods is 
 void eviction_close(struct eviction *eviction)
 {
     buf_close(&eviction->request_ids);
+    buf_close(&eviction->charges);
+    buf_close(&eviction->claims);
     radix_close(&eviction->displaced, &eviction->mem);
     radix_close(&eviction->draining[0].sizes, &eviction->mem);
     radix_close(&eviction->draining[1].sizes, &eviction->mem);

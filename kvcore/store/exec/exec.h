@@ -43,14 +43,18 @@ struct exec {
     uint64_t copied_xattr_bytes;   /* what xattrs of replaced inodes will add to the record; exec_admit checks it */
     /* what the request has changed; tracked only with replicas, if the reply is cached */
     struct write_set write_set;
-    struct memory_need need; /* what eviction must free if exec_admit fails */
-    uint64_t granted_bytes;  /* memory that eviction has freed for this request */
-    int64_t redis_work;      /* done by the request's slow Redis commands (redis/call.h) */
-    bool is_admitted;        /* exec_admit has succeeded */
-    bool keeps_access;       /* a file passes through a temporary name, which must not revoke any user's access */
-    bool sets_expiry;        /* the file that is being created will get a time to live */
-    bool cannot_evict;       /* an eviction for this request has failed */
-    bool only_inspects;      /* the current Redis command does not count as an access for eviction */
+    struct memory_need need;       /* what eviction must free if exec_admit fails */
+    uint64_t granted_bytes;        /* memory that eviction has freed for this request */
+    uint64_t granted_charge_bytes; /* the same below directory limits (charges.h) */
+    uint64_t overdraft_bytes;      /* by how much a script that can no longer evict may exceed a limit; otherwise 0 */
+    int64_t redis_work;            /* done by the request's slow Redis commands (redis/call.h) */
+    bool is_admitted;              /* exec_admit has succeeded */
+    bool has_charges;              /* store->eviction.charges belongs to the next exec_admit */
+    bool has_lost_charge;          /* there was no memory to record one */
+    bool keeps_access;             /* a file passes through a temporary name, which must not revoke any user's access */
+    bool sets_expiry;              /* the file that is being created will get a time to live */
+    bool cannot_evict;             /* an eviction for this request has failed */
+    bool only_inspects;            /* the current Redis command does not count as an access for eviction */
     bool changed;
     bool has_effects;         /* the request has changed the tree, not only sessions */
     bool wants_post_op_attrs; /* changed inodes are collected in store->post_op_attrs */
@@ -165,16 +169,23 @@ enum { EFFECT_BASE_BYTES = 64 }; /* approximate size of an effect in a record, e
 
 /* Checks that there is memory for the request. A handler must call this with its total need before its first effect, so
  * that it can run again after an eviction (eviction.h). Later calls for the same request check only the size of its
- * record. Returns -ENOSPC, or -E2BIG with a message. */
+ * record. Also checks the directory limits for the charges so far (charges.h). Returns -ENOSPC, -ENOMEM, or -E2BIG with
+ * a message. */
 int exec_admit(struct exec *exec, uint64_t bytes);
-/* Like exec_admit, for bytes that are added to an existing file. */
-int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t bytes);
+/* Like exec_admit, for bytes that are added to an existing file, up to the offset `end`. Charges them too. */
+int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t end, uint64_t bytes);
 /* Evicts for the need that exec_admit has recorded. The request must not have changed anything yet. Invalidates
  * pointers into the tree. Returns an error of eviction_free_memory on failure. */
 int exec_evict(struct exec *exec);
 /* Fails the request for lack of memory, with advice that depends on `cause`, an error of eviction_free_memory. Returns
- * -ENOSPC. */
+ * -ENOSPC, or the error of charges_reject. */
 int exec_reject_full(struct exec *exec, int cause);
+
+/* Writes the inode's key for a message, shortened if necessary, and returns `out`. */
+enum { EXEC_SHOWN_KEY_BYTES = 100 };
+const char *exec_show_key(const struct inode *inode, char out[EXEC_SHOWN_KEY_BYTES]);
+/* Copies the reply's message to one of eviction.warnings, unless that is in use or *next_ms has not come. */
+void exec_warn(struct exec *exec, char warning[ERROR_TEXT_BYTES], int64_t *next_ms, int64_t interval_ms);
 
 /* Checks that the disk has space for the request's record. On failure returns a negative error and sets a message in
  * the reply. */
@@ -272,11 +283,12 @@ int64_t exec_expires_ns(const struct exec *exec, const struct inode *inode);
 
 /* --- directory settings and flags (exec_policy.c) --- */
 
-/* Validates the value of a setting, and trims the white space around it. Returns -ENOTDIR or -EINVAL with a message. */
+/* Validates the value of a setting, and trims the white space around it. Fails with a message. */
 int exec_check_setting(struct exec *exec, const struct inode *inode, struct bytes name, struct bytes *value);
 /* Adds flags (dir_policy.h) to a directory. If there is no memory for them, eviction treats the directory as clutter
  * (evict.h). */
 void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags);
+int exec_remove_dir_flags(struct exec *exec, struct inode *dir, unsigned flags);
 /* Clears DIR_TRANSIENT. Call this when a client renames the inode or sets its mode, its owner or an xattr. */
 int exec_make_permanent(struct exec *exec, struct inode *inode);
 /* Call this when expiry or eviction has removed an entry of the directory. */

@@ -5,6 +5,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/text/text.h"
+#include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/dir_policy.h"
 
 #include <ctype.h>
@@ -22,16 +23,34 @@ static struct bytes trim(struct bytes text)
     return start < end ? bytes_make(text.data + start, end - start) : bytes_of("");
 }
 
+/* One shard must know all charges below a limit. */
+static int check_limit(struct exec *exec, const struct inode *dir)
+{
+    if (dir->id == ROOT_ID)
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: the root cannot have a limit; set maxmemory instead");
+    if (store_is_pinned(exec->store, dir))
+        return kv_reply_fail(exec->reply, -EINVAL,
+                             "setxattr: a directory that is spread, or is above a spread one, cannot have a limit; set "
+                             "it on a subdirectory, or use `kv cluster spread --undo`");
+    if (exec->tree->limits.count >= DIR_LIMITS_MAX && !dir_limit_of(exec->tree, dir))
+        return kv_reply_fail(exec->reply, -ENOSPC, "setxattr: %d directories already have a limit; remove one first",
+                             DIR_LIMITS_MAX);
+    return 0;
+}
+
 int exec_check_setting(struct exec *exec, const struct inode *inode, struct bytes name, struct bytes *value)
 {
     if (!inode_is_dir(inode))
         return kv_reply_fail(exec->reply, -ENOTDIR, "setxattr: only a directory can have %.*s", (int)name.len,
                              name.data);
     *value = trim(*value);
+    bool is_limit = bytes_equal(name, bytes_of(XATTR_LIMIT));
     if (dir_policy_is_valid(name, *value))
-        return 0;
+        return is_limit ? check_limit(exec, inode) : 0;
+    if (is_limit)
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_LIMIT " takes a size above 0, such as 2gb");
     if (bytes_equal(name, bytes_of(XATTR_EVICT)))
-        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_EVICT " takes never or unit");
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_EVICT " takes never, unit or entries");
     if (bytes_equal(name, bytes_of(XATTR_SET)))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_SET " takes replace or in-place");
     return kv_reply_fail(exec->reply, -EINVAL,
@@ -59,10 +78,14 @@ void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
     (void)set_dir_flags(exec, dir, dir_policy_flags(dir) | flags);
 }
 
+int exec_remove_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
+{
+    return dir_policy_flags(dir) & flags ? set_dir_flags(exec, dir, dir_policy_flags(dir) & ~flags) : 0;
+}
+
 int exec_make_permanent(struct exec *exec, struct inode *inode)
 {
-    unsigned flags = inode_is_dir(inode) ? dir_policy_flags(inode) : 0;
-    return flags & DIR_TRANSIENT ? set_dir_flags(exec, inode, flags & ~DIR_TRANSIENT) : 0;
+    return inode_is_dir(inode) ? exec_remove_dir_flags(exec, inode, DIR_TRANSIENT) : 0;
 }
 
 void exec_flag_if_emptied(struct exec *exec, struct inode *dir)

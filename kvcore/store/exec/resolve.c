@@ -6,7 +6,8 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/charges.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/tree/dir_policy.h"
 
 static int reject_name(struct exec *exec, const char *what, struct bytes name, int rc, const char *reason)
@@ -70,6 +71,9 @@ static void record_lookup(struct exec *exec, struct lookup_result *lookup)
         lookup->expired = NULL;
     }
     record_read(exec, lookup);
+    if (exec->tree->has_entries && lookup->inode && exec->request->op == KV_OP_STAT &&
+        exec->request->inode.kind == KV_REF_NAME)
+        entries_record_lookup(exec, lookup->inode);
     record_use(exec, lookup->inode ? lookup->inode : lookup->dir, false);
 }
 
@@ -82,6 +86,8 @@ static int find_id(struct exec *exec, uint64_t id, struct inode **ret_inode)
         return -ESTALE;
     }
     exec_record_read(exec, inode->version);
+    if (exec->tree->has_entries && exec->request->op == KV_OP_STAT)
+        entries_record_lookup(exec, inode);
     record_use(exec, inode, true);
     *ret_inode = inode;
     return 0;
@@ -348,6 +354,8 @@ int exec_make_parent(struct exec *exec, struct lookup_result *lookup)
         return rc;
     if (exec->request->op != KV_OP_MKDIR)
         exec_add_dir_flags(exec, dir, DIR_IMPLICIT | (exec->request->op == KV_OP_RESP ? DIR_TRANSIENT : 0));
+    else
+        entries_after_add(exec, lookup->dir, dir);
     lookup->dir = dir;
     key_next(&lookup->rest, &lookup->name);
     return exec_check_key(exec, lookup);
@@ -400,6 +408,8 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
     if (!lookup->dir) /* a reference by id, or the root: the inode exists */
         return -EEXIST;
     int rc = exec_check_key(exec, lookup);
+    if (rc == 0 && exec_is_charging(exec))
+        exec_charge_create(exec, lookup, type, value.len);
     if (rc == 0)
         rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len));
     if (rc == 0)
@@ -415,6 +425,8 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
     effect.cached_dir = lookup->dir;
     effect.will_expire = exec->sets_expiry || exec->request->options & KV_OPT_TTL;
     rc = create(exec, lookup->dir, &effect, ret_inode);
+    if (rc == 0 && entries_are_used(exec->store))
+        entries_after_add(exec, lookup->dir, *ret_inode);
     return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
 }
 

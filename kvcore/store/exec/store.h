@@ -163,7 +163,8 @@ struct store_stats {
     uint64_t expired;               /* inodes removed by expiry */
     uint64_t evicted, evicted_dirs; /* evicted files and directories */
     uint64_t rejected;              /* writes rejected because the store was full */
-    const char *rejected_advice;    /* static text: the cause of the last such rejection, and what to do */
+    uint64_t incomplete_renames;    /* renames rejected because eviction had removed files from the directory */
+    const char *rejected_advice;    /* static text: the cause of the last rejected write, and what to do */
 };
 
 enum { ACTIVITY_LABELS = 64 };

@@ -226,6 +226,10 @@ static int check_pinnable(struct exec *exec, const struct inode *dir)
         return kv_reply_fail(exec->reply, -EINVAL,
                              "pin: the directory has a time to live, but a spread one cannot expire; `kv persist` "
                              "removes it");
+    if (dir_limit_above(exec->tree, dir))
+        return kv_reply_fail(exec->reply, -EINVAL,
+                             "pin: the directory or one above it has a limit, which needs all files on one shard; "
+                             "remove the limit with `kv policy`, or spread another directory");
     if (!slot_ownership_is_pinned(ownership, inode_dir_dentry(dir)->dir->id))
         return kv_reply_fail(exec->reply, -EINVAL, "pin: the parent directory must be spread or pinned first");
     if (ownership->pin_count == SPREAD_DIRS_MAX)

@@ -4,6 +4,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/purge.h"
@@ -66,6 +67,11 @@ static int check_source(struct exec *exec, const struct lookup_result *from)
     const char *blocker = inode_is_dir(inode) ? rename_tree_blocker(exec, inode) : file_blocker(exec, inode);
     if (blocker)
         return reject_cross_shard(exec, blocker);
+    const struct kv_ref *to = &request->target;
+    bool to_top_level =
+        to->kind == KV_REF_KEY ? !to->name.len || !memchr(to->name.data, '/', to->name.len) : to->id == ROOT_ID;
+    if ((rc = entries_check_rename(exec, inode, to_top_level)) < 0)
+        return rc;
     return request->target.kind == KV_REF_KEY ? key_check(request->target.name, NULL)
                                               : name_check(request->target.name, NULL);
 }

@@ -330,6 +330,26 @@ static bool is_above_writable(const struct ref_check *check)
            permissions_can_write_below(&check->user->permissions, key_builder_key(&check->path));
 }
 
+/* Returns whether the request would change a limit, or end the key of a directory that has or contains one. A Redis
+ * command changes only the value file in a directory. */
+static bool affects_limit(const struct kv_request *request, unsigned flags, const struct inode *inode)
+{
+    if (request->op == KV_OP_SETXATTR || request->op == KV_OP_REMOVEXATTR)
+        if (bytes_equal(request->name, bytes_of(XATTR_LIMIT)))
+            return true;
+    bool ends_key = (flags & BY_NAME && !kv_op_is_resp(request->op)) || sets_expiry(request);
+    return ends_key && inode && dir_limit_is_in_subtree(inode);
+}
+
+static int deny_limit(const struct ref_check *check)
+{
+    return kv_reply_fail(
+        check->exec->reply, -EACCES,
+        "%s: user %s lacks the permission admin=/, which is needed to change a limit, and to remove or "
+        "rename a directory that has or contains one",
+        kv_op_info(check->exec->request->op)->name, check->user->name);
+}
+
 static int check_resolved(const struct ref_check *check, const struct kv_ref *ref, enum permission perm, unsigned flags)
 {
     const struct kv_request *request = check->exec->request;
@@ -342,6 +362,8 @@ static int check_resolved(const struct ref_check *check, const struct kv_ref *re
     authz->is_traverse_only = check->perm == PERM_TRAVERSE;
     if (perm < PERM_WRITE)
         return 0;
+    if (affects_limit(request, flags, check->inode))
+        return deny_limit(check);
     if (grants_privilege(request, flags, check->inode) && !has_perm(check, PERM_ADMIN, 0))
         return deny(check, ref, PERM_ADMIN);
     if (check->inode && sets_expiry(request) && authz_check_expiry(check->exec, check->inode) < 0)
@@ -383,6 +405,8 @@ int authz_check_new_name(struct exec *exec, const struct user *user, const struc
     int rc = follow_ref(&check, ref, false);
     if (rc == IS_UNKNOWN)
         return -ESTALE;
+    if (rc == 0 && check.perm >= PERM_WRITE && check.inode && dir_limit_is_in_subtree(check.inode))
+        return deny_limit(&check);
     return rc == IS_HARMLESS || check.perm >= PERM_WRITE ? 0 : deny(&check, ref, PERM_WRITE);
 }
 

@@ -2,6 +2,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/charges.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
@@ -25,6 +27,9 @@ int exec_SETATTR(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct inode *inode;
     int rc = exec_find_inode(exec, &request->inode, &inode);
+    bool was_writable = rc == 0 && inode->mode & 0222;
+    if (rc == 0 && request->options & KV_OPT_SIZE && inode_is_file(inode) && request->size > inode_size(inode))
+        exec_charge_value(exec, inode, request->size, 0);
     if (rc == 0 && request->options & KV_OPT_SIZE)
         rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
     if (rc == 0 && request->options & KV_OWNER_OPTIONS)
@@ -53,6 +58,8 @@ int exec_SETATTR(struct exec *exec)
             return rc;
         inode = effect.ret_inode;
     }
+    if (was_writable && !(inode->mode & 0222))
+        entries_publish(exec, inode);
     exec_reply_attr(exec, inode);
     return 0;
 }
@@ -75,6 +82,13 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
         return reply_number(exec, tree_slot_of(exec->tree, inode));
     if (bytes_equal(name, bytes_of(XATTR_TRANSIENT)))
         return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_TRANSIENT ? reply_number(exec, 1) : -ENODATA;
+    if (bytes_equal(name, bytes_of(XATTR_ENTRY)))
+        return dir_policy_is_marked_entry(inode) ? reply_number(exec, 1) : -ENODATA;
+    if (bytes_equal(name, bytes_of(XATTR_USAGE))) {
+        exec_record_read_all(exec);
+        bool is_local = inode_is_dir(inode) && !(exec->store->state.ownership.map && tree_spread_of(exec->tree, inode));
+        return is_local ? reply_number(exec, file_counts_bytes(exec->tree, inode)) : -ENODATA;
+    }
     int64_t expires_ns = bytes_equal(name, bytes_of(XATTR_TTL)) ? exec_expires_ns(exec, inode) : INT64_MAX;
     if (expires_ns == INT64_MAX)
         return -ENODATA;
@@ -87,20 +101,21 @@ static bool is_virtual(struct bytes name)
            !dir_policy_is_setting(name);
 }
 
-static int set_transient(struct exec *exec, struct inode *inode, struct bytes value)
+static int set_flags(struct exec *exec, struct inode *inode, const char *name, struct bytes value, unsigned flags)
 {
     if (!inode_is_dir(inode) || inode->id == ROOT_ID || !bytes_equal(value, bytes_of("1")))
-        return kv_reply_fail(exec->reply, -EINVAL,
-                             "setxattr: " XATTR_TRANSIENT " takes 1, on a directory below the root");
-    exec_add_dir_flags(exec, inode, DIR_IMPLICIT | DIR_TRANSIENT);
-    return dir_policy_flags(inode) & DIR_TRANSIENT ? 0 : -ENOMEM;
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: %s takes 1, on a directory below the root", name);
+    exec_add_dir_flags(exec, inode, flags);
+    return (dir_policy_flags(inode) & flags) == flags ? 0 : -ENOMEM;
 }
 
-/* Only XATTR_TTL, which takes a decimal number of seconds, and XATTR_TRANSIENT are writable. */
+/* Only XATTR_TTL, which takes a decimal number of seconds, XATTR_TRANSIENT and XATTR_ENTRY are writable. */
 static int set_virtual(struct exec *exec, struct inode *inode, struct bytes name, struct bytes value)
 {
     if (bytes_equal(name, bytes_of(XATTR_TRANSIENT)))
-        return set_transient(exec, inode, value);
+        return set_flags(exec, inode, XATTR_TRANSIENT, value, DIR_IMPLICIT | DIR_TRANSIENT);
+    if (bytes_equal(name, bytes_of(XATTR_ENTRY)))
+        return set_flags(exec, inode, XATTR_ENTRY, value, DIR_PUBLISHED);
     if (!bytes_equal(name, bytes_of(XATTR_TTL)))
         return kv_reply_fail(exec->reply, -EPERM, "setxattr: '%.*s' cannot be set", (int)name.len, name.data);
     int64_t seconds;
@@ -173,6 +188,10 @@ int exec_SETXATTR(struct exec *exec)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !exists)
         return -ENODATA;
+    uint64_t old_bytes = exists ? request->name.len + old.len : 0, new_bytes = request->name.len + value.len;
+    /* An operator must be able to change the settings inside a directory that is full. */
+    if (new_bytes > old_bytes && !dir_policy_is_setting(request->name))
+        exec_charge_names(exec, inode, new_bytes - old_bytes);
     /* If a full shard rejected what the owner of the name has accepted, the copies would differ. The memory that this
      * takes is limited by SPREAD_DIRS_MAX and XATTR_TOTAL_BYTES_MAX. */
     rc = is_secondary_copy(exec, inode) ? 0 : exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
@@ -221,6 +240,8 @@ int exec_REMOVEXATTR(struct exec *exec)
     if (rc < 0)
         return rc;
     if (is_virtual(exec->request->name)) {
+        if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))
+            return dir_policy_is_marked_entry(inode) ? exec_remove_dir_flags(exec, inode, DIR_ENTRY) : -ENODATA;
         if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
             return -EPERM;
         return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;

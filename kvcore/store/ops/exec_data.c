@@ -1,6 +1,9 @@
 /* Handlers of the operations on a file's contents. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/handlers.h"
+
+#include <sys/param.h>
 
 int exec_READ(struct exec *exec)
 {
@@ -15,7 +18,9 @@ static int rewrite(struct exec *exec, struct inode *inode)
     const struct kv_request *request = exec->request;
     if (request->offset)
         return kv_reply_fail(exec->reply, -EINVAL, "write: the option truncate requires the offset 0");
-    int rc = exec_admit_growth(exec, inode, tree_set_cost(inode, request->value.len));
+    exec_charge_value(exec, inode, request->value.len, request->value.len);
+    exec->need.growing_id = inode->id;
+    int rc = exec_admit(exec, tree_set_cost(inode, request->value.len));
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     if (rc < 0)
@@ -41,7 +46,8 @@ int exec_WRITE(struct exec *exec)
     if (rc == 0 && request->options & KV_OPT_TRUNCATE)
         return rewrite(exec, inode);
     if (rc == 0)
-        rc = exec_admit_growth(exec, inode, tree_write_cost(inode, request->offset, request->value.len));
+        rc = exec_admit_growth(exec, inode, request->offset + request->value.len,
+                               tree_write_cost(inode, request->offset, request->value.len));
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     if (rc < 0)
@@ -105,7 +111,10 @@ int exec_FALLOCATE(struct exec *exec)
     if (is_too_long(request->offset, request->length))
         return -EFBIG;
     struct effect effect = fallocate_effect(exec, inode, &cost);
-    rc = exec_admit_growth(exec, inode, cost);
+    if (effect.kind == EFFECT_PUNCH && !effect.flags) /* a limit never prevents freeing space */
+        rc = exec_admit(exec, cost);
+    else
+        rc = exec_admit_growth(exec, inode, request->offset + request->length, cost);
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     effect.id = inode->id;
@@ -158,7 +167,13 @@ static int copy(struct exec *exec, struct inode *target, uint64_t source_id, uin
     effect.source = source_id;
     effect.source_offset = request->offset;
     effect.length = copy_part(request, length, &cost);
-    int rc = exec_admit_growth(exec, target, cost);
+    /* Shared chunks take no memory, but each file is charged for them. */
+    uint64_t stored = inode_stored_bytes(tree_find(exec->tree, source_id)), end = effect.offset + effect.length;
+    uint64_t added =
+        request->offset % CHUNK_BYTES == effect.offset % CHUNK_BYTES ? MIN(stored, effect.length) : effect.length;
+    exec_charge_value(exec, target, MAX(end, inode_size(target)), added + 2 * CHUNK_BYTES);
+    exec->need.growing_id = target->id;
+    int rc = exec_admit(exec, cost);
     if (rc == 0)
         rc = exec_drop_setid(exec, &target);
     if (rc == 0)

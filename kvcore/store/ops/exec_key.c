@@ -2,6 +2,7 @@
 #include "kvcore/store/ops/exec_key.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
 #include "kvcore/store/ops/overwrite.h"
@@ -27,7 +28,9 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
         return -EFBIG;
     *ret_inode = lookup.inode;
     if (lookup.inode)
-        return exec_admit_growth(exec, lookup.inode, tree_write_cost(lookup.inode, offset, length));
+        return exec_admit_growth(exec, lookup.inode, length ? offset + length : 0,
+                                 tree_write_cost(lookup.inode, offset, length));
+    exec_charge_create(exec, &lookup, S_IFREG, charges_of_first_write(offset, length));
     rc = exec_admit(exec, exec_create_cost(exec, &lookup, S_IFREG, offset % CHUNK_BYTES + length));
     return rc < 0 ? rc : exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }

@@ -25,17 +25,18 @@ int exec_set_ttl(struct exec *exec, struct inode *inode, int64_t ttl_ms);
 
 /* One key of a request that sets many (exec_many.c). */
 struct planned_key {
-    struct bytes key;     /* must be first; empty if the reference is not a key */
-    size_t missing_from;  /* offset of the first missing parent in the key; the key's length if there is none */
-    size_t parent_count;  /* missing parents */
-    uint64_t parent_cost; /* minimum memory for one missing parent */
+    struct bytes key;        /* must be first; empty if the reference is not a key */
+    const struct inode *dir; /* the deepest directory of the key that exists */
+    size_t missing_from;     /* offset of the first missing parent in the key; the key's length if there is none */
+    size_t parent_count;     /* missing parents */
+    uint64_t parent_cost;    /* minimum memory for one missing parent */
     const struct planned_key *prefix; /* after sorting: the longest other key that is a prefix of this one */
 };
 
 struct planned_key exec_plan_key(struct bytes key, const struct lookup_result *lookup);
 /* Admits the keys together, given the sum of the memory that each needs alone: shared parents are created once.
- * Sorts the keys. Returns the result of exec_admit, or -E2BIG with a
- * message beyond NEW_PARENTS_MAX. */
+ * Charges for those parents, but not for the files (charges.h). Sorts the keys. Returns the result of exec_admit, or
+ * -E2BIG with a message beyond NEW_PARENTS_MAX. */
 int exec_admit_planned(struct exec *exec, struct planned_key *keys, size_t count, uint64_t sum_bytes);
 
 #endif

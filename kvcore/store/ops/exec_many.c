@@ -3,6 +3,7 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/overwrite.h"
@@ -125,7 +126,7 @@ int exec_MGET(struct exec *exec)
 
 struct planned_key exec_plan_key(struct bytes key, const struct lookup_result *lookup)
 {
-    struct planned_key planned = {.key = key, .missing_from = key.len};
+    struct planned_key planned = {.key = key, .dir = lookup->dir, .missing_from = key.len};
     for (struct bytes rest = lookup->rest, name; rest.len; key_next(&rest, &name))
         planned.parent_count++;
     if (lookup->rest.len && lookup->name.data >= key.data && lookup->name.data < key.data + key.len) { /* no symlink */
@@ -153,6 +154,12 @@ static uint64_t file_cost(const struct exec *exec, struct inode *dir, struct byt
     return exec_create_cost(exec, &lookup, S_IFREG, value_len);
 }
 
+static void charge_file(struct exec *exec, const struct inode *dir, size_t value_len)
+{
+    if (exec_is_charging(exec))
+        exec_charge(exec, dir, NULL, charges_of_new_name(dir, S_IFREG) + value_len);
+}
+
 /* Checks whether a `set` of this key would succeed in the current tree, and adds its memory to *bytes. */
 static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes value, struct missing_parents *missing,
                     uint64_t *bytes, struct planned_key *ret_planned)
@@ -160,6 +167,7 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
     struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0}, name, parent = key_parent(key, &name);
     if (parent.len && bytes_equal(parent, missing->key) && key.len <= KEY_BYTES_MAX && name_check(name, NULL) == 0) {
         *bytes += missing->bytes + file_cost(exec, missing->dir, name, value.len);
+        charge_file(exec, missing->dir, value.len);
         *ret_planned = missing->planned;
         ret_planned->key = key;
         return 0;
@@ -175,6 +183,7 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         return overwrite_plan(exec, &lookup, value.len, bytes);
     uint64_t cost = exec_create_cost(exec, &lookup, S_IFREG, value.len);
     *bytes += cost;
+    charge_file(exec, lookup.dir, value.len);
     if (ret_planned->parent_cost)
         *missing = (struct missing_parents){parent, lookup.dir, cost - file_cost(exec, lookup.dir, name, value.len),
                                             *ret_planned};
@@ -225,6 +234,9 @@ static int admit_sorted(struct exec *exec, struct planned_key *keys, size_t coun
     for (size_t i = 0; i < count; i++) {
         size_t shared = i ? count_shared_parents(&keys[i], keys[i - 1].key) : 0;
         parents += keys[i].parent_count - shared;
+        if (keys[i].parent_count > shared && exec_is_charging(exec))
+            exec_charge(exec, keys[i].dir, NULL,
+                        (keys[i].parent_count - shared) * charges_of_new_name(keys[i].dir, S_IFDIR));
         sum_bytes -= shared * keys[i].parent_cost;
     }
     if (parents > NEW_PARENTS_MAX && exec->request->op != KV_OP_MSET)

@@ -2,7 +2,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/prefetch.h"
 #include "kvcore/containers/dir.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/dir_filter.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/ops/handlers.h"
 
 enum {
@@ -231,6 +233,8 @@ int exec_LINK(struct exec *exec)
         rc = exec_check_key(exec, &lookup);
     if (rc == 0 && inode_has_expired(inode, exec->expiry_now_ns)) /* like link(2) on a removed file */
         rc = -ENOENT;
+    if (rc == 0 && !inode_is_dir(inode))
+        exec_charge_move(exec, inode, NULL, lookup.dir, NULL);
     if (rc == 0) /* the first name becomes a separate link, too */
         rc = exec_admit(exec, inode_ext_cost(inode) + inode_link_cost(inode->dentry.name_len) +
                                   inode_link_cost(lookup.name.len));
@@ -246,6 +250,7 @@ int exec_LINK(struct exec *exec)
     if (rc < 0)
         return rc;
     exec_clear_creator(exec, effect.ret_inode);
+    entries_after_add(exec, lookup.dir, effect.ret_inode);
     exec_inherit_ttl(exec, &effect.ret_inode, NULL);
     exec_reply_attr(exec, effect.ret_inode);
     return 0;
@@ -304,6 +309,40 @@ int exec_UNLINK(struct exec *exec) { return remove_name(exec, EFFECT_UNLINK); }
 
 int exec_RMDIR(struct exec *exec) { return remove_name(exec, EFFECT_RMDIR); }
 
+/* Returns whether the name of `old` prevents the rename, which must then evict nothing. */
+static bool is_obstacle(const struct exec *exec, const struct inode *inode, const struct inode *old, uint32_t flags)
+{
+    if (!old || flags & EFFECT_EXCHANGE)
+        return !old && flags & EFFECT_EXCHANGE;
+    return flags & EFFECT_NOREPLACE || inode_is_dir(inode) != inode_is_dir(old) ||
+           (inode_is_dir(old) && dir_count(inode_dir(old)) && exec_check_children_expired(exec, old) < 0);
+}
+
+/* A rename needs no memory, so only the limits that it enters can reject it. */
+static int admit_rename(struct exec *exec, const struct lookup_result *from, const struct lookup_result *to,
+                        uint32_t flags)
+{
+    if (is_obstacle(exec, from->inode, to->inode, flags) ||
+        (inode_is_dir(from->inode) && inode_is_within(to->dir, from->inode)))
+        return 0;
+    int rc = entries_check_rename(exec, from->inode, to->dir == exec->tree->root);
+    if (rc == 0 && flags & EFFECT_EXCHANGE)
+        rc = entries_check_rename(exec, to->inode, from->dir == exec->tree->root);
+    if (rc < 0)
+        return rc;
+    exec_charge_move(exec, from->inode, from->dir, to->dir, to->inode);
+    if (flags & EFFECT_EXCHANGE)
+        exec_charge_move(exec, to->inode, to->dir, from->dir, from->inode);
+    return exec->has_charges ? exec_admit(exec, 0) : 0;
+}
+
+static void finish_rename(struct exec *exec, struct inode *dir, struct inode *inode)
+{
+    (void)exec_make_permanent(exec, inode);
+    entries_after_add(exec, dir, inode);
+    entries_publish(exec, inode);
+}
+
 int exec_RENAME(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -336,17 +375,19 @@ int exec_RENAME(struct exec *exec)
         return -EINVAL;
     if (from.inode == to.inode && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
         return reply_held(exec, 0); /* rename(2) does nothing if both names refer to the same inode */
-    rc = exec_remove_expired(exec, &to);
+    rc = admit_rename(exec, &from, &to, effect.flags);
+    if (rc == 0)
+        rc = exec_remove_expired(exec, &to);
     if (rc == 0)
         rc = remove_or_replace(exec, &effect, to.inode);
     if (rc < 0)
         return rc;
     exec_inherit_ttl(exec, &effect.ret_inode, to.inode ? NULL : from.dir);
-    (void)exec_make_permanent(exec, effect.ret_inode);
+    finish_rename(exec, to.dir, effect.ret_inode);
     if (effect.flags & EFFECT_EXCHANGE && effect.ret_other) {
         struct inode *other = tree_find(exec->tree, effect.ret_other);
         exec_inherit_ttl(exec, &other, NULL);
-        (void)exec_make_permanent(exec, other);
+        finish_rename(exec, from.dir, other);
     }
     return reply_held(exec, effect.ret_held);
 }

@@ -291,6 +291,7 @@ static int call_after_eviction(struct exec *exec)
         rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
         exec->authz.needs_recheck = is_rechecked;
         exec->redis_work = 0;
+        exec->overdraft_bytes = 0;
         if (rc == 0)
             rc = call_handler(exec);
         if (rc != -ENOSPC || exec->reply->error || !exec->need.bytes)
@@ -428,6 +429,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         replay(store, cached, level, &outcome);
         return outcome;
     }
+    if (store->eviction.overdrawn_id && info->flags & KV_OP_W && !store->role.readonly_reason && store_may_log(store))
+        eviction_repay_overdraft(store);
     struct authz_result authz = {0};
     bool is_allowed = !session->non_admin || authorize(store, session, request, reply, &authz);
     bool passes =

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/xattr.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/permission.h"
 #include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/store/state/effective_perm.h"
@@ -38,6 +39,7 @@ static int plan_replacement(struct exec *exec, const struct lookup_result *looku
 
 int overwrite_plan(struct exec *exec, const struct lookup_result *lookup, uint64_t value_len, uint64_t *bytes)
 {
+    exec_charge_value(exec, lookup->inode, value_len, value_len);
     if (overwrite_replaces_inode(exec, lookup))
         return plan_replacement(exec, lookup, value_len, bytes);
     *bytes += tree_set_cost(lookup->inode, value_len);
@@ -144,6 +146,8 @@ static int write_in_place(struct exec *exec, struct inode *file, struct bytes va
 
 int overwrite_file(struct exec *exec, const struct lookup_result *lookup, struct bytes value, struct inode **ret_inode)
 {
+    if (exec_is_charging(exec))
+        exec_charge_value(exec, lookup->inode, value.len, value.len);
     if (!overwrite_replaces_inode(exec, lookup))
         return write_in_place(exec, lookup->inode, value, ret_inode);
     uint64_t bytes = 0;

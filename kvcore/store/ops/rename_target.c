@@ -1,6 +1,8 @@
 /* The target side of a cross-shard rename. rename_source.h describes the protocol. */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
+#include "kvcore/store/exec/charges.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/migrate_msg.h"
@@ -11,7 +13,10 @@
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/inode_stream.h"
 
+#include <sys/param.h>
+
 enum { STALLED_MS = 30000 }; /* a large file is rejected after this long without a piece */
+enum { EVICTIONS_MAX = 2 };  /* one for the limits above the new name, and one for maxmemory */
 
 /* Two renames that target each other's inodes would deadlock, so only the one from the lower-numbered shard waits. */
 static int resolve_conflict(const struct migrate_request *msg, struct migrate_reply *reply)
@@ -54,6 +59,42 @@ static int check_replaced(struct exec *exec, const struct migrate_request *msg, 
     return msg->is_tree && dir_count(inode_dir(old)) ? exec_check_children_expired(exec, old) : 0;
 }
 
+/* Returns the most that the tree charges for an inode of the message, with the pieces that have already arrived. */
+static uint64_t inode_charge(const struct tree *tree, const struct migrate_request *msg, uint64_t id)
+{
+    const struct inode *received = tree_find(tree, id);
+    uint64_t size = received ? inode_size(received) : 0, stored = received ? inode_stored_bytes(received) : 0;
+    uint64_t bytes = NAME_CHARGE_BYTES + (received ? file_counts_xattr_bytes(received) : 0);
+    struct effect effect;
+    for (size_t at = 0; at < msg->effects.len && inode_stream_next(msg->effects, &at, &effect) == 0;) {
+        if (effect.id != id || effect.kind == EFFECT_LINK)
+            continue;
+        if (effect.kind == EFFECT_SET_XATTR) {
+            bytes += effect.name.len + effect.value.len;
+        } else {
+            size = MAX(size, effect.offset + effect.value.len);
+            stored += effect.value.len;
+        }
+    }
+    return bytes + MIN(size, stored + CHUNK_BYTES);
+}
+
+/* Charges the new name when the last piece arrives. Until then the file is unlinked. */
+static void charge_target(struct exec *exec, const struct migrate_request *msg, const struct lookup_result *lookup)
+{
+    if (msg->next || !dir_limit_above(exec->tree, lookup->dir))
+        return;
+    uint64_t bytes = msg->is_tree ? 0 : inode_charge(exec->tree, msg, msg->id);
+    struct effect effect;
+    for (size_t at = 0; msg->is_tree && at < msg->effects.len && inode_stream_next(msg->effects, &at, &effect) == 0;) {
+        if (effect.kind == EFFECT_LINK)
+            bytes += inode_charge(exec->tree, msg, effect.id);
+        else
+            bytes += effect.value.len + (effect.kind == EFFECT_CREATE ? NAME_CHARGE_BYTES : effect.name.len);
+    }
+    exec_charge(exec, lookup->dir, NULL, bytes - MIN(bytes, lookup->inode ? file_counts_charge(lookup->inode) : 0));
+}
+
 /* Checks that the file may have the new name. Returns 0, MIGRATE_RETRY, MIGRATE_EVICTED (check again), or the error
  * with which to reject the rename. */
 static int check_target(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup,
@@ -83,7 +124,10 @@ static int check_target(struct exec *exec, const struct migrate_request *msg, ui
     rc = lookup->inode ? check_replaced(exec, msg, lookup->inode) : exec_check_parent(lookup);
     if (rc == 0)
         rc = exec_check_key(exec, lookup);
-    return rc < 0 ? rc : migrate_target_admit(exec, msg);
+    if (rc < 0)
+        return rc;
+    charge_target(exec, msg, lookup);
+    return migrate_target_admit(exec, msg);
 }
 
 /* Creates the file as an unlinked inode, or adds a piece to it. */
@@ -157,6 +201,8 @@ static int install_tree(struct exec *exec, const struct migrate_request *msg, st
         rc = rename_tree_install(exec, msg, lookup);
     if (rc < 0)
         rename_tree_drop_locks(exec->store, msg);
+    else
+        entries_publish(exec, tree_find(exec->tree, msg->id));
     return rc;
 }
 
@@ -293,8 +339,9 @@ static int decide(struct exec *exec, const struct migrate_request *msg, struct m
     if (msg->position != position)
         return request_more(reply, position);
     int rc = position == 0 || !msg->next ? check_target(exec, msg, msg->id, &lookup, reply) : 0;
-    if (rc == MIGRATE_EVICTED)
-        rc = check_target(exec, msg, msg->id, &lookup, reply);
+    for (int left = EVICTIONS_MAX; rc == MIGRATE_EVICTED; left--)
+        rc = left ? check_target(exec, msg, msg->id, &lookup, reply)
+                  : migrate_target_retry(reply, "the target is evicting");
     if (rc != 0)
         return rc;
     if (msg->is_tree)

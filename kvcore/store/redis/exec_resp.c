@@ -13,6 +13,7 @@
 #include "kvcore/base/zero.h"
 #include "kvcore/resp/reply_limit.h"
 #include "kvcore/store/exec/busy_file.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/redis/eval.h"
@@ -355,9 +356,12 @@ static int admit_script_memory(struct redis_call *call, bool may_restart)
     uint64_t request_bytes = exec->request->value.len, used = store_used(exec->store),
              limit = call->script->limit_bytes;
     uint64_t excess = SCRIPT_EXCESS_BYTES + request_bytes, most = limit + MIN(excess, UINT64_MAX - limit);
-    exec->is_admitted = false;
-    if (!may_restart)
+    exec->is_admitted = exec->has_charges = false;
+    if (!may_restart) {
         exec->granted_bytes = most > used ? most - used : 0;
+        exec->granted_charge_bytes = 0;
+        exec->overdraft_bytes = SCRIPT_EXCESS_BYTES;
+    }
     /* The first write makes room for the later ones, even if it needs none itself. */
     bool makes_room = call->spec->flags & RESP_GROWS || redis_script_must_evict(exec);
     int rc = may_restart && makes_room ? exec_admit(exec, request_bytes) : 0;
@@ -397,6 +401,14 @@ static bool has_busy_undeclared_key(const struct redis_call *call)
     return false;
 }
 
+static int reject_script_at_limit(struct redis_call *call)
+{
+    char text[ERROR_TEXT_BYTES];
+    charges_reject(call->exec, -EAGAIN);
+    strcpy(text, strchr(call->exec->reply->text, ' ') + 1); /* without the name of the operation */
+    return redis_fail(call, "OOM command not allowed when used memory > 'maxmemory'. (%s)", text);
+}
+
 static int run_in_script(struct redis_call *call, bool may_restart)
 {
     struct exec *exec = call->exec;
@@ -415,7 +427,9 @@ static int run_in_script(struct redis_call *call, bool may_restart)
         exec_forget_lookups(exec);
     if (rc == 0 || (may_restart && !exec->changed && rc != -EACCES && fails_request(rc)))
         return rc;
-    if (rc == -ENOSPC && exec->need.bytes)
+    if (rc == -ENOSPC && exec->need.limit_id)
+        rc = reject_script_at_limit(call);
+    else if (rc == -ENOSPC && exec->need.bytes)
         rc = redis_fail(call,
                         "OOM command not allowed when used memory > 'maxmemory'. (a script cannot evict after the "
                         "request's first write, and may exceed maxmemory by only %d MiB; write less at a time)",
@@ -529,6 +543,7 @@ int exec_admit_queued(struct store *store, struct session *session, const struct
     if (rc < 0 || redis_plan_command(&plan) < 0)
         return rc;
     exec.copied_xattr_bytes = 0; /* left to EXEC */
-    bool is_full = redis_plan_admit(&plan) == -ENOSPC && store_used(store) + exec.need.bytes > store_limit(store);
+    bool is_full = redis_plan_admit(&plan) == -ENOSPC && !exec.need.limit_id &&
+                   store_used(store) + exec.need.bytes > store_limit(store);
     return is_full ? exec_reject_full(&exec, -ENOSPC) : 0;
 }

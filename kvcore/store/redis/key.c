@@ -10,6 +10,7 @@
 
 #include "kvcore/containers/key.h"
 #include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/state/effective_perm.h"
@@ -134,6 +135,8 @@ int redis_key_make_parents(struct redis_call *call, struct redis_key *key)
 int redis_key_create(struct redis_call *call, struct redis_key *key, struct bytes value)
 {
     int rc = redis_key_check_create(call, key);
+    if (rc == 0 && key->is_blocked)
+        exec_charge_create(call->exec, &key->lookup, S_IFREG, value.len);
     if (rc == 0 && key->is_blocked && (rc = exec_admit(call->exec, redis_key_create_cost(call, key, value.len))) == 0)
         rc = redis_key_make_parents(call, key);
     return rc < 0 ? rc : exec_create(call->exec, &key->lookup, S_IFREG, 0644, value, 0, &key->inode);

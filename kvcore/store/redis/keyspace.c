@@ -419,13 +419,13 @@ int redis_DBSIZE(struct redis_call *call)
 /* --- FLUSHDB and FLUSHALL --- */
 
 /* Returns whether a flush must empty the directory instead of removing it. The directory of a database stays if an
- * operator has created or configured it. */
+ * operator has created or configured it. A flush also keeps every limit. */
 static bool is_kept(const struct exec *exec, const struct dentry *name)
 {
     const struct inode *dir = dentry_inode(name);
-    return inode_is_dir(dir) &&
-           (store_is_pinned(exec->store, dir) || (name->dir->id == ROOT_ID && resp_db_of_name(dentry_name(name)) &&
-                                                  !(dir_policy_flags(dir) & DIR_TRANSIENT)));
+    return inode_is_dir(dir) && (store_is_pinned(exec->store, dir) || dir_limit_is_in_subtree(dir) ||
+                                 (name->dir->id == ROOT_ID && resp_db_of_name(dentry_name(name)) &&
+                                  !(dir_policy_flags(dir) & DIR_TRANSIENT)));
 }
 
 /* A directory is detached with one effect, and freed in the background. */

@@ -1,6 +1,7 @@
 #include "kvcore/store/redis/plan.h"
 
 #include "kvcore/containers/xattr.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/integer.h"
@@ -22,13 +23,19 @@ struct redis_plan redis_plan_begin(struct redis_call *call)
     return (struct redis_plan){.call = call, .new_keys = new_keys};
 }
 
-static int add(struct redis_plan *plan, const struct redis_key *key, uint64_t bytes)
+/* `charge` is what the value adds below a limit (charges.h). */
+static int add(struct redis_plan *plan, const struct redis_key *key, uint64_t bytes, uint64_t charge)
 {
+    struct exec *exec = plan->call->exec;
     int rc = key->inode ? authz_check_rewrite(plan->call->exec, key->path, key->inode)
                         : redis_key_check_create(plan->call, key);
     if (rc < 0)
         return rc;
     plan->bytes += bytes;
+    if (exec_is_charging(exec) && key->inode)
+        exec_charge_names(exec, key->inode, charge);
+    else if (exec_is_charging(exec))
+        exec_charge(exec, key->lookup.dir, NULL, charges_of_new_name(key->lookup.dir, S_IFREG) + charge);
     if (key->inode || !key->lookup.dir)
         return 0;
     struct planned_key planned = exec_plan_key(key->path->name, &key->lookup);
@@ -63,12 +70,15 @@ int redis_plan_set(struct redis_plan *plan, const struct redis_key *key, uint64_
     plan->longest_bytes = value_len > plan->longest_bytes ? value_len : plan->longest_bytes;
     add_renamed_xattrs(plan);
     if (!key->inode)
-        return add(plan, key, redis_key_create_cost(plan->call, key, value_len));
+        return add(plan, key, redis_key_create_cost(plan->call, key, value_len), value_len);
     uint64_t bytes = 0;
     int rc = overwrite_plan(plan->call->exec, &key->lookup, value_len, &bytes);
     /* After a rename the file may have another name, and keep its memory. */
     uint64_t new_bytes = plan->has_renames ? inode_cost(S_IFREG, key->lookup.name.len, value_len, false) : 0;
-    return rc < 0 ? rc : add(plan, key, bytes > new_bytes ? bytes : new_bytes);
+    return rc < 0
+               ? rc
+               : add(plan, key, bytes > new_bytes ? bytes : new_bytes,
+                     plan->has_renames ? NAME_CHARGE_BYTES + MIN(value_len, file_counts_value_bytes(key->inode)) : 0);
 }
 
 /* An earlier command may have filled the space that the file has now, so a write costs at least its length. */
@@ -76,7 +86,10 @@ static int add_write(struct redis_plan *plan, const struct redis_key *key, uint6
 {
     uint64_t bytes = redis_value_write_cost(plan->call, key, offset, length);
     plan->longest_bytes += length;
-    return add(plan, key, bytes > length ? bytes : length);
+    bool appends = plan->call->spec->id == RESP_CMD_APPEND; /* otherwise the file may have been removed by then */
+    uint64_t charge = appends ? length : charges_of_first_write(offset, length);
+    plan->written_bytes += charge;
+    return add(plan, key, bytes > length ? bytes : length, charge);
 }
 
 static int add_key(struct redis_plan *plan, size_t index, const struct redis_key *key)
@@ -133,6 +146,21 @@ static void add_copied_value(struct redis_plan *plan)
     plan->bytes += inode_cost(S_IFREG, NAME_BYTES_MAX, plan->longest_bytes, true);
 }
 
+/* An earlier command may have created or replaced the source, so this assumes the largest value so far. */
+static void charge_target(struct redis_plan *plan, const struct redis_key *target)
+{
+    struct redis_call *call = plan->call;
+    struct redis_key source;
+    if (!exec_is_charging(call->exec) || redis_key_find(call, call->paths, &source) < 0)
+        return;
+    uint64_t bytes = source.inode ? file_counts_charge(source.inode) : NAME_CHARGE_BYTES;
+    uint64_t xattr_bytes = source.inode ? file_counts_xattr_bytes(source.inode) : 0;
+    plan->moved_bytes =
+        MAX(plan->moved_bytes, MAX(bytes + plan->written_bytes, NAME_CHARGE_BYTES + xattr_bytes + plan->longest_bytes));
+    exec_charge(call->exec, target->lookup.dir, redis_is_rename(call->spec) ? source.lookup.dir : NULL,
+                plan->moved_bytes);
+}
+
 /* Adds the target of a rename or a copy, if it has missing parents or the copy overwrites it. */
 static int add_target(struct redis_plan *plan)
 {
@@ -142,6 +170,7 @@ static int add_target(struct redis_plan *plan)
     int rc = redis_parse_target(call, &target);
     if (rc < 0 || (rc = redis_key_find(call, &target.path, &key)) < 0)
         return rc;
+    charge_target(plan, &key);
     if (target.replaces)
         add_renamed_xattrs(plan);
     if (key.inode && target.replaces)

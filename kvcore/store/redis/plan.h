@@ -13,6 +13,8 @@ struct redis_plan {
     uint64_t copied_bytes;  /* the values that COPY duplicates, which the request's size does not show */
     /* The largest xattrs of a renamed file so far. Any later set may find that file under its key, and copy them. */
     uint64_t xattr_memory_bytes, xattr_record_bytes;
+    uint64_t moved_bytes;   /* the largest charge of a source so far, which a later command may move on */
+    uint64_t written_bytes; /* the most that APPEND and SETRANGE have added to a file so far */
     bool has_renames;
 };
 

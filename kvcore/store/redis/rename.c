@@ -5,7 +5,9 @@
 #include "kvcore/store/redis/rename.h"
 
 #include "kvcore/containers/dir.h"
+#include "kvcore/containers/key.h"
 #include "kvcore/resp/keymap.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/temporary_name.h"
 #include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/ops/authz.h"
@@ -98,18 +100,33 @@ int redis_parse_target(struct redis_call *call, struct redis_target *ret_target)
 
 /* --- renaming --- */
 
+/* Admits the missing parents of the target, and the file if it enters a limit. */
+static int admit_rename(struct redis_call *call, struct key_pair *pair)
+{
+    struct exec *exec = call->exec;
+    const struct lookup_result *to = &pair->to.lookup;
+    int rc = exec_is_charging(exec) ? redis_key_find_name(call, &pair->from) : 0;
+    if (rc < 0)
+        return rc;
+    exec_charge_move(exec, pair->from.lookup.inode, pair->from.lookup.dir, to->dir, to->inode);
+    for (struct bytes rest = to->rest, name; rest.len && exec_is_charging(exec); key_next(&rest, &name))
+        exec_charge(exec, to->dir, NULL, charges_of_new_name(to->dir, S_IFDIR));
+    if (to->rest.len)
+        return exec_admit(exec, redis_key_create_cost(call, &pair->to, 0));
+    return exec->has_charges ? exec_admit(exec, 0) : 0;
+}
+
 /* Prepares the name that the source will get. */
 static int prepare_target(struct redis_call *call, struct key_pair *pair)
 {
     struct redis_key *to = &pair->to;
-    if (to->inode)
-        return redis_key_find_name(call, to);
     bool may_move_source = to->is_blocked || to->lookup.expired;
-    int rc = redis_key_check_create(call, to);
-    if (rc == 0 && to->lookup.rest.len)
-        rc = exec_admit(call->exec, redis_key_create_cost(call, to, 0));
+    int rc = to->inode ? redis_key_find_name(call, to) : redis_key_check_create(call, to);
     if (rc == 0)
-        rc = redis_key_make_parents(call, to);
+        rc = admit_rename(call, pair);
+    if (rc < 0 || to->inode)
+        return rc;
+    rc = redis_key_make_parents(call, to);
     return rc == 0 && may_move_source ? redis_key_find(call, pair->from.path, &pair->from) : rc;
 }
 
@@ -185,6 +202,11 @@ static int admit_copy(struct redis_call *call, const struct key_pair *pair)
                             : redis_key_check_create(call, &pair->to);
     if (rc == 0 && !call->in_transaction)
         rc = exec_admit_record(call->exec, (struct storage_need){.data_bytes = inode_stored_bytes(pair->from.inode)});
+    uint64_t charge = file_counts_value_bytes(pair->from.inode);
+    if (rc == 0 && pair->to.inode)
+        exec_charge_value(call->exec, pair->to.inode, charge, charge);
+    else if (rc == 0)
+        exec_charge_create(call->exec, &pair->to.lookup, S_IFREG, charge);
     return rc < 0 ? rc
                   : exec_admit(call->exec, bytes + (pair->to.inode ? inode_ext_cost(pair->to.inode)
                                                                    : redis_key_create_cost(call, &pair->to, 0)));

@@ -1,6 +1,7 @@
 #include "kvcore/store/redis/value.h"
 
 #include "kvcore/containers/key.h"
+#include "kvcore/store/exec/charges.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/overwrite.h"
@@ -18,10 +19,13 @@ bool redis_value_equals(const struct inode *file, struct bytes value)
     return true;
 }
 
-static int admit_create(struct redis_call *call, const struct redis_key *key, uint64_t bytes)
+static int admit_create(struct redis_call *call, const struct redis_key *key, uint64_t bytes, uint64_t charge)
 {
     int rc = redis_key_check_create(call, key);
-    return rc < 0 ? rc : exec_admit(call->exec, bytes);
+    if (rc < 0)
+        return rc;
+    exec_charge_create(call->exec, &key->lookup, S_IFREG, charge);
+    return exec_admit(call->exec, bytes);
 }
 
 /* Removes a key that was created for a command whose next step has failed. Returns `error`. */
@@ -86,9 +90,11 @@ int redis_value_write(struct redis_call *call, struct redis_key *key, uint64_t o
         return redis_key_create(call, key, value);
     bool is_new = !key->inode;
     uint64_t cost = redis_value_write_cost(call, key, offset, value.len);
-    int rc = is_new ? admit_create(call, key, cost) : authz_check_rewrite(exec, key->path, key->inode);
+    int rc = is_new ? admit_create(call, key, cost, charges_of_first_write(offset, value.len))
+                    : authz_check_rewrite(exec, key->path, key->inode);
     if (rc == 0)
-        rc = is_new ? redis_key_create(call, key, bytes_of("")) : exec_admit_growth(exec, key->inode, cost);
+        rc = is_new ? redis_key_create(call, key, bytes_of(""))
+                    : exec_admit_growth(exec, key->inode, offset + value.len, cost);
     if (rc < 0)
         return rc;
     rc = exec_write_value(exec, key->inode, offset, value, &key->inode);

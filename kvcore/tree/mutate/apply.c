@@ -7,6 +7,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
+#include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/mutate/cow_hook.h"
@@ -388,7 +389,10 @@ static int apply_value(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     cow_hook_notify(tree, inode);
+    uint64_t before = file_counts_value_bytes(inode);
     rc = change_value(tree, &inode, effect);
+    if (file_counts_value_bytes(inode) != before) /* even a failed change may have allocated chunks */
+        file_counts_resize(tree, inode, file_counts_value_bytes(inode) - before);
     if (rc < 0)
         return rc;
     touch(tree, inode, effect);
@@ -434,16 +438,23 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
     if (removes && !inode_get_xattr(inode, effect->name, &old))
         return -ENODATA;
     cow_hook_notify(tree, inode);
-    int rc = 0;
-    if (removes || !preserves_times(tree, effect, inode) ||
-        inode_xattr_needs_ext(inode->mode, effect->name, effect->value))
+    bool is_limit = inode_is_dir(inode) && bytes_equal(effect->name, bytes_of(XATTR_LIMIT));
+    bool was_entry = dir_policy_is_marked_entry(inode);
+    uint64_t before = file_counts_xattr_bytes(inode);
+    int rc = is_limit && !removes ? dir_limit_reserve(tree, inode) : 0;
+    if (rc == 0 && (removes || !preserves_times(tree, effect, inode) ||
+                    inode_xattr_needs_ext(inode->mode, effect->name, effect->value)))
         rc = value_add_fields(tree, &inode, INODE_EXT);
     if (rc == 0)
         rc = removes ? xattrs_remove(&inode_ext(inode)->xattrs, &tree->mem, effect->name)
                      : inode_set_xattr(inode, &tree->mem, effect->name, effect->value);
+    if (is_limit)
+        dir_limit_update(tree, inode);
     if (rc < 0)
         return rc;
-    if (dir_policy_is_setting(effect->name))
+    if (file_counts_xattr_bytes(inode) != before)
+        file_counts_resize(tree, inode, file_counts_xattr_bytes(inode) - before);
+    if (dir_policy_is_setting(effect->name) || was_entry != dir_policy_is_marked_entry(inode))
         dir_path_invalidate(tree);
     dir_policy_index(tree, inode);
     touch_attr(tree, inode, effect);

@@ -1,5 +1,6 @@
 #include "kvcore/tree/mutate/defrag.h"
 
+#include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/mutate/value.h"
 
@@ -27,6 +28,7 @@ bool defrag_step(struct tree *tree, struct tree_cursor *cursor, struct mem_mover
 {
     struct inode *inodes[TREE_CURSOR_BATCH];
     size_t count = tree_cursor_next(tree, cursor, TREE_CURSOR_BATCH, inodes);
+    file_counts_flush(tree);
     for (size_t i = 0; i < count; i++) {
         struct inode *inode = move_inode(tree, inodes[i], mover);
         inode_move_parts(inode, &tree->mem, mover);

@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
+#include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/id_map.h"
@@ -83,10 +84,20 @@ static void remove_dentry(struct tree *tree, struct inode *dir, struct dentry *d
 
 /* Updates the file counts and the nlink of a directory that gains or loses a name of `child`. An unlinked directory
  * keeps an nlink of 0. */
-static void adjust_parent(struct inode *dir, const struct inode *child, int change)
+static void adjust_parent(struct tree *tree, struct inode *dir, const struct inode *child, int change)
 {
-    file_counts_add(dir, file_counts_of(child), change);
-    if (inode_is_dir(child) && inode_dir_part(dir)->nlink)
+    if (!inode_is_dir(child)) {
+        file_counts_add(dir, file_counts_of(child), change);
+        return;
+    }
+    if (dir_count(inode_dir(child))) {
+        file_counts_flush(tree);
+        file_counts_add(dir, file_counts_of(child), change);
+    } else { /* this also moves the pending bytes out of `child` */
+        file_counts_add_bytes(tree, dir, (uint64_t)change * file_counts_charge(child));
+    }
+    dir_limit_count(dir, change * inode_dir_part(child)->limits);
+    if (inode_dir_part(dir)->nlink)
         inode_dir_part(dir)->nlink += (uint32_t)change;
 }
 
@@ -118,7 +129,7 @@ int names_insert(struct tree *tree, struct inode *inode)
     }
     count_new(tree, inode->id);
     if (dir)
-        adjust_parent(dir, inode, 1);
+        adjust_parent(tree, dir, inode, 1);
     return 0;
 }
 
@@ -154,7 +165,7 @@ int names_link(struct tree *tree, struct inode **inode, struct inode *dir, struc
         return rc;
     }
     push_link(*inode, link);
-    adjust_parent(dir, *inode, 1);
+    adjust_parent(tree, dir, *inode, 1);
     inode_ext(*inode)->nlink++;
     inode_ext(*inode)->is_tmpfile = false;
     return 0;
@@ -167,7 +178,10 @@ static void free_inode(struct tree *tree, struct inode *inode)
     if (inode_is_dir(inode)) {
         radix_remove(&tree->emptied, &tree->mem, inode->id);
         dir_policy_unindex_transient(tree, inode);
+        dir_limit_remove(tree, inode);
     }
+    if (tree->pending_bytes.dir == inode)
+        file_counts_flush(tree);
     if (tree->path->dir == inode)
         dir_path_invalidate(tree);
     CHECK(id_map_remove(tree, inode->id) == inode);
@@ -218,7 +232,7 @@ int names_remove(struct tree *tree, struct dentry *dentry, bool hold)
     if (rc < 0)
         return rc;
     struct inode *dir = dentry->dir;
-    adjust_parent(dir, dentry_inode(dentry), -1);
+    adjust_parent(tree, dir, dentry_inode(dentry), -1);
     remove_dentry(tree, dir, dentry);
     drop_dentry(tree, dentry, hold);
     return 0;
@@ -235,7 +249,7 @@ int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, s
     if (rc < 0)
         return rc;
     if (target) {
-        adjust_parent(to_dir, dentry_inode(target), -1);
+        adjust_parent(tree, to_dir, dentry_inode(target), -1);
         dir_replace(inode_dir(to_dir), target, staged.dentry);
         drop_dentry(tree, target, hold);
     } else {
@@ -246,9 +260,9 @@ int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, s
         }
     }
     remove_dentry(tree, from_dir, source);
-    adjust_parent(from_dir, dentry_inode(source), -1);
+    adjust_parent(tree, from_dir, dentry_inode(source), -1);
     *ret_inode = commit_staged(tree, source, &staged);
-    adjust_parent(to_dir, *ret_inode, 1);
+    adjust_parent(tree, to_dir, *ret_inode, 1);
     return 0;
 }
 
@@ -266,10 +280,10 @@ int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b, int64_
     }
     dir_replace(inode_dir(dir_b), b, for_a.dentry);
     dir_replace(inode_dir(dir_a), a, for_b.dentry);
-    adjust_parent(dir_a, dentry_inode(a), -1);
-    adjust_parent(dir_b, dentry_inode(b), -1);
-    adjust_parent(dir_b, commit_staged(tree, a, &for_a), 1);
-    adjust_parent(dir_a, commit_staged(tree, b, &for_b), 1);
+    adjust_parent(tree, dir_a, dentry_inode(a), -1);
+    adjust_parent(tree, dir_b, dentry_inode(b), -1);
+    adjust_parent(tree, dir_b, commit_staged(tree, a, &for_a), 1);
+    adjust_parent(tree, dir_a, commit_staged(tree, b, &for_b), 1);
     return 0;
 }
 

@@ -11,6 +11,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 #include "kvcore/tree/id_map.h"
@@ -80,8 +81,18 @@ static int insert_queued(struct tree_loader *loader)
     return rc;
 }
 
+/* Charges the inode's names for xattrs or chunks that arrive after them. A directory is charged in sum_file_counts. */
+static void charge_names(const struct inode *inode, uint64_t bytes)
+{
+    for (const struct dentry *name = inode_first_dentry(inode); name && !inode_is_dir(inode);
+         name = inode_next_dentry(name))
+        inode_dir_part(name->dir)->below.bytes += bytes;
+}
+
 static int enqueue_dentry(struct tree_loader *loader, struct dentry *dentry)
 {
+    if (!inode_is_dir(dentry_inode(dentry)))
+        inode_dir_part(dentry->dir)->below.bytes += file_counts_charge(dentry_inode(dentry));
     int rc = loader->queued == TREE_LOADER_QUEUE_MAX ? insert_queued(loader) : 0;
     if (rc == 0)
         loader->queue[loader->queued++] = dentry;
@@ -284,6 +295,10 @@ int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct 
     if (inode_xattr_needs_ext(inode->mode, name, value) && !inode_add_fields(inode, mem_of(loader), INODE_EXT))
         return -ENOMEM;
     int rc = inode_set_xattr(inode, mem_of(loader), name, value);
+    if (rc == 0)
+        charge_names(inode, name.len + value.len);
+    if (rc == 0 && inode_is_dir(inode) && bytes_equal(name, bytes_of(XATTR_LIMIT)))
+        rc = dir_limit_reserve(loader->tree, inode);
     dir_policy_index(loader->tree, loader->inode);
     return rc == -ENOSPC ? fail_corrupt(loader, "an inode's xattrs exceed the size limit") : rc;
 }
@@ -293,7 +308,9 @@ int tree_loader_add_chunk(struct tree_loader *loader, uint64_t id, uint64_t numb
     struct inode *inode = loader->inode && loader->inode->id == id ? loader->inode : tree_find(loader->tree, id);
     if (!inode || !(inode->flags & INODE_ROPE))
         return fail_corrupt(loader, "a chunk belongs to no inode with a chunked value");
+    uint64_t before = file_counts_value_bytes(inode);
     int rc = rope_restore(&inode_ext(inode)->rope, mem_of(loader), number, data);
+    charge_names(inode, file_counts_value_bytes(inode) - before);
     return rc == -EINVAL ? fail_corrupt(loader, "a chunk has an invalid position or length") : rc;
 }
 
@@ -313,7 +330,7 @@ static int check_connected(struct tree_loader *loader)
     return 0;
 }
 
-/* Adds the files directly in each directory to the counts of its ancestors. */
+/* Adds each directory, and the files directly in it, to the counts of its ancestors. */
 static int sum_file_counts(struct tree_loader *loader)
 {
     struct file_counts *direct = mem_alloc(mem_of(loader), loader->dir_count * sizeof *direct);
@@ -321,9 +338,14 @@ static int sum_file_counts(struct tree_loader *loader)
         return -ENOMEM;
     for (size_t i = 0; i < loader->dir_count; i++)
         direct[i] = file_counts_of(loader->dirs[i]);
-    for (size_t i = 0; i < loader->dir_count; i++)
-        if (inode_dir_dentry(loader->dirs[i]))
-            file_counts_add(inode_dir_dentry(loader->dirs[i])->dir, direct[i], 1);
+    for (size_t i = 0; i < loader->dir_count; i++) {
+        const struct dentry *name = inode_dir_dentry(loader->dirs[i]);
+        if (name && direct[i].files)
+            file_counts_add(name->dir, direct[i], 1);
+        else if (name)
+            file_counts_add_bytes(loader->tree, name->dir, direct[i].bytes);
+        dir_limit_update(loader->tree, loader->dirs[i]);
+    }
     mem_free(mem_of(loader), direct);
     return 0;
 }

@@ -310,7 +310,7 @@ void bugs_change_step(struct spread_step *step, bool undoes);
 bool bugs_change_map(struct slot_map *next, const struct spread_step *step);
 /* Returns whether the bug removes the inode's protection from eviction. */
 bool bugs_allow_eviction(const struct store *store, const struct inode *inode);
-int bugs_free_memory(struct store *store, const struct memory_need *need, __typeof__(eviction_free_memory) *real);
+int bugs_free_memory(struct store *store, struct memory_need *need, __typeof__(eviction_free_memory) *real);
 
 /* --- cluster_memory.c --- */
 

@@ -220,7 +220,7 @@ static void check_exhausted(const struct primary *primary)
             cluster_violation("shard %u rejects a request instead of evicting %s", primary->shard->number, sim_tops[i]);
 }
 
-int __wrap_eviction_free_memory(struct store *store, const struct memory_need *need)
+int __wrap_eviction_free_memory(struct store *store, struct memory_need *need)
 {
     struct primary *primary = container_of(store, struct primary, store);
     int rc = bugs_free_memory(store, need, __real_eviction_free_memory);

@@ -1,0 +1,265 @@
+#include "kvcore/store/exec/entries.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/tree/dir_limit.h"
+#include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
+
+enum {
+    PUBLISH_SECONDS = 3600,  /* after its creation, a directory can become an entry for this long */
+    FILL_SECONDS = 60,       /* and one with DIR_NEW_ENTRY can gain descendants for this long */
+    FILLING_PAUSE_MS = 5000, /* a directory that gains no descendant for this long is no longer being filled */
+    FILLING_PERCENT = 45,    /* of the capacity: the largest directory that counts as being filled */
+    SPARED_PERCENT = 60,     /* all of them together, with room to grow */
+    ENTRY_SHARE = 8,         /* an entry is large above 1/8 of the capacity */
+    PERIOD_SHARE = 8,
+    DEPTH_MAX = 64, /* ancestors that are examined for one file */
+    WARNING_INTERVAL_MS = 10000,
+};
+
+static struct inode *parent_of(const struct inode *dir) { return (struct inode *)inode_dir_parent(dir); }
+
+static bool is_younger(const struct exec *exec, const struct inode *dir, int64_t seconds)
+{
+    return inode_btime_ns(dir) > exec->now_ns - seconds * 1000000000;
+}
+
+/* Returns whether the directory separates caches, so that neither it nor its ancestors belong to an entry below it. */
+static bool is_boundary(const struct exec *exec, const struct inode *dir)
+{
+    return !parent_of(dir) || (exec->tree->has_settings && dir_policy_has_setting(dir)) ||
+           store_is_pinned(exec->store, dir);
+}
+
+static bool may_be_published(const struct exec *exec, const struct inode *dir)
+{
+    return !(dir_policy_flags(dir) & DIR_IMPLICIT) && is_younger(exec, dir, PUBLISH_SECONDS);
+}
+
+/* Returns the lowest of maxmemory and the limits at or above the directory. */
+static uint64_t capacity_at(const struct store *store, const struct inode *dir)
+{
+    const struct tree *tree = store->state.tree;
+    uint64_t bytes = store_limit(store);
+    for (const struct dir_limit *limit = dir_limit_above(tree, dir); limit; limit = dir_limit_outer(tree, limit))
+        bytes = limit->max_bytes < bytes ? limit->max_bytes : bytes;
+    return bytes;
+}
+
+/* --- filling --- */
+
+/* Moves the directory to the front of the list. The last one drops out. */
+static void record_filling(struct exec *exec, const struct inode *dir)
+{
+    struct filling_dir *list = exec->store->eviction.filling;
+    size_t at = 0;
+    while (at < FILLING_DIRS_MAX - 1 && list[at].id != dir->id)
+        at++;
+    memmove(list + 1, list, at * sizeof *list);
+    list[0] = (struct filling_dir){dir->id, exec->now_ns};
+}
+
+/* Returns whether `dir` is a better guess than its descendant `inner` for what the program will publish. An incomplete
+ * directory is recorded only to displace others: many directories that grow in turn are a cache of single files. */
+static bool is_better_guess(const struct inode *dir, const struct inode *inner)
+{
+    unsigned flags = dir_policy_flags(dir);
+    return !inner ||
+           (!(flags & DIR_INCOMPLETE) && (flags & DIR_NEW_ENTRY || !(dir_policy_flags(inner) & DIR_NEW_ENTRY)));
+}
+
+void entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode)
+{
+    const struct tree *tree = exec->tree;
+    const struct inode *filling = NULL;
+    uint64_t capacity = 0;
+    if (!entries_are_used(exec->store) || dir == tree->root)
+        return;
+    if (inode_is_dir(inode) && inode_btime_ns(inode) == exec->now_ns && dir_policy_makes_entries(tree, dir))
+        exec_add_dir_flags(exec, inode, DIR_NEW_ENTRY);
+    for (int depth = 0; depth < DEPTH_MAX && parent_of(dir) != tree->root && !is_boundary(exec, dir);
+         depth++, dir = parent_of(dir)) {
+        bool is_new_entry = dir_policy_flags(dir) & DIR_NEW_ENTRY, is_young = may_be_published(exec, dir);
+        if (!is_new_entry && !is_young)
+            continue;
+        capacity = capacity ? capacity : capacity_at(exec->store, dir);
+        uint64_t bytes = file_counts_bytes(tree, dir);
+        if (is_new_entry && (bytes > capacity / ENTRY_SHARE || !is_younger(exec, dir, FILL_SECONDS)))
+            (void)exec_remove_dir_flags(exec, dir, DIR_NEW_ENTRY);
+        if (is_young && bytes <= capacity / 100 * FILLING_PERCENT && is_better_guess(dir, filling))
+            filling = dir;
+    }
+    const struct inode *unit;
+    if (filling && dir_policy_scope(tree, filling, &unit) == SCOPE_DEFAULT)
+        record_filling(exec, filling);
+}
+
+/* --- publishing --- */
+
+void entries_publish(struct exec *exec, struct inode *inode)
+{
+    if (entries_are_used(exec->store) && inode_is_dir(inode) && inode_dir_part(inode)->below.files &&
+        parent_of(inode) != exec->tree->root && !is_boundary(exec, inode) && may_be_published(exec, inode) &&
+        !(dir_policy_flags(inode) & DIR_PUBLISHED))
+        exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
+}
+
+int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_top_level)
+{
+    struct store *store = exec->store;
+    char key[EXEC_SHOWN_KEY_BYTES];
+    if (!entries_are_used(store) || to_top_level || !inode_is_dir(inode) ||
+        !(dir_policy_flags(inode) & DIR_INCOMPLETE) || is_boundary(exec, inode) || !may_be_published(exec, inode))
+        return 0;
+    store->stats.incomplete_renames++;
+    kv_reply_fail(exec->reply, -ENOSPC,
+                  "rename: eviction has removed files from the new directory '%s', so it is incomplete; remove it and "
+                  "write it again, and if this recurs, raise maxmemory or the limit above it",
+                  exec_show_key(inode, key));
+    exec_warn(exec, store->eviction.warnings[WARNING_INCOMPLETE], &store->eviction.next_incomplete_warning_ms,
+              WARNING_INTERVAL_MS);
+    return -ENOSPC;
+}
+
+/* The ancestors of an incomplete directory were marked with it. */
+void entries_mark_incomplete(struct exec *exec, struct inode *dir)
+{
+    for (int depth = 0; entries_are_used(exec->store) && depth < DEPTH_MAX && !is_boundary(exec, dir) &&
+                        !(dir_policy_flags(dir) & DIR_INCOMPLETE);
+         depth++, dir = parent_of(dir))
+        if (may_be_published(exec, dir))
+            exec_add_dir_flags(exec, dir, DIR_INCOMPLETE);
+}
+
+/* --- using --- */
+
+enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit)
+{
+    const struct dentry *name = inode_first_dentry(inode);
+    enum evict_scope scope = dir_policy_scope(store->state.tree, inode, ret_unit);
+    const struct inode *entry =
+        scope == SCOPE_DEFAULT && name && entries_are_used(store) ? dir_policy_entry(store->state.tree, name) : NULL;
+    if (!entry)
+        return scope;
+    *ret_unit = entry;
+    return entry == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
+}
+
+void entries_record_lookup(struct exec *exec, const struct inode *inode)
+{
+    if (!entries_are_used(exec->store) || !dir_policy_is_entry(exec->tree, inode))
+        return;
+    if (!exec->now_ns) /* a read sets the time only if something can expire */
+        exec_set_time(exec);
+    record_filling(exec, inode);
+}
+
+/* --- dissolving --- */
+
+/* Dissolves the entries at or above `dir` that hold more than `max_bytes`, outermost first. Returns whether there were
+ * any. */
+static bool dissolve(struct store *store, const struct inode *dir, uint64_t max_bytes)
+{
+    const struct tree *tree = store->state.tree;
+    const struct inode *entry;
+    bool has_dissolved = false;
+    for (int left = DEPTH_MAX; left > 0 && parent_of(dir) && (entry = dir_policy_entry(tree, inode_dir_dentry(dir))) &&
+                               file_counts_bytes(tree, entry) > max_bytes && store_may_remove(store, entry) &&
+                               store_has_log_space(store, RECORD_NAME_BYTES);
+         left--) {
+        struct exec exec = exec_begin_internal(store);
+        has_dissolved |= exec_remove_dir_flags(&exec, (struct inode *)entry, DIR_ENTRY) == 0;
+        exec_end(&exec);
+    }
+    return has_dissolved;
+}
+
+void entries_dissolve_large(struct store *store)
+{
+    const struct tree *tree = store->state.tree;
+    const struct charge *charges = (const struct charge *)store->eviction.charges.data;
+    size_t count = tree->has_entries && entries_are_used(store) ? store->eviction.charges.len / sizeof *charges : 0;
+    for (size_t i = 0; i < count; i++) {
+        const struct inode *dir = tree_find(tree, charges[i].dir_id);
+        dissolve(store, dir, capacity_at(store, dir) / ENTRY_SHARE);
+    }
+}
+
+bool entries_dissolve_configured(struct store *store)
+{
+    const struct inode *dir =
+        store->evict.configured_id ? tree_find(store->state.tree, store->evict.configured_id) : NULL;
+    store->evict.configured_id = 0;
+    return dir && dissolve(store, dir, 0);
+}
+
+/* --- files that are evicted last --- */
+
+static void count_in_period(struct evict_recent *recent, uint64_t capacity, uint64_t bytes, int64_t now_ns)
+{
+    if (!recent->start_ns[0])
+        *recent = (struct evict_recent){{now_ns, now_ns}, {0, 0}};
+    else if (recent->bytes[0] >= capacity / PERIOD_SHARE)
+        *recent = (struct evict_recent){{now_ns, recent->start_ns[0]}, {0, recent->bytes[0]}};
+    recent->bytes[0] += bytes;
+}
+
+void entries_count_write(struct exec *exec, uint64_t bytes, bool has_claims)
+{
+    struct eviction *eviction = &exec->store->eviction;
+    const struct claim *claims = (const struct claim *)eviction->claims.data;
+    count_in_period(&eviction->recent, exec->store->options.memory_bytes_max, bytes, exec->now_ns);
+    for (size_t i = 0; has_claims && i < eviction->claims.len / sizeof *claims; i++) {
+        struct dir_limit *limit = radix_find(&exec->tree->limits, claims[i].limit_id);
+        count_in_period(&limit->recent, limit->max_bytes, claims[i].bytes, exec->now_ns);
+    }
+}
+
+/* A large write, or a capacity that was lowered, can make a period much larger than its share. */
+static int64_t recent_start_ns(const struct evict_recent *recent, uint64_t capacity)
+{
+    if (!recent->start_ns[0] || recent->bytes[0] > capacity / 2)
+        return INT64_MAX;
+    return recent->start_ns[recent->bytes[0] + recent->bytes[1] <= capacity / 2];
+}
+
+void entries_find_spared(const struct store *store, const struct dir_limit *limit, struct spared_files *ret_spared)
+{
+    const struct tree *tree = store->state.tree;
+    const struct filling_dir *list = store->eviction.filling;
+    uint64_t capacity = limit ? limit->max_bytes : store_limit(store), left = capacity / 100 * SPARED_PERCENT;
+    ret_spared->born_ns = store->evict.policy != EVICT_LFU
+                              ? INT64_MAX
+                              : recent_start_ns(limit ? &limit->recent : &store->eviction.recent, capacity);
+    ret_spared->dir_count = 0;
+    if (!entries_are_used(store) || !list[0].id)
+        return;
+    int64_t since_ns = clock_real_ns(store->options.clock) - FILLING_PAUSE_MS * 1000000ll;
+    for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
+        const struct inode *dir = tree_find(tree, list[i].id);
+        if (!dir || (dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_ENTRY)) == DIR_INCOMPLETE ||
+            file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
+            continue;
+        left -= file_counts_bytes(tree, dir);
+        ret_spared->dirs[ret_spared->dir_count++] = dir;
+    }
+}
+
+bool entries_is_spared_entry(const struct spared_files *spared, const struct inode *dir)
+{
+    for (size_t i = 0; i < spared->dir_count; i++)
+        if (spared->dirs[i] == dir)
+            return dir_policy_is_marked_entry(dir);
+    return false;
+}
+
+bool entries_is_in_spared_dir(const struct spared_files *spared, const struct inode *file)
+{
+    const struct inode *dir = inode_first_dentry(file) ? inode_first_dentry(file)->dir : NULL;
+    for (int depth = 0; dir && depth < DEPTH_MAX && !(dir_policy_flags(dir) & DIR_PUBLISHED);
+         depth++, dir = parent_of(dir))
+        for (size_t i = 0; i < spared->dir_count; i++)
+            if (spared->dirs[i] == dir)
+                return true;
+    return false;
+}
