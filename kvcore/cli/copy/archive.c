@@ -31,6 +31,7 @@
 #define ENTRY_FIRST    CONTROL_DIR_NAME "/dump"
 #define ENTRY_LAST     CONTROL_DIR_NAME "/end"
 #define FLAG_TRANSIENT "transient" /* a file flag, because an older `kv load` would try to set an xattr, and fail */
+#define FLAG_ENTRY     "entry"
 #define XATTR_EXPIRES  "user.kv.expires"
 
 enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, META_TEXT_BYTES = 128 };
@@ -123,6 +124,8 @@ static int archive_make(struct item_sink *sink, const struct copy_item *item)
         archive_entry_set_symlink(entry, item->target);
     if (item->is_transient)
         archive_entry_copy_fflags_text(entry, FLAG_TRANSIENT);
+    else if (item->is_entry)
+        archive_entry_copy_fflags_text(entry, FLAG_ENTRY);
     set_xattrs(entry, item);
     set_holes(entry, item);
     int rc = is_error(archive_write_header(to->archive, entry)) ? write_failed(to) : 0;
@@ -364,6 +367,7 @@ static int parse_entry(struct source_archive *from, struct copy_item *item)
         .target = archive_entry_symlink(entry),
         .hard_link = link ? normalize_path(from->link, link) : NULL,
         .is_transient = flags && strcmp(flags, FLAG_TRANSIENT) == 0,
+        .is_entry = flags && strcmp(flags, FLAG_ENTRY) == 0,
     };
     if (!item->path || (link && !item->hard_link))
         return read_failed(from, "a path exceeds the maximum key length");

@@ -48,6 +48,7 @@ struct copy_item {
     size_t xattr_count;
     const struct item_extent *extents; /* data ranges of a file, in order */
     size_t extent_count;
+    bool is_entry;     /* a directory that the store evicts whole */
     bool is_transient; /* a directory that the store removes when it is empty */
 };
 

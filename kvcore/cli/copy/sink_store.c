@@ -317,6 +317,11 @@ static int make_dir(struct sink_store *store, const struct copy_item *item)
         if (bytes_equal(set.name, bytes_of(XATTR_EVICT)))
             rc = put(store, item->path, &set, -EPERM);
     }
+    if (rc == 0 && item->is_entry && *store->key) { /* an older node fails this with EPERM, and has no entries */
+        struct kv_request set = {
+            .op = KV_OP_SETXATTR, .inode = mkdir.inode, .name = bytes_of(XATTR_ENTRY), .value = bytes_of("1")};
+        rc = put(store, item->path, &set, -EPERM);
+    }
     return rc < 0 ? rc : dir_enter(store, item, is_new);
 }
 

@@ -57,10 +57,10 @@ struct source_store {
     struct kv_ref name;  /* refers to the current item by name */
     struct kv_attr attr; /* attributes of the current item */
     char target[SYMLINK_BYTES_MAX + 1];
-    const struct kv_reply *value, *names; /* prefetched replies for the current item, if any */
-    struct reply_copy single;             /* a value that was not prefetched with a page */
-    char *buffer;                         /* a value that was read in chunks */
-    struct bytes loaded;                  /* the current file's whole value, unless it is streamed */
+    const struct kv_reply *value, *names, *mark; /* prefetched replies for the current item, if any */
+    struct reply_copy single;                    /* a value that was not prefetched with a page */
+    char *buffer;                                /* a value that was read in chunks */
+    struct bytes loaded;                         /* the current file's whole value, unless it is streamed */
     struct id_paths links;
     struct inventory inventory;
     struct item_xattr *xattrs;
@@ -70,7 +70,7 @@ struct source_store {
     uint64_t offset;
 };
 
-enum { SLOT_VALUE, SLOT_NAMES, SLOTS_PER_ENTRY };
+enum { SLOT_VALUE, SLOT_NAMES, SLOT_MARK, SLOTS_PER_ENTRY };
 
 /* --- directories --- */
 
@@ -114,6 +114,9 @@ static void prefetch_page(struct dir_level *level)
             (S_ISREG(attr->mode) && attr->size && attr->size <= PAGE_VALUE_BYTES))
             batch_submit(&level->batch, i * SLOTS_PER_ENTRY + SLOT_VALUE, &value);
         batch_submit(&level->batch, i * SLOTS_PER_ENTRY + SLOT_NAMES, &names);
+        value.name = bytes_of(XATTR_ENTRY);
+        if (S_ISDIR(attr->mode))
+            batch_submit(&level->batch, i * SLOTS_PER_ENTRY + SLOT_MARK, &value);
     }
     batch_wait(&level->batch);
 }
@@ -242,6 +245,7 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
     store->attr = entry->attr;
     inventory_mark_copied(&store->inventory, &store->attr);
     store->value = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_VALUE);
+    store->mark = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_MARK);
     store->names = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_NAMES);
     int rc = update_size(store);
     if (rc == 0)
@@ -515,7 +519,7 @@ static int reload_item(struct source_store *store, struct copy_item *item)
         inventory_mark_copied(&store->inventory, &reply->attr);
     store->attr = reply->attr;
     store->attr.nlink = 1; /* the value may come from yet another inode */
-    store->names = NULL;
+    store->names = store->mark = NULL;
     int rc = is_streamed(store) ? classify_error(store, load_by_id(store)) : load_by_name(store);
     if (rc == 0)
         rc = fill_item(store, item);
@@ -530,6 +534,7 @@ static int store_open(struct item_source *source, struct copy_item *item)
     if (rc == -ESTALE && !S_ISDIR(item->mode))
         rc = reload_item(store, item);
     item->is_transient = S_ISDIR(item->mode) && store->value && store->value->error == 0;
+    item->is_entry = S_ISDIR(item->mode) && store->mark && store->mark->error == 0;
     item->xattrs = store->xattrs;
     item->xattr_count = store->xattr_count;
     item->extents = (const void *)store->extents.data;
