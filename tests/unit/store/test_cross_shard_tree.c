@@ -294,6 +294,63 @@ static void lock_is_lost_with_the_permission_for_the_new_name(void **state)
     users_free(users);
 }
 
+static int set_limit(struct pair *pair, const char *key, const char *size)
+{
+    struct kv_request set = on_key(KV_OP_SETXATTR, key);
+    set.name = bytes_of(XATTR_LIMIT);
+    set.value = bytes_of(size);
+    return run_routed(pair, set);
+}
+
+static void limit_migrates_and_admits_renames_from_another_shard(void **state)
+{
+    struct pair *pair = *state;
+    put_bytes(pair, "far/old", 1000);
+    assert_int_equal(set_limit(pair, "far", "1200"), 0);
+    migrate_key(pair, "far");
+    migrate_key(pair, "m");
+    assert_int_equal(rename_key(pair, "m/t", "far/t"), -EDQUOT);
+    put_bytes(pair, "m/file", 9);
+    assert_int_equal(rename_key(pair, "m/file", "far/file"), -EDQUOT);
+    evict_set_policy(&owner_of(pair, "far")->store.evict, EVICT_LRU);
+    assert_int_equal(rename_key(pair, "m/t", "far/t"), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "far/old")), -ENOENT);
+}
+
+static void rename_to_another_shard_publishes_only_a_complete_directory(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request get = on_key(KV_OP_GETXATTR, "far/pkg");
+    get.name = bytes_of(XATTR_ENTRY);
+    pair->sides[0].ahead_ms = pair->sides[1].ahead_ms;
+    for (int i = 0; i < 2; i++)
+        evict_set_policy(&pair->sides[i].store.evict, EVICT_LRU);
+    put(pair, "far/other", "");
+    assert_int_equal(set_limit(pair, "m", "3000"), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_MKDIR, "m/tmp")), 0);
+    put_bytes(pair, "m/tmp/1", 1000);
+    assert_int_equal(rename_key(pair, "m/tmp", "far/pkg"), 0);
+    assert_int_equal(run_routed(pair, get), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_MKDIR, "m/tmp")), 0);
+    put_bytes(pair, "m/tmp/1", 1500);
+    put_bytes(pair, "m/tmp/2", 1500);
+    assert_int_equal(rename_key(pair, "m/tmp", "far/incomplete"), -ENOSPC);
+}
+
+static void limited_directory_cannot_be_spread(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request pin = on_key(KV_OP_PIN, "m");
+    pin.options = KV_OPT_MAP;
+    pin.map_version = pair->map->version;
+    put(pair, "far/file", "");
+    assert_int_equal(set_limit(pair, "m", "1mb"), 0);
+    assert_int_equal(run_routed(pair, pin), -EINVAL);
+    pin.inode = kv_ref_key(bytes_of("far"));
+    assert_int_equal(run_routed(pair, pin), 0);
+    assert_int_equal(set_limit(pair, "far", "1mb"), -EINVAL);
+}
+
 #define TREE_TEST(name) cmocka_unit_test_setup_teardown(name, setup, pair_teardown)
 
 int main(void)
@@ -311,6 +368,9 @@ int main(void)
         TREE_TEST(failed_installation_leaves_the_target_unchanged),
         TREE_TEST(directory_enters_and_leaves_migrating_slots),
         TREE_TEST(lock_is_lost_with_the_permission_for_the_new_name),
+        TREE_TEST(limit_migrates_and_admits_renames_from_another_shard),
+        TREE_TEST(rename_to_another_shard_publishes_only_a_complete_directory),
+        TREE_TEST(limited_directory_cannot_be_spread),
     };
     return cmocka_run_group_tests_name("cross_shard_tree", tests, NULL, NULL);
 }

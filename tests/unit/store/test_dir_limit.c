@@ -1,0 +1,459 @@
+/* Tests user.kv.limit on one store. The directory "a" has a limit of MAX bytes. */
+#include "kvcore/tree/file_counts.h"
+#include "tests/support/authz_fixture.h"
+#include "tests/support/cache_fixture.h"
+#include "tests/support/resp_request.h"
+#include "tests/support/rng.h"
+
+enum { MAX = 200000, SIZE = 904, CHARGE = SIZE + 96, FITS = MAX / CHARGE };
+
+static struct resp_builder builder;
+
+static void set_limit(const char *dir, const char *size)
+{
+    DO(MKDIR, key("%s", dir), .options = KV_OPT_PARENTS);
+    assert_int_equal(SETTING(key("%s", dir), XATTR_LIMIT, size), 0);
+}
+
+static void open_limited(enum evict_policy policy)
+{
+    cache_open(policy);
+    cache.store.options.memory_bytes_max = 1 << 30;
+    set_limit("a", "200000");
+}
+
+static int close_limited(void **state)
+{
+    resp_builder_close(&builder);
+    return cache_close(state);
+}
+
+static const struct inode *inode_at(const char *path)
+{
+    static struct lookup_result found;
+    assert_int_equal(tree_walk(cache.store.state.tree, bytes_of(path), false, INT64_MIN, &found), 0);
+    return found.inode;
+}
+
+static uint64_t usage(const char *dir) { return file_counts_bytes(cache.store.state.tree, inode_at(dir)); }
+
+static struct dir_limit *limit_at(const char *dir) { return dir_limit_of(cache.store.state.tree, inode_at(dir)); }
+
+static void put_files(const char *dir, unsigned from, unsigned to)
+{
+    for (unsigned i = from; i < to; i++)
+        DO(SET, key("%s/%u", dir, i), .value = ZEROS(SIZE));
+}
+
+static unsigned count_files(const char *dir, unsigned from, unsigned to)
+{
+    unsigned count = 0;
+    for (unsigned i = from; i < to; i++)
+        count += exists(key("%s/%u", dir, i));
+    return count;
+}
+
+static const char *redis(const char *text)
+{
+    struct kv_request request = resp_build(&builder, text);
+    if (cache_run(&request) == -ENOSPC && cache.reply.cause == ERROR_CAUSE_MAXMEMORY)
+        return "OOM";
+    return resp_reply_text(&builder, &cache.reply);
+}
+
+static void usage_counts_names_data_and_xattrs(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    DO(SET, key("a/dir/file"), .value = ZEROS(5000));
+    DO(LINK, key("a/dir/file"), .target = key("a/link"));
+    assert_int_equal(SETTING(key("a/link"), "user.x", "1234"), 0);
+    DO(APPEND, key("a/link"), .value = ZEROS(100));
+    DO(GETXATTR, key("a"), .name = bytes_of(XATTR_USAGE));
+    assert_true(bytes_equal(kv_reply_bytes(&cache.reply), bytes_of("10508"))); /* 96 + 2 * (96 + 5100 + 10) */
+    DO(SETATTR, key("a/link"), .options = KV_OPT_SIZE, .size = 1 << 30);
+    assert_in_range(usage("a"), 10508, 20000);
+}
+
+static void full_limit_rejects_every_write_but_no_delete(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    put_files("a", 0, FITS);
+    DO(SET, key("out/file"), .value = ZEROS(100000));
+    struct kv_ref old = kv_ref_key(bytes_of("a/0")), new = kv_ref_key(bytes_of("a/new"));
+    struct kv_ref out = kv_ref_key(bytes_of("out/file"));
+    const struct kv_request writes[] = {
+        {.op = KV_OP_SET, .inode = new},
+        {.op = KV_OP_SET, .inode = old, .value = ZEROS(SIZE + 1)},
+        {.op = KV_OP_SET, .inode = old, .value = ZEROS(SIZE + 1), .options = KV_OPT_REPLACE},
+        {.op = KV_OP_APPEND, .inode = old, .value = ZEROS(1)},
+        {.op = KV_OP_SETRANGE, .inode = new, .offset = 1 << 20, .value = ZEROS(1)},
+        {.op = KV_OP_WRITE, .inode = old, .offset = SIZE, .value = ZEROS(1)},
+        {.op = KV_OP_WRITE, .inode = old, .value = ZEROS(SIZE + 1), .options = KV_OPT_TRUNCATE},
+        {.op = KV_OP_SETATTR, .inode = old, .size = SIZE + 1, .options = KV_OPT_SIZE},
+        {.op = KV_OP_FALLOCATE, .inode = old, .length = 100000},
+        {.op = KV_OP_COPY, .inode = out, .target = old, .length = 100000},
+        {.op = KV_OP_MKDIR, .inode = new},
+        {.op = KV_OP_SYMLINK, .inode = new, .value = bytes_of("0")},
+        {.op = KV_OP_LINK, .inode = old, .target = new},
+        {.op = KV_OP_RENAME, .inode = out, .target = old},
+        {.op = KV_OP_RENAME, .inode = old, .target = out, .options = KV_OPT_EXCHANGE},
+        {.op = KV_OP_RENAME, .inode = kv_ref_key(bytes_of("out")), .target = new},
+        {.op = KV_OP_SETXATTR, .inode = old, .name = bytes_of("user.x")},
+        {.op = KV_OP_MSET, .inodes = (struct kv_ref[]){new, out}, .values = (struct bytes[2]){{0}}, .inode_count = 2},
+    };
+    uint64_t index = cache.store.state.index;
+    for (size_t i = 0; i < sizeof writes / sizeof *writes; i++)
+        if (cache_run(&writes[i]) != -EDQUOT)
+            fail_msg("write %zu: %s", i, error_name(cache.reply.error));
+    const char *const commands[] = {"SET a/new 1",
+                                    "SET a/0/below 1",
+                                    "APPEND a/0 x",
+                                    "SETRANGE a/new 5 x",
+                                    "INCR a/new",
+                                    "MSET a/new 1 b 2",
+                                    "COPY out/file a/new",
+                                    "COPY out/file a/0 REPLACE",
+                                    "RENAME out/file a/0",
+                                    "RENAME a/0 a/x/y",
+                                    "EXEC;SET b 1;SET a/new 1",
+                                    "EXEC;SET b #2000;RENAME b a/0"};
+    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++)
+        if (strcmp(redis(commands[i]), "OOM") != 0)
+            fail_msg("%s was not rejected", commands[i]);
+    assert_int_equal(cache.store.state.index, index);
+    assert_non_null(strstr(cache.store.eviction.warnings[WARNING_LIMIT], "'a' has reached its limit"));
+    assert_int_equal(cache.store.stats.rejected, 0);
+
+    set_limit("a", "1000");
+    DO(SET, old, .value = ZEROS(SIZE));
+    DO(RENAME, old, .target = new);
+    assert_string_equal(redis("RENAME a/new a/0"), "+OK");
+    DO(FALLOCATE, old, .length = 100, .options = KV_OPT_HOLE);
+    DO(SETATTR, old, .options = KV_OPT_SIZE, .size = 1);
+    DO(UNLINK, old);
+    DO(RENAME, key("a/1"), .target = key("out/1"));
+    assert_string_equal(redis("DEL a/2"), ":1");
+    DO(REMOVEXATTR, key("a"), .name = bytes_of(XATTR_LIMIT));
+    DO(SET, new);
+}
+
+static void each_limit_is_logged_once_a_minute(void **state)
+{
+    (void)state;
+    char *warning = cache.store.eviction.warnings[WARNING_LIMIT];
+    open_limited(EVICT_NONE);
+    set_limit("b", "1");
+    const char *const steps[][2] = {{"a/x", "'a'"}, {"a/x", NULL}, {"b/x", "'b'"}, {"a/x", "'a'"}};
+    for (size_t i = 0; i < 4; i++, warning[0] = '\0') {
+        advance_ms(25000);
+        assert_int_equal(RUN(SET, key("%s", steps[i][0]), .value = ZEROS(MAX)), -EDQUOT);
+        assert_true(steps[i][1] ? strstr(warning, steps[i][1]) != NULL : !warning[0]);
+    }
+}
+
+static void writes_evict_only_inside_their_limits(void **state)
+{
+    for (enum evict_policy policy = EVICT_LRU; policy <= EVICT_LFU; policy++, close_limited(state)) {
+        open_limited(policy);
+        set_limit("a/inner", "50000");
+        put_files("out", 0, 100);
+        put_files("a/side", 0, 100);
+        DO(LINK, key("out/0"), .target = key("a/inner/link"));
+        put_files("a/inner", 0, 1000);
+        assert_in_range(usage("a/inner"), 48000, 50000);
+        assert_int_equal(count_files("a/side", 0, 100), 100);
+        assert_false(exists(key("a/inner/link")));
+        put_files("a/side", 100, 2000);
+        assert_in_range(usage("a"), MAX - 2 * CHARGE, MAX);
+        assert_true(usage("a/inner") < 25000);
+        assert_int_equal(count_files("out", 0, 100), 100);
+        assert_int_equal(limit_at("a")->evicted + limit_at("a/inner")->evicted, cache.store.stats.evicted);
+    }
+}
+
+static void mset_makes_room_in_many_limits(void **state)
+{
+    (void)state;
+    struct kv_ref keys[8];
+    struct bytes values[8];
+    char dir[] = "a/0";
+    open_limited(EVICT_LRU);
+    for (dir[2] = '0'; dir[2] < '8'; dir[2]++) {
+        set_limit(dir, "10000");
+        put_files(dir, 0, 10);
+    }
+    for (unsigned i = 0; i < 8; i++) {
+        keys[i] = key("a/%u/new", i);
+        values[i] = ZEROS(3000);
+    }
+    assert_int_equal(
+        cache_run(&(struct kv_request){.op = KV_OP_MSET, .inodes = keys, .values = values, .inode_count = 8}), 0);
+    for (dir[2] = '0'; dir[2] < '8'; dir[2]++)
+        assert_int_equal(usage(dir), 6 * CHARGE + 3096);
+}
+
+static void hit_ratio_is_close_to_exact_lru(void **state)
+{
+    (void)state;
+    enum { KEYS = 20000, KEPT = 2000, REQUESTS = 60000 };
+    static unsigned next[KEYS + 1], previous[KEYS + 1]; /* a circular list, whose head is KEYS */
+    static bool is_kept[KEYS];
+    struct rng rng = rng_start("dir_limit");
+    unsigned hits = 0, exact_hits = 0, kept = 0;
+    open_limited(EVICT_LRU);
+    set_limit("a", "2000000");
+    for (unsigned i = 0; i < 50000; i++)
+        DO(SET, key("out/%u", i));
+    next[KEYS] = previous[KEYS] = KEYS;
+    for (unsigned i = 0; i < REQUESTS; i++) {
+        double x = (double)rng_below(&rng, 1 << 30) / (1 << 30);
+        unsigned k = (unsigned)(x * x * x * x * KEYS);
+        if (RUN(GET, key("a/%u", k)) == 0)
+            hits++;
+        else
+            put_files("a", k, k + 1);
+        exact_hits += is_kept[k];
+        if (is_kept[k] || kept == KEPT) {
+            unsigned out = is_kept[k] ? k : previous[KEYS];
+            next[previous[out]] = next[out];
+            previous[next[out]] = previous[out];
+            is_kept[out] = false;
+        } else {
+            kept++;
+        }
+        next[k] = next[KEYS];
+        previous[k] = KEYS;
+        previous[next[KEYS]] = k;
+        next[KEYS] = k;
+        is_kept[k] = true;
+    }
+    print_message("%u hits, and %u with exact LRU\n", hits, exact_hits);
+    assert_true(hits + REQUESTS / 50 >= exact_hits);
+    assert_int_equal(count_files("out", 0, 50000), 50000);
+}
+
+static void growing_file_displaces_less_than_half(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    put_files("a", 0, FITS);
+    while (RUN(APPEND, key("a/large"), .value = ZEROS(4000)) == 0)
+        continue;
+    assert_int_equal(cache.reply.error, -EDQUOT);
+    assert_in_range(count_files("a", 0, FITS), FITS / 2, FITS * 6 / 10);
+}
+
+static void write_that_cannot_fit_evicts_nothing(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    put_files("a/kept", 0, FITS / 2);
+    assert_int_equal(SETTING(key("a/kept"), XATTR_EVICT, "never"), 0);
+    put_files("a", 0, FITS / 2 - 1);
+    DO(SET, key("out"), .value = ZEROS(MAX / 4));
+    assert_int_equal(RUN(SET, key("a/large"), .value = ZEROS(MAX * 6 / 10)), -EDQUOT);
+    assert_int_equal(RUN(RENAME, key("out"), .target = key("a/0"), .options = KV_OPT_NOREPLACE), -EEXIST);
+    assert_int_equal(cache.store.stats.evicted, 0);
+    uint64_t available;
+    assert_ptr_equal(eviction_tightest_limit(&cache.store, inode_at("a/0"), &available), limit_at("a"));
+    assert_in_range(available, MAX / 2 - CHARGE, MAX / 2);
+    DO(LOCK, key("a/0"));
+    DO(SET, key("a/large"), .value = ZEROS(MAX * 4 / 10));
+    put_files("a", FITS, 3 * FITS);
+    assert_int_equal(count_files("a/kept", 0, FITS / 2), FITS / 2);
+    assert_true(exists(key("a/0")));
+}
+
+static void packages_stay_whole_beside_hot_files(void **state)
+{
+    for (enum evict_policy policy = EVICT_LRU; policy <= EVICT_LFU; policy++, close_limited(state)) {
+        open_limited(policy);
+        for (unsigned n = 0; n < 60; n++) {
+            DO(MKDIR, key("a/tmp"));
+            put_files("a/tmp", 0, 20);
+            DO(RENAME, key("a/tmp"), .target = key("a/p%u", n));
+            for (unsigned i = 0; i <= n; i++) {
+                char dir[16];
+                snprintf(dir, sizeof dir, "a/p%u", i);
+                assert_int_equal(count_files(dir, 0, 20), exists(key("%s", dir)) ? 20 : 0);
+            }
+            for (unsigned i = 0; i < 10; i++)
+                DO(GET, key("a/p0/3"));
+            DO(GET, key("a/p%u/0", n));
+        }
+    }
+}
+
+static void lfu_evicts_the_newest_files_of_a_limit_last(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LFU);
+    put_files("a", 0, FITS);
+    for (unsigned i = 0; i < FITS; i++)
+        DO(GET, key("a/%u", i));
+    put_files("a", FITS, FITS + FITS / 8);
+    assert_int_equal(count_files("a", FITS, FITS + FITS / 8), FITS / 8);
+}
+
+static void symlinks_and_emptied_directories_cannot_fill_a_limit(void **state)
+{
+    open_limited(EVICT_LRU);
+    for (unsigned i = 0; i < 5000; i++)
+        DO(SYMLINK, key("a/%u", i), .value = bytes_of("target"));
+    put_files("a/files", 0, 5 * FITS);
+    assert_true(usage("a/files") > MAX * 6 / 10);
+    close_limited(state);
+    open_limited(EVICT_NONE);
+    for (unsigned i = 0; i < 5000; i++, advance_ms(1))
+        DO(SET, key("a/%u/session", i), .options = KV_OPT_TTL, .ttl_ms = 10);
+}
+
+static void volatile_ttl_evicts_only_expiring_files(void **state)
+{
+    (void)state;
+    open_limited(EVICT_TTL);
+    put_files("a", 0, FITS / 2);
+    for (unsigned i = 0; i < 2 * FITS; i++)
+        DO(SET, key("a/t%u", i), .value = ZEROS(SIZE), .options = KV_OPT_TTL, .ttl_ms = 100000);
+    put_files("a", FITS / 2, FITS);
+    assert_int_equal(RUN(SET, key("a/more")), -EDQUOT);
+    assert_int_equal(count_files("a", 0, FITS), FITS);
+}
+
+static void lowered_limit_accepts_writes_and_shrinks_in_steps(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    set_limit("a", "10mb");
+    put_files("a", 0, 5000);
+    set_limit("a", "200000");
+    put_files("a", 5000, 5001);
+    assert_in_range(cache.store.stats.evicted, 1, 100);
+    for (uint64_t before = cache.store.stats.evicted; eviction_shrink_limits(&cache.store) == -EINPROGRESS;
+         before = cache.store.stats.evicted)
+        assert_true(cache.store.stats.evicted - before <= 256);
+    assert_int_equal(usage("a"), MAX);
+}
+
+static void large_write_yields_and_keeps_the_room_that_it_has_made(void **state)
+{
+    (void)state;
+    struct session other;
+    open_limited(EVICT_LRU);
+    set_limit("a", "1mb");
+    for (unsigned i = 0; i < 11000; i++)
+        DO(SET, key("a/%u", i));
+    store_session_begin(&cache.store, &other);
+    other.may_yield = true;
+    const struct kv_request large = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("a/large")), .value = ZEROS(500000)};
+    unsigned yields = 0;
+    for (; store_execute(&cache.store, &other, &large, &cache.reply).yields;
+         put_files("a/small", 60 * yields, 60 * yields + 60))
+        assert_true(++yields < 30);
+    assert_int_equal(cache.reply.error, 0);
+    assert_true(yields > 3 && usage("a") <= 1 << 20);
+    store_session_end(&cache.store, &other);
+}
+
+static const char *run_script(const char *count)
+{
+    static char text[200];
+    snprintf(text, sizeof text,
+             "EVAL for\ti=1,%s\tdo\tredis.call('set','a/s'..redis.call('incr','n'),ARGV[1])end 0 #904", count);
+    cache.store.options.allows_scripts = true;
+    return redis(text);
+}
+
+static void scripts_exceed_a_limit_only_briefly(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    put_files("a", 0, FITS);
+    for (unsigned i = 0; i < 50; i++) {
+        assert_string_equal(run_script("10"), "$-1");
+        assert_true(usage("a") <= MAX + 10 * CHARGE);
+    }
+    assert_non_null(strstr(run_script("100"), "OOM command not allowed"));
+    assert_true(usage("a") <= MAX + MAX / 8 + 2 * CHARGE);
+}
+
+static void invalid_limits_are_rejected(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    put_files("a", 0, 1);
+    assert_int_equal(SETTING(key("a"), XATTR_LIMIT, "0"), -EINVAL);
+    assert_int_equal(SETTING(key("a"), XATTR_LIMIT, "much"), -EINVAL);
+    assert_int_equal(SETTING(key("a/0"), XATTR_LIMIT, "1mb"), -ENOTDIR);
+    assert_int_equal(SETTING(kv_ref_id(ROOT_ID), XATTR_LIMIT, "1mb"), -EINVAL);
+    assert_int_equal(SETTING(key("a"), XATTR_USAGE, "1"), -EPERM);
+    assert_int_equal(limit_at("a")->max_bytes, MAX);
+}
+
+static void flush_keeps_limits(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    set_limit("b/c", "1mb");
+    put_files("b/c", 0, 3);
+    cache.store.options.allows_flush = true;
+    assert_string_equal(redis("FLUSHALL"), "+OK");
+    assert_true(exists(key("b/c")) && limit_at("b/c") && usage("b/c") == 0);
+}
+
+static void only_an_administrator_changes_a_limit(void **state)
+{
+    (void)state;
+    static struct authz_env env;
+    struct kv_ref dir = key_ref("a/b/c"), above = key_ref("a/b"), other = key_ref("a/other");
+    const struct kv_request requests[] = {
+        {.op = KV_OP_SETXATTR, .inode = dir, .name = bytes_of(XATTR_LIMIT), .value = bytes_of("1mb")},
+        {.op = KV_OP_SETXATTR, .inode = other, .name = bytes_of(XATTR_LIMIT), .value = bytes_of("1mb")},
+        {.op = KV_OP_REMOVEXATTR, .inode = dir, .name = bytes_of(XATTR_LIMIT)},
+        {.op = KV_OP_RMDIR, .inode = dir},
+        {.op = KV_OP_RENAME, .inode = other, .target = dir},
+        {.op = KV_OP_RENAME, .inode = above, .target = key_ref("a/new")},
+        {.op = KV_OP_EXPIRE, .inode = above},
+    };
+    env_open(&env);
+    env_set_users(&env, "ann write=/a");
+    struct session *ann = env_login(&env, "ann");
+    assert_int_equal(
+        env_run(&env, ann, (struct kv_request){.op = KV_OP_MKDIR, .inode = dir, .options = KV_OPT_PARENTS}), 0);
+    assert_int_equal(env_run(&env, ann, (struct kv_request){.op = KV_OP_MKDIR, .inode = other}), 0);
+    assert_int_equal(env_run(&env, env.root, requests[0]), 0);
+    for (size_t i = 0; i < sizeof requests / sizeof *requests; i++)
+        assert_int_equal(env_run(&env, ann, requests[i]), -EACCES);
+    assert_int_equal(env_run(&env, env.root, requests[2]), 0);
+    assert_int_equal(env_run(&env, ann, requests[5]), 0);
+    env_close(&env);
+}
+
+#define LIMIT_TEST(name) cmocka_unit_test_teardown(name, close_limited)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        LIMIT_TEST(usage_counts_names_data_and_xattrs),
+        LIMIT_TEST(full_limit_rejects_every_write_but_no_delete),
+        LIMIT_TEST(each_limit_is_logged_once_a_minute),
+        cmocka_unit_test(writes_evict_only_inside_their_limits),
+        LIMIT_TEST(mset_makes_room_in_many_limits),
+        LIMIT_TEST(hit_ratio_is_close_to_exact_lru),
+        LIMIT_TEST(growing_file_displaces_less_than_half),
+        LIMIT_TEST(write_that_cannot_fit_evicts_nothing),
+        cmocka_unit_test(packages_stay_whole_beside_hot_files),
+        LIMIT_TEST(lfu_evicts_the_newest_files_of_a_limit_last),
+        LIMIT_TEST(symlinks_and_emptied_directories_cannot_fill_a_limit),
+        LIMIT_TEST(volatile_ttl_evicts_only_expiring_files),
+        LIMIT_TEST(lowered_limit_accepts_writes_and_shrinks_in_steps),
+        LIMIT_TEST(large_write_yields_and_keeps_the_room_that_it_has_made),
+        LIMIT_TEST(scripts_exceed_a_limit_only_briefly),
+        LIMIT_TEST(invalid_limits_are_rejected),
+        LIMIT_TEST(flush_keeps_limits),
+        cmocka_unit_test(only_an_administrator_changes_a_limit),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
