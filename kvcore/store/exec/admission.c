@@ -64,8 +64,11 @@ int exec_admit(struct exec *exec, uint64_t bytes)
 
 int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t end, uint64_t bytes)
 {
-    if (exec_is_charging(exec))
-        exec_charge_value(exec, file, end > inode_size(file) ? end : inode_size(file), bytes);
+    if (exec_is_charging(exec)) {
+        /* The last chunk may grow within its allocation, which `bytes` does not show. */
+        uint64_t size = inode_size(file), extension = end > size ? end - size : 0;
+        exec_charge_value(exec, file, size + extension, bytes + (extension < CHUNK_BYTES ? extension : CHUNK_BYTES));
+    }
     exec->need.growing_id = file->id;
     return exec_admit(exec, bytes);
 }
