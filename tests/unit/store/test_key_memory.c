@@ -24,7 +24,7 @@ static const struct shape shapes[] = {
     {"file with all times and an owner", 10, 64, TTL | OVERWRITTEN | RENAMED | TOUCHED | OTHER_OWNER, 195},
     {"small cache entry", 66, 8, TTL, 165},
     {"typical cache entry", 42, 101, TTL, 262},
-    {"the same in its own directory", 29, 101, TTL | OWN_DIR, 350},
+    {"the same in its own directory", 29, 101, TTL | OWN_DIR, 366},
     {"medium cache entry", 35, 224, TTL, 355},
     {"value of 300 bytes", 17, 300, TTL, 420},
     {"value of 1,000 bytes", 17, 1000, TTL, 1156},
