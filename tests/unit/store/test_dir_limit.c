@@ -349,9 +349,11 @@ static void large_write_yields_and_keeps_the_room_that_it_has_made(void **state)
     other.may_yield = true;
     const struct kv_request large = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("a/large")), .value = ZEROS(500000)};
     unsigned yields = 0;
-    for (; store_execute(&cache.store, &other, &large, &cache.reply).yields;
-         put_files("a/small", 60 * yields, 60 * yields + 60))
+    while (store_execute(&cache.store, &other, &large, &cache.reply).yields) {
         assert_true(++yields < 30);
+        for (unsigned i = 0; i < 600; i++)
+            DO(SET, key("a/%u.%u", yields, i));
+    }
     assert_int_equal(cache.reply.error, 0);
     assert_true(yields > 3 && usage("a") <= 1 << 20);
     store_session_end(&cache.store, &other);
