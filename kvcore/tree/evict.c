@@ -442,6 +442,9 @@ static struct inode *next_by_idleness(struct evict_search *search, uint64_t *ste
         if (advance_hand(search, steps))
             continue;
         end_pass(evict);
+        if (search->owner->has_deferred && !search->is_last_resort)
+            passes = 0;
+        search->owner->has_deferred = false;
         if (++passes > 1 && passes < PASSES_BEFORE_LAST && !evict->last.candidates && !has_excess_secondary(search))
             passes = PASSES_BEFORE_LAST;
         search->is_last_resort = passes >= PASSES_BEFORE_LAST;
@@ -757,6 +760,9 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
         search.is_last_resort = hand->fruitless_passes >= HAND_PASSES_BEFORE_LAST;
         if (step_hand(&search, top, hand, &at, steps))
             victim = choose_in_window(&search, top, hand);
+        if (owner->has_deferred && !search.is_last_resort)
+            hand->fruitless_passes = 0;
+        owner->has_deferred = false;
     }
     park_hand(hand, at);
     if (victim)

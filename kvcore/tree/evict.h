@@ -59,6 +59,7 @@ struct evict_owner {
     bool (*probe)(struct evict_owner *owner, struct inode *inode);
     uint64_t memory_bytes_max;
     int64_t recent_ns; /* a file modified after this time may belong to a unit that is still being written */
+    bool has_deferred; /* `probe` has changed priorities, so the passes so far do not show that there is no victim */
 };
 
 /* Statistics of one pass of the clock hand. */

@@ -49,14 +49,14 @@ static uint64_t capacity_at(const struct store *store, const struct inode *dir)
 /* --- filling --- */
 
 /* Moves the directory to the front of the list. The last one drops out. */
-static void record_filling(struct exec *exec, const struct inode *dir)
+static void record_filling(struct store *store, const struct inode *dir, int64_t now_ns)
 {
-    struct filling_dir *list = exec->store->eviction.filling;
+    struct filling_dir *list = store->eviction.filling;
     size_t at = 0;
     while (at < FILLING_DIRS_MAX - 1 && list[at].id != dir->id)
         at++;
     memmove(list + 1, list, at * sizeof *list);
-    list[0] = (struct filling_dir){dir->id, exec->now_ns};
+    list[0] = (struct filling_dir){dir->id, now_ns};
 }
 
 /* Returns whether `dir` is a better guess than its descendant `inner` for what the program will publish. An incomplete
@@ -91,7 +91,7 @@ void entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode
     }
     const struct inode *unit;
     if (filling && dir_policy_scope(tree, filling, &unit) == SCOPE_DEFAULT)
-        record_filling(exec, filling);
+        record_filling(exec->store, filling, exec->now_ns);
 }
 
 /* --- publishing --- */
@@ -145,13 +145,12 @@ enum evict_scope entries_scope(const struct store *store, const struct inode *in
     return entry == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
 }
 
-void entries_record_lookup(struct exec *exec, const struct inode *inode)
+bool entries_record_use(struct store *store, const struct inode *inode)
 {
-    if (!entries_are_used(exec->store) || !dir_policy_is_entry(exec->tree, inode))
-        return;
-    if (!exec->now_ns) /* a read sets the time only if something can expire */
-        exec_set_time(exec);
-    record_filling(exec, inode);
+    if (!entries_are_used(store) || !dir_policy_is_entry(store->state.tree, inode))
+        return false;
+    record_filling(store, inode, clock_real_ns(store->options.clock));
+    return true;
 }
 
 /* --- dissolving --- */
@@ -235,13 +234,16 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
     if (!entries_are_used(store) || !list[0].id)
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - FILLING_PAUSE_MS * 1000000ll;
-    for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
-        const struct inode *dir = tree_find(tree, list[i].id);
-        if (!dir || (dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_ENTRY)) == DIR_INCOMPLETE ||
-            file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
-            continue;
-        left -= file_counts_bytes(tree, dir);
-        ret_spared->dirs[ret_spared->dir_count++] = dir;
+    for (int is_published = 0; is_published < 2; is_published++) { /* unfinished directories have precedence */
+        for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
+            const struct inode *dir = tree_find(tree, list[i].id);
+            unsigned flags = dir ? dir_policy_flags(dir) : DIR_INCOMPLETE;
+            if ((flags & (DIR_INCOMPLETE | DIR_ENTRY)) == DIR_INCOMPLETE || !!(flags & DIR_PUBLISHED) != is_published ||
+                file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
+                continue;
+            left -= file_counts_bytes(tree, dir);
+            ret_spared->dirs[ret_spared->dir_count++] = dir;
+        }
     }
 }
 

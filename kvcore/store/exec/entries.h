@@ -37,8 +37,9 @@ void entries_mark_incomplete(struct exec *exec, struct inode *dir);
 
 /* Like dir_policy_scope, but an entry counts as a unit. */
 enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit);
-/* Call this when a mount has looked up an inode. A program that has found an entry is about to read it. */
-void entries_record_lookup(struct exec *exec, const struct inode *inode);
+/* Call this when a mount has looked up an inode, or may just have found it in its cache. A program that has found an
+ * entry is about to read it. Returns whether the inode is an entry. */
+bool entries_record_use(struct store *store, const struct inode *inode);
 
 /* These turn entries back into ordinary directories, in records of their own. The first does so for the large entries
  * that the current request has charged (charges.h). The second does so for those around store->evict.configured_id,

@@ -83,9 +83,8 @@ static bool is_cached(const struct store *store, const struct inode *inode)
            is_cached_by_holder(store, inode, false);
 }
 
-static bool probe(struct evict_owner *owner, struct inode *inode)
+static bool recall_cached(struct store *store, struct inode *inode)
 {
-    struct store *store = ((struct chooser *)owner)->store;
     bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, inode->id);
     if (!is_cached_by_holder(store, inode, true))
         return was_leased;
@@ -93,13 +92,29 @@ static bool probe(struct evict_owner *owner, struct inode *inode)
     return true;
 }
 
+/* The store's LRU hand leaves time between a probe and the eviction. The other hands may return within one request,
+ * before the mount can report that a program is using the entry. */
+static bool probe(struct evict_owner *owner, struct inode *inode)
+{
+    struct chooser *chooser = (struct chooser *)owner;
+    struct store *store = chooser->store;
+    if (!recall_cached(store, inode))
+        return false;
+    if (chooser->need && (chooser->limit || store->evict.policy == EVICT_LFU) && entries_record_use(store, inode)) {
+        entries_find_spared(store, chooser->limit, &chooser->spared);
+        owner->has_deferred = true;
+    }
+    return true;
+}
+
 static struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
 {
     int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
-    struct chooser chooser = {.owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns},
-                              .store = store,
-                              .need = need,
-                              .limit = limit};
+    struct chooser chooser = {
+        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, false},
+        .store = store,
+        .need = need,
+        .limit = limit};
     entries_find_spared(store, limit, &chooser.spared);
     return chooser;
 }

@@ -73,7 +73,7 @@ static void record_lookup(struct exec *exec, struct lookup_result *lookup)
     record_read(exec, lookup);
     if (exec->tree->has_entries && lookup->inode && exec->request->op == KV_OP_STAT &&
         exec->request->inode.kind == KV_REF_NAME)
-        entries_record_lookup(exec, lookup->inode);
+        entries_record_use(exec->store, lookup->inode);
     record_use(exec, lookup->inode ? lookup->inode : lookup->dir, false);
 }
 
@@ -87,7 +87,7 @@ static int find_id(struct exec *exec, uint64_t id, struct inode **ret_inode)
     }
     exec_record_read(exec, inode->version);
     if (exec->tree->has_entries && exec->request->op == KV_OP_STAT)
-        entries_record_lookup(exec, inode);
+        entries_record_use(exec->store, inode);
     record_use(exec, inode, true);
     *ret_inode = inode;
     return 0;

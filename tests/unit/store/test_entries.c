@@ -163,6 +163,41 @@ static void entry_that_was_just_looked_up_is_evicted_last(void **state)
     }
 }
 
+static uint64_t cached_id;
+
+static bool wants_nothing(struct store_holder *holder, uint64_t id)
+{
+    (void)holder, (void)id;
+    return false;
+}
+
+static bool is_cached(struct store_holder *holder, uint64_t id, bool recall)
+{
+    (void)holder, (void)recall;
+    return id == cached_id;
+}
+
+static void ignore_query(struct store_holder *holder) { (void)holder; }
+
+static void entry_in_the_cache_of_a_mount_gets_time_to_be_used(void **state)
+{
+    struct store_holder holder = {.wants = wants_nothing, .is_cached = is_cached, .query_open_inodes = ignore_query};
+    for (int has_limit = 0; has_limit < 2; has_limit++, cache_close(state)) {
+        cache_open(EVICT_LFU);
+        publish("c/pkg", FILES);
+        if (has_limit)
+            assert_int_equal(SETTING(key("c"), XATTR_LIMIT, "200kb"), 0);
+        DO(STAT, key("c/pkg"));
+        cached_id = cache.reply.attr.id;
+        cache.store.holder = &holder;
+        advance_ms(10000);
+        for (unsigned i = 0; i < 4 * CAPACITY; i++)
+            DO(SET, key("c/%u", i), .value = ZEROS(VALUE));
+        assert_int_equal(count_files("c/pkg", FILES), FILES);
+        cache.store.holder = NULL;
+    }
+}
+
 static void new_directories_of_single_files_are_not_spared(void **state)
 {
     (void)state;
@@ -257,6 +292,7 @@ int main(void)
         cmocka_unit_test_teardown(volatile_ttl_ignores_entries, cache_close),
         cmocka_unit_test(incomplete_directory_cannot_be_published),
         cmocka_unit_test(entry_that_was_just_looked_up_is_evicted_last),
+        cmocka_unit_test(entry_in_the_cache_of_a_mount_gets_time_to_be_used),
         cmocka_unit_test(slowly_filled_directory_is_evicted_last),
         cmocka_unit_test_teardown(new_directories_of_single_files_are_not_spared, cache_close),
         cmocka_unit_test_teardown(large_entry_dissolves_only_when_a_write_into_it_must_evict, cache_close),
