@@ -327,6 +327,7 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
         .number = ++cache->last_sent,
         .is_lazy = request->op == KV_OP_STAT && request->options & KV_OPT_SHORT,
         .is_incidental = request->op == KV_OP_STAT && !(request->options & KV_OPT_LONG),
+        .is_peek = request->options & KV_OPT_PEEK,
         .sent_ms = clock_mono_ms(cache->clock),
         .offset = request->offset,
     };
@@ -465,6 +466,8 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
     }
     if (!inode)
         return;
+    if (sent->op == KV_OP_STAT)
+        inode->is_unreported = sent->is_peek && S_ISREG(inode->attr.mode);
     if (sent->created)
         set_entry(cache, sent, sent->to_dir, sent->created, inode);
     else if (sent->name)
@@ -547,8 +550,6 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
     meta_cache_count_use(cache, id, 0, is_hit);
     if (!is_hit)
         return NULL;
-    if (inode->is_unreported)
-        meta_cache_record_use(cache, inode);
     cache->hits++;
     return &inode->attr;
 }

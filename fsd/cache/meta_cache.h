@@ -29,8 +29,8 @@
  * a value that the write changes is neither served nor fetched in that time (struct meta_cache_writes). The kernel
  * locks a directory while it changes an entry, so two writes to the same name are never in flight together.
  *
- * Eviction at the server: a hit on something that no program had requested by itself would be invisible there. Such
- * hits are collected, and reported in batches (meta_cache_next_report).
+ * Eviction at the server: a listing or a stat with the option `peek` is no use of a file, because du(1) sends the same.
+ * If a program then reads the file from a cache, that use is reported in a batch (meta_cache_next_report).
  */
 #ifndef KV_FSD_CACHE_META_CACHE_H
 #define KV_FSD_CACHE_META_CACHE_H
@@ -171,6 +171,7 @@ struct meta_cache_request {
     bool is_write;
     bool is_lazy;       /* a stat that accepts a permission lease */
     bool is_incidental; /* a stat that fetches a small value without any sign that it will be read */
+    bool is_peek;       /* the server does not count the request as a use */
     uint64_t number;
     int64_t sent_ms;
     uint64_t cookie, offset;
@@ -259,6 +260,8 @@ int64_t meta_cache_lazy_ms(struct meta_cache *cache, const struct meta_cache_req
 /* Returns whether a directory page or a batch of values should be prefetched. If so, the caller sends *ret_request like
  * any other request, and calls this function again only after its reply. */
 bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request);
+/* Call this when a program may read a file from the kernel's page cache. */
+void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id);
 /* Returns the number of files whose use the server has yet to learn of. Hits beyond META_CACHE_REPORT_FILES are not
  * reported. */
 static inline size_t meta_cache_unreported(const struct meta_cache *cache) { return cache->values.used_count; }

@@ -21,10 +21,10 @@ struct cached_inode {
     LIST_HEAD(, cached_block) blocks;
     bool is_fetched;    /* the value came from the server, and has not been read yet */
     bool is_incidental; /* with is_fetched: as in struct meta_cache_request */
-    bool is_counted;    /* with is_fetched: the server has counted the fetch as a use */
+    bool is_from_stat;  /* with is_fetched: the value came with a stat, and not by read-ahead */
     bool is_looked_up;  /* the record has served a lookup */
     bool is_prefetched; /* the record came from a prefetched page of attributes, and no lookup has needed it yet */
-    bool is_unreported; /* the record came from a listing, which the server does not count as a use */
+    bool is_unreported; /* the record came from a request that the server does not count as a use */
 };
 
 /* One pass of read-ahead over a directory. */
@@ -175,7 +175,6 @@ void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode,
                            struct bytes value);
 bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                            struct kv_reply *ret_reply);
-void meta_cache_record_use(struct meta_cache *cache, struct cached_inode *inode);
 
 /* meta_cache_prefetch.c */
 

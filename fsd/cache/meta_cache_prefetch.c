@@ -298,7 +298,7 @@ void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *
     if (!dir)
         return;
     struct read_ahead *ahead = &dir->ahead;
-    dir->savings += inode->is_fetched && !inode->is_counted;
+    dir->savings += inode->is_fetched && !inode->is_from_stat;
     if (was_predicted)
         ahead->unread_bytes -= inode->attr.size < ahead->unread_bytes ? inode->attr.size : ahead->unread_bytes;
     else if (ahead->is_listed && ahead->next == file_count(ahead) &&

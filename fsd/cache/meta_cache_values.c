@@ -239,7 +239,7 @@ void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode,
     patch_blocks(cache, inode, 0, value, PATCH_ALL);
     inode->is_fetched = !LIST_EMPTY(&inode->blocks);
     inode->is_incidental = sent->is_incidental;
-    inode->is_counted = sent->op == KV_OP_STAT && !inode->is_unreported;
+    inode->is_from_stat = sent->op == KV_OP_STAT;
     cache->values.fetched += inode->is_fetched;
 }
 
@@ -300,6 +300,15 @@ void meta_cache_drop_blocks(struct meta_cache *cache, uint64_t id, uint64_t star
 
 /* --- reads --- */
 
+static void record_use(struct meta_cache *cache, struct cached_inode *inode)
+{
+    struct meta_cache_values *values = &cache->values;
+    size_t count = values->used_count;
+    inode->is_unreported = false;
+    if (count < META_CACHE_REPORT_FILES && !(count && values->used[count - 1] == inode->attr.id))
+        values->used[values->used_count++] = inode->attr.id;
+}
+
 /* The blocks that serve one read. */
 struct block_range {
     struct cached_block *blocks[META_CACHE_READ_BLOCKS];
@@ -344,8 +353,8 @@ static bool serve_blocks(struct meta_cache *cache, const struct kv_request *read
         return false;
     }
     values->hits++;
-    if ((!is_direct || !range.was_read) && !(inode->is_fetched && inode->is_counted))
-        meta_cache_record_use(cache, inode);
+    if (inode->is_unreported || ((!is_direct || !range.was_read) && !(inode->is_fetched && inode->is_from_stat)))
+        record_use(cache, inode);
     inode->is_fetched = false;
     for (size_t i = 0; i < range.count; i++) {
         struct cached_block *block = range.blocks[i];
@@ -395,13 +404,11 @@ bool meta_cache_serve_direct(struct meta_cache *cache, struct kv_request *reques
 
 /* --- reports of use --- */
 
-void meta_cache_record_use(struct meta_cache *cache, struct cached_inode *inode)
+void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id)
 {
-    struct meta_cache_values *values = &cache->values;
-    size_t count = values->used_count;
-    inode->is_unreported = false;
-    if (count < META_CACHE_REPORT_FILES && !(count && values->used[count - 1] == inode->attr.id))
-        values->used[values->used_count++] = inode->attr.id;
+    struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    if (inode && inode->is_unreported)
+        record_use(cache, inode);
 }
 
 static bool is_linked(struct meta_cache *cache, uint64_t id)

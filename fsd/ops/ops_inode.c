@@ -14,6 +14,7 @@
 #include <fcntl.h>
 #include <linux/capability.h>
 #include <linux/fs.h>
+#include <sys/param.h>
 
 enum { STATFS_BLOCK_BYTES = 4096 };
 
@@ -33,6 +34,7 @@ void op_getattr(struct kernel_request *req, uint64_t ino, struct kernel_file *fi
     const struct kv_attr *cached = must_flush || may_lag ? NULL : fs_cached_attr(fs, id_of_ino(ino), file);
     if (cached) {
         fs_reply_cached(req, file != NULL, cached);
+        fs_report_paged_use(fs, id_of_ino(ino));
         if (ino == FUSE_ROOT_ID)
             fs_refresh_root_xattrs(fs);
         return;
@@ -201,8 +203,9 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
 {
     if (reply->error)
         return finish_none(call, reply);
-    uint64_t free_bytes = kv_reply_number(reply, "bytes_free");
-    uint64_t free_inodes = kv_reply_number(reply, "nodes_free");
+    /* Memory that eviction can free counts as free. An older node sends no bytes_available. */
+    uint64_t free_bytes = MAX(kv_reply_number(reply, "bytes_available"), kv_reply_number(reply, "bytes_free"));
+    uint64_t free_inodes = MAX(kv_reply_number(reply, "nodes_available"), kv_reply_number(reply, "nodes_free"));
     struct statvfs stat = {
         .f_bsize = STATFS_BLOCK_BYTES,
         .f_frsize = STATFS_BLOCK_BYTES,
@@ -229,8 +232,8 @@ void op_statfs(struct kernel_request *req, uint64_t ino)
     struct fs_call *call = fs_call(req, finish_statfs, 0);
     if (!call)
         return;
-    /* Only the router reads the inode, to select the shards. */
     struct kv_request request = {.op = KV_OP_STATFS,
+                                 .options = KV_OPT_ID,
                                  .inode = kv_ref_id(control_inodes_has_ino(ino) ? ROOT_ID : id_of_ino(ino))};
     if (fs_submit(call, &request))
         fs_set_deadline(call, -ETIMEDOUT);

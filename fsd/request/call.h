@@ -65,6 +65,8 @@ bool fs_await_kernel_briefly(struct fs_call *call);
 void fs_on_notifier_stuck(struct fs *fs, uint64_t seq);
 /* Fetches an inode's attributes for a getattr. With `has_deadline`, the request times out after FS_GRACE_MS. */
 void fs_fetch_attr(struct kernel_request *req, uint64_t id, bool is_open_file, bool has_deadline);
+/* Tells the store of a file's use, if a program may be about to read its cached pages and the store has seen no use. */
+void fs_report_paged_use(struct fs *fs, uint64_t id);
 /* Makes a waiting call fail with `code` unless its reply arrives within FS_GRACE_MS. */
 void fs_set_deadline(struct fs_call *call, int code);
 

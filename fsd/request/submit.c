@@ -109,14 +109,27 @@ static bool may_be_read(const struct fs *fs, uint64_t id)
     return fs_has_handles(fs) ? fs_is_open(fs, id) : lookup_counts_paged(&fs->inodes, id) != 0;
 }
 
+/* Returns whether the stat's file may be read from the page cache without another request. */
+static bool may_precede_paged_read(struct fs *fs, const struct kv_ref *ref)
+{
+    uint64_t id = ref->kind == KV_REF_NAME ? dentries_find(&fs->dentries, ref->id, ref->name) : ref->id;
+    return id && may_be_read(fs, id);
+}
+
 /* Returns whether a stat may give the kernel a new size for a file that a program may be reading. A READ may then need
  * the value of that size (ops_read.c). That includes a leased file, because a recall may precede the reply. */
 static bool needs_value(struct fs *fs, const struct kv_ref *ref)
 {
-    if (!fs->lease.is_held)
-        return false;
-    uint64_t id = ref->kind == KV_REF_NAME ? dentries_find(&fs->dentries, ref->id, ref->name) : ref->id;
-    return id && may_be_read(fs, id);
+    return fs->lease.is_held && may_precede_paged_read(fs, ref);
+}
+
+/* Returns whether the store need not count a stat as a use, because a read would show itself: by an open, or by a read
+ * of pages that are not cached. An embedded store drops the pages for that purpose. Without a lease, the mount's cache
+ * has no record from which to report an open. */
+static bool only_inspects(const struct fs_call *call, const struct kv_ref *ref)
+{
+    struct fs *fs = call->fs;
+    return !fs->backend->shared || (call->req && fs->lease.is_held && !may_precede_paged_read(fs, ref));
 }
 
 static void keep_value(const struct fs_call *call, const struct kv_reply *reply)
@@ -126,6 +139,12 @@ static void keep_value(const struct fs_call *call, const struct kv_reply *reply)
         return;
     const struct kept_read read = {.id = reply->attr.id, .size = KEPT_VALUE_BYTES, .version = reply->attr.version};
     kept_reads_add(&call->fs->kept_reads, read, reply);
+}
+
+void fs_report_paged_use(struct fs *fs, uint64_t id)
+{
+    if (fs->lease.is_held && lookup_counts_paged(&fs->inodes, id) && may_be_read(fs, id))
+        meta_cache_on_paged_use(&fs->meta_cache, id);
 }
 
 /* An embedded store executes a write at once, even if the reply has to wait. */
@@ -185,6 +204,11 @@ static const struct kv_reply *send_now(struct fs_call *call, const struct kv_req
         fs->request.limit = KEPT_VALUE_BYTES - 1;
         request = &fs->request;
     }
+    if (request->op == KV_OP_STAT && only_inspects(call, &request->inode)) {
+        fs->request = *request;
+        fs->request.options |= KV_OPT_PEEK;
+        request = &fs->request;
+    }
     if (is_synced(fs, request)) {
         fs->request = *request;
         fs->request.options |= KV_OPT_DURABILITY;
@@ -238,6 +262,8 @@ static bool advance(struct fs_call *call, const struct kv_reply *reply)
         if (!reply->error)
             invalidate_changed_dirs(call);
         keep_value(call, reply);
+        if (!reply->error && reply->kind == KV_REPLY_ATTR)
+            fs_report_paged_use(call->fs, reply->attr.id);
         name_checks_on_reply(call, reply);
         if (!next)
             next = call->finish(call, reply);

@@ -27,7 +27,7 @@ static void query(struct free_space *space)
 {
     if (space->in_flight || space->is_stopped)
         return;
-    const struct kv_request statfs = {.op = KV_OP_STATFS, .inode = kv_ref_id(ROOT_ID)};
+    const struct kv_request statfs = {.op = KV_OP_STATFS, .options = KV_OPT_ID, .inode = kv_ref_id(ROOT_ID)};
     uv_timer_start(&space->timer, on_timer, IDLE_INTERVAL_MS, IDLE_INTERVAL_MS);
     space->in_flight = true;
     space->queried_ms = uv_now(space->timer.loop);

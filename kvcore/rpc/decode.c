@@ -269,7 +269,7 @@ static unsigned find_option(uint64_t allowed, struct bytes name)
 
 static int reject_option(struct reader *reader, struct bytes name)
 {
-    bool known = find_option((1ull << KV_OPTION_COUNT) - 1, name) != KV_OPTION_COUNT;
+    bool known = find_option(KV_ALL_OPTIONS, name) != KV_OPTION_COUNT;
     reject(reader->message, -EINVAL, known ? "%s: takes no option '%s'" : "%s: " UNKNOWN_OPTION_TEXT " '%s'",
            reader->info->name, excerpt(name).text);
     reader->message->cause = known ? ERROR_CAUSE_NONE : ERROR_CAUSE_UNKNOWN_OPTION;

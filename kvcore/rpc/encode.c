@@ -137,7 +137,7 @@ static size_t argument_count(const char *args, size_t inode_count)
 static int encode(struct buf *out, enum message_type type, uint32_t id, const struct kv_request *request)
 {
     const struct kv_op_info *info = kv_op_info(request->op);
-    CHECK(request->options >> KV_OPTION_COUNT == 0);
+    CHECK(!(request->options & ~KV_ALL_OPTIONS));
     if (request->inode_count > REFS_MAX)
         return -E2BIG;
     struct writer writer;

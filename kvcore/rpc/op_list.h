@@ -104,7 +104,7 @@
     /* names */                                                                                                        \
     X(STAT, "stat", "n",                                                                                               \
       KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED | KV_OPT_VALUE |     \
-          KV_OPT_LONG | KV_OPT_SHORT,                                                                                  \
+          KV_OPT_LONG | KV_OPT_SHORT | KV_OPT_PEEK,                                                                    \
       KV_OP_I, ATTR)                                                                                                   \
     X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE, KV_OP_W, ATTR)                \
     X(TMPFILE, "tmpfile", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_LEASE, KV_OP_W, ATTR)                          \
@@ -147,7 +147,7 @@
       KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_W, NIL)               \
     X(LISTXATTR, "listxattr", "n", 0, KV_OP_I, ENTRIES)                                                                \
     X(REMOVEXATTR, "removexattr", "nx", KV_OPT_IF_OWNER | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_W, NIL)                     \
-    X(STATFS, "statfs", "", 0, KV_OP_I, MAP)                                                                           \
+    X(STATFS, "statfs", "", KV_OPT_ID, KV_OP_I, MAP)                                                                   \
     /* cluster */                                                                                                      \
     X(SLOT_MAP, "map", "", 0, KV_OP_I | KV_OP_L, BYTES)                                                                \
     X(SLOT_LIST, "slots", "", 0, KV_OP_I | KV_OP_L, ROWS)                                                              \
@@ -223,6 +223,7 @@
     X(VALUE, "value", UINT32, limit)                                                                                   \
     X(SPLIT, "split", BOOL, op)                                                                                        \
     X(USER, "user", BYTES, user)                                                                                       \
-    X(REPLACE, "replace", BOOL, op)
+    X(REPLACE, "replace", BOOL, op)                                                                                    \
+    X(ID, "id", UINT, inode.id)
 
 #endif

@@ -46,7 +46,8 @@ enum kv_option {
 #undef X
 };
 
-static_assert(KV_OPTION_COUNT < 64, "the options fit a 64-bit mask");
+static_assert(KV_OPTION_COUNT <= 64, "the options fit a 64-bit mask");
+#define KV_ALL_OPTIONS (UINT64_MAX >> (64 - KV_OPTION_COUNT))
 
 enum kv_ref_kind {
     KV_REF_KEY,  /* `name` is a full key; empty for the root */

@@ -295,13 +295,17 @@ static bool is_in_use(struct store_holder *holder, uint64_t id)
     return embedded->hooks && embedded->hooks->is_in_use(embedded->hooks, id);
 }
 
+/* The kernel sends an embedded mount no opens, so only a file without cached pages shows whether it is read. */
 static bool is_cached(struct store_holder *holder, uint64_t id, bool recall)
 {
-    struct embedded_hooks *hooks = container_of(holder, struct embedded, holder)->hooks;
+    struct embedded *embedded = container_of(holder, struct embedded, holder);
+    struct embedded_hooks *hooks = embedded->hooks;
     if (!hooks || !hooks->is_cached(hooks, id))
         return false;
+    bool is_file = inode_is_file(tree_find(embedded->engine.store.state.tree, id));
     if (recall)
-        hooks->on_change(hooks, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_ATTR}, 1);
+        hooks->on_change(hooks, &(struct kv_invalidation){.id = id, .kind = is_file ? KV_INVAL_DATA : KV_INVAL_ATTR},
+                         1);
     return true;
 }
 

@@ -5,9 +5,9 @@
 #include "kvcore/text/duration.h"
 
 enum {
-    RECALL_SLOW_MS = 500,  /* a healthy mount acknowledges a recall within milliseconds */
-    LOOKUPS_MIN_PER_S = 5, /* fewer lookups give no meaningful hit ratio */
-    HIT_RATIO_LOW_PERCENT = 80,
+    RECALL_SLOW_MS = 500, /* a healthy mount acknowledges a recall within milliseconds */
+    HIT_RATIO_GOOD_PERCENT = 80,
+    EVICTED_MISSED_PERCENT = 20,
     ALMOST_FULL_PERCENT = 90,
     FULL_PERCENT = 99,
     FULL_ROOM_BYTES = 1 << 20,
@@ -164,19 +164,21 @@ static const char *imbalance_hint(const json_t *status, const json_t *member)
     return "";
 }
 
+/* A low hit ratio alone is no evidence: more memory does not help with keys that are read only once. */
 void rule_cache_too_small(const struct rule_input *input)
 {
     const json_t *member = input->row;
-    double lookups = row_number(member, "hits_per_s") + row_number(member, "misses_per_s");
-    double hit_percent = 100 * row_number(member, "hit_ratio"), evictions = row_number(member, "evictions_per_s");
-    if (evictions > 0 && lookups >= LOOKUPS_MIN_PER_S && hit_percent < HIT_RATIO_LOW_PERCENT &&
+    double missed_percent = 100 * row_number(member, "evicted_missed_ratio");
+    double evictions = row_number(member, "maxmemory_evictions_per_s");
+    bool hits_well = 100 * row_number(member, "hit_ratio") >= HIT_RATIO_GOOD_PERCENT;
+    if (evictions > 0 && missed_percent >= EVICTED_MISSED_PERCENT && !hits_well &&
         !was_limit_raised(member, input->previous))
-        rule_report(
-            input,
-            "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and only %.0f%% of reads hit.\n"
-            "%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
-            input->subject, rule_size(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions, hit_percent,
-            imbalance_hint(input->status, member));
+        rule_report(input,
+                    "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and %.0f%% of them are "
+                    "soon needed again.\n"
+                    "%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
+                    input->subject, rule_size(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions,
+                    missed_percent, imbalance_hint(input->status, member));
 }
 
 static double used_percent(const json_t *member)

@@ -30,7 +30,8 @@ struct summary {
     int64_t now_ms;
     json_t *status;
     double totals[MEASURES];
-    size_t mounts; /* a mount has a session at each shard, so this is the maximum of all shards */
+    bool hides_hits; /* true of any member */
+    size_t mounts;   /* a mount has a session at each shard, so this is the maximum of all shards */
 };
 
 static json_t *list_of(const struct summary *summary, const char *name)
@@ -38,12 +39,18 @@ static json_t *list_of(const struct summary *summary, const char *name)
     return json_object_get(summary->status, name);
 }
 
-static void set_measures(json_t *row, const double values[MEASURES])
+/* Mounts serve most of their hits themselves, so a node that has one cannot know the hit ratio. */
+static bool hides_hits(const json_t *info)
+{
+    return row_number(info, "leases.sessions") > 0 || row_is(info, "server.mode", "embedded");
+}
+
+static void set_measures(json_t *row, const double values[MEASURES], bool has_mounts)
 {
     for (int i = 0; i < MEASURES; i++)
         (measures[i].is_rate ? row_set_real : row_set_integer)(row, measures[i].name, values[i]);
     double hits = row_number(row, "hits_per_s"), lookups = hits + row_number(row, "misses_per_s");
-    row_set_real(row, "hit_ratio", lookups > 0 ? hits / lookups : NAN);
+    row_set_real(row, "hit_ratio", lookups > 0 && !has_mounts ? hits / lookups : NAN);
 }
 
 /* --- daemons --- */
@@ -84,7 +91,7 @@ static void describe_load(json_t *row, const struct sample *info, double ret_val
         if (strcmp(measures[i].name, "keys") == 0 && ret_values[i] > 0)
             ret_values[i]--; /* the root is no key */
     }
-    set_measures(row, ret_values);
+    set_measures(row, ret_values, hides_hits(info->now));
 }
 
 /* Returns a node's row in its own `replicas`. */
@@ -162,6 +169,9 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     describe_configuration(row, info->now, target_current(member->target, QUERY_CONFIG, summary->now_ms)->now);
     row_set_integer(row, "rejected", row_number(info->now, "keyspace.refused"));
     row_set_integer(row, "evicted", row_number(info->now, "keyspace.evicted"));
+    row_set_real(row, "evicted_missed_ratio", row_number(info->now, "keyspace.evicted_missed_percent") / 100);
+    row_set_real(row, "maxmemory_evictions_per_s", sample_rate(info, "keyspace.evicted_by_maxmemory"));
+    summary->hides_hits |= hides_hits(info->now);
     row_set_integer(row, "snapshots_failed", row_number(info->now, "persistence.snapshots_failed"));
     row_set_integer(row, "history_ms", row_number(info->now, "persistence.history_ms"));
     row_set_integer(row, "history_missing_ms", row_number(info->now, "persistence.history_missing_ms"));
@@ -286,7 +296,7 @@ static void add_totals(struct summary *summary)
     json_t *totals = list_of(summary, "totals");
     struct traffic traffic = total_traffic(summary, KV_OP_COUNT);
     traffic_set_fields(&traffic, totals);
-    set_measures(totals, summary->totals);
+    set_measures(totals, summary->totals, summary->hides_hits);
     row_set_integer(totals, "mounts", (double)summary->mounts);
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++) {
         traffic = total_traffic(summary, op);

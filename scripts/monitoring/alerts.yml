@@ -140,12 +140,13 @@ groups:
 
       - alert: KvfsCacheTooSmall
         expr: |
-          rate(kvfs_keyspace_misses_total[10m]) > rate(kvfs_keyspace_hits_total[10m])
-            and rate(kvfs_keyspace_evicted_total[10m]) > 0
+          kvfs_keyspace_evicted_missed_ratio >= 0.2 and rate(kvfs_keyspace_evicted_by_maxmemory_total[10m]) > 0
+            unless (rate(kvfs_keyspace_hits_total[10m]) > 4 * rate(kvfs_keyspace_misses_total[10m])
+                      and kvfs_leases_sessions == 0)
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} evicts keys, and most reads miss'
+          summary: '{{ $labels.instance }} evicts keys, and {{ $value | humanizePercentage }} of them are soon needed again'
           description: The data in use does not fit. Raise maxmemory, or add a shard.
 
       - alert: KvfsLogFailed

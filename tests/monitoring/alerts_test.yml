@@ -151,12 +151,23 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'kvfs_keyspace_misses_total{instance="bad"}', values: 0+9x60}
-      - {series: 'kvfs_keyspace_misses_total{instance="good"}', values: 0+9x60}
-      - {series: 'kvfs_keyspace_hits_total{instance="bad"}', values: 0+1x60}
-      - {series: 'kvfs_keyspace_hits_total{instance="good"}', values: 0+1x60}
-      - {series: 'kvfs_keyspace_evicted_total{instance="bad"}', values: 0+1x60}
-      - {series: 'kvfs_keyspace_evicted_total{instance="good"}', values: 0x60}
+      - {series: 'kvfs_keyspace_evicted_missed_ratio{instance="bad"}', values: 0.2x60}
+      - {series: 'kvfs_keyspace_evicted_by_maxmemory_total{instance="bad"}', values: 0+1x60}
+      - {series: 'kvfs_keyspace_hits_total{instance="bad"}', values: 0+9x60}
+      - {series: 'kvfs_keyspace_misses_total{instance="bad"}', values: 0x60}
+      - {series: 'kvfs_leases_sessions{instance="bad"}', values: 1x60}
+      - {series: 'kvfs_keyspace_evicted_missed_ratio{instance="read-once"}', values: 0.1x60}
+      - {series: 'kvfs_keyspace_evicted_by_maxmemory_total{instance="read-once"}', values: 0+1x60}
+      - {series: 'kvfs_keyspace_hits_total{instance="read-once"}', values: 0+1x60}
+      - {series: 'kvfs_keyspace_misses_total{instance="read-once"}', values: 0+9x60}
+      - {series: 'kvfs_leases_sessions{instance="read-once"}', values: 0x60}
+      - {series: 'kvfs_keyspace_evicted_missed_ratio{instance="hits"}', values: 0.9x60}
+      - {series: 'kvfs_keyspace_evicted_by_maxmemory_total{instance="hits"}', values: 0+1x60}
+      - {series: 'kvfs_keyspace_hits_total{instance="hits"}', values: 0+9x60}
+      - {series: 'kvfs_keyspace_misses_total{instance="hits"}', values: 0+1x60}
+      - {series: 'kvfs_leases_sessions{instance="hits"}', values: 0x60}
+      - {series: 'kvfs_keyspace_evicted_missed_ratio{instance="enlarged"}', values: 0.9x60}
+      - {series: 'kvfs_keyspace_evicted_by_maxmemory_total{instance="enlarged"}', values: 5x60}
     promql_expr_test:
       - <<: *firing
         exp_samples: [{labels: '{alertname="KvfsCacheTooSmall",instance="bad"}', value: 1}]

@@ -149,8 +149,8 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
 @test "top shows a cache that is too small, and a store that is full" {
     is_long
     start_store --maxmemory 2mb --maxmemory-policy allkeys-lru
-    in_background kv bench -t set -c 1 -d 2000 -r 20000 -n 1000000000 -k app/
-    in_background kv bench -t get -c 1 -r 20000 -n 1000000000 -k app/
+    in_background kv bench -t set -c 1 -d 2000 -r 3000 -n 1000000000 -k app/
+    in_background kv bench -t get -c 1 -r 3000 -n 1000000000 -k app/
     eventually_shows "The cache on $(address_of a) is too small: at its limit of 2.0 MiB it evicts .* maxmemory" \
         ' app/ +[0-9]'
     kv config set maxmemory-policy noeviction

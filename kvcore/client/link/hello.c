@@ -67,7 +67,8 @@ static struct link_session decode_session(const struct kv_reply *raw)
         {"value", PEER_VALUE},           {"descendants", PEER_DESCENDANTS},
         {"min_size", PEER_MIN_SIZE},     {"spread", PEER_SPREAD},
         {"fencing", PEER_FENCING},       {"short_stat", PEER_SHORT_STAT},
-        {"file_cache", PEER_FILE_CACHE},
+        {"file_cache", PEER_FILE_CACHE}, {"peek_stat", PEER_PEEK_STAT},
+        {"statfs_id", PEER_STATFS_ID},
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),

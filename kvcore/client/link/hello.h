@@ -38,6 +38,8 @@ enum {
     PEER_FILE_CACHE = 1 << 10, /* data versions and subscriptions */
     PEER_SHORT_STAT = 1 << 11, /* the option `short` of stat */
     PEER_LOGGED = 1 << 12,     /* the notification `logged` */
+    PEER_PEEK_STAT = 1 << 13,  /* the option `peek` of stat */
+    PEER_STATFS_ID = 1 << 14,  /* the option `id` of statfs */
 };
 
 struct link_session {

@@ -116,7 +116,7 @@ void merge_dir_attr(struct kv_attr *whole, const struct kv_attr *part)
     whole->no_xattrs = whole->no_xattrs && part->no_xattrs;
 }
 
-enum merge_rule { KEEP_FIRST, SUM, MINIMUM };
+enum merge_rule { KEEP_FIRST, SUM, MINIMUM, MAXIMUM };
 
 /* The first matching prefix decides. */
 static enum merge_rule rule_of(const char *name)
@@ -137,6 +137,7 @@ static enum merge_rule rule_of(const char *name)
                  {"memory.resident_bytes", SUM},
                  {"memory.fragmented_bytes", SUM},
                  {"memory.defragmented_bytes", SUM},
+                 {"keyspace.evicted_missed_percent", MAXIMUM},
                  {"keyspace.", SUM},
                  {"databases.", SUM},
                  {"stats.", SUM},
@@ -164,7 +165,8 @@ static void add_merged(struct kv_fields *fields, const struct kv_field *field, c
         fields_histogram(fields, field->name, &sum, "");
     } else if (field->text.data) {
         fields_bytes(fields, field->name, field->text);
-    } else if (rule == MINIMUM && other->number < field->number) {
+    } else if ((rule == MINIMUM && other->number < field->number) ||
+               (rule == MAXIMUM && other->number > field->number)) {
         fields_number(fields, field->name, other->number);
     } else {
         fields_number(fields, field->name, field->number + (rule == SUM ? other->number : 0));

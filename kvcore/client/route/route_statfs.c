@@ -1,11 +1,14 @@
-/* Routes statfs. On the wire it has no argument, but a mount names an inode in the request. The reply then covers only
- * the shards that can store data there: one for an ordinary inode, and the owners of its ranges for a spread directory.
+/* Routes statfs. A mount names an inode in the request. The reply then covers only the shards that can store data
+ * there: one for an ordinary inode, and the owners of its ranges for a spread directory. A directory with a limit is on
+ * one shard, whose reply is passed on unchanged.
  *
  * A stat of the inode comes first, which updates its location and the map if they are stale. Its result does not
  * matter: without one, the last known location counts.
  */
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/route_kinds.h"
+
+#include <sys/param.h>
 
 enum {
     /* A mount waits this long, once, for an unresponsive shard. It gives up on the whole request after a second. */
@@ -40,6 +43,11 @@ static bool is_counted(const struct route *parent, const struct router_shard *sh
     return false;
 }
 
+static uint64_t available_bytes(const struct kv_reply *statfs)
+{
+    return MAX(kv_reply_number(statfs, "bytes_available"), kv_reply_number(statfs, "bytes_free"));
+}
+
 /* New names are distributed like the slots, so writes begin to fail when the first shard is full. */
 static uint64_t usable_bytes(const struct route *parent, uint64_t free_bytes)
 {
@@ -49,8 +57,7 @@ static uint64_t usable_bytes(const struct route *parent, uint64_t free_bytes)
         return free_bytes;
     TAILQ_FOREACH(shard, &parent->router->shards, list) {
         uint32_t slots = dir_part_at(dir, shard)->slots;
-        uint64_t per_slot =
-            slots && shard->statfs.items ? kv_reply_number(&shard->statfs.reply, "bytes_free") / slots : UINT64_MAX;
+        uint64_t per_slot = slots && shard->statfs.items ? available_bytes(&shard->statfs.reply) / slots : UINT64_MAX;
         if (per_slot < free_bytes / dir->entry->count)
             free_bytes = per_slot * dir->entry->count;
     }
@@ -66,7 +73,7 @@ static int merge_shards(const struct route *parent, struct reply_copy *whole)
         if (rc == 0 && shard->statfs.items && is_counted(parent, shard))
             rc =
                 whole->items ? merge_metrics(whole, &shard->statfs.reply) : reply_copy_set(whole, &shard->statfs.reply);
-    uint64_t free_bytes = kv_reply_number(&whole->reply, "bytes_free");
+    uint64_t free_bytes = available_bytes(&whole->reply);
     const struct kv_field unusable = {.name = "bytes_unusable",
                                       .number = free_bytes - usable_bytes(parent, free_bytes)};
     return rc < 0 || !unusable.number ? rc : merge_metrics(whole, &(struct kv_reply){.fields = &unusable, .count = 1});
@@ -75,6 +82,10 @@ static int merge_shards(const struct route *parent, struct reply_copy *whole)
 static void on_statfs(struct route *parent, struct route *sub)
 {
     struct reply_copy whole = {0};
+    if (sub && !sub->result.reply.error && kv_reply_number(&sub->result.reply, "limited")) {
+        route_finish(parent, &sub->result.reply);
+        return;
+    }
     if (sub)
         cache_statfs(sub, &sub->result.reply);
     if (!fanout_is_complete(parent, sub, !ref_is_root(&parent->request.inode)))
@@ -89,7 +100,7 @@ static void on_statfs(struct route *parent, struct route *sub)
 static void query_shards(struct route *route)
 {
     route_drop_subrequests(route);
-    if (fanout_add_responsive(route, NULL, &(struct kv_request){.op = KV_OP_STATFS}, is_counted))
+    if (fanout_add_responsive(route, NULL, &route->request, is_counted))
         route_await_subrequests(route, route->outstanding ? router_now_ms(route->router) + STATFS_WAIT_MS : 1);
 }
 
@@ -104,7 +115,7 @@ static void on_subrequest(struct route *parent, struct route *sub)
 
 static void start(struct route *route)
 {
-    const struct kv_request stat = {.op = KV_OP_STAT, .inode = route->request.inode};
+    const struct kv_request stat = {.op = KV_OP_STAT, .options = KV_OPT_PEEK, .inode = route->request.inode};
     if (ref_is_root(&stat.inode) || !shard_is_responsive(route_shard_of(route->router, &stat.inode)))
         query_shards(route);
     else if (route_add_subrequest(route, &stat, NULL))

@@ -28,7 +28,8 @@ const PLOTS = [
     {
         title: "Hit ratio", format: format.percent,
         series: [{name: "hits", field: "hit_ratio"}],
-        detail: totals => format.isKnown(totals.misses_per_s) && `${format.rate(totals.misses_per_s)} misses`,
+        detail: totals => totals.mounts > 0 ? "unknown with mounts"
+            : format.isKnown(totals.misses_per_s) && `${format.rate(totals.misses_per_s)} misses`,
     },
 ];
 

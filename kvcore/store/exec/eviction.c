@@ -167,6 +167,8 @@ static int remove_victim(struct store *store, struct inode *victim, const struct
     bool is_dir = inode_is_dir(victim), was_cached = dir_count(inode_dir(parent)) <= names && is_cached(store, parent);
     if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
+    if (!store->eviction.current_limit)
+        ghosts_add(&store->ghosts, store->state.tree, victim, names);
     struct exec exec;
     exec_init(&exec, store, NULL, NULL, NULL);
     exec_set_time(&exec);

@@ -30,8 +30,18 @@ static void record_read(struct exec *exec, const struct lookup_result *lookup)
         exec_record_read(exec, inode->version);
 }
 
-/* A mount reports reads from its caches with `stat` and `exists`, but never by key. */
-static bool only_observes(const struct exec *exec)
+/* Returns whether reading the attributes is the only way to use the inode, as for a directory or an empty marker file.
+ * Inside a unit that would keep the other files too. */
+static bool is_used_by_stat(const struct exec *exec, const struct inode *inode)
+{
+    const struct inode *unit;
+    if (exec->store->evict.lrulfu.kind == LRULFU_NONE || (inode_is_file(inode) && inode_size(inode)))
+        return false;
+    return entries_scope(exec->store, inode, &unit) == SCOPE_DEFAULT;
+}
+
+/* A mount reports reads from its caches with `exists` or a `stat` without `peek`, but never by key. */
+static bool only_observes(const struct exec *exec, const struct inode *inode)
 {
     const struct kv_request *request = exec->request;
     switch (request->op) {
@@ -40,10 +50,15 @@ static bool only_observes(const struct exec *exec)
     case KV_OP_TTL:
         return true;
     case KV_OP_STAT:
+        return request->inode.kind == KV_REF_KEY || (request->options & KV_OPT_PEEK && !is_used_by_stat(exec, inode));
     case KV_OP_LS:
+    case KV_OP_READDIR:
+    case KV_OP_DIRKEY:
     case KV_OP_GETXATTR:
     case KV_OP_LISTXATTR:
-        return request->inode.kind == KV_REF_KEY;
+        return request->inode.kind == KV_REF_KEY || !is_used_by_stat(exec, inode);
+    case KV_OP_READLINK: /* find(1) and backups read every symlink */
+        return !is_used_by_stat(exec, inode);
     case KV_OP_EXISTS:
         return request->inodes[0].kind == KV_REF_KEY;
     default:
@@ -58,8 +73,15 @@ static void record_use(struct exec *exec, struct inode *inode, bool by_id)
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
     if (writes) /* if memory runs out here, the inode may be evicted just before the write */
         (void)buf_append(&exec->store->eviction.request_ids, &inode->id, sizeof inode->id);
-    if (!(evict->policy == EVICT_LFU && by_id && writes) && !only_observes(exec))
+    if (!(evict->policy == EVICT_LFU && by_id && writes) && !only_observes(exec, inode))
         evict_record_access(evict, exec->tree, inode);
+}
+
+/* A mount serves many misses from its cache, and looks up names that no program needs. So its evidence of a miss is
+ * that a program creates the file again. A write by key is no evidence, because it needs no old value. */
+static bool shows_miss(const struct kv_request *request)
+{
+    return (kv_op_info(request->op)->flags & KV_OP_W ? KV_REF_NAME : KV_REF_KEY) == request->inode.kind;
 }
 
 /* Records a read and a use of the inode that was found, or otherwise of its directory. */
@@ -75,6 +97,8 @@ static void record_lookup(struct exec *exec, struct lookup_result *lookup)
         exec->request->inode.kind == KV_REF_NAME)
         entries_record_use(exec->store, lookup->inode);
     record_use(exec, lookup->inode ? lookup->inode : lookup->dir, false);
+    if (!lookup->inode && !lookup->expired && shows_miss(exec->request))
+        ghosts_record_miss(&exec->store->ghosts, exec->tree, lookup);
 }
 
 /* Also finds expired inodes: a program that has one open keeps using it, like a removed file. */

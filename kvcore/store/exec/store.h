@@ -43,6 +43,7 @@
 #include "kvcore/store/state/slowlog.h"
 #include "kvcore/store/state/state.h"
 #include "kvcore/tree/evict.h"
+#include "kvcore/tree/ghosts.h"
 #include "kvcore/tree/walk_cache.h"
 
 struct kv_fields;
@@ -159,7 +160,7 @@ struct store_fencing {
 /* Counters for `info` and for the log. */
 struct store_stats {
     uint64_t requests, op_counts[KV_OP_COUNT];
-    uint64_t hits, misses;          /* keys and names that reads have found, and not found */
+    uint64_t hits, misses;          /* keys that reads have found, and not found */
     uint64_t expired;               /* inodes removed by expiry */
     uint64_t evicted, evicted_dirs; /* evicted files and directories */
     uint64_t rejected;              /* writes rejected because the store was full */
@@ -251,6 +252,7 @@ struct store {
     struct script_engine *scripts;            /* NULL until the first script */
     struct buf scratch[3]; /* memory that replies point to: rows (pieces, entries, fields), text, and RESP */
     struct store_activity activity;
+    struct ghosts ghosts;
 };
 
 /* What the caller must do for a request, in addition to sending the reply. */

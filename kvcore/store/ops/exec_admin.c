@@ -10,6 +10,7 @@
 #include "kvcore/tree/file_counts.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 int exec_PING(struct exec *exec)
 {
@@ -96,12 +97,17 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "keyspace.held", store->holder_counts.count, "Unlinked inodes that sessions hold.");
     fields_gauge(fields, "keyspace.in_use", store->open_inodes.local, "Inodes that mounts report as in use.");
     fields_gauge(fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry), "Inodes with an expiry time.");
-    fields_counter(fields, "keyspace.hits", store->stats.hits, "Keys and names that a read has found.");
-    fields_counter(fields, "keyspace.misses", store->stats.misses, "Keys and names that a read has not found.");
+    fields_counter(fields, "keyspace.hits", store->stats.hits, "Keys that a read has found. Mounts do not count.");
+    fields_counter(fields, "keyspace.misses", store->stats.misses,
+                   "Keys that a read has not found. Mounts do not count.");
     fields_counter(fields, "keyspace.expired", store->stats.expired, "Inodes removed by expiry.");
     fields_counter(fields, "keyspace.evicted", store->stats.evicted, "Files evicted because the store was full.");
     fields_counter(fields, "keyspace.evicted_dirs", store->stats.evicted_dirs,
                    "Directories evicted because the store was full.");
+    fields_counter(fields, "keyspace.evicted_by_maxmemory", store->ghosts.evicted,
+                   "Files and directories evicted for maxmemory, and not for a directory's limit.");
+    fields_gauge(fields, "keyspace.evicted_missed_percent", ghosts_missed_percent(&store->ghosts),
+                 "Share of the keys last evicted for maxmemory that clients have needed again.");
     fields_counter(fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
     add_databases(store, fields);
     fields_gauge(fields, "stats.sessions", store->session_count, "Open sessions.");
@@ -181,27 +187,44 @@ int exec_DUMP(struct exec *exec)
     return rc < 0 ? rc : exec_reply_bytes(exec, out->len ? buf_bytes(out) : bytes_of(""));
 }
 
-/* Free space is the smaller of free memory and the disk space for the log. The total is derived from it, so that total
- * minus free is what the store contains. */
+/* The reply to statfs. */
+struct space {
+    uint64_t used_bytes, free_bytes, inodes;
+    uint64_t writable_bytes;  /* free, or probably evictable */
+    uint64_t available_bytes; /* free, or known to be evictable */
+};
+
+/* Free space is the smaller of free memory and the disk space for the log. Eviction measures the protected memory only
+ * once half of the store is used. */
+static struct space space_of_store(struct store *store)
+{
+    const struct tree *tree = store->state.tree;
+    uint64_t used = tree->mem.used - tree->mem.retained, max = store->options.memory_bytes_max;
+    struct store_storage *storage = store->storage;
+    uint64_t disk_free = storage && storage->free_bytes ? storage->free_bytes(storage) : UINT64_MAX;
+    uint64_t left = MIN(max - MIN(used, max), disk_free);
+    enum evict_policy policy = store->evict.policy;
+    bool evicts = policy != EVICT_NONE && (policy != EVICT_TTL || expiry_count(&tree->expiry));
+    uint64_t kept = evicts ? evict_protected_bytes(&store->evict) : used;
+    uint64_t writable = MIN(kept < used && kept < max ? max - kept : left, disk_free);
+    return (struct space){used, left, tree->inode_count, writable, used > max / 2 ? writable : left};
+}
+
+/* The total is derived from the free space, so that total minus free is what the store contains. */
 int exec_STATFS(struct exec *exec)
 {
     /* Approximate size of an inode with its names and a short value, to estimate how many more would fit. */
     enum { INODE_TYPICAL_BYTES = 256 };
-    uint64_t used = exec->tree->mem.used - exec->tree->mem.retained, max = exec->store->options.memory_bytes_max;
-    uint64_t left = used < max ? max - used : 0;
-    struct store_storage *storage = exec->store->storage;
-    uint64_t disk_free = storage && storage->free_bytes ? storage->free_bytes(storage) : UINT64_MAX;
-    if (left > disk_free)
-        left = disk_free;
-    const struct evict *evict = &exec->store->evict;
-    uint64_t kept = evict->policy == EVICT_NONE ? used : evict_protected_bytes(evict);
-    uint64_t writable = kept < used && kept < max ? max - kept : left;
+    struct space space = space_of_store(exec->store);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
-    fields_number(&fields, "bytes_total", used + left);
-    fields_number(&fields, "bytes_free", left);
-    fields_number(&fields, "nodes_total", exec->tree->inode_count + left / INODE_TYPICAL_BYTES);
-    fields_number(&fields, "nodes_free", left / INODE_TYPICAL_BYTES);
+    uint64_t inodes_total = space.inodes + space.free_bytes / INODE_TYPICAL_BYTES;
+    fields_number(&fields, "bytes_total", space.used_bytes + space.free_bytes);
+    fields_number(&fields, "bytes_free", space.free_bytes);
+    fields_number(&fields, "nodes_total", inodes_total);
+    fields_number(&fields, "nodes_free", space.free_bytes / INODE_TYPICAL_BYTES);
     fields_number(&fields, "name_bytes_max", NAME_BYTES_MAX);
-    fields_number(&fields, "bytes_writable", writable < disk_free ? writable : disk_free);
+    fields_number(&fields, "bytes_writable", space.writable_bytes);
+    fields_number(&fields, "bytes_available", space.available_bytes);
+    fields_number(&fields, "nodes_available", MIN(space.available_bytes / INODE_TYPICAL_BYTES, inodes_total));
     return fields_finish(&fields, exec->reply);
 }

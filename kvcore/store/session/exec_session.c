@@ -477,6 +477,10 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "fencing", 1);
         fields_number(&fields, "min_size", 1);
     }
+    if (request->options & (KV_OPT_SESSION | KV_OPT_LEASE | KV_OPT_REPLICA)) {
+        fields_number(&fields, "peek_stat", 1);
+        fields_number(&fields, "statfs_id", 1);
+    }
     if (expired || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
         fields_number(&fields, "restarted", 1);
     if (role_reports_loading(&store->role))

@@ -86,6 +86,59 @@ write_file() { cat >"$A/$1"; }
     [ "$(kv -s "$T/data" ls cold | wc -l)" -gt 60 ]
 }
 
+# scan_keeps_the_order WRITER SCANNER: a store of 8 MB holds about 400 of these files.
+scan_keeps_the_order() {
+    local i
+    mkdir "$1/c"
+    for i in {1..480}; do printf '%20000s' '' >"$1/c/$i"; done
+    cat "$2"/c/{301..480} >/dev/null
+    # The oldest files come last, so they would be the newest if a scan counted.
+    for i in {480..1}; do [ ! -e "$2/c/$i" ] || echo "$2/c/$i"; done | xargs getfattr -d --absolute-names
+    du -s "$2" >/dev/null
+    for i in {481..640}; do printf '%20000s' '' >"$1/c/$i"; done
+    [ "$(seq 361 480 | grep -cvxFf <(kv ls c))" -le 4 ]
+}
+
+@test "a scan of attributes does not make old files outlast new ones" {
+    two_mounts --maxmemory-policy allkeys-lru
+    scan_keeps_the_order "$A" "$B"
+}
+
+@test "a scan of attributes is no use on an embedded store either" {
+    setup_kvfs
+    mount_kvfs "$T/data" "$T/mnt" -o maxmemory=8mb,maxmemory-policy=allkeys-lru
+    KV_STORE=$T/data scan_keeps_the_order "$T/mnt" "$T/mnt"
+}
+
+@test "a mount without opens keeps the files that it reads from its cache" {
+    two_mounts --maxmemory-policy allkeys-lru
+    mount_kvfs "$KV_STORE" "$T/nolock" -o nolock
+    mkdir "$A"/{hot,cold}
+    for i in {1..10}; do cp "$T/big" "$A/hot/$i"; done
+    read_hot_while_writing "$T/nolock" write_file
+}
+
+top_has() { kv --json top -n 1 -i 100ms | jq -en "input | $1"; }
+
+@test "a full cache reports its space, hides its hit ratio, and counts only files that are needed again" {
+    two_mounts --maxmemory-policy allkeys-lru
+    mkdir "$A"/{cold,config}
+    kv policy --evict never config
+    head -c 2M /dev/zero >"$A/config/large"
+    for i in {1..120}; do write_file "cold/$i" <"$T/big"; done
+    read -r size available < <(df -k --output=size,avail "$B" | tail -n 1)
+    [ "$size" -ge 8000 ]
+    [ "$available" -ge 5800 ]
+    [ "$available" -le 6144 ]
+    is '[0,0,0]' jq -c '.keyspace | [.hits, .misses, .evicted_missed_percent]' < <(kv --json info keyspace)
+    for i in {1..120}; do [ -e "$A/cold/$i" ] || write_file "cold/$i" <"$T/big"; done
+    top_has '.shards[0].members[0].evicted_missed_ratio >= 0.4'
+    (while kv exists config/large; do [ ! -e "$T/done" ] || break; done) >/dev/null 3>&- &
+    wait_until top_has '[.totals, .shards[0].members[0]] | all(.hits_per_s > 0 and .hit_ratio == null)'
+    touch "$T/done"
+    wait $!
+}
+
 @test "a file that cannot fit fails, and evicts less than half of the cache" {
     two_mounts --maxmemory-policy allkeys-lru
     for i in {1..100}; do cp "$T/big" "$A/$i"; done

@@ -52,11 +52,11 @@ static void each_condition_has_its_threshold(void **state)
         {"'behind_records': 9, 'behind_ms': 250", "replica-lags", "b:1 of cache lags by 9 records (250ms) and delays"},
         {"'in_sync': false, 'state': 'copying'", "replica-lags", "is out of sync: it is receiving a full sync"},
         {"'in_sync': false, 'state': 'away'", "replica-lags", "is not connected to the primary"},
-        {"'evictions_per_s': 9, 'hits_per_s': 8, 'misses_per_s': 2, 'hit_ratio': 0.8", "", ""},
-        {"'evictions_per_s': 0, 'hits_per_s': 1, 'misses_per_s': 9, 'hit_ratio': 0.1", "", ""},
-        {"'evictions_per_s': 9, 'hits_per_s': 0, 'misses_per_s': 2, 'hit_ratio': 0.0", "", ""},
-        {"'evictions_per_s': 9, 'hits_per_s': null, 'hit_ratio': null", "", ""},
-        {"'evictions_per_s': 9, 'hits_per_s': 7, 'misses_per_s': 3, 'hit_ratio': 0.7", "cache-too-small", "70%"},
+        {"'maxmemory_evictions_per_s': 9, 'evicted_missed_ratio': 0.7, 'hit_ratio': 0.8", "", ""},
+        {"'maxmemory_evictions_per_s': 0, 'evictions_per_s': 9, 'evicted_missed_ratio': 0.7", "", ""},
+        {"'maxmemory_evictions_per_s': 9, 'evicted_missed_ratio': 0.0, 'hit_ratio': 0.0", "", ""},
+        {"'evictions_per_s': 9, 'hits_per_s': 1, 'misses_per_s': 9, 'hit_ratio': 0.1", "", ""},
+        {"'maxmemory_evictions_per_s': 9, 'evicted_missed_ratio': 0.7, 'hit_ratio': null", "cache-too-small", "70%"},
         {"'role': 'primary', 'policy': 'allkeys-lru', 'used_bytes': 100, 'max_bytes': 100", "", ""},
         {"'role': 'primary', 'policy': 'noeviction', 'used_bytes': 89, 'max_bytes': 100", "", ""},
         {"'role': 'primary', 'policy': 'noeviction', 'used_bytes': 90, 'max_bytes': 0", "", ""},
@@ -111,7 +111,7 @@ static void an_ended_fault_stays_listed_for_a_while(void **state)
 static void evictions_are_not_blamed_on_a_limit_that_was_just_raised(void **state)
 {
     (void)state;
-#define MISSING "'evictions_per_s': 9, 'hits_per_s': 1, 'misses_per_s': 9, 'hit_ratio': 0.1, 'max_bytes': "
+#define MISSING "'maxmemory_evictions_per_s': 9, 'evicted_missed_ratio': 0.9, 'max_bytes': "
     json_t *small = status_with(1000, MISSING "2097152", "", NULL);
     json_t *raised = status_with(2000, MISSING "4194304", "", small);
     json_t *still_small = status_with(3000, MISSING "4194304", "", raised);

@@ -15,7 +15,7 @@
 #define SLOWLOG(fields)     STORE("'slowlog': [{'mount_session': 4, 'time_ms': 99000, 'recall_us': 500000," fields "}]")
 #define MIGRATION(fields)   SHARD("'migration': {'to': 2, 'slots': 7}," fields)
 #define STALLED(ms)         SHARD("'migration': {'to': 2, 'slots': 7, 'stalled_ms': " #ms "}")
-#define CACHE(fields)       PRIMARY("'evictions_per_s': 0.5, 'hits_per_s': 4, 'misses_per_s': 1," fields)
+#define CACHE(fields)       PRIMARY("'maxmemory_evictions_per_s': 0.5, 'evicted_missed_ratio': 0.2," fields)
 #define REJECTED(used, max) PRIMARY("'rejected': 1, 'used_bytes': " #used ", 'max_bytes': " #max)
 #define OUT_OF_SYNC         REPLICA("'in_sync': false")
 
@@ -92,10 +92,9 @@ static const struct rule_case {
      PRIMARY("'leases': 98, 'leases_max': 100"), "lease-table-full: warning warning warning lingers"},
     {rule_lease_table_full, "is full", PRIMARY("'leases_pushed_out_per_s': 1, 'leases_max': 100"),
      PRIMARY("'leases_pushed_out_per_s': 0, 'leases_max': 100"), NULL},
-    {rule_cache_too_small, "only 79%", CACHE("'hit_ratio': 0.79"), CACHE("'hit_ratio': 0.8"),
+    {rule_cache_too_small, "20% of them", CACHE("'hit_ratio': 0.79"), CACHE("'hit_ratio': 0.8"),
      "cache-too-small: warning warning warning lingers"},
-    {rule_cache_too_small, "evicts 0.50 keys/s", CACHE("'hit_ratio': 0"), CACHE("'hit_ratio': 0, 'hits_per_s': 3.9"),
-     NULL},
+    {rule_cache_too_small, "evicts 0.50 keys/s", CACHE("'hit_ratio': 0"), CACHE("'evicted_missed_ratio': 0.19"), NULL},
     {rule_store_full, "evicts nothing", PRIMARY("'rejected_per_s': 0.1"), PRIMARY("'rejected_per_s': 0"),
      "store-full: danger fault danger lingers"},
     {rule_store_full, "is full", REJECTED(990000000, 1000000000), REJECTED(989999999, 1000000000), NULL},

@@ -1,0 +1,13 @@
+/* The directories that have a limit, from the section `limits` of `info`. No I/O. */
+#ifndef KV_STATUS_LIMITS_H
+#define KV_STATUS_LIMITS_H
+
+#include "kvcore/status/target.h"
+
+/* Appends a row for each directory in the sample: directory, used_bytes, max_bytes, evicted and rejected. */
+void limits_add_rows(json_t *rows, const json_t *info);
+
+/* Appends a node's rows to the status's list `limits`, with their rates and `used_ratio`. */
+void limits_add_node(json_t *status, const struct sample *info, const char *node);
+
+#endif
