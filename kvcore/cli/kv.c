@@ -89,7 +89,8 @@ static const struct command commands[] = {
     {"tree", "[--depth N] [PREFIX]", "Show a directory and its contents as a tree",
      "  --depth N    descend at most N levels\n", run_tree},
     {"du", "[-d N] [-n N] [PREFIX]", "Show what takes the memory, largest first",
-     "Counts the memory of names, values, xattrs and indexes on the server, and fetches no values.\n\n"
+     "Counts the memory of names, values, xattrs and indexes on the server, and fetches no values.\n"
+     "Then lists the directories that have a limit (kv policy), with their use and evictions.\n\n"
      "  -d, --depth N    list entries up to N levels below the prefix (default 1); 0 shows only the total\n"
      "  -n, --limit N    list the N largest entries (default 20)\n",
      run_du},
@@ -138,12 +139,14 @@ static const struct command commands[] = {
     {"ttl", "[--ms] KEY", "Print the seconds until a key expires, or -1 if it does not expire",
      "  --ms    print milliseconds\n", run_ttl},
     {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
-    {"policy", "[--evict never|unit] [--default-ttl DURATION] [--set replace|in-place] DIR",
-     "Show or set the eviction, expiry and overwrite policy below DIR",
+    {"policy", "[--limit SIZE] [--evict never|unit|entries] [--default-ttl DURATION] [--set replace|in-place] DIR",
+     "Show or set the size limit and the eviction, expiry and overwrite policy of DIR",
      "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\n"
      "value inherit removes a setting.\n\n"
+     "  --limit SIZE              limit DIR to a size such as 2gb; a write beyond it evicts within DIR, or fails\n"
      "  --evict never             never evict anything below DIR\n"
      "  --evict unit              evict each child of DIR as a whole\n"
+     "  --evict entries           evict each small directory that is filled at once below DIR as a whole\n"
      "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n"
      "  --set replace             every set below DIR acts like set --replace, also from Redis clients\n"
      "  --set in-place            a set writes into the existing file (the default)\n\n" DURATION_HELP,

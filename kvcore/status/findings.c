@@ -81,6 +81,7 @@ static const struct rule {
     {"users-differ", SCOPE_MEMBER, rule_users_differ, SEVERITY_FAULT, 0, 0},
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_data, SEVERITY_FAULT, RULE_NO_LINGER, 0},
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_primary, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
+    {"limit-unenforced", SCOPE_MEMBER, rule_limits_unenforced, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"settings-differ", SCOPE_MEMBER, rule_settings_differ, SEVERITY_WARNING, RULE_NO_LINGER, 0},
     {"refused-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_refused_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"unknown-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_unknown_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},

@@ -4,7 +4,7 @@
 
 #include "kvcore/status/target.h"
 
-/* Appends a row for each directory in the sample: directory, used_bytes, max_bytes, evicted and rejected. */
+/* Appends a row for each directory in `info`: directory, used_bytes, max_bytes, evicted and rejected. */
 void limits_add_rows(json_t *rows, const json_t *info);
 
 /* Appends a node's rows to the status's list `limits`, with their rates and `used_ratio`. */

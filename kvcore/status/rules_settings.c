@@ -81,6 +81,29 @@ void rule_limit_below_primary(const struct rule_input *input)
                     rule_size(rule_primary(input->shard), "max_bytes").text);
 }
 
+/* --- the limits of directories --- */
+
+static bool has_dir_limits(const json_t *status)
+{
+    const json_t *shard, *member;
+    for (size_t i = 0; (shard = json_array_get(json_object_get(status, "shards"), i)); i++)
+        for (size_t j = 0; (member = json_array_get(json_object_get(shard, "members"), j)); j++)
+            if (row_number(member, "limits") > 0)
+                return true;
+    return false;
+}
+
+/* An older node reports its keys, but no count of limits. All shards matter, because a directory may migrate. */
+void rule_limits_unenforced(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    bool is_old = row_number(member, "keys") >= 0 && isnan(row_number(member, "limits"));
+    if (is_old && !row_is(member, "role", "sub-replica") && has_dir_limits(input->status))
+        rule_report(input, "%s is too old to enforce the limits of directories%s.\nUpgrade it.",
+                    rule_title(input->shard, member).text,
+                    row_is(member, "role", "primary") ? "" : ", and would ignore them after a failover");
+}
+
 /* --- settings --- */
 
 static const char *value_text(const json_t *value)

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/status/activity.h"
+#include "kvcore/status/limits.h"
 #include "kvcore/status/shared_settings.h"
 #include "kvcore/status/summary_cluster.h"
 
@@ -187,8 +188,12 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     row_set_integer(row, "min_in_sync", row_number(info->now, "replication.min_in_sync"));
     json_object_set_new(row, "restricted",
                         json_boolean(target_error_is_denial(member->target->samples[QUERY_CLIENTS].error)));
+    row_set_integer(row, "limits", row_number(info->now, "limits.count"));
+    bool is_primary = shard->count == 1 || row_is(row, "role", "primary");
+    if (is_primary)
+        limits_add_node(summary->status, info, row_text(row, "address"));
     for (int i = 0; i < MEASURES; i++)
-        if (!measures[i].is_replicated || shard->count == 1 || row_is(row, "role", "primary"))
+        if (!measures[i].is_replicated || is_primary)
             summary->totals[i] = row_sum(summary->totals[i], values[i]);
     return row;
 }
@@ -402,8 +407,8 @@ static const char *kind_of(const struct discovery *discovery)
 
 json_t *summary_build(const struct discovery *discovery, const struct summary_time *time, const json_t *previous)
 {
-    static const char *const lists[] = {"findings", "shards",   "proxies", "sentinels", "operations", "clients",
-                                        "mounts",   "prefixes", "locks",   "slowlog",   "events",     "checks"};
+    static const char *const lists[] = {"findings", "shards", "proxies", "sentinels", "operations", "clients", "mounts",
+                                        "prefixes", "locks",  "slowlog", "events",    "checks",     "limits"};
     const struct target *sentinel = discovery_sentinel(discovery, time->now_ms);
     struct summary summary = {.discovery = discovery,
                               .sentinel = sentinel && target_is_up(sentinel, time->now_ms) ? sentinel : NULL,

@@ -30,7 +30,7 @@ void target_free(struct target *target)
 
 /* --- replies --- */
 
-static json_t *reply_json(const struct kv_reply *reply)
+json_t *target_reply_json(const struct kv_reply *reply)
 {
     bool has_rows = reply->kind == KV_REPLY_ROWS;
     json_t *whole = has_rows ? json_array() : json_object(), *row = has_rows ? NULL : whole;
@@ -90,7 +90,7 @@ void target_record(struct target *target, enum query query, const struct kv_repl
                  reply->text[0] ? reply->text : error_text(reply->error));
     if (reply->error)
         return;
-    json_t *rows = reply_json(reply);
+    json_t *rows = target_reply_json(reply);
     if (query == QUERY_EVENTS)
         prepend_events(&rows, sample->now);
     json_decref(sample->before);

@@ -75,6 +75,9 @@ static inline json_t *target_last(const struct target *target, enum query query)
 /* Returns the sample if the daemon is up and the query has succeeded, and otherwise an empty sample. */
 const struct sample *target_current(const struct target *target, enum query query, int64_t now_ms);
 
+/* Returns a map as a new object, or rows as a new array of objects. */
+json_t *target_reply_json(const struct kv_reply *reply);
+
 /* Returns the increase per second between two readings of a counter in this sample. */
 double sample_rate_of(const struct sample *sample, double now, double before);
 /* The same for a field of `info`. */

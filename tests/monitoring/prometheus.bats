@@ -99,6 +99,8 @@ holds() { query "$1" 'length > 0' >/dev/null; }
         wait_until exports $name 'kvfs_mount_calls_total\{op="create"\} 1'
     done
     grep '^kvfs_keyspace_inodes 2' embedded.metrics
+    on a mkdir limited
+    on a policy --limit 1mb limited
     on p set text value
     fails on p incr text
 

@@ -7,6 +7,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/shards.h"
+#include "kvcore/status/limits.h"
 #include "kvcore/text/progress.h"
 
 #include <inttypes.h>
@@ -28,6 +29,7 @@ struct du {
     struct slot_map *map;                 /* NULL if the store is a single node or shard */
     const struct spread_dir *top;         /* the prefix's entry in the map, or NULL */
     struct du_row parts[SPREAD_DIRS_MAX]; /* sums over the shards, for each of the map's spread directories */
+    json_t *limits;                       /* the rows of limits_add_rows at or below the prefix */
     struct progress progress;
 };
 
@@ -159,6 +161,26 @@ static int walk_shards(struct du *du)
     return exit_code;
 }
 
+/* The section is missing on an older node, and hidden from a user without the permission `monitor`. */
+static void fetch_limits(struct du *du)
+{
+    const struct kv_reply *reply =
+        cli_call(du->cli, &(struct kv_request){.op = KV_OP_INFO, .name = bytes_of("limits")});
+    if (reply->error && reply->error != -EINVAL && reply->error != -EACCES)
+        cli_error(du->cli, "warning: cannot list the limits of directories: %s", error_text(reply->error));
+    if (reply->error)
+        return;
+    json_t *info = target_reply_json(reply);
+    size_t len = strlen(du->prefix);
+    limits_add_rows(du->limits, info);
+    json_decref(info);
+    for (size_t i = json_array_size(du->limits); len && i-- > 0;) {
+        const char *dir = row_text(json_array_get(du->limits, i), "directory");
+        if (strncmp(dir, du->prefix, len) != 0 || (dir[len] && dir[len] != '/'))
+            json_array_remove(du->limits, i);
+    }
+}
+
 /* --- printing --- */
 
 static json_t *row_json(const struct du_row *row, const char *key)
@@ -174,6 +196,7 @@ static void print_json(const struct du *du)
     for (size_t i = 0; i < row_count(du); i++)
         json_array_append_new(entries, row_json(&rows_of(du)[i], rows_of(du)[i].key));
     json_object_set_new(total, "entries", entries);
+    json_object_set(total, "limits", du->limits);
     output_json(total);
 }
 
@@ -181,6 +204,17 @@ static void print_numbers(const struct du *du, const struct du_row *row)
 {
     double percent = du->total.bytes ? 100.0 * (double)row->bytes / (double)du->total.bytes : 100;
     printf("%10s  %5.1f%%  %10" PRIu64 "  ", progress_size(row->bytes).text, percent, row->keys);
+}
+
+static void print_limits(const json_t *limits)
+{
+    const json_t *row;
+    if (json_array_size(limits))
+        printf("\n%10s  %10s  %10s  %10s  %s\n", "USED", "LIMIT", "EVICTED", "REJECTED", "DIRECTORY");
+    for (size_t i = 0; (row = json_array_get(limits, i)); i++)
+        printf("%10s  %10s  %10.0f  %10.0f  %s/\n", progress_size((uint64_t)row_integer(row, "used_bytes")).text,
+               progress_size((uint64_t)row_integer(row, "max_bytes")).text, row_number(row, "evicted"),
+               row_number(row, "rejected"), row_text(row, "directory"));
 }
 
 static void print_table(const struct du *du)
@@ -193,13 +227,14 @@ static void print_table(const struct du *du)
     }
     print_numbers(du, &du->total);
     puts("(total)");
+    print_limits(du->limits);
 }
 
 int run_du(struct cli *cli, int argc, char **argv)
 {
     static const struct option longs[] = {
         {"depth", required_argument, NULL, 'd'}, {"limit", required_argument, NULL, 'n'}, ARGS_COMMON};
-    struct du du = {.cli = cli, .depth = 1, .limit = LIMIT_DEFAULT};
+    struct du du = {.cli = cli, .depth = 1, .limit = LIMIT_DEFAULT, .limits = json_array()};
     struct args args;
     args_begin(&args, cli, argc, argv, "d:n:", longs);
     for (int option; (option = args_next(&args)) != ARGS_END;)
@@ -215,8 +250,11 @@ int run_du(struct cli *cli, int argc, char **argv)
         exit_code = (du.top = find_top(&du)) ? walk_shards(&du) : walk(&du, 0);
     progress_clear(&du.progress);
     keep_largest(&du, du.limit);
-    if (exit_code == EXIT_OK)
+    if (exit_code == EXIT_OK) {
+        fetch_limits(&du);
         (cli->json ? print_json : print_table)(&du);
+    }
+    json_decref(du.limits);
     keep_largest(&du, 0);
     buf_close(&du.rows);
     slot_map_free(du.map);

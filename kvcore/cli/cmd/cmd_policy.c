@@ -5,19 +5,21 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/text/progress.h"
 #include "kvcore/tree/dir_policy.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { SETTINGS = 3 };
+enum { SETTING_EVICT, SETTING_DEFAULT_TTL, SETTING_SET, SETTING_LIMIT, SETTINGS };
 
 static const struct {
     const char *name, *xattr, *values;
 } settings[SETTINGS] = {
-    {"evict", XATTR_EVICT, "never, unit"},
+    {"evict", XATTR_EVICT, "never, unit, entries"},
     {"default-ttl", XATTR_DEFAULT_TTL, "a duration from 1ms to 100 years, such as 30m"},
     {"set", XATTR_SET, "replace, in-place"},
+    {"limit", XATTR_LIMIT, "a size above 0, such as 2gb"},
 };
 
 static bool is_inherit(const char *value) { return strcmp(value, "inherit") == 0; }
@@ -29,9 +31,12 @@ static int change_setting(struct cli *cli, const char *key, const char *xattr, c
     if (!is_inherit(value))
         request.value = bytes_of(value);
     const struct kv_reply *reply = cli_call(cli, &request);
-    if (reply->error != -EPERM)
+    /* The value is valid, so only a node that does not know it replies EINVAL. */
+    bool is_unknown_value = reply->error == -EINVAL && strcmp(value, "entries") == 0;
+    if (reply->error != -EPERM && !is_unknown_value)
         return reply->error == -ENODATA ? EXIT_OK : cli_check(cli, key, reply);
-    cli_error(cli, "the server is too old for the directory setting %s; upgrade it", xattr);
+    cli_error(cli, "the server is too old for the directory setting %s%s; upgrade it", xattr,
+              is_unknown_value ? "=entries" : "");
     return EXIT_FAILED;
 }
 
@@ -49,16 +54,46 @@ static const struct kv_reply *find_setting(struct cli *cli, char *key, const cha
     }
 }
 
-static void print_setting(const char *name, const struct kv_reply *reply, const char *inherited_from)
+/* Returns the bytes that count towards the directory's limit, or -1 if they cannot be read. */
+static int64_t fetch_usage(struct cli *cli, const char *key)
 {
-    printf("%s: ", name);
-    output_bytes(reply->error ? bytes_of("not set") : kv_reply_bytes(reply));
-    if (!reply->error && inherited_from) {
+    const struct kv_request request = {.op = KV_OP_GETXATTR, .inode = cli_ref(key), .name = bytes_of(XATTR_USAGE)};
+    const struct kv_reply *reply = cli_call(cli, &request);
+    char text[24];
+    if (reply->error)
+        return -1;
+    snprintf(text, sizeof text, "%.*s", (int)kv_reply_bytes(reply).len, kv_reply_bytes(reply).data);
+    return strtoll(text, NULL, 10);
+}
+
+/* `reply` is the result of find_setting, and `from` its directory. */
+static void print_setting(struct cli *cli, size_t setting, const struct kv_reply *reply, const char *key,
+                          const char *from)
+{
+    bool is_set = !reply->error;
+    printf("%s: ", settings[setting].name);
+    output_bytes(is_set ? kv_reply_bytes(reply) : bytes_of("not set"));
+    if (is_set && strcmp(from, key) != 0) {
         fputs(" (from ", stdout);
-        output_name(stdout, bytes_of(*inherited_from ? inherited_from : "/"), true);
+        output_name(stdout, bytes_of(*from ? from : "/"), true);
         fputc(')', stdout);
     }
+    int64_t used = is_set && setting == SETTING_LIMIT ? fetch_usage(cli, from) : -1;
+    if (used >= 0)
+        printf(", %s used", progress_size((uint64_t)used).text);
     fputc('\n', stdout);
+}
+
+static json_t *describe_setting(struct cli *cli, size_t setting, const struct kv_reply *reply, const char *from)
+{
+    if (reply->error)
+        return json_null();
+    json_t *object = json_pack("{soso}", "value", output_json_bytes(kv_reply_bytes(reply)), "from",
+                               output_json_bytes(bytes_of(from)));
+    int64_t used = setting == SETTING_LIMIT ? fetch_usage(cli, from) : -1;
+    if (used >= 0)
+        json_object_set_new(object, "used_bytes", json_integer(used));
+    return object;
 }
 
 static int show_settings(struct cli *cli, const char *key)
@@ -72,12 +107,9 @@ static int show_settings(struct cli *cli, const char *key)
         if (reply->error && reply->error != -ENODATA)
             exit_code = cli_check(cli, from, reply);
         else if (!cli->json)
-            print_setting(settings[i].name, reply, strcmp(from, key) ? from : NULL);
+            print_setting(cli, i, reply, key, from);
         else
-            json_object_set_new(all, settings[i].name,
-                                reply->error ? json_null()
-                                             : json_pack("{soso}", "value", output_json_bytes(kv_reply_bytes(reply)),
-                                                         "from", output_json_bytes(bytes_of(from))));
+            json_object_set_new(all, settings[i].name, describe_setting(cli, i, reply, from));
         free(from);
     }
     if (exit_code == EXIT_OK && cli->json)
@@ -91,19 +123,23 @@ int run_policy(struct cli *cli, int argc, char **argv)
     static const struct option options[] = {{"evict", required_argument, NULL, 'e'},
                                             {"default-ttl", required_argument, NULL, 't'},
                                             {"set", required_argument, NULL, 's'},
+                                            {"limit", required_argument, NULL, 'l'},
                                             ARGS_COMMON};
     const char *values[SETTINGS] = {NULL};
     struct args args;
     args_begin(&args, cli, argc, argv, "", options);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
-        size_t i = option == 'e' ? 0 : option == 't' ? 1 : 2;
+        size_t i = option == 'e'   ? SETTING_EVICT
+                   : option == 't' ? SETTING_DEFAULT_TTL
+                   : option == 's' ? SETTING_SET
+                                   : SETTING_LIMIT;
         values[i] = optarg;
         if (!is_inherit(optarg) && !dir_policy_is_valid(bytes_of(settings[i].xattr), bytes_of(optarg)))
             args_fail(&args, "--%s takes %s, or inherit", settings[i].name, settings[i].values);
     }
     args_expect(&args, 1, 1);
     const char *key = args_directory(args.operands[0]);
-    if (!values[0] && !values[1] && !values[2])
+    if (!values[SETTING_EVICT] && !values[SETTING_DEFAULT_TTL] && !values[SETTING_SET] && !values[SETTING_LIMIT])
         return show_settings(cli, key);
     /* A stat of the root needs every shard, so a change does not start while one is down. */
     int exit_code =

@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/batch.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/text/size.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -59,12 +60,56 @@ void evictions_begin(struct evictions *evictions, struct cli *cli, const struct 
     evictions->before = count_evictions(evictions);
 }
 
+static void append_key(struct buf *keys, int64_t number, struct bytes key)
+{
+    CHECK(buf_append(keys, &number, sizeof number) == 0 && buf_append(keys, key.data, key.len) == 0 &&
+          buf_append(keys, "", 1) == 0);
+}
+
 void evictions_add_key(struct evictions *evictions, struct bytes key, int64_t expires_ns)
 {
-    struct buf *keys = &evictions->keys;
     if (evictions->cli)
-        CHECK(buf_append(keys, &expires_ns, sizeof expires_ns) == 0 && buf_append(keys, key.data, key.len) == 0 &&
-              buf_append(keys, "", 1) == 0);
+        append_key(&evictions->keys, expires_ns, key);
+}
+
+/* Returns 0 if the text is no size. */
+static int64_t parse_size(struct bytes value)
+{
+    char text[64];
+    uint64_t bytes;
+    snprintf(text, sizeof text, "%.*s", (int)value.len, value.data);
+    return size_parse(text, &bytes) && bytes <= INT64_MAX ? (int64_t)bytes : 0;
+}
+
+void evictions_add_limit(struct evictions *evictions, struct bytes key, struct bytes value)
+{
+    if (evictions->cli && parse_size(value))
+        append_key(&evictions->limits, parse_size(value), key);
+}
+
+/* Returns an exit code. A directory that has already shrunk to its limit is detected by its missing keys. */
+static int check_limits(const struct evictions *evictions)
+{
+    int exit_code = EXIT_OK;
+    int64_t max_bytes;
+    for (size_t at = 0; at < evictions->limits.len;) {
+        const char *key = evictions->limits.data + at + sizeof max_bytes;
+        memcpy(&max_bytes, evictions->limits.data + at, sizeof max_bytes);
+        at += sizeof max_bytes + strlen(key) + 1;
+        const struct kv_request usage = {.op = KV_OP_GETXATTR, .inode = cli_ref(key), .name = bytes_of(XATTR_USAGE)};
+        const struct kv_reply *reply = cli_call(evictions->cli, &usage);
+        if (reply->error && reply->error != -ENOENT) /* the directory may have expired */
+            return cli_check(evictions->cli, key, reply);
+        if (reply->error || parse_size(kv_reply_bytes(reply)) <= max_bytes)
+            continue;
+        fflush(stdout);
+        cli_error(evictions->cli,
+                  "the directory '%s' now exceeds its limit, so it will evict files or reject writes; raise the limit "
+                  "with `kv policy --limit`",
+                  key);
+        exit_code = EXIT_FAILED;
+    }
+    return exit_code;
 }
 
 /* Looks up a batch of keys from offset *at, and counts those that are missing but have not expired. Returns an exit
@@ -93,7 +138,7 @@ static int check_batch(const struct evictions *evictions, struct batch *batch, s
 static int report_loss(struct cli *cli, uint64_t count, const char *what, const char *next_step)
 {
     fflush(stdout);
-    cli_error(cli, "%s was full and evicted %" PRIu64 " file%s%s; %s, and %s",
+    cli_error(cli, "%s was full and evicted %" PRIu64 " file%s%s; %s or the directory's limit, and %s",
               cli_in_cluster(cli) ? "a shard" : "the store", count, count == 1 ? "" : "s", what,
               cli_in_cluster(cli) ? "follow the advice of `kv cluster check` or raise maxmemory" : "raise maxmemory",
               next_step);
@@ -103,6 +148,9 @@ static int report_loss(struct cli *cli, uint64_t count, const char *what, const 
 int evictions_end(struct evictions *evictions, int exit_code, const char *next_step)
 {
     uint64_t missing = 0;
+    if (exit_code == EXIT_OK)
+        exit_code = check_limits(evictions);
+    buf_close(&evictions->limits);
     if (exit_code == EXIT_OK && evictions->keys.len && count_new_evictions(evictions) != 0) {
         struct batch batch;
         CHECK(batch_init(&batch, evictions->cli, BATCH_KEYS) == 0);

@@ -275,6 +275,8 @@ static int put_attributes(struct sink_store *store, const struct copy_item *item
         struct kv_request set = {
             .op = KV_OP_SETXATTR, .inode = cli_ref(key), .name = item->xattrs[i].name, .value = item->xattrs[i].value};
         rc = put(store, item->path, &set, 0);
+        if (rc == 0 && bytes_equal(set.name, bytes_of(XATTR_LIMIT)))
+            evictions_add_limit(&store->copy->evictions, bytes_of(key), set.value);
     }
     if (rc == 0)
         rc = put(store, item->path, &request, 0);

@@ -74,6 +74,12 @@ static const struct table_column slowlog_columns[] = {
     {"NODE", "node", CELL_TEXT, 2},        {"TOOK", "duration_us", CELL_US, 0},
     {"CAUSE", "waited_for", CELL_TEXT, 0}, {0},
 };
+static const struct table_column limit_columns[] = {
+    {"DIRECTORY", "directory", CELL_TEXT, 0},      {"NODE", "node", CELL_TEXT, 3},
+    {"USED", "used_bytes", CELL_BYTES, 0},         {"LIMIT", "max_bytes", CELL_BYTES, 0},
+    {"FULL", "used_ratio", CELL_RATIO, 2},         {"EVICT/S", "evictions_per_s", CELL_COUNT, 0},
+    {"REJECT/S", "rejected_per_s", CELL_COUNT, 1}, {0},
+};
 static const struct table_column event_columns[] = {
     {"TIME", "time_ms", CELL_CLOCK, 0},
     {"SHARD", "shard", CELL_TEXT, 1},
@@ -334,6 +340,7 @@ static void add_lists(struct frame *frame, const json_t *status)
     struct band bands[] = {
         band_of(table_of(status, "clients", client_columns), table_of(status, "prefixes", prefix_columns)),
         band_of(table_of(status, "operations", operation_columns), table_of(status, "mounts", mount_columns)),
+        band_of(table_of(status, "limits", limit_columns), none),
         band_of(table_of(status, "slowlog", slowlog_columns), none),
         band_of(table_of(status, "events", event_columns), none),
         band_of(table_of(status, "locks", lock_columns), none),

@@ -116,6 +116,9 @@ void merge_dir_attr(struct kv_attr *whole, const struct kv_attr *part)
     whole->no_xattrs = whole->no_xattrs && part->no_xattrs;
 }
 
+/* A larger reply gets no limits of further shards, so that it stays within the 4,096 fields that clients decode. */
+enum { LIMITS_FIELDS_MAX = 2500 };
+
 enum merge_rule { KEEP_FIRST, SUM, MINIMUM, MAXIMUM };
 
 /* The first matching prefix decides. */
@@ -140,6 +143,7 @@ static enum merge_rule rule_of(const char *name)
                  {"keyspace.evicted_missed_percent", MAXIMUM},
                  {"keyspace.", SUM},
                  {"databases.", SUM},
+                 {"limits.", SUM},
                  {"stats.", SUM},
                  {"sessions.", SUM},
                  {"locks.", SUM},
@@ -181,9 +185,11 @@ int merge_metrics(struct reply_copy *whole, const struct kv_reply *part)
     struct reply_copy merged = {0};
     for (size_t i = 0; i < reply.count; i++)
         add_merged(&fields, &reply.fields[i], kv_reply_field(part, reply.fields[i].name));
-    for (size_t i = 0; i < part->count; i++)
-        if (rule_of(part->fields[i].name) != KEEP_FIRST && !kv_reply_field(&reply, part->fields[i].name))
-            add_merged(&fields, &part->fields[i], NULL);
+    for (const struct kv_field *field = part->fields; field < part->fields + part->count; field++) {
+        bool is_excess = reply.count > LIMITS_FIELDS_MAX && strncmp(field->name, "limits.", strlen("limits.")) == 0;
+        if (!is_excess && rule_of(field->name) != KEEP_FIRST && !kv_reply_field(&reply, field->name))
+            add_merged(&fields, field, NULL);
+    }
     int rc = fields_finish(&fields, &reply);
     if (rc == 0)
         rc = reply_copy_set(&merged, &reply);

@@ -197,6 +197,19 @@ function mountHealth(mount) {
     return mount.state === "connected" ? badge("ok", "connected") : badge("warning", "disconnected");
 }
 
+export function limits({limits = []}) {
+    if (limits.length === 0)
+        return null;
+    return [heading("Directory limits", "fullest first"), table("limits", [
+        ["Directory", "name", row => mono(row.directory)],
+        ["Used", "number", row =>
+            [format.bytes(row.used_bytes), note(` of ${format.bytes(row.max_bytes)}`), meter(row.used_ratio)]],
+        ["Evictions", "number", row => format.rate(row.evictions_per_s)],
+        ["Rejected writes", "number", row => format.rate(row.rejected_per_s)],
+        ["Node", "", row => mono(row.node)],
+    ], limits)];
+}
+
 export function mounts({mounts = []}) {
     return [heading("Mounts"), table("mounts", [
         ["Mount", "name", clientName],

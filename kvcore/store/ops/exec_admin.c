@@ -1,14 +1,18 @@
 /* Handlers of the operations on the store itself. */
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/utf8.h"
 #include "kvcore/rpc/config_op.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/status.h"
 #include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/state/effective_perm.h"
 #include "kvcore/topology/readiness.h"
+#include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/file_counts.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
 
@@ -79,6 +83,43 @@ static void add_databases(const struct store *store, struct kv_fields *fields)
     }
 }
 
+/* A field's name must be short, printable and unique. So a key that has to be cut or escaped gets the inode's id. */
+static void add_limit(const struct tree *tree, const struct dir_limit *limit, struct bytes key,
+                      struct kv_fields *fields)
+{
+    enum { KEY_BYTES = 180, ID_BYTES = 24 };
+    char label[KEY_BYTES + ID_BYTES];
+    snprintf(label, KEY_BYTES, "%.*s", (int)key.len, key.data);
+    utf8_escape_message(label, KEY_BYTES);
+    if (!bytes_equal(key, bytes_of(label)))
+        snprintf(label + strlen(label), ID_BYTES, " #%" PRIu64, limit->id);
+    fields_label(fields, "directory", bytes_of(label));
+    fields_gauge(fields, "limits.used_bytes", dir_limit_used(tree, limit), "Bytes that count towards the limit.");
+    fields_gauge(fields, "limits.max_bytes", limit->max_bytes, "The limit of the directory.");
+    fields_counter(fields, "limits.evicted", limit->evicted, "Files evicted because of the limit.");
+    fields_counter(fields, "limits.rejected", limit->rejected, "Writes rejected because of the limit.");
+    fields_label_end(fields);
+}
+
+/* Omits the directories that have been removed, and the copies that a slot migration has made or left. */
+static void add_limits(const struct store *store, struct kv_fields *fields)
+{
+    enum { SHOWN_MAX = 250 };
+    const struct slot_ownership *ownership = &store->state.ownership;
+    struct tree *tree = store->state.tree;
+    const struct dir_limit *limit = dir_limit_next(tree, 0);
+    char key[KEY_BYTES_MAX];
+    fields_gauge(fields, "limits.count", tree->limits.count, "Directories with a limit.");
+    for (unsigned shown = 0; limit && shown < SHOWN_MAX; limit = dir_limit_next(tree, limit->id)) {
+        const struct inode *dir = tree_find(tree, limit->id);
+        int len = tree_key_of(dir, key);
+        if (len < 0 || (ownership->map && !slot_set_has(&ownership->owned, tree_slot_of(tree, dir))))
+            continue;
+        add_limit(tree, limit, bytes_make(key, (size_t)len), fields);
+        shown++;
+    }
+}
+
 void store_add_info(struct store *store, struct kv_fields *fields)
 {
     struct errmsg reason;
@@ -110,6 +151,7 @@ void store_add_info(struct store *store, struct kv_fields *fields)
                  "Share of the keys last evicted for maxmemory that clients have needed again.");
     fields_counter(fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
     add_databases(store, fields);
+    add_limits(store, fields);
     fields_gauge(fields, "stats.sessions", store->session_count, "Open sessions.");
     fields_counter(fields, "stats.requests", store->stats.requests, "Requests received.");
     fields_export_as(fields, "requests");
@@ -187,15 +229,18 @@ int exec_DUMP(struct exec *exec)
     return rc < 0 ? rc : exec_reply_bytes(exec, out->len ? buf_bytes(out) : bytes_of(""));
 }
 
+/* Approximate size of an inode with its names and a short value, to estimate how many more would fit. */
+enum { INODE_TYPICAL_BYTES = 256 };
+
 /* The reply to statfs. */
 struct space {
-    uint64_t used_bytes, free_bytes, inodes;
+    uint64_t total_bytes, free_bytes, total_inodes;
     uint64_t writable_bytes;  /* free, or probably evictable */
     uint64_t available_bytes; /* free, or known to be evictable */
 };
 
-/* Free space is the smaller of free memory and the disk space for the log. Eviction measures the protected memory only
- * once half of the store is used. */
+/* Free space is the smaller of free memory and the disk space for the log. The total is derived from it, so that total
+ * minus free is what the store contains. Eviction measures the protected memory only once half of the store is used. */
 static struct space space_of_store(struct store *store)
 {
     const struct tree *tree = store->state.tree;
@@ -207,24 +252,42 @@ static struct space space_of_store(struct store *store)
     bool evicts = policy != EVICT_NONE && (policy != EVICT_TTL || expiry_count(&tree->expiry));
     uint64_t kept = evicts ? evict_protected_bytes(&store->evict) : used;
     uint64_t writable = MIN(kept < used && kept < max ? max - kept : left, disk_free);
-    return (struct space){used, left, tree->inode_count, writable, used > max / 2 ? writable : left};
+    return (struct space){used + left, left, tree->inode_count + left / INODE_TYPICAL_BYTES, writable,
+                          used > max / 2 ? writable : left};
 }
 
-/* The total is derived from the free space, so that total minus free is what the store contains. */
+/* Reduces the store's space to that of the tightest limit at or above the inode. Returns false if there is none. */
+static bool apply_limit(struct exec *exec, uint64_t id, struct space *space)
+{
+    const struct inode *inode = tree_find(exec->tree, id);
+    uint64_t available;
+    if (!inode || (exec->user && effective_perm_of_inode(exec->user, inode, PERM_READ) < PERM_READ))
+        return false;
+    const struct dir_limit *limit = eviction_tightest_limit(exec->store, inode, &available);
+    if (!limit)
+        return false;
+    uint64_t used = MIN(dir_limit_used(exec->tree, limit), limit->max_bytes);
+    space->total_bytes = MIN(limit->max_bytes, used + space->available_bytes);
+    space->total_inodes = space->total_bytes / INODE_TYPICAL_BYTES;
+    space->free_bytes = MIN(space->free_bytes, limit->max_bytes - used);
+    space->writable_bytes = MIN(space->writable_bytes, available);
+    space->available_bytes = MIN(space->available_bytes, available);
+    return true;
+}
+
 int exec_STATFS(struct exec *exec)
 {
-    /* Approximate size of an inode with its names and a short value, to estimate how many more would fit. */
-    enum { INODE_TYPICAL_BYTES = 256 };
     struct space space = space_of_store(exec->store);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
-    uint64_t inodes_total = space.inodes + space.free_bytes / INODE_TYPICAL_BYTES;
-    fields_number(&fields, "bytes_total", space.used_bytes + space.free_bytes);
+    if (exec->request->options & KV_OPT_ID && apply_limit(exec, exec->request->inode.id, &space))
+        fields_number(&fields, "limited", 1);
+    fields_number(&fields, "bytes_total", space.total_bytes);
     fields_number(&fields, "bytes_free", space.free_bytes);
-    fields_number(&fields, "nodes_total", inodes_total);
+    fields_number(&fields, "nodes_total", space.total_inodes);
     fields_number(&fields, "nodes_free", space.free_bytes / INODE_TYPICAL_BYTES);
     fields_number(&fields, "name_bytes_max", NAME_BYTES_MAX);
     fields_number(&fields, "bytes_writable", space.writable_bytes);
     fields_number(&fields, "bytes_available", space.available_bytes);
-    fields_number(&fields, "nodes_available", MIN(space.available_bytes / INODE_TYPICAL_BYTES, inodes_total));
+    fields_number(&fields, "nodes_available", MIN(space.available_bytes / INODE_TYPICAL_BYTES, space.total_inodes));
     return fields_finish(&fields, exec->reply);
 }

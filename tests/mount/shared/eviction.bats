@@ -160,7 +160,7 @@ top_has() { kv --json top -n 1 -i 100ms | jq -en "input | $1"; }
     kv policy --evict unit repos
     kv policy --default-ttl 1h sessions
     exits 1 "Invalid argument" setfattr -n user.kv.evict -v sometimes "$A/config"
-    exits 2 "takes never, unit, or inherit" kv policy --evict sometimes config
+    exits 2 "takes never, unit, entries, or inherit" kv policy --evict sometimes config
     is unit getfattr --absolute-names --only-values -n user.kv.evict "$B/repos"
     echo old >"$A/sessions/web/id"
     kv persist sessions/web/id
@@ -178,7 +178,7 @@ top_has() { kv --json top -n 1 -i 100ms | jq -en "input | $1"; }
     is "" ls "$B/repos"
     rm -r "${A:?}"/{config,repos,sessions}
     kv load -q --merge "$T/dump"
-    is $'evict: not set\ndefault-ttl: 1h (from sessions)\nset: not set' kv policy sessions/web
+    is $'evict: not set\ndefault-ttl: 1h (from sessions)\nset: not set\nlimit: not set' kv policy sessions/web
     is never jq -r .evict.value < <(kv policy --json config/)
     kv policy --evict inherit config
     is null jq -r .evict < <(kv policy --json config)
