@@ -138,7 +138,8 @@ holds() { query "$1" 'length > 0' >/dev/null; }
     jq -r '.panels[].targets[]?.expr' "$SHIPPED/dashboard.json" |
         sed 's/\$job/kvfs/g; s/\$instance/.*/g; s/\$__rate_interval/1m/g; s/\$__range/1h/g' >queries
     [ -s queries ]
-    kv set key value
+    kv set limited/key value
+    kv policy --limit 1mb limited
     while read -r expression; do
         if [[ $expression =~ kvfs_mount_|\>=?\ 0$ ]]; then
             query "$expression" length

@@ -185,6 +185,8 @@ def small_cache(page):
 
     with repeating(read_through):
         page.wait_for_text("#findings", "problem", "evict", "maxmemory")
+        RawClient(os.environ["KV_STORE"]).call("setxattr", "cache", "user.kv.limit", "1mb")
+        page.wait_for_text("#limits", "cache", "of 1 MiB")
 
 
 def main(scenario, url, *arguments):

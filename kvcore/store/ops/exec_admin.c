@@ -110,6 +110,7 @@ static void add_limits(const struct store *store, struct kv_fields *fields)
     const struct dir_limit *limit = dir_limit_next(tree, 0);
     char key[KEY_BYTES_MAX];
     fields_gauge(fields, "limits.count", tree->limits.count, "Directories with a limit.");
+    fields_export_as(fields, "limits.directories");
     for (unsigned shown = 0; limit && shown < SHOWN_MAX; limit = dir_limit_next(tree, limit->id)) {
         const struct inode *dir = tree_find(tree, limit->id);
         int len = tree_key_of(dir, key);
