@@ -61,7 +61,7 @@ static void log_warnings(struct store *store)
 {
     for (int i = 0; i < WARNING_COUNT; i++) {
         if (store->eviction.warnings[i][0])
-            log_warning("a write was rejected: %s", store->eviction.warnings[i]);
+            log_warning("%s%s", i == WARNING_LIMIT ? "a write was rejected: " : "", store->eviction.warnings[i]);
         store->eviction.warnings[i][0] = '\0';
     }
 }

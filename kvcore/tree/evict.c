@@ -13,14 +13,16 @@ enum {
     DECAY_TURNOVERS = 2,  /* LFU counters drop by one while the whole cache is replaced this many times */
     SHARERS_MAX = 1024,   /* a directory's memory divided among this many inodes is less than a byte */
     SECONDARY_SHARE = 4,
-    /* Passes per search before EVICT_LAST inodes are considered. A search may start in the middle of a pass, and then
+    /* Passes per search before EVICT_LATE inodes are considered. A search may start in the middle of a pass, and then
      * need one pass each to count, probe, count again and evict. */
     PASSES_BEFORE_LAST = 5,
-    PASSES_MAX = PASSES_BEFORE_LAST + 2,
+    PASSES_WITH_LATE = PASSES_BEFORE_LAST + 2, /* and before EVICT_LAST inodes are */
+    PASSES_MAX = PASSES_WITH_LATE + 2,
     /* The same for a directory's hand. It may start in the middle of a pass, and need one pass each to count, to probe
      * and to evict. */
     HAND_PASSES_BEFORE_LAST = 5,
-    HAND_PASSES_MAX = HAND_PASSES_BEFORE_LAST + 4,
+    HAND_PASSES_WITH_LATE = HAND_PASSES_BEFORE_LAST + 4,
+    HAND_PASSES_MAX = HAND_PASSES_WITH_LATE + 4,
     EMPTIED_SHARE = 8,   /* volatile-ttl evicts emptied directories first once they exceed 1/8 of the inodes */
     EARLIEST_LEAVES = 3, /* volatile-ttl searches these leaves of the expiry index for every victim */
 };
@@ -41,7 +43,8 @@ struct evict_search {
     const struct tree *tree;
     struct evict_owner *owner;
     bool evicts;
-    bool is_last_resort; /* EVICT_LAST inodes may be evicted */
+    bool is_last_resort; /* EVICT_LATE inodes may be evicted, */
+    bool keeps_last;     /* and EVICT_LAST inodes too, unless this is set */
 };
 
 void evict_init(struct evict *evict, enum evict_policy policy)
@@ -177,7 +180,8 @@ uint64_t evict_protected_bytes(const struct evict *evict)
 
 static bool allows(const struct evict_search *search, enum evict_priority priority)
 {
-    return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->is_last_resort);
+    return priority == EVICT_NORMAL ||
+           (search->is_last_resort && (priority == EVICT_LATE || (priority == EVICT_LAST && !search->keeps_last)));
 }
 
 static bool is_allowed(const struct evict_search *search, const struct inode *inode)
@@ -448,6 +452,7 @@ static struct inode *next_by_idleness(struct evict_search *search, uint64_t *ste
         if (++passes > 1 && passes < PASSES_BEFORE_LAST && !evict->last.candidates && !has_excess_secondary(search))
             passes = PASSES_BEFORE_LAST;
         search->is_last_resort = passes >= PASSES_BEFORE_LAST;
+        search->keeps_last = passes < PASSES_WITH_LATE;
         if (passes == PASSES_MAX)
             break;
     }
@@ -625,8 +630,9 @@ static void end_hand_pass(struct evict_hand *hand)
     hand->has_passed = true;
     bool is_futile = !hand->last.has_allowed && was_eligible == is_eligible(hand, CLASS_SECONDARY);
     if (++hand->fruitless_passes > 1 && is_futile)
-        hand->fruitless_passes =
-            hand->fruitless_passes <= HAND_PASSES_BEFORE_LAST ? HAND_PASSES_BEFORE_LAST : HAND_PASSES_MAX;
+        hand->fruitless_passes = hand->fruitless_passes <= HAND_PASSES_BEFORE_LAST ? HAND_PASSES_BEFORE_LAST
+                                 : hand->fruitless_passes <= HAND_PASSES_WITH_LATE ? HAND_PASSES_WITH_LATE
+                                                                                   : HAND_PASSES_MAX;
 }
 
 /* Ages a candidate, and probes it if it is nearing eviction. An access reaches a unit's counter only through members
@@ -758,6 +764,7 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
         return NULL;
     while (!victim && *steps > 0 && hand->fruitless_passes < HAND_PASSES_MAX) {
         search.is_last_resort = hand->fruitless_passes >= HAND_PASSES_BEFORE_LAST;
+        search.keeps_last = hand->fruitless_passes < HAND_PASSES_WITH_LATE;
         if (step_hand(&search, top, hand, &at, steps))
             victim = choose_in_window(&search, top, hand);
         if (owner->has_deferred && !search.is_last_resort)

@@ -47,6 +47,7 @@ enum { EVICT_STEPS_PER_VICTIM = 16, EVICT_BLOCKED_MAX = 61, EVICT_WINDOW = 8 };
 
 enum evict_priority {
     EVICT_NORMAL,
+    EVICT_LATE,    /* evicted only if there is no EVICT_NORMAL victim */
     EVICT_LAST,    /* evicted only if there is no other victim */
     EVICT_NOT_NOW, /* temporarily exempt */
     EVICT_LOCKED,  /* exempt indefinitely, and counted as protected */

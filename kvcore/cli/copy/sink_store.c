@@ -257,6 +257,15 @@ static int64_t left_ms(int64_t expires_ns)
     return left > 0 ? left : 1;
 }
 
+/* An entry is marked before its contents, to keep them together, and after them, because a full store removes the mark
+ * from a large entry that grows. An older node fails this with EPERM, and has no entries. */
+static int put_entry_mark(struct sink_store *store, const struct copy_item *item, const char *key)
+{
+    struct kv_request set = {
+        .op = KV_OP_SETXATTR, .inode = cli_ref(key), .name = bytes_of(XATTR_ENTRY), .value = bytes_of("1")};
+    return item->is_entry && *key ? put(store, item->path, &set, -EPERM) : 0;
+}
+
 /* Sets the xattrs, owner, mode, times and expiry of `key`. */
 static int put_attributes(struct sink_store *store, const struct copy_item *item, const char *key)
 {
@@ -280,6 +289,8 @@ static int put_attributes(struct sink_store *store, const struct copy_item *item
     }
     if (rc == 0)
         rc = put(store, item->path, &request, 0);
+    if (rc == 0)
+        rc = put_entry_mark(store, item, key);
     if (rc == 0 && item->is_transient) { /* an older node fails this with EPERM, and has no such directories */
         struct kv_request set = {
             .op = KV_OP_SETXATTR, .inode = cli_ref(key), .name = bytes_of(XATTR_TRANSIENT), .value = bytes_of("1")};
@@ -319,11 +330,8 @@ static int make_dir(struct sink_store *store, const struct copy_item *item)
         if (bytes_equal(set.name, bytes_of(XATTR_EVICT)))
             rc = put(store, item->path, &set, -EPERM);
     }
-    if (rc == 0 && item->is_entry && *store->key) { /* an older node fails this with EPERM, and has no entries */
-        struct kv_request set = {
-            .op = KV_OP_SETXATTR, .inode = mkdir.inode, .name = bytes_of(XATTR_ENTRY), .value = bytes_of("1")};
-        rc = put(store, item->path, &set, -EPERM);
-    }
+    if (rc == 0)
+        rc = put_entry_mark(store, item, store->key);
     return rc < 0 ? rc : dir_enter(store, item, is_new);
 }
 

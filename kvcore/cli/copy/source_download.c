@@ -111,7 +111,7 @@ static int find_xattrs(struct source_download *from, struct copy_item *item)
         inode_codec_get_xattr(&from->encoded_xattrs, &xattr.name, &xattr.value);
         if (bytes_equal(xattr.name, bytes_of(XATTR_DIR_FLAGS)) && xattr.value.len) {
             item->is_transient = xattr.value.data[0] & DIR_TRANSIENT;
-            item->is_entry = xattr.value.data[0] & DIR_ENTRY;
+            item->is_entry = xattr.value.data[0] & DIR_PUBLISHED; /* the setting `entries` marks the others anew */
         }
         if (!is_internal(xattr.name) && buf_append(&from->xattrs, &xattr, sizeof xattr) < 0)
             return -ENOMEM;

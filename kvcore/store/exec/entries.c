@@ -5,6 +5,8 @@
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
+#include <stdio.h>
+
 enum {
     PUBLISH_SECONDS = 3600,  /* after its creation, a directory can become an entry for this long */
     FILL_SECONDS = 60,       /* and one with DIR_NEW_ENTRY can gain descendants for this long */
@@ -46,12 +48,28 @@ static uint64_t capacity_at(const struct store *store, const struct inode *dir)
     return bytes;
 }
 
+static bool is_nearly_full(const struct store *store, const struct inode *dir)
+{
+    const struct tree *tree = store->state.tree;
+    for (const struct dir_limit *limit = dir_limit_above(tree, dir); limit; limit = dir_limit_outer(tree, limit))
+        if (dir_limit_used(tree, limit) > limit->max_bytes - limit->max_bytes / ENTRY_SHARE)
+            return true;
+    return store_used(store) > store_limit(store) - store_limit(store) / ENTRY_SHARE;
+}
+
+/* Returns the room for evictable files in the store, or below `limit` if that is not NULL. */
+static uint64_t evictable_capacity(const struct store *store, const struct dir_limit *limit)
+{
+    uint64_t max = limit ? limit->max_bytes : store->options.memory_bytes_max;
+    uint64_t protected = limit ? limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict);
+    return max > protected ? max - protected : 0;
+}
+
 /* --- filling --- */
 
 /* Moves the directory to the front of the list. The last one drops out. */
-static void record_filling(struct store *store, const struct inode *dir, int64_t now_ns)
+static void record_recent(struct filling_dir *list, const struct inode *dir, int64_t now_ns)
 {
-    struct filling_dir *list = store->eviction.filling;
     size_t at = 0;
     while (at < FILLING_DIRS_MAX - 1 && list[at].id != dir->id)
         at++;
@@ -80,28 +98,52 @@ void entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode
     for (int depth = 0; depth < DEPTH_MAX && parent_of(dir) != tree->root && !is_boundary(exec, dir);
          depth++, dir = parent_of(dir)) {
         bool is_new_entry = dir_policy_flags(dir) & DIR_NEW_ENTRY, is_young = may_be_published(exec, dir);
-        if (!is_new_entry && !is_young)
+        bool is_published = dir_policy_flags(dir) & DIR_PUBLISHED;
+        if (!is_new_entry && !is_young && !is_published)
             continue;
         capacity = capacity ? capacity : capacity_at(exec->store, dir);
         uint64_t bytes = file_counts_bytes(tree, dir);
         if (is_new_entry && (bytes > capacity / ENTRY_SHARE || !is_younger(exec, dir, FILL_SECONDS)))
             (void)exec_remove_dir_flags(exec, dir, DIR_NEW_ENTRY);
+        /* A rename evicts nothing itself, but an entry that grows by renames would displace everything else. */
+        if (is_published && bytes > capacity / ENTRY_SHARE && is_nearly_full(exec->store, dir))
+            (void)exec_remove_dir_flags(exec, dir, DIR_ENTRY);
         if (is_young && bytes <= capacity / 100 * FILLING_PERCENT && is_better_guess(dir, filling))
             filling = dir;
     }
     const struct inode *unit;
     if (filling && dir_policy_scope(tree, filling, &unit) == SCOPE_DEFAULT)
-        record_filling(exec->store, filling, exec->now_ns);
+        record_recent(exec->store->eviction.filling, filling, exec->now_ns);
 }
 
 /* --- publishing --- */
 
+/* Programs ignore the errors of chmod, so only the operator can act on this. */
+static void warn_of_read_only(struct exec *exec, const struct inode *dir)
+{
+    struct eviction *eviction = &exec->store->eviction;
+    char key[EXEC_SHOWN_KEY_BYTES];
+    int64_t now_ms = clock_mono_ms(exec->store->options.clock);
+    if (now_ms < eviction->next_incomplete_warning_ms)
+        return;
+    eviction->next_incomplete_warning_ms = now_ms + WARNING_INTERVAL_MS;
+    snprintf(eviction->warnings[WARNING_INCOMPLETE], ERROR_TEXT_BYTES,
+             "the new directory '%s' was made read-only after eviction had removed files from it; if it is a package, "
+             "remove it, and raise maxmemory or the limit above it",
+             exec_show_key(dir, key));
+}
+
 void entries_publish(struct exec *exec, struct inode *inode)
 {
-    if (entries_are_used(exec->store) && inode_is_dir(inode) && inode_dir_part(inode)->below.files &&
-        parent_of(inode) != exec->tree->root && !is_boundary(exec, inode) && may_be_published(exec, inode) &&
-        !(dir_policy_flags(inode) & DIR_PUBLISHED))
-        exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
+    if (!entries_are_used(exec->store) || !inode_is_dir(inode) || !inode_dir_part(inode)->below.files ||
+        parent_of(inode) == exec->tree->root || is_boundary(exec, inode) || !may_be_published(exec, inode) ||
+        dir_policy_flags(inode) & DIR_PUBLISHED)
+        return;
+    exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
+    if (dir_policy_flags(inode) & DIR_INCOMPLETE)
+        warn_of_read_only(exec, inode);
+    else
+        record_recent(exec->store->eviction.used_entries, inode, exec->now_ns);
 }
 
 int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_top_level)
@@ -121,14 +163,20 @@ int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_t
     return -ENOSPC;
 }
 
-/* The ancestors of an incomplete directory were marked with it. */
 void entries_mark_incomplete(struct exec *exec, struct inode *dir)
 {
-    for (int depth = 0; entries_are_used(exec->store) && depth < DEPTH_MAX && !is_boundary(exec, dir) &&
-                        !(dir_policy_flags(dir) & DIR_INCOMPLETE);
+    for (int depth = 0; entries_are_used(exec->store) && depth < DEPTH_MAX && !is_boundary(exec, dir);
          depth++, dir = parent_of(dir))
-        if (may_be_published(exec, dir))
+        if (!(dir_policy_flags(dir) & DIR_INCOMPLETE) && may_be_published(exec, dir))
             exec_add_dir_flags(exec, dir, DIR_INCOMPLETE);
+}
+
+bool entries_keeps_flag(const struct store *store, const struct inode *dir)
+{
+    for (size_t i = 0; !dir_count(inode_dir(dir)) && i < FILLING_DIRS_MAX && store->eviction.filling[i].id; i++)
+        if (store->eviction.filling[i].id == dir->id)
+            return entries_are_used(store) && dir_policy_flags(dir) & DIR_INCOMPLETE;
+    return false;
 }
 
 /* --- using --- */
@@ -149,7 +197,7 @@ bool entries_record_use(struct store *store, const struct inode *inode)
 {
     if (!entries_are_used(store) || !dir_policy_is_entry(store->state.tree, inode))
         return false;
-    record_filling(store, inode, clock_real_ns(store->options.clock));
+    record_recent(store->eviction.used_entries, inode, clock_real_ns(store->options.clock));
     return true;
 }
 
@@ -207,10 +255,10 @@ void entries_count_write(struct exec *exec, uint64_t bytes, bool has_claims)
 {
     struct eviction *eviction = &exec->store->eviction;
     const struct claim *claims = (const struct claim *)eviction->claims.data;
-    count_in_period(&eviction->recent, exec->store->options.memory_bytes_max, bytes, exec->now_ns);
+    count_in_period(&eviction->recent, evictable_capacity(exec->store, NULL), bytes, exec->now_ns);
     for (size_t i = 0; has_claims && i < eviction->claims.len / sizeof *claims; i++) {
         struct dir_limit *limit = radix_find(&exec->tree->limits, claims[i].limit_id);
-        count_in_period(&limit->recent, limit->max_bytes, claims[i].bytes, exec->now_ns);
+        count_in_period(&limit->recent, evictable_capacity(exec->store, limit), claims[i].bytes, exec->now_ns);
     }
 }
 
@@ -225,20 +273,19 @@ static int64_t recent_start_ns(const struct evict_recent *recent, uint64_t capac
 void entries_find_spared(const struct store *store, const struct dir_limit *limit, struct spared_files *ret_spared)
 {
     const struct tree *tree = store->state.tree;
-    const struct filling_dir *list = store->eviction.filling;
-    uint64_t capacity = limit ? limit->max_bytes : store_limit(store), left = capacity / 100 * SPARED_PERCENT;
+    const struct filling_dir *filling = store->eviction.filling, *used = store->eviction.used_entries;
+    uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
     ret_spared->born_ns = store->evict.policy != EVICT_LFU
                               ? INT64_MAX
                               : recent_start_ns(limit ? &limit->recent : &store->eviction.recent, capacity);
     ret_spared->dir_count = 0;
-    if (!entries_are_used(store) || !list[0].id)
+    if (!entries_are_used(store) || !(filling[0].id || used[0].id))
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - FILLING_PAUSE_MS * 1000000ll;
-    for (int is_published = 0; is_published < 2; is_published++) { /* unfinished directories have precedence */
+    for (const struct filling_dir *list = filling; list; list = list == filling ? used : NULL) {
         for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
             const struct inode *dir = tree_find(tree, list[i].id);
-            unsigned flags = dir ? dir_policy_flags(dir) : DIR_INCOMPLETE;
-            if ((flags & (DIR_INCOMPLETE | DIR_ENTRY)) == DIR_INCOMPLETE || !!(flags & DIR_PUBLISHED) != is_published ||
+            if (!dir || (list == filling && dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED)) ||
                 file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
                 continue;
             left -= file_counts_bytes(tree, dir);

@@ -41,6 +41,10 @@ enum evict_scope entries_scope(const struct store *store, const struct inode *in
  * entry is about to read it. Returns whether the inode is an entry. */
 bool entries_record_use(struct store *store, const struct inode *inode);
 
+/* Returns whether the directory is empty, incomplete and among those that were last being filled. Removing it would
+ * remove its flag, and a program that creates missing parents could then publish the rest of its files. */
+bool entries_keeps_flag(const struct store *store, const struct inode *dir);
+
 /* These turn entries back into ordinary directories, in records of their own. The first does so for the large entries
  * that the current request has charged (charges.h). The second does so for those around store->evict.configured_id,
  * which could never be evicted, and returns whether there were any. */
@@ -52,8 +56,8 @@ void entries_count_write(struct exec *exec, uint64_t bytes, bool has_claims);
 
 /* The files that one eviction takes last. */
 struct spared_files {
-    int64_t born_ns;                            /* those that were created at this time or later */
-    const struct inode *dirs[FILLING_DIRS_MAX]; /* only compared, because eviction may free them */
+    int64_t born_ns;                                /* those that were created at this time or later */
+    const struct inode *dirs[2 * FILLING_DIRS_MAX]; /* only compared, because eviction may free them */
     size_t dir_count;
 };
 

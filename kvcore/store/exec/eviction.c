@@ -65,8 +65,15 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
         return EVICT_NOT_NOW;
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
-    if (!open_inodes_has(store, inode->id))
-        return entries_is_spared(&chooser->spared, inode) ? EVICT_LAST : EVICT_NORMAL;
+    if (!open_inodes_has(store, inode->id)) {
+        if (inode_is_dir(inode) && entries_keeps_flag(store, inode))
+            return EVICT_LAST;
+        return entries_is_spared(&chooser->spared, inode) ? EVICT_LATE : EVICT_NORMAL;
+    }
+    /* After a restart every directory is presumed open, which must not stop a cache of entries from evicting. */
+    if (inode_is_dir(inode) && !radix_find(&store->open_inodes.counts, inode->id) && inode_dir_dentry(inode) &&
+        dir_policy_entry(store->state.tree, inode_dir_dentry(inode)))
+        return EVICT_LAST;
     return inode_is_dir(inode) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
 }
 
@@ -172,7 +179,7 @@ static int remove_victim(struct store *store, struct inode *victim, const struct
     struct exec exec;
     exec_init(&exec, store, NULL, NULL, NULL);
     exec_set_time(&exec);
-    if (!is_dir || names > 1)
+    if (!is_dir || names > 1 || !(dir_policy_flags(victim) & (DIR_EMPTIED | DIR_IMPLICIT)))
         entries_mark_incomplete(&exec, parent);
     for (const struct dentry *link = name ? NULL : inode_first_dentry(victim);
          link && (link = inode_next_dentry(link));)
@@ -328,7 +335,8 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
         if (is_too_large(chooser))
             return -EFBIG;
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
-        entries_dissolve_configured(store);
+        if (entries_dissolve_configured(store) && !victim)
+            continue;
         if (victim)
             rc = remove_victim(store, victim, NULL);
         else if (store->evict.exhausted)
@@ -608,7 +616,8 @@ int eviction_shrink(struct store *store)
     store->evict.exhausted = false;
     while (steps > 0 && !store_is_reaping(store) && is_over_limit_without_victims(store)) {
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser.owner, &steps);
-        entries_dissolve_configured(store);
+        if (entries_dissolve_configured(store) && !victim)
+            continue;
         if (victim && remove_victim(store, victim, NULL) < 0)
             return -EAGAIN;
         if (!victim && store->evict.exhausted)

@@ -54,7 +54,7 @@ struct claim {
     uint64_t limit_id, bytes;
 };
 
-/* A new directory that has recently gained a descendant (entries.h). */
+/* A new directory that has recently gained a descendant, or an entry that was recently used (entries.h). */
 struct filling_dir {
     uint64_t id;
     int64_t added_ns;
@@ -77,12 +77,12 @@ struct eviction {
     uint64_t peak_bytes;         /* memory usage up to which growth has advanced the clock hand */
     uint64_t scan_steps;         /* steps that the clock hand still has to take for that growth */
 
-    struct buf charges, claims;                   /* of the last write that had any */
-    struct dir_limit *current_limit;              /* the limit for which a victim is being removed, or NULL */
-    struct claim reserved_claim;                  /* like reserved_bytes, below a limit */
-    uint64_t overdrawn_id;                        /* a limit that a script has exceeded, or 0 */
-    uint64_t shrunk_id;                           /* eviction_shrink_limits continues after this limit */
-    struct filling_dir filling[FILLING_DIRS_MAX]; /* the most recent first */
+    struct buf charges, claims;      /* of the last write that had any */
+    struct dir_limit *current_limit; /* the limit for which a victim is being removed, or NULL */
+    struct claim reserved_claim;     /* like reserved_bytes, below a limit */
+    uint64_t overdrawn_id;           /* a limit that a script has exceeded, or 0 */
+    uint64_t shrunk_id;              /* eviction_shrink_limits continues after this limit */
+    struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX]; /* the most recent first */
     struct evict_recent recent;
     char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* messages of failed requests; the engine logs and clears them */
     int64_t next_incomplete_warning_ms;

@@ -227,6 +227,43 @@ static void large_entry_dissolves_only_when_a_write_into_it_must_evict(void **st
     assert_in_range(count_files("c/tree", 4 * CAPACITY), CAPACITY * 3 / 4, CAPACITY * 5 / 4);
 }
 
+static void large_entry_that_grows_by_renames_dissolves(void **state)
+{
+    (void)state;
+    cache_open(EVICT_LRU);
+    publish("c/tree", FILES);
+    for (unsigned i = 0; i < 3 * CAPACITY; i++) {
+        DO(SET, key("c/temporary"), .value = ZEROS(VALUE));
+        DO(RENAME, key("c/temporary"), .target = key("c/tree/new%u", i));
+    }
+    assert_false(is_entry("c/tree"));
+}
+
+static void directory_that_has_lost_all_files_stays_incomplete(void **state)
+{
+    (void)state;
+    cache_open(EVICT_LRU);
+    unpack("c/tmp", 0, FILES / 2);
+    advance_ms(10000);
+    fill(5 * CAPACITY);
+    unpack("c/tmp", FILES / 2, FILES);
+    assert_int_equal(RUN(RENAME, key("c/tmp"), .target = key("c/pkg")), -ENOSPC);
+    cache.store.eviction.warnings[WARNING_INCOMPLETE][0] = '\0';
+    advance_ms(10000);
+    DO(SETATTR, key("c/tmp"), .options = KV_OPT_MODE, .mode = 0555);
+    assert_non_null(strstr(cache.store.eviction.warnings[WARNING_INCOMPLETE], "'c/tmp' was made read-only"));
+}
+
+static void lfu_keeps_a_hot_file_beside_protected_data(void **state)
+{
+    (void)state;
+    cache_open(EVICT_LFU);
+    unpack("kept", 0, CAPACITY * 9 / 10);
+    assert_int_equal(SETTING(key("kept"), XATTR_EVICT, "never"), 0);
+    DO(SET, key("hot/0"), .value = ZEROS(VALUE));
+    assert_int_equal(survivors_beside_hot_file("hot", 1), 1);
+}
+
 static void entry_around_a_setting_dissolves(void **state)
 {
     (void)state;
@@ -293,6 +330,9 @@ int main(void)
         cmocka_unit_test(incomplete_directory_cannot_be_published),
         cmocka_unit_test(entry_that_was_just_looked_up_is_evicted_last),
         cmocka_unit_test(entry_in_the_cache_of_a_mount_gets_time_to_be_used),
+        cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
+        cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
+        cmocka_unit_test_teardown(lfu_keeps_a_hot_file_beside_protected_data, cache_close),
         cmocka_unit_test(slowly_filled_directory_is_evicted_last),
         cmocka_unit_test_teardown(new_directories_of_single_files_are_not_spared, cache_close),
         cmocka_unit_test_teardown(large_entry_dissolves_only_when_a_write_into_it_must_evict, cache_close),
