@@ -27,6 +27,11 @@ struct dir_limit *dir_limit_next(const struct tree *tree, uint64_t after_id)
     return radix_next(&tree->limits, after_id + 1, &id);
 }
 
+bool dir_limit_is_removed(const struct tree *tree, const struct dir_limit *limit)
+{
+    return !inode_is_within(tree_find(tree, limit->id), tree->root);
+}
+
 uint64_t dir_limit_used(const struct tree *tree, const struct dir_limit *limit)
 {
     return file_counts_bytes(tree, tree_find(tree, limit->id));

@@ -17,6 +17,7 @@ struct dir_limit {
     uint64_t rejected; /* writes that this limit has failed */
     struct evict_hand hand;
     struct evict_recent recent;
+    bool is_overdrawn;        /* it is in eviction.overdrawn */
     size_t claim_index;       /* a hint: the limit's position in the current request's claims */
     int64_t next_warning_ms;  /* a rejection is not logged before this time */
     int64_t exhausted_ms;     /* when a search last found no victim */
@@ -35,6 +36,8 @@ struct dir_limit *dir_limit_above(const struct tree *tree, const struct inode *i
 struct dir_limit *dir_limit_outer(const struct tree *tree, const struct dir_limit *limit);
 /* Returns the limit with the lowest id above `after_id`, or NULL. */
 struct dir_limit *dir_limit_next(const struct tree *tree, uint64_t after_id);
+/* Returns whether the limit's directory was detached, and is only waiting to be freed. */
+bool dir_limit_is_removed(const struct tree *tree, const struct dir_limit *limit);
 uint64_t dir_limit_used(const struct tree *tree, const struct dir_limit *limit);
 
 /* Returns whether the inode is a directory with a limit, or has one below it. */

@@ -745,8 +745,8 @@ static bool step_hand(const struct evict_search *search, const struct inode *top
     }
     if (kind != CLASS_CANDIDATE && inode_is_dir(dentry_inode(name)))
         next = dir_next(inode_dir(dentry_inode(name)), NULL);
-    for (; !next && dentry_inode(name) != top; name = inode_dir_dentry(name->dir))
-        next = dir_next(inode_dir(name->dir), name);
+    while (!next && !(next = dir_next(inode_dir(name->dir), name)) && name->dir != top)
+        name = inode_dir_dentry(name->dir);
     if (!next)
         end_hand_pass(hand);
     *at = next ? next : dir_next(inode_dir(top), NULL);

@@ -1,5 +1,6 @@
 #include "kvcore/tree/file_counts.h"
 
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/resp/keymap.h"
 
@@ -35,8 +36,11 @@ void file_counts_add_bytes(struct tree *tree, struct inode *dir, uint64_t bytes)
 
 void file_counts_resize(struct tree *tree, const struct inode *inode, uint64_t bytes)
 {
-    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
+    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
         file_counts_add_bytes(tree, name->dir, bytes);
+        if (name->kind == DENTRY_LINK)
+            liveness_report(LIVENESS_COMPONENT_BYTES);
+    }
 }
 
 uint64_t file_counts_bytes(const struct tree *tree, const struct inode *dir)

@@ -107,8 +107,8 @@ static int sum_claims(struct exec *exec)
  * halfway in a directory that is always full. */
 static bool may_overdraw(const struct exec *exec, const struct dir_limit *limit, uint64_t excess)
 {
-    return exec->overdraft_bytes &&
-           excess <= exec->request->value.len + MIN(exec->overdraft_bytes, limit->max_bytes / OVERDRAFT_SHARE);
+    uint64_t allowed = exec->request->value.len + MIN(exec->overdraft_bytes, limit->max_bytes / OVERDRAFT_SHARE);
+    return exec->overdraft_bytes && excess <= MIN(allowed, limit->max_bytes / 2);
 }
 
 int charges_check(struct exec *exec)
@@ -118,13 +118,16 @@ int charges_check(struct exec *exec)
     exec->has_charges = exec->has_lost_charge = false;
     const struct claim *claims = (const struct claim *)eviction->claims.data;
     for (size_t i = 0; rc == 0 && i < eviction->claims.len / sizeof *claims; i++) {
-        const struct dir_limit *limit = radix_find(&exec->tree->limits, claims[i].limit_id);
+        struct dir_limit *limit = radix_find(&exec->tree->limits, claims[i].limit_id);
         uint64_t used = dir_limit_used(exec->tree, limit) + claims[i].bytes;
         uint64_t reserved = exec->overdraft_bytes ? 0 : eviction_reserved_below(eviction, limit->id, exec->session->id);
         if (used + reserved <= limit->max_bytes || claims[i].bytes <= exec->granted_charge_bytes)
             continue;
+        if (dir_limit_is_removed(exec->tree, limit))
+            continue;
         if (may_overdraw(exec, limit, used - limit->max_bytes)) {
-            eviction->overdrawn_id = limit->id;
+            if (!limit->is_overdrawn)
+                limit->is_overdrawn = buf_append(&eviction->overdrawn, &limit->id, sizeof limit->id) == 0;
             continue;
         }
         exec->need.bytes = claims[i].bytes;

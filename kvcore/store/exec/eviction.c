@@ -1,6 +1,7 @@
 #include "kvcore/store/exec/eviction.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
@@ -456,7 +457,7 @@ static int search_below(struct chooser *chooser, uint64_t goal, uint64_t steps, 
 }
 
 /* Makes room for need->bytes below need->limit_id. A directory that is already above its limit only must not grow. */
-static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit)
+static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit, bool *is_analyzed)
 {
     struct eviction *eviction = &store->eviction;
     uint64_t before = dir_limit_used(store->state.tree, limit), max = limit->max_bytes, room = max - need->bytes;
@@ -468,7 +469,11 @@ static int free_below(struct store *store, const struct memory_need *need, struc
     if (evicts && before <= room + max / GRACE_SHARE && sessions_may_reclaim_any(&store->state.sessions))
         return 0;
     struct chooser chooser = chooser_of(store, need, limit);
-    analyze_request(&chooser);
+    /* The analysis visits every key, and a request may claim many limits. A small claim needs only the sorted ids. */
+    if (!*is_analyzed || need->growing_id || need->bytes > max / SMALL_SHARE)
+        analyze_request(&chooser);
+    *is_analyzed = true;
+    liveness_report(LIVENESS_ITEM_BYTES + eviction->request_ids.len);
     uint64_t goal = evicts && before > max ? before - need->bytes : room - reserved;
     int rc = is_too_large(&chooser)
                  ? -EFBIG
@@ -487,22 +492,23 @@ static int free_below(struct store *store, const struct memory_need *need, struc
     return rc != -EINPROGRESS && used <= room ? 0 : rc; /* a reservation never makes a write fail */
 }
 
-/* The first round evicts nothing, and finds a claim that can never fit. */
+/* The first pass evicts nothing, and finds a claim that can never fit. */
 static int free_claims(struct store *store, struct memory_need *need)
 {
     const struct claim *claims = (const struct claim *)store->eviction.claims.data;
     size_t count = store->eviction.claims.len / sizeof *claims;
     uint64_t largest = 0;
+    bool is_analyzed = false;
     for (size_t freed = 0; freed < REQUEST_STEPS && store_has_expired(store); freed += REMOVALS_PER_RECORD)
         store_expire(store, REMOVALS_PER_RECORD);
     for (size_t i = 0; i < 2 * count; i++) {
         struct dir_limit *limit = radix_find(&store->state.tree->limits, claims[i % count].limit_id);
-        if (!limit) /* its directory has expired */
+        if (!limit || dir_limit_is_removed(store->state.tree, limit)) /* its directory has just expired */
             continue;
         need->limit_id = limit->id;
         need->bytes = claims[i % count].bytes;
         largest = need->bytes > largest ? need->bytes : largest;
-        int rc = need->bytes > limit->max_bytes ? -EFBIG : i < count ? 0 : free_below(store, need, limit);
+        int rc = need->bytes > limit->max_bytes ? -EFBIG : i < count ? 0 : free_below(store, need, limit, &is_analyzed);
         if (rc < 0)
             return rc;
     }
@@ -514,7 +520,7 @@ static int free_claims(struct store *store, struct memory_need *need)
 static int shrink_below(struct store *store, struct dir_limit *limit, uint64_t steps)
 {
     if (dir_limit_used(store->state.tree, limit) <= limit->max_bytes ||
-        sessions_may_reclaim_any(&store->state.sessions))
+        dir_limit_is_removed(store->state.tree, limit) || sessions_may_reclaim_any(&store->state.sessions))
         return 0;
     const struct memory_need nothing = {0};
     struct chooser chooser = chooser_of(store, &nothing, limit);
@@ -535,10 +541,17 @@ int eviction_shrink_limits(struct store *store)
 void eviction_repay_overdraft(struct store *store)
 {
     const struct tree *tree = store->state.tree;
-    struct dir_limit *limit = dir_limit_above(tree, tree_find(tree, store->eviction.overdrawn_id));
-    store->eviction.overdrawn_id = 0;
-    for (; limit && store->evict.policy != EVICT_NONE; limit = dir_limit_outer(tree, limit))
-        (void)shrink_below(store, limit, REQUEST_STEPS);
+    struct buf *overdrawn = &store->eviction.overdrawn;
+    for (size_t i = 0; i < overdrawn->len / sizeof(uint64_t); i++) {
+        struct dir_limit *limit = radix_find(&tree->limits, ((const uint64_t *)overdrawn->data)[i]);
+        if (!limit)
+            continue;
+        limit->is_overdrawn = false;
+        uint64_t used = dir_limit_used(tree, limit), excess = used - lower(used, limit->max_bytes);
+        if (store->evict.policy != EVICT_NONE) /* the work is proportional to the script's own */
+            (void)shrink_below(store, limit, REQUEST_STEPS + excess / NAME_CHARGE_BYTES * EVICT_STEPS_PER_VICTIM);
+    }
+    overdrawn->len = 0;
 }
 
 uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_limit *limit)

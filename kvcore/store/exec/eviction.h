@@ -80,7 +80,7 @@ struct eviction {
     struct buf charges, claims;      /* of the last write that had any */
     struct dir_limit *current_limit; /* the limit for which a victim is being removed, or NULL */
     struct claim reserved_claim;     /* like reserved_bytes, below a limit */
-    uint64_t overdrawn_id;           /* a limit that a script has exceeded, or 0 */
+    struct buf overdrawn;            /* ids of the limits that a script has exceeded */
     uint64_t shrunk_id;              /* eviction_shrink_limits continues after this limit */
     struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX]; /* the most recent first */
     struct evict_recent recent;
@@ -102,7 +102,7 @@ int eviction_shrink(struct store *store);
 
 /* Like eviction_shrink, for the directories that are above their limits. Returns 0 once it has visited them all. */
 int eviction_shrink_limits(struct store *store);
-/* Evicts what a script has written beyond a limit. Call this before a write if eviction.overdrawn_id is set. */
+/* Evicts what a script has written beyond a limit. Call this before a write if eviction.overdrawn is not empty. */
 void eviction_repay_overdraft(struct store *store);
 
 /* Estimates how much eviction could free in the store or, if `limit` is not NULL, below that limit. */

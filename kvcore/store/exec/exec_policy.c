@@ -32,6 +32,12 @@ static int check_limit(struct exec *exec, const struct inode *dir)
         return kv_reply_fail(exec->reply, -EINVAL,
                              "setxattr: a directory that is spread, or is above a spread one, cannot have a limit; set "
                              "it on a subdirectory, or use `kv cluster spread --undo`");
+    const struct inode *unit;
+    enum evict_scope scope = dir_policy_scope(exec->tree, dir, &unit);
+    if (scope == SCOPE_UNIT || scope == SCOPE_UNIT_MEMBER)
+        return kv_reply_fail(exec->reply, -EINVAL,
+                             "setxattr: a unit is evicted only as a whole, so it cannot have a limit inside; set the "
+                             "limit on the directory that has " XATTR_EVICT "=unit");
     if (exec->tree->limits.count >= DIR_LIMITS_MAX && !dir_limit_of(exec->tree, dir))
         return kv_reply_fail(exec->reply, -ENOSPC, "setxattr: %d directories already have a limit; remove one first",
                              DIR_LIMITS_MAX);

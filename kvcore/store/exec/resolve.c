@@ -378,7 +378,7 @@ int exec_make_parent(struct exec *exec, struct lookup_result *lookup)
         return rc;
     if (exec->request->op != KV_OP_MKDIR)
         exec_add_dir_flags(exec, dir, DIR_IMPLICIT | (exec->request->op == KV_OP_RESP ? DIR_TRANSIENT : 0));
-    else
+    else if (lookup->rest.len <= NAME_BYTES_MAX * 2) /* each call walks to the root */
         entries_after_add(exec, lookup->dir, dir);
     lookup->dir = dir;
     key_next(&lookup->rest, &lookup->name);

@@ -310,7 +310,7 @@ int exec_UNLINK(struct exec *exec) { return remove_name(exec, EFFECT_UNLINK); }
 int exec_RMDIR(struct exec *exec) { return remove_name(exec, EFFECT_RMDIR); }
 
 /* Returns whether the name of `old` prevents the rename, which must then evict nothing. */
-static bool is_obstacle(const struct exec *exec, const struct inode *inode, const struct inode *old, uint32_t flags)
+static bool prevents_rename(const struct exec *exec, const struct inode *inode, const struct inode *old, uint32_t flags)
 {
     if (!old || flags & EFFECT_EXCHANGE)
         return !old && flags & EFFECT_EXCHANGE;
@@ -322,7 +322,7 @@ static bool is_obstacle(const struct exec *exec, const struct inode *inode, cons
 static int admit_rename(struct exec *exec, const struct lookup_result *from, const struct lookup_result *to,
                         uint32_t flags)
 {
-    if (is_obstacle(exec, from->inode, to->inode, flags) ||
+    if (prevents_rename(exec, from->inode, to->inode, flags) ||
         (inode_is_dir(from->inode) && inode_is_within(to->dir, from->inode)))
         return 0;
     int rc = entries_check_rename(exec, from->inode, to->dir == exec->tree->root);

@@ -428,7 +428,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         replay(store, cached, level, &outcome);
         return outcome;
     }
-    if (store->eviction.overdrawn_id && info->flags & KV_OP_W && !store->role.readonly_reason && store_may_log(store))
+    if (store->eviction.overdrawn.len && info->flags & KV_OP_W && !store->role.readonly_reason && store_may_log(store))
         eviction_repay_overdraft(store);
     struct authz_result authz = {0};
     bool is_allowed = !session->non_admin || authorize(store, session, request, reply, &authz);

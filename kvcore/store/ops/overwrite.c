@@ -33,15 +33,17 @@ static int plan_replacement(struct exec *exec, const struct lookup_result *looku
     struct bytes name, value;
     for (size_t at = 0; exec->copied_xattr_bytes <= COPIED_XATTR_BYTES_MAX && xattrs_next(xattrs, &at, &name, &value);)
         exec->copied_xattr_bytes += EFFECT_BASE_BYTES + name.len + value.len;
+    if (value_len > file_counts_value_bytes(lookup->inode)) /* other links keep the old inode */
+        exec_charge(exec, lookup->dir, NULL, value_len - file_counts_value_bytes(lookup->inode));
     *bytes += inode_cost(S_IFREG, lookup->name.len, value_len, true) + xattrs_memory_bytes(xattrs);
     return 0;
 }
 
 int overwrite_plan(struct exec *exec, const struct lookup_result *lookup, uint64_t value_len, uint64_t *bytes)
 {
-    exec_charge_value(exec, lookup->inode, value_len, value_len);
     if (overwrite_replaces_inode(exec, lookup))
         return plan_replacement(exec, lookup, value_len, bytes);
+    exec_charge_value(exec, lookup->inode, value_len, value_len);
     *bytes += tree_set_cost(lookup->inode, value_len);
     return 0;
 }
@@ -138,6 +140,8 @@ static int write_in_place(struct exec *exec, struct inode *file, struct bytes va
     effect.id = file->id;
     effect.cached_inode = file;
     effect.value = value;
+    if (exec_is_charging(exec))
+        exec_charge_value(exec, file, value.len, value.len);
     int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(file, value.len));
     if (rc == 0 && (rc = exec_apply(exec, &effect)) == 0)
         *ret_inode = effect.ret_inode;
@@ -146,8 +150,6 @@ static int write_in_place(struct exec *exec, struct inode *file, struct bytes va
 
 int overwrite_file(struct exec *exec, const struct lookup_result *lookup, struct bytes value, struct inode **ret_inode)
 {
-    if (exec_is_charging(exec))
-        exec_charge_value(exec, lookup->inode, value.len, value.len);
     if (!overwrite_replaces_inode(exec, lookup))
         return write_in_place(exec, lookup->inode, value, ret_inode);
     uint64_t bytes = 0;

@@ -86,8 +86,11 @@ static int add_write(struct redis_plan *plan, const struct redis_key *key, uint6
 {
     uint64_t bytes = redis_value_write_cost(plan->call, key, offset, length);
     plan->longest_bytes += length;
-    bool appends = plan->call->spec->id == RESP_CMD_APPEND; /* otherwise the file may have been removed by then */
-    uint64_t charge = appends ? length : charges_of_first_write(offset, length);
+    uint64_t size = key->inode ? inode_size(key->inode) : 0, charge = charges_of_first_write(offset, length);
+    if (plan->call->spec->id == RESP_CMD_APPEND)
+        charge = length;
+    else if (key->inode && !plan->has_renames && file_counts_value_bytes(key->inode) == size)
+        charge = MIN(charge, offset + length - MIN(offset + length, size));
     plan->written_bytes += charge;
     return add(plan, key, bytes > length ? bytes : length, charge);
 }
@@ -146,7 +149,18 @@ static void add_copied_value(struct redis_plan *plan)
     plan->bytes += inode_cost(S_IFREG, NAME_BYTES_MAX, plan->longest_bytes, true);
 }
 
-/* An earlier command may have created or replaced the source, so this assumes the largest value so far. */
+/* Returns whether an earlier command may have named the source of the current one. */
+static bool may_have_changed_source(const struct redis_call *call)
+{
+    enum { COMPARED_MAX = 64 };
+    const struct kv_ref *first = call->exec->request->inodes;
+    for (const struct kv_ref *path = first; path < call->paths; path++)
+        if (path - first == COMPARED_MAX || bytes_equal(path->name, call->paths[0].name))
+            return true;
+    return false;
+}
+
+/* If an earlier command may have created or changed the source, this assumes the largest value so far. */
 static void charge_target(struct redis_plan *plan, const struct redis_key *target)
 {
     struct redis_call *call = plan->call;
@@ -158,7 +172,7 @@ static void charge_target(struct redis_plan *plan, const struct redis_key *targe
     plan->moved_bytes =
         MAX(plan->moved_bytes, MAX(bytes + plan->written_bytes, NAME_CHARGE_BYTES + xattr_bytes + plan->longest_bytes));
     exec_charge(call->exec, target->lookup.dir, redis_is_rename(call->spec) ? source.lookup.dir : NULL,
-                plan->moved_bytes);
+                source.inode && !may_have_changed_source(call) ? bytes : plan->moved_bytes);
 }
 
 /* Adds the target of a rename or a copy, if it has missing parents or the copy overwrites it. */

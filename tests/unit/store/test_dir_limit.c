@@ -381,6 +381,41 @@ static void scripts_exceed_a_limit_only_briefly(void **state)
     assert_true(usage("a") <= MAX + MAX / 8 + 2 * CHARGE);
 }
 
+static void scripts_repay_every_limit_that_they_exceed(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    set_limit("b", "200000");
+    cache.store.options.allows_scripts = true;
+    for (unsigned i = 0; i < 2 * FITS; i++)
+        assert_string_equal(redis("EVAL local\tn=redis.call('incr','n')redis.call('set','a/'..n,ARGV[1])"
+                                  "redis.call('set','b/'..n,ARGV[1]) 0 #904"),
+                            "$-1");
+}
+
+static void transaction_claims_only_what_grows(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    DO(SET, key("a/k"), .value = ZEROS(MAX - 1000));
+    DO(SET, key("tiny"));
+    assert_string_equal(redis("EXEC;SETRANGE a/k 100000 x;SET big #500000;RENAME tiny a/x"), "*3 :199000 +OK +OK");
+}
+
+static void expired_directory_has_no_limit(void **state)
+{
+    (void)state;
+    open_limited(EVICT_LRU);
+    put_files("a", 0, FITS);
+    set_limit("a", "3000");
+    uint64_t id = inode_at("a/0")->id;
+    DO(EXPIRE, key("a"), .ttl_ms = 0);
+    while (eviction_shrink_limits(&cache.store) == -EINPROGRESS)
+        continue;
+    DO(WRITE, kv_ref_id(id), .offset = SIZE, .value = ZEROS(10));
+    assert_int_equal(cache.store.stats.evicted, 0);
+}
+
 static void invalid_limits_are_rejected(void **state)
 {
     (void)state;
@@ -392,6 +427,9 @@ static void invalid_limits_are_rejected(void **state)
     assert_int_equal(SETTING(kv_ref_id(ROOT_ID), XATTR_LIMIT, "1mb"), -EINVAL);
     assert_int_equal(SETTING(key("a"), XATTR_USAGE, "1"), -EPERM);
     assert_int_equal(limit_at("a")->max_bytes, MAX);
+    DO(MKDIR, key("a/unit"));
+    assert_int_equal(SETTING(key("a"), XATTR_EVICT, "unit"), 0);
+    assert_int_equal(SETTING(key("a/unit"), XATTR_LIMIT, "1mb"), -EINVAL);
 }
 
 static void flush_keeps_limits(void **state)
@@ -453,6 +491,9 @@ int main(void)
         LIMIT_TEST(lowered_limit_accepts_writes_and_shrinks_in_steps),
         LIMIT_TEST(large_write_yields_and_keeps_the_room_that_it_has_made),
         LIMIT_TEST(scripts_exceed_a_limit_only_briefly),
+        LIMIT_TEST(scripts_repay_every_limit_that_they_exceed),
+        LIMIT_TEST(transaction_claims_only_what_grows),
+        LIMIT_TEST(expired_directory_has_no_limit),
         LIMIT_TEST(invalid_limits_are_rejected),
         LIMIT_TEST(flush_keeps_limits),
         cmocka_unit_test(only_an_administrator_changes_a_limit),
