@@ -6,6 +6,7 @@
  */
 #include "kvcore/base/container_of.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/ops/execute.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
@@ -30,6 +31,13 @@ struct victim {
 
 WRAPPED(evict_next);
 WRAPPED(eviction_free_memory);
+WRAPPED(entries_publish);
+WRAPPED(entries_mark_incomplete);
+
+/* The model removes one name for each eviction, so no directory may become an entry or incomplete here.
+ * tests/unit/store/test_cross_shard_tree.c covers both in a cluster. */
+void __wrap_entries_publish(struct exec *exec, struct inode *inode) { (void)exec, (void)inode; }
+void __wrap_entries_mark_incomplete(struct exec *exec, struct inode *dir) { (void)exec, (void)dir; }
 
 /* Iterates over all victims of the run, starting with NULL. */
 static struct victim *next_victim(struct victim *victim)
