@@ -156,6 +156,7 @@ help:
 	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
 	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
 	@echo '                     then kill, freeze and throttle 20 mounts in turn (SECONDS=300); ON=fleet: only that'
+	@echo '                     then run uv, Go and cargo on a full cache (RUNS=200); ON=packages or ON="go cargo": only that'
 	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
 	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
@@ -252,16 +253,22 @@ coherence: all
 stress: all
 	@KV_BIN='$(CURDIR)/$(BIN)' STRESS_SECONDS='$(or $(SECONDS),5)' tests/stress/run $(ON)
 
-# ON="joblib keys" runs some of the programs, and ON=fleet only the test of many mounts. SECONDS applies to each part.
-SOAK_PROGRAMS = $(filter-out fleet,$(ON))
-run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)' \
-	$(if $(SECONDS),--seconds '$(SECONDS)')
+# ON="joblib keys" runs some programs of the first part, ON=fleet the second part, and ON=packages or ON="go cargo" the
+# third. SECONDS applies to each of the first two parts, and RUNS to the third.
+SOAK_TOOLS = $(filter uv go go-modcacherw cargo,$(ON))
+SOAK_PROGRAMS = $(filter-out fleet packages $(SOAK_TOOLS),$(ON))
+SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
+run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
 soak: all
-ifneq ($(ON),fleet)
-	@$(call run_soak,run) --logs '$(BUILD)/soak' $(if $(SOAK_PROGRAMS),--programs $(SOAK_PROGRAMS))
+ifneq ($(if $(ON),$(SOAK_PROGRAMS),all),)
+	@$(call run_soak,run) $(SOAK_SECONDS) --logs '$(BUILD)/soak' $(if $(SOAK_PROGRAMS),--programs $(SOAK_PROGRAMS))
 endif
 ifneq ($(filter fleet,$(or $(ON),fleet)),)
-	@$(call run_soak,fleet) --logs '$(BUILD)/soak/fleet'
+	@$(call run_soak,fleet) $(SOAK_SECONDS) --logs '$(BUILD)/soak/fleet'
+endif
+ifneq ($(filter packages $(SOAK_TOOLS),$(or $(ON),packages)),)
+	@$(call run_soak,packages) $(if $(RUNS),--runs '$(RUNS)') --logs '$(BUILD)/soak/packages' \
+		$(if $(SOAK_TOOLS),--programs $(SOAK_TOOLS))
 endif
 
 # ROUNDS is the number of kills of each kind.

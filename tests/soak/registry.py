@@ -1,4 +1,7 @@
-"""An npm registry on loopback. It generates the tarball of package `soak-N` for any N, with the same bytes each time."""
+"""A package registry on loopback.
+
+By default it serves npm, and generates the tarball of package `soak-N` for any N, with the same bytes each time.
+"""
 import base64
 import gzip
 import hashlib
@@ -34,15 +37,20 @@ def lock_entry(url, number):
     return {"version": "1.0.0", "resolved": f"{url}/soak-{number}/-/soak-{number}-1.0.0.tgz", "integrity": f"sha512-{digest}"}
 
 
+def find_tarball(path):
+    match = re.fullmatch(r"/soak-(\d+)/-/.*\.tgz", path)
+    return match and ("application/octet-stream", package_tarball(int(match[1])))
+
+
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
-        match = re.fullmatch(r"/soak-(\d+)/-/.*\.tgz", self.path)
-        if not match:
+        found = self.server.find(self.path)
+        if not found:
             self.send_error(404)
             return
-        body = package_tarball(int(match[1]))
+        content_type, body = found
         self.send_response(200)
-        self.send_header("Content-Type", "application/octet-stream")
+        self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("Cache-Control", "public, max-age=86400")
         self.end_headers()
@@ -52,8 +60,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         """Keeps the requests out of the report."""
 
 
-def start_registry():
-    """Serves until the process exits. Returns the URL."""
+def start_registry(find=find_tarball):
+    """Serves until the process exits, and returns the URL. find(path) returns the content type and the body, or None."""
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    server.find = find
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return f"http://127.0.0.1:{server.server_port}"
