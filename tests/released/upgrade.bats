@@ -6,6 +6,7 @@ load ../lib/expect
 load ../lib/shard
 load ../lib/sentinel
 load ../lib/cluster
+load ../lib/limits
 load ../lib/proxy
 load ../lib/redis
 load ../lib/restart
@@ -428,6 +429,58 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     exits 4 'too old .* user.kv.set' kv policy --set replace conf
     is new kv get conf/web
     is web kv ls conf
+}
+
+@test "a node of 5eb34997 loads and replicates limits and entries, and keeps them for a newer primary" {
+    use_release 5eb34997
+    local cache=(--maxmemory-policy allkeys-lru) dir
+    KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH
+    tolerate_stalls
+    start_node a "${cache[@]}"
+    KV_STORE=kv://$(address_of a)
+    export KV_STORE
+    for dir in in-snapshot in-log; do
+        limit_directory $dir
+        evicts_at_limit $dir
+        publish_packages $dir
+        [ $dir = in-log ] || kv snapshot --wait
+    done
+    kv mkdir cargo
+    kv policy --evict entries cargo
+    unpack_package cargo/crate
+    stop_node a
+
+    KV_BIN=$OLD_BIN start_node a "${cache[@]}"
+    fails runs_new_program a kvcored
+    for dir in in-snapshot/hot in-log/hot cargo; do has_keys $dir 4 4; done
+    exits 4 'too old' kv policy --limit 1mb cargo
+    kv snapshot --wait
+    start_node b "${cache[@]}" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    on a failover "$(address_of b)"
+    wait_until in_sync b a
+    KV_STORE=kv://$(address_of b)
+    exits 0 '^evict: entries$' kv policy cargo
+    for dir in in-snapshot in-log; do
+        evicts_whole_packages $dir
+        has_keys $dir 10 13
+    done
+    kv set last 1
+    wait_until node_has a last 1
+    is "$(kv tree)" on a --replica tree
+}
+
+@test "a mount and a kv of 5eb34997 are subject to a limit" {
+    use_release 5eb34997 --mount
+    KV_BIN=$NEW_BIN start_server
+    PATH=$NEW_BIN:$PATH limit_directory app
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    set_values app/ 10
+    exits 4 limit kv set app/11 "$VALUE"
+    exits 1 'Disk quota exceeded' dd if=/dev/zero of="$T/mnt/app/11" bs=100000 count=1
+    rm "$T/mnt/app/11"
+    kv config set maxmemory-policy allkeys-lru
+    evicts_at_limit app
 }
 
 @test "a full store of b4058765 replicates and loads, although its keys now exceed maxmemory" {

@@ -1,0 +1,85 @@
+#!/usr/bin/env bats
+# A full cache evicts a package whole or keeps it whole. `make soak ON=packages` tests that with the real tools.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/limits
+
+CACHE=(--maxmemory 2M --maxmemory-policy allkeys-lru)
+
+# unpack DIR: like unpack_package, but through a mount.
+unpack() {
+    local name
+    mkdir -p "$1/inner"
+    for name in a b inner/c inner/d; do printf %s "${VALUE::25000}" >"$1/$name"; done
+}
+
+like_uv() { unpack "$1.tmp" && mv "$1.tmp" "$1"; }
+
+like_go() { unpack "$1" && chmod -R a-w "$1"; }
+
+like_cargo() { unpack "$1" && touch "$1/.ok"; }
+
+# has_only_whole_packages DIR: each directory in DIR must have four files that are not empty.
+has_only_whole_packages() {
+    find "$1" -type f -size +0 -printf '%P\n' | cut -d/ -f1 | uniq -c >"$T/counts"
+    [ -s "$T/counts" ] && fails grep -v '^ *4 ' "$T/counts"
+}
+
+# stays_whole WRITER_DIR READER_DIR PUBLISHER: publishes 30 packages into a store that holds 20.
+stays_whole() {
+    local number
+    for number in {1..30}; do
+        "$3" "$1/$number"
+        ((number < 18)) || has_only_whole_packages "$2"
+    done
+    [ ! -e "$2/1" ]
+}
+
+@test "another host sees only whole packages, however they are published" {
+    start_server "${CACHE[@]}"
+    mount_kvfs "$KV_STORE" "$T/a" -o writeback
+    mount_kvfs "$KV_STORE" "$T/b"
+    kv mkdir like_uv like_go like_cargo
+    kv policy --evict entries like_cargo
+    for publisher in like_uv like_go like_cargo; do stays_whole "$T/a/$publisher" "$T/b/$publisher" $publisher; done
+}
+
+@test "an embedded store keeps packages whole" {
+    mount_kvfs "$T/data" "$T/mnt" -o maxmemory=2mb,maxmemory-policy=allkeys-lru
+    mkdir "$T/mnt/cache"
+    stays_whole "$T/mnt/cache" "$T/mnt/cache" like_uv
+}
+
+@test "a directory that has lost files while it was filled cannot be published" {
+    start_server "${CACHE[@]}"
+    mount_kvfs "$KV_STORE" "$T/a"
+    mkdir -p "$T/a/cache/tmp"
+    for number in {1..30}; do printf %s "$VALUE" >"$T/a/cache/tmp/$number"; done
+    exits 1 'No space left on device' mv "$T/a/cache/tmp" "$T/a/cache/package"
+    wait_until grep cache/tmp "$T/server.log"
+    rm -r "$T/a/cache/tmp"
+    like_uv "$T/a/cache/package"
+}
+
+@test "packages stay whole after a crash, a snapshot and a dump" {
+    start_server "${CACHE[@]}" --dir "$T/data"
+    publish_packages cache
+    kv dump -q "$T/dump"
+    kill_server
+    cp -a "$T/data" "$T/copy"
+    start_server "${CACHE[@]}" --dir "$T/data"
+    evicts_whole_packages cache 25
+    stop_server
+
+    start_server "${CACHE[@]}" --dir "$T/copy"
+    kv snapshot --wait
+    stop_server
+    start_server "${CACHE[@]}" --dir "$T/copy"
+    evicts_whole_packages cache 25
+    stop_server
+
+    start_server "${CACHE[@]}"
+    kv load -q "$T/dump"
+    evicts_whole_packages cache 25
+}
