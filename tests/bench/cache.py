@@ -6,10 +6,14 @@ trace has a fixed seed. Its first third fills the store and is not counted.
 The reference for files is an exact LRU that is fed the same trace and holds as many entries as the store does when full.
 That measures the choice of victims alone. The reference for keys is the peer with the same maxmemory, so memory per entry
 counts too; each row says how many entries each side held, and how it compares with an exact LRU of that size.
+
+The same trace then runs in a directory with a limit of LIMIT_BYTES, beside a million keys that nothing reads. That store
+is far from full, so only the limit evicts.
 """
 import collections
 import contextlib
 import itertools
+import json
 import os
 import random
 import socket
@@ -19,6 +23,7 @@ import time
 from typing import Any, Optional
 
 import harness
+import keyload
 from report import Report
 
 sys.path.insert(0, os.path.join(harness.TOP, "tests/lib"))
@@ -36,6 +41,8 @@ SAMPLE_EVERY = 1000  # reads between two counts of a store's entries
 # evict at random.
 REDIS_READS_PER_S = 4000
 LRU_BAR, REDIS_BAR = 0.95, 1.0
+LIMIT_BYTES, NEIGHBORS, ROOMY_MAXMEMORY_BYTES = 2 << 20, 1_000_000, 1 << 30
+LIMIT_BAR_POINTS = 2
 
 
 def key_of(entry: int) -> str:
@@ -100,17 +107,24 @@ class Cache:
         return max(self.counts)
 
 
-class Kvfs(Cache):
-    """Entries whose parity is in `file_parities` go through one of two mounts, chosen at random; the others are keys."""
+def start_store(runner: harness.Runner, maxmemory_bytes: int, *options: str) -> str:
+    return runner.kvcored("--maxmemory", str(maxmemory_bytes), "--maxmemory-policy", "allkeys-lru", *options)[0]
 
-    def __init__(self, runner: harness.Runner, name: str, file_parities: tuple[int, ...]) -> None:
+
+class Kvfs(Cache):
+    """Entries whose parity is in `file_parities` go through one of two mounts, chosen at random; the others are keys.
+
+    Without an address, starts a store. `prefix` precedes each key.
+    """
+
+    def __init__(self, runner: harness.Runner, name: str, file_parities: tuple[int, ...], address: str = "",
+                 prefix: str = "") -> None:
         super().__init__()
-        address, _ = runner.kvcored("--dir", runner.workdir(name), "--maxmemory", str(MAXMEMORY_BYTES),
-                                    "--maxmemory-policy", "allkeys-lru")
+        address = address or start_store(runner, MAXMEMORY_BYTES, "--dir", runner.workdir(name))
         self.client, self.file_parities, self.random = RawClient(address), file_parities, random.Random(SEED)
         self.mounts = [runner.mount(f"{name}-{number}", os.path.join(harness.BIN, "kvfs"), "-f", address).path
                        for number in range(2 if file_parities else 0)]
-        self.path = ""
+        self.path, self.prefix, self.other_inodes = "", prefix, self.count_inodes()
 
     def call(self, method: str, *params: Any) -> Any:
         error, result = self.client.try_call(method, *params)
@@ -120,23 +134,26 @@ class Kvfs(Cache):
 
     def get(self, entry: int) -> Optional[bytes]:
         if entry % 2 not in self.file_parities:
-            return self.call("get", key_of(entry))
-        self.path = os.path.join(self.random.choice(self.mounts), key_of(entry))
+            return self.call("get", self.prefix + key_of(entry))
+        self.path = os.path.join(self.random.choice(self.mounts), self.prefix + key_of(entry))
         with contextlib.suppress(FileNotFoundError), open(self.path, "rb", buffering=0) as file:
             return file.read()
         return None
 
     def put(self, entry: int) -> None:
         if entry % 2 not in self.file_parities:
-            self.call("set", key_of(entry), value_of(entry))
+            self.call("set", self.prefix + key_of(entry), value_of(entry))
             return
         os.makedirs(os.path.dirname(self.path), exist_ok=True)
         with open(self.path, "wb") as file:
             file.write(value_of(entry))
 
+    def count_inodes(self) -> int:
+        return self.call("info", "keyspace")["keyspace"]["nodes"]
+
     def count_entries(self) -> int:
-        directories = 1 + 2 * (1 + DIRECTORIES)
-        return max(0, self.call("info", "keyspace")["keyspace"]["nodes"] - directories)
+        directories = 2 * (1 + DIRECTORIES)
+        return max(0, self.count_inodes() - self.other_inodes - directories)
 
 
 class Redis(Cache):
@@ -196,6 +213,31 @@ def add_lru_row(report: Report, what: str, trace: Trace, cache: Cache, parities:
                   f"{min(cache.counts):,} to {cache.capacity():,} entries")
 
 
+def run_in_limit(runner: harness.Runner, trace: Trace, report: Report) -> None:
+    address, first = start_store(runner, ROOMY_MAXMEMORY_BYTES), len(report.rows)
+    client, errors = RawClient(address), []
+    for name in ("keys", "files"):
+        client.call("mkdir", name)
+        if error := client.try_call("setxattr", name, "user.kv.limit", str(LIMIT_BYTES))[0]:
+            print(f"Skipping the rows of a directory's limit: {error[1]}")
+            return
+    keyload.run(runner, keyload.kvcored(address, []), "fill", "-P64", f"-r{NEIGHBORS}", "-kneighbors/")
+
+    for what, name, file_parities in (("keys", "keys", ()), ("files through two mounts", "files", (0, 1))):
+        cache = Kvfs(runner, f"limit-{name}", file_parities, address, f"{name}/")
+        trace.replay(f"{name} in a limit", [cache])
+        add_lru_row(report, f"{what} in a limit", trace, cache)
+        report.at_most(f"{what} in a limit: points below the exact LRU",
+                       100 * (trace.lru_hit_ratio(cache) - trace.hit_ratio(cache.hits)), LIMIT_BAR_POINTS)
+        report.at_most(f"{what} in a limit: values held, KiB", cache.capacity() * VALUE_BYTES / 1024, LIMIT_BYTES >> 10, 0)
+        errors += cache.errors
+
+    output = runner.run(os.path.join(harness.BIN, "kv"), "-s", address, "--json", "du", "-d0", "neighbors")
+    report.at_most("keys evicted outside the limits", NEIGHBORS - json.loads(output)["keys"], 0, digits=0)
+    report.at_most("failed reads and writes in a limit", len(errors), 0, digits=0, note=errors[0] if errors else "")
+    report.table(f"Hit ratio: the same reads in a limit of {LIMIT_BYTES >> 20} MiB, beside {NEIGHBORS:,} keys", first)
+
+
 def run(runner: harness.Runner, options: Any, report: Report) -> None:
     trace, first = Trace(max(MIN_READS, int(READS * options.scale))), len(report.rows)
 
@@ -220,3 +262,4 @@ def run(runner: harness.Runner, options: Any, report: Report) -> None:
     report.at_most("failed reads and writes", len(errors), 0, digits=0, note=errors[0] if errors else "")
     report.table(f"Hit ratio: {len(trace.entries):,} reads of {ENTRIES:,} entries of {VALUE_BYTES:,} bytes, "
                  f"maxmemory {MAXMEMORY_BYTES >> 20} MiB", first)
+    run_in_limit(runner, trace, report)
