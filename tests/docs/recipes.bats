@@ -28,6 +28,12 @@ follow_recipe() {
     follow_recipe 'Share a build cache'
 }
 
+@test "the examples of the cache guide give their output" {
+    follow operating/manual-setup.md
+    run_on client 'kv config set maxmemory-policy allkeys-lru && mkdir /mnt/cache && mount --bind /mnt/kv /mnt/cache'
+    follow operating/cache.md
+}
+
 @test "sessions get a time to live and expire" {
     follow_recipe 'Store sessions with a time to live'
 }
