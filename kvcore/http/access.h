@@ -11,7 +11,7 @@
 /* Who may use a route. */
 enum http_audience {
     HTTP_MONITORS, /* users who may monitor the store; for replies that can contain keys or client names */
-    HTTP_LOCAL,    /* the same, and everybody on loopback */
+    HTTP_LOCAL,    /* the same, and everybody on loopback, who gets no keys without a login */
     HTTP_ANYONE,
 };
 

@@ -21,9 +21,10 @@ struct http_request {
     TAILQ_ENTRY(http_request) list;
     uint64_t deadline_ms;
     enum http_state state;
-    bool is_detached; /* the connection is closing, and no longer in the server's list */
-    bool is_closed;   /* the loop no longer uses `conn` */
-    bool is_in_route; /* a route has yet to call http_reply */
+    bool is_detached;  /* the connection is closing, and no longer in the server's list */
+    bool is_closed;    /* the loop no longer uses `conn` */
+    bool is_in_route;  /* a route has yet to call http_reply */
+    bool is_anonymous; /* admitted only because it comes from loopback, so the reply must name no keys */
     const struct http_binding *binding;
     /* Used by exchange.c: */
     int near_fd, far_fd; /* our end of the socket pair and libmicrohttpd's, or -1 */

@@ -25,14 +25,25 @@ static void serve_readiness(struct http_request *request, const struct http_rout
         http_reply_text(request, 503, "not ready: %s", reason.text);
 }
 
-static int render_metrics(struct buf *body, const char *prefix, void (*add)(void *, struct kv_fields *), void *owner)
+static void hide_keys(struct buf *rows)
+{
+    struct kv_field *fields = (struct kv_field *)(void *)rows->data;
+    for (size_t i = 0; i < rows->len / sizeof *fields; i++)
+        if (fields[i].metric.label && strcmp(fields[i].metric.label, "directory") == 0)
+            fields[i].metric.type = KV_NO_METRIC;
+}
+
+static int render_metrics(const struct http_request *request, struct buf *body, const char *prefix,
+                          void (*add)(void *, struct kv_fields *))
 {
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
     if (!add)
         return 0;
-    add(owner, &fields);
+    add(request->server->options.owner, &fields);
+    if (request->is_anonymous)
+        hide_keys(&rows);
     int rc = fields_finish(&fields, &reply);
     if (rc == 0)
         rc = prometheus_render(body, prefix, &reply);
@@ -46,9 +57,9 @@ static void serve_metrics(struct http_request *request, const struct http_route 
     const struct http_options *options = user;
     struct buf body = {0};
     (void)route;
-    int rc = render_metrics(&body, "kvfs", options->add_info, options->owner);
+    int rc = render_metrics(request, &body, "kvfs", options->add_info);
     if (rc == 0)
-        rc = render_metrics(&body, "kvfs_mount", options->add_mount_stats, options->owner);
+        rc = render_metrics(request, &body, "kvfs_mount", options->add_mount_stats);
     if (rc == 0)
         http_reply(request, &(struct http_response){.content_type = PROMETHEUS_CONTENT_TYPE, .body = buf_bytes(&body)});
     else
@@ -91,6 +102,11 @@ static void request_login(struct http_request *request, const char *line)
 static void on_login(struct auth_conn *client, int rc, const struct user *user)
 {
     struct http_request *request = container_of(client, struct http_request, auth);
+    if (request->is_anonymous) { /* the login was optional */
+        request->is_anonymous = rc < 0 || !observation_is_allowed(user);
+        call_route(request);
+        return;
+    }
     if (rc == KV_NOAUTH)
         request_login(request, "the user or the password is wrong\n");
     else if (rc < 0)
@@ -112,7 +128,10 @@ static bool names_main_user(const struct http_options *options, struct bytes nam
 static void start_login(struct http_request *request)
 {
     struct http_credentials given = {0};
-    if (!http_access_parse_basic(exchange_header(request, "Authorization"), &given))
+    bool has_credentials = http_access_parse_basic(exchange_header(request, "Authorization"), &given);
+    if (!has_credentials && request->is_anonymous)
+        call_route(request);
+    else if (!has_credentials)
         request_login(request, "a login is required: the user `default` with the main password, or a user who may "
                                "monitor the store\n");
     else if (names_main_user(&request->server->options, given.user))
@@ -130,7 +149,8 @@ static void check_access(struct http_request *request)
                                        .host = exchange_header(request, "Host")};
     switch (http_access_decide(request->binding->route->audience, &origin)) {
     case HTTP_ACCESS_GRANTED:
-        call_route(request);
+        request->is_anonymous = origin.requirements.password && request->binding->route->audience == HTTP_LOCAL;
+        (request->is_anonymous ? start_login : call_route)(request);
         break;
     case HTTP_ACCESS_NEEDS_LOGIN:
         start_login(request);
