@@ -15,7 +15,8 @@ enum {
     SPARED_PERCENT = 60,     /* all of them together, with room to grow */
     ENTRY_SHARE = 8,         /* an entry is large above 1/8 of the capacity */
     PERIOD_SHARE = 8,
-    DEPTH_MAX = 64, /* ancestors that are examined for one file */
+    SCAN_SECONDS = 60, /* after a listing, a stat of a child may belong to a scan for this long */
+    DEPTH_MAX = 64,    /* ancestors that are examined for one file */
     WARNING_INTERVAL_MS = 10000,
 };
 
@@ -201,6 +202,26 @@ bool entries_record_use(struct store *store, const struct inode *inode)
     return true;
 }
 
+void entries_record_listing(struct exec *exec, const struct inode *dir)
+{
+    const struct inode *unit;
+    if (entries_scope(exec->store, dir, &unit) == SCOPE_DEFAULT)
+        record_recent(exec->store->eviction.listed, dir, clock_real_ns(exec->store->options.clock));
+}
+
+void entries_record_stat(struct exec *exec, const struct inode *inode)
+{
+    struct eviction *eviction = &exec->store->eviction;
+    if (!entries_are_used(exec->store) || !dir_policy_is_entry(exec->tree, inode))
+        return;
+    int64_t now_ns = clock_real_ns(exec->store->options.clock);
+    bool is_scan = false;
+    for (size_t i = 0; exec->request->options & KV_OPT_PEEK && i < FILLING_DIRS_MAX; i++)
+        is_scan |= eviction->listed[i].id == parent_of(inode)->id &&
+                   eviction->listed[i].added_ns > now_ns - SCAN_SECONDS * 1000000000ll;
+    record_recent(is_scan ? eviction->scanned_entries : eviction->used_entries, inode, now_ns);
+}
+
 /* --- dissolving --- */
 
 /* Dissolves the entries at or above `dir` that hold more than `max_bytes`, outermost first. Returns whether there were
@@ -274,15 +295,18 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
 {
     const struct tree *tree = store->state.tree;
     const struct filling_dir *filling = store->eviction.filling, *used = store->eviction.used_entries;
+    const struct filling_dir *scanned = store->eviction.scanned_entries;
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
     ret_spared->born_ns = store->evict.policy != EVICT_LFU
                               ? INT64_MAX
                               : recent_start_ns(limit ? &limit->recent : &store->eviction.recent, capacity);
     ret_spared->dir_count = 0;
-    if (!entries_are_used(store) || !(filling[0].id || used[0].id))
+    if (!entries_are_used(store) || !(filling[0].id || used[0].id || scanned[0].id))
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - FILLING_PAUSE_MS * 1000000ll;
-    for (const struct filling_dir *list = filling; list; list = list == filling ? used : NULL) {
+    for (const struct filling_dir *list = filling; list; list = list == filling ? used
+                                                                : list == used  ? scanned
+                                                                                : NULL) {
         for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
             const struct inode *dir = tree_find(tree, list[i].id);
             if (!dir || (list == filling && dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED)) ||

@@ -40,6 +40,10 @@ enum evict_scope entries_scope(const struct store *store, const struct inode *in
 /* Call this when a mount has looked up an inode, or may just have found it in its cache. A program that has found an
  * entry is about to read it. Returns whether the inode is an entry. */
 bool entries_record_use(struct store *store, const struct inode *inode);
+/* Call these for a mount's stat and readdir. du(1) and a package manager send the same stat, but only du(1) lists the
+ * parent first. Such stats have a list of their own, so that a scan displaces no entry that a program is using. */
+void entries_record_stat(struct exec *exec, const struct inode *inode);
+void entries_record_listing(struct exec *exec, const struct inode *dir);
 
 /* Returns whether the directory is empty, incomplete and among those that were last being filled. Removing it would
  * remove its flag, and a program that creates missing parents could then publish the rest of its files. */
@@ -57,7 +61,7 @@ void entries_count_write(struct exec *exec, uint64_t bytes, bool has_claims);
 /* The files that one eviction takes last. */
 struct spared_files {
     int64_t born_ns;                                /* those that were created at this time or later */
-    const struct inode *dirs[2 * FILLING_DIRS_MAX]; /* only compared, because eviction may free them */
+    const struct inode *dirs[3 * FILLING_DIRS_MAX]; /* only compared, because eviction may free them */
     size_t dir_count;
 };
 

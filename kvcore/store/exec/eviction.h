@@ -82,7 +82,8 @@ struct eviction {
     struct claim reserved_claim;     /* like reserved_bytes, below a limit */
     struct buf overdrawn;            /* ids of the limits that a script has exceeded */
     uint64_t shrunk_id;              /* eviction_shrink_limits continues after this limit */
-    struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX]; /* the most recent first */
+    struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX];   /* the most recent first */
+    struct filling_dir listed[FILLING_DIRS_MAX], scanned_entries[FILLING_DIRS_MAX]; /* see entries_record_stat */
     struct evict_recent recent;
     char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* messages of failed requests; the engine logs and clears them */
     int64_t next_incomplete_warning_ms;
@@ -105,7 +106,7 @@ int eviction_shrink_limits(struct store *store);
 /* Evicts what a script has written beyond a limit. Call this before a write if eviction.overdrawn is not empty. */
 void eviction_repay_overdraft(struct store *store);
 
-/* Estimates how much eviction could free in the store or, if `limit` is not NULL, below that limit. */
+/* Returns how much eviction is known to be able to free in the store or, if `limit` is not NULL, below that limit. */
 uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_limit *limit);
 /* Returns the limit at or above the inode that has the fewest free and evictable bytes, and stores that sum. Returns
  * NULL if there is no limit. */

@@ -81,7 +81,8 @@ static void record_use(struct exec *exec, struct inode *inode, bool by_id)
  * that a program creates the file again. A write by key is no evidence, because it needs no old value. */
 static bool shows_miss(const struct kv_request *request)
 {
-    return (kv_op_info(request->op)->flags & KV_OP_W ? KV_REF_NAME : KV_REF_KEY) == request->inode.kind;
+    const struct kv_ref *ref = request->op == KV_OP_LINK ? &request->target : &request->inode;
+    return (kv_op_info(request->op)->flags & KV_OP_W ? KV_REF_NAME : KV_REF_KEY) == ref->kind;
 }
 
 /* Records a read and a use of the inode that was found, or otherwise of its directory. */
@@ -95,7 +96,7 @@ static void record_lookup(struct exec *exec, struct lookup_result *lookup)
     record_read(exec, lookup);
     if (exec->tree->has_entries && lookup->inode && exec->request->op == KV_OP_STAT &&
         exec->request->inode.kind == KV_REF_NAME)
-        entries_record_use(exec->store, lookup->inode);
+        entries_record_stat(exec, lookup->inode);
     record_use(exec, lookup->inode ? lookup->inode : lookup->dir, false);
     if (!lookup->inode && !lookup->expired && shows_miss(exec->request))
         ghosts_record_miss(&exec->store->ghosts, exec->tree, lookup);
@@ -111,7 +112,9 @@ static int find_id(struct exec *exec, uint64_t id, struct inode **ret_inode)
     }
     exec_record_read(exec, inode->version);
     if (exec->tree->has_entries && exec->request->op == KV_OP_STAT)
-        entries_record_use(exec->store, inode);
+        entries_record_stat(exec, inode);
+    else if (exec->tree->has_entries && exec->request->op == KV_OP_READDIR)
+        entries_record_listing(exec, inode);
     record_use(exec, inode, true);
     *ret_inode = inode;
     return 0;
