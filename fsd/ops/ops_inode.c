@@ -203,18 +203,20 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
 {
     if (reply->error)
         return finish_none(call, reply);
-    /* Memory that eviction can free counts as free. An older node sends no bytes_available. */
-    uint64_t free_bytes = MAX(kv_reply_number(reply, "bytes_available"), kv_reply_number(reply, "bytes_free"));
-    uint64_t free_inodes = MAX(kv_reply_number(reply, "nodes_available"), kv_reply_number(reply, "nodes_free"));
+    /* Evictable memory is both used and available. Linux has one field for free and available inodes, so the evictable
+     * ones increase the total. An older node reports only what is free. */
+    uint64_t free_bytes = kv_reply_number(reply, "bytes_free"), free_inodes = kv_reply_number(reply, "nodes_free");
+    uint64_t available_bytes = kv_reply_number(reply, "bytes_available");
+    uint64_t available_inodes = MAX(kv_reply_number(reply, "nodes_available"), free_inodes);
     struct statvfs stat = {
         .f_bsize = STATFS_BLOCK_BYTES,
         .f_frsize = STATFS_BLOCK_BYTES,
         .f_blocks = kv_reply_number(reply, "bytes_total") / STATFS_BLOCK_BYTES,
         .f_bfree = free_bytes / STATFS_BLOCK_BYTES,
-        .f_bavail = (free_bytes - kv_reply_number(reply, "bytes_unusable")) / STATFS_BLOCK_BYTES,
-        .f_files = kv_reply_number(reply, "nodes_total"),
-        .f_ffree = free_inodes,
-        .f_favail = free_inodes,
+        .f_bavail = (MAX(available_bytes, free_bytes) - kv_reply_number(reply, "bytes_unusable")) / STATFS_BLOCK_BYTES,
+        .f_files = kv_reply_number(reply, "nodes_total") - free_inodes + available_inodes,
+        .f_ffree = available_inodes,
+        .f_favail = available_inodes,
         .f_namemax = NAME_BYTES_MAX,
     };
     struct recalls *recalls = call->fs->recalls;

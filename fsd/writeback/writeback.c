@@ -388,7 +388,7 @@ static bool writeback_delay(struct fs_call *call, const struct kv_request *reque
     bool is_xattr = request->op == KV_OP_GETXATTR, is_virtual = is_xattr && has_prefix(request->name, "user.kv.");
     bool is_query = request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR || (is_xattr && !is_virtual);
     *ret_error = 0;
-    if (request->op == KV_OP_STATFS) /* its inode only selects the shards */
+    if (request->op == KV_OP_STATFS) /* its inode only selects the shards and the limit */
         return false;
     if (request->op == KV_OP_UNLOCK || (is_xattr && has_prefix(request->name, "security.")))
         return false; /* an unlock has waited before it was recorded */

@@ -295,7 +295,7 @@ static bool is_in_use(struct store_holder *holder, uint64_t id)
     return embedded->hooks && embedded->hooks->is_in_use(embedded->hooks, id);
 }
 
-/* The kernel sends an embedded mount no opens, so only a file without cached pages shows whether it is read. */
+/* An embedded mount sends every stat with `peek`. So a probe drops the cached pages, which makes a read visible. */
 static bool is_cached(struct store_holder *holder, uint64_t id, bool recall)
 {
     struct embedded *embedded = container_of(holder, struct embedded, holder);

@@ -68,6 +68,35 @@ has_space() { exits 0 "^ *$2 +$3\$" df -k --output=size,avail "$1"; }
     exits 0 '^kvfs_limits_evicted_total\{directory="app"\} [0-9]{3}' curl -sSf --noproxy '*' "$url/metrics"
 }
 
+@test "the metrics name limited directories only after a login, if the store has a password" {
+    (umask 077 && echo secret >"$T/password")
+    export KV_PASSWORD=secret
+    start_node a --password-file "$T/password" --http 127.0.0.1:0
+    export KV_STORE=kv://$(address_of a)
+    kv mkdir tenant
+    kv policy --limit 1mb tenant
+    url=$(sed -nE 's!.*serving HTTP at (http://[0-9.:]+).*!\1!p' "$T/a.log")
+    exits 0 '^kvfs_limits_max_bytes\{directory="tenant"' curl -sSf --noproxy '*' -u default:secret "$url/metrics"
+    for login in '' -udefault:wrong; do
+        curl -sSf --noproxy '*' ${login:+"$login"} "$url/metrics" >"$T/metrics"
+        grep -x 'kvfs_limits_directories 1' "$T/metrics"
+        fails grep tenant "$T/metrics"
+    done
+}
+
+@test "kv du finds a limit among many, and a list that is cut says so" {
+    is_long
+    start_node a
+    export KV_STORE=kv://$(address_of a)
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    mkdir -p "$T"/mnt/t/{1..260}
+    setfattr -n user.kv.limit -v 1mb "$T"/mnt/t/*
+    exits 0 '1.0 MiB +0 +0  t/260/$' kv du t/260
+    kv du --json t/26 | is_json '[l["directory"] for l in v["limits"]] == ["t/26"] and v["limits_omitted"] == 0'
+    exits 0 '^and 10 more' kv du
+    exits 0 'limits not listed 10' kv top -n 1 -i 100ms
+}
+
 @test "df shows the tightest limit in a cluster, through a proxy, and on a mount of a subdirectory" {
     is_long
     start_cluster 2 0 --maxmemory 16mb
@@ -100,4 +129,5 @@ has_space() { exits 0 "^ *$2 +$3\$" df -k --output=size,avail "$1"; }
     setfattr -n user.kv.limit -v 1mb "$T/mnt/app"
     for i in {1..20}; do head -c 100K /dev/zero >"$T/mnt/app/$i"; done
     has_space "$T/mnt/app" 1024 1024
+    exits 0 '^ *(9[0-9]{2}|10[0-2][0-9])$' df -k --output=used "$T/mnt/app"
 }

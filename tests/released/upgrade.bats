@@ -483,6 +483,15 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     evicts_at_limit app
 }
 
+@test "a mount of this release sends a node of 5eb34997 only the options that it knows" {
+    use_release 5eb34997 --mount
+    start_server
+    kv set app/file value
+    KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH mount_kvfs "$KV_STORE" "$T/mnt"
+    is 5 stat -c %s "$T/mnt/app/file"
+    exits 0 '^ *[1-9][0-9]*$' df --output=avail "$T/mnt/app"
+}
+
 @test "a full store of b4058765 replicates and loads, although its keys now exceed maxmemory" {
     [ -z "$SAN" ] || skip "a sanitizer has an allocator of its own"
     use_release b4058765

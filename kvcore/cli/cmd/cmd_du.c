@@ -30,6 +30,7 @@ struct du {
     const struct spread_dir *top;         /* the prefix's entry in the map, or NULL */
     struct du_row parts[SPREAD_DIRS_MAX]; /* sums over the shards, for each of the map's spread directories */
     json_t *limits;                       /* the rows of limits_add_rows at or below the prefix */
+    json_int_t limits_omitted;
     struct progress progress;
 };
 
@@ -164,21 +165,16 @@ static int walk_shards(struct du *du)
 /* The section is missing on an older node, and hidden from a user without the permission `monitor`. */
 static void fetch_limits(struct du *du)
 {
-    const struct kv_reply *reply =
-        cli_call(du->cli, &(struct kv_request){.op = KV_OP_INFO, .name = bytes_of("limits")});
+    char section[sizeof "limits/" + KEY_BYTES_MAX];
+    snprintf(section, sizeof section, "limits/%s", du->prefix);
+    const struct kv_reply *reply = cli_call(du->cli, &(struct kv_request){.op = KV_OP_INFO, .name = bytes_of(section)});
     if (reply->error && reply->error != -EINVAL && reply->error != -EACCES)
         cli_error(du->cli, "warning: cannot list the limits of directories: %s", error_text(reply->error));
     if (reply->error)
         return;
     json_t *info = target_reply_json(reply);
-    size_t len = strlen(du->prefix);
-    limits_add_rows(du->limits, info);
+    du->limits_omitted = limits_add_rows(du->limits, info);
     json_decref(info);
-    for (size_t i = json_array_size(du->limits); len && i-- > 0;) {
-        const char *dir = row_text(json_array_get(du->limits, i), "directory");
-        if (strncmp(dir, du->prefix, len) != 0 || (dir[len] && dir[len] != '/'))
-            json_array_remove(du->limits, i);
-    }
 }
 
 /* --- printing --- */
@@ -197,6 +193,7 @@ static void print_json(const struct du *du)
         json_array_append_new(entries, row_json(&rows_of(du)[i], rows_of(du)[i].key));
     json_object_set_new(total, "entries", entries);
     json_object_set(total, "limits", du->limits);
+    json_object_set_new(total, "limits_omitted", json_integer(du->limits_omitted));
     output_json(total);
 }
 
@@ -228,6 +225,8 @@ static void print_table(const struct du *du)
     print_numbers(du, &du->total);
     puts("(total)");
     print_limits(du->limits);
+    if (du->limits_omitted)
+        printf("and %lld more; run `kv du DIRECTORY` to see a directory's limit\n", du->limits_omitted);
 }
 
 int run_du(struct cli *cli, int argc, char **argv)

@@ -173,6 +173,8 @@ static void add_header(struct frame *frame, const json_t *status)
     add_item(frame, "connections", table_cell(totals, "connections", CELL_COUNT), "");
     add_item(frame, "mounts", table_cell(totals, "mounts", CELL_COUNT), "");
     add_item(frame, "locks", table_cell(totals, "locks_held", CELL_COUNT), "");
+    if (row_number(status, "limits_omitted") > 0)
+        add_item(frame, "limits not listed", table_cell(status, "limits_omitted", CELL_COUNT), "");
     end_line(frame);
 }
 

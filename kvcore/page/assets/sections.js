@@ -197,10 +197,11 @@ function mountHealth(mount) {
     return mount.state === "connected" ? badge("ok", "connected") : badge("warning", "disconnected");
 }
 
-export function limits({limits = []}) {
+export function limits({limits = [], limits_omitted: omitted}) {
     if (limits.length === 0)
         return null;
-    return [heading("Directory limits", "fullest first"), table("limits", [
+    const order = omitted ? `fullest first; ${omitted} more are not listed` : "fullest first";
+    return [heading("Directory limits", order), table("limits", [
         ["Directory", "name", row => mono(row.directory)],
         ["Used", "number", row =>
             [format.bytes(row.used_bytes), note(` of ${format.bytes(row.max_bytes)}`), meter(row.used_ratio)]],

@@ -554,18 +554,6 @@ void eviction_repay_overdraft(struct store *store)
     overdrawn->len = 0;
 }
 
-uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_limit *limit)
-{
-    const struct tree *tree = store->state.tree;
-    const struct inode *top = limit ? tree_find(tree, limit->id) : tree->root, *unit;
-    const struct dentry *first = dir_next(inode_dir(top), NULL);
-    if (store->evict.policy == EVICT_NONE || (store->evict.policy == EVICT_TTL && !file_counts_of(top).expiring) ||
-        (first && dir_policy_name_scope(tree, first, &unit) == SCOPE_NEVER))
-        return 0;
-    uint64_t used = limit ? dir_limit_used(tree, limit) : store_used(store);
-    return used - lower(used, limit ? limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict));
-}
-
 struct dir_limit *eviction_tightest_limit(const struct store *store, const struct inode *inode,
                                           uint64_t *ret_available_bytes)
 {

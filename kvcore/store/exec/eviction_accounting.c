@@ -1,5 +1,10 @@
 /* Keeps the counts of eviction.h current as effects are applied, and tracks the victims that are about to be freed. */
+#include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/store.h"
+#include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
+
+#include <sys/param.h>
 
 enum { DRAINING_PERIOD_MS = 1000 }; /* a victim that is held for two periods is open somewhere, and counts again */
 
@@ -51,4 +56,62 @@ void eviction_after_effect(struct store *store, const struct effect *effect, boo
     for (size_t i = 0; effect->kind == EFFECT_RELEASE && i < 2; i++)
         eviction->draining[i].bytes -=
             (uintptr_t)radix_remove(&eviction->draining[i].sizes, &eviction->mem, effect->id);
+}
+
+/* --- evictable memory --- */
+
+enum { WALK_NAMES_MAX = 4096 }; /* for each statfs */
+
+struct protection_walk {
+    const struct store *store;
+    const struct inode *top;
+    unsigned visited;
+    uint64_t protected_bytes, unvisited_bytes; /* charges (file_counts.h) */
+};
+
+/* Sums what `never` and volatile-ttl protect. Enters a directory only if its names may differ in that respect. */
+static void sum_protected(struct protection_walk *walk, const struct inode *dir)
+{
+    const struct tree *tree = walk->store->state.tree;
+    const struct dentry *name = dir_next(inode_dir(dir), NULL);
+    const struct inode *unit;
+    struct file_counts counts = file_counts_of(dir);
+    uint64_t left = file_counts_bytes(tree, dir);
+    bool has_persistent = walk->store->evict.policy == EVICT_TTL && counts.expiring < counts.files;
+    bool may_have_settings = tree->has_settings && inode_nlink(dir) > 2;
+    bool is_never = name && dir_policy_name_scope(tree, name, &unit) == SCOPE_NEVER;
+    if ((has_persistent && !counts.expiring) || (is_never && !(dir == walk->top && may_have_settings))) {
+        walk->protected_bytes += left + file_counts_charge(dir);
+        return;
+    }
+    if (!has_persistent && !may_have_settings)
+        return;
+    for (; name && walk->visited < WALK_NAMES_MAX; name = dir_next(inode_dir(dir), name)) {
+        const struct inode *inode = dentry_inode(name);
+        walk->visited++;
+        left -= file_counts_subtree_bytes(tree, inode);
+        if (inode_is_dir(inode))
+            sum_protected(walk, inode);
+        else if (is_never || (has_persistent && !(inode->flags & INODE_EXPIRES)))
+            walk->protected_bytes += file_counts_charge(inode);
+    }
+    walk->unvisited_bytes += left;
+}
+
+/* A clock hand moves only while writes need memory, so its count may be missing or old. It adds the locked files, and
+ * covers the names that the walk has not reached. */
+uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_limit *limit)
+{
+    const struct tree *tree = store->state.tree;
+    struct protection_walk walk = {.store = store, .top = limit ? tree_find(tree, limit->id) : tree->root};
+    uint64_t charges = file_counts_bytes(tree, walk.top), used = limit ? charges : store_used(store);
+    if (store->evict.policy == EVICT_NONE || !charges)
+        return 0;
+    sum_protected(&walk, walk.top);
+    bool has_passed =
+        limit ? limit->hand.last.candidate_bytes : store->evict.last.candidates || store->evict.last.protected_bytes;
+    uint64_t kept_charges = walk.protected_bytes + (has_passed ? 0 : walk.unvisited_bytes);
+    uint64_t kept = (uint64_t)((double)kept_charges / (double)charges * (double)used);
+    kept = MAX(kept, limit ? limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict));
+    return used - MIN(used, kept);
 }

@@ -101,24 +101,28 @@ static void add_limit(const struct tree *tree, const struct dir_limit *limit, st
     fields_label_end(fields);
 }
 
-/* Omits the directories that have been removed, and the copies that a slot migration has made or left. */
-static void add_limits(const struct store *store, struct kv_fields *fields)
+/* Adds the limits at or below `prefix`. Omits the directories that have been removed, and the copies that a slot
+ * migration has made or left. */
+static void add_limits(const struct store *store, struct bytes prefix, struct kv_fields *fields)
 {
     enum { SHOWN_MAX = 250 };
     const struct slot_ownership *ownership = &store->state.ownership;
     struct tree *tree = store->state.tree;
-    const struct dir_limit *limit = dir_limit_next(tree, 0);
+    uint64_t count = tree->limits.count, shown = 0;
     char key[KEY_BYTES_MAX];
-    fields_gauge(fields, "limits.count", tree->limits.count, "Directories with a limit.");
-    fields_export_as(fields, "limits.directories");
-    for (unsigned shown = 0; limit && shown < SHOWN_MAX; limit = dir_limit_next(tree, limit->id)) {
+    for (const struct dir_limit *limit = dir_limit_next(tree, 0); limit && (prefix.len || shown < SHOWN_MAX);
+         limit = dir_limit_next(tree, limit->id)) {
         const struct inode *dir = tree_find(tree, limit->id);
         int len = tree_key_of(dir, key);
-        if (len < 0 || (ownership->map && !slot_set_has(&ownership->owned, tree_slot_of(tree, dir))))
-            continue;
-        add_limit(tree, limit, bytes_make(key, (size_t)len), fields);
-        shown++;
+        bool is_prefix = len == (int)prefix.len, is_below = len > (int)prefix.len && key[prefix.len] == '/';
+        bool matches = prefix.len ? (is_prefix || is_below) && memcmp(key, prefix.data, prefix.len) == 0 : len >= 0;
+        if (!matches || (ownership->map && !slot_set_has(&ownership->owned, tree_slot_of(tree, dir))))
+            count--;
+        else if (shown++ < SHOWN_MAX || is_prefix)
+            add_limit(tree, limit, bytes_make(key, (size_t)len), fields);
     }
+    fields_gauge(fields, "limits.count", count, "Directories with a limit.");
+    fields_export_as(fields, "limits.directories");
 }
 
 void store_add_info(struct store *store, struct kv_fields *fields)
@@ -139,20 +143,19 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "keyspace.held", store->holder_counts.count, "Unlinked inodes that sessions hold.");
     fields_gauge(fields, "keyspace.in_use", store->open_inodes.local, "Inodes that mounts report as in use.");
     fields_gauge(fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry), "Inodes with an expiry time.");
-    fields_counter(fields, "keyspace.hits", store->stats.hits, "Keys that a read has found. Mounts do not count.");
-    fields_counter(fields, "keyspace.misses", store->stats.misses,
-                   "Keys that a read has not found. Mounts do not count.");
+    fields_counter(fields, "keyspace.hits", store->stats.hits, "Keys that a read has found.");
+    fields_counter(fields, "keyspace.misses", store->stats.misses, "Keys that a read has not found.");
     fields_counter(fields, "keyspace.expired", store->stats.expired, "Inodes removed by expiry.");
-    fields_counter(fields, "keyspace.evicted", store->stats.evicted, "Files evicted because the store was full.");
+    fields_counter(fields, "keyspace.evicted", store->stats.evicted, "Files evicted for maxmemory or for a limit.");
     fields_counter(fields, "keyspace.evicted_dirs", store->stats.evicted_dirs,
-                   "Directories evicted because the store was full.");
+                   "Directories evicted for maxmemory or for a limit.");
     fields_counter(fields, "keyspace.evicted_by_maxmemory", store->ghosts.evicted,
                    "Files and directories evicted for maxmemory, and not for a directory's limit.");
     fields_gauge(fields, "keyspace.evicted_missed_percent", ghosts_missed_percent(&store->ghosts),
                  "Share of the keys last evicted for maxmemory that clients have needed again.");
     fields_counter(fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
     add_databases(store, fields);
-    add_limits(store, fields);
+    add_limits(store, bytes_of(""), fields);
     fields_gauge(fields, "stats.sessions", store->session_count, "Open sessions.");
     fields_counter(fields, "stats.requests", store->stats.requests, "Requests received.");
     fields_export_as(fields, "requests");
@@ -192,8 +195,13 @@ int exec_READY(struct exec *exec)
 
 int exec_INFO(struct exec *exec)
 {
-    struct kv_fields fields = exec_fields(exec, exec->request->name);
-    store_add_info(exec->store, &fields);
+    struct bytes name = exec->request->name, below = bytes_of("limits/");
+    bool has_prefix = name.len >= below.len && memcmp(name.data, below.data, below.len) == 0;
+    struct kv_fields fields = exec_fields(exec, has_prefix ? bytes_of("limits") : name);
+    if (has_prefix)
+        add_limits(exec->store, bytes_make(name.data + below.len, name.len - below.len), &fields);
+    else
+        store_add_info(exec->store, &fields);
     if (exec->request->name.len && fields.rows->len == 0 && fields.error == 0)
         return kv_reply_fail(exec->reply, -EINVAL, "info: there is no section '%.*s'", (int)exec->request->name.len,
                              exec->request->name.data);
@@ -241,7 +249,7 @@ struct space {
 };
 
 /* Free space is the smaller of free memory and the disk space for the log. The total is derived from it, so that total
- * minus free is what the store contains. Eviction measures the protected memory only once half of the store is used. */
+ * minus free is what the store contains. */
 static struct space space_of_store(struct store *store)
 {
     const struct tree *tree = store->state.tree;
@@ -253,8 +261,9 @@ static struct space space_of_store(struct store *store)
     bool evicts = policy != EVICT_NONE && (policy != EVICT_TTL || expiry_count(&tree->expiry));
     uint64_t kept = evicts ? evict_protected_bytes(&store->evict) : used;
     uint64_t writable = MIN(kept < used && kept < max ? max - kept : left, disk_free);
-    return (struct space){used + left, left, tree->inode_count + left / INODE_TYPICAL_BYTES, writable,
-                          used > max / 2 ? writable : left};
+    uint64_t evictable = eviction_evictable_bytes(store, NULL);
+    uint64_t available = evictable ? MIN(max - MIN(store_used(store) - evictable, max), disk_free) : left;
+    return (struct space){used + left, left, tree->inode_count + left / INODE_TYPICAL_BYTES, writable, available};
 }
 
 /* Reduces the store's space to that of the tightest limit at or above the inode. Returns false if there is none. */
@@ -268,11 +277,11 @@ static bool apply_limit(struct exec *exec, uint64_t id, struct space *space)
     if (!limit)
         return false;
     uint64_t used = MIN(dir_limit_used(exec->tree, limit), limit->max_bytes);
-    space->total_bytes = MIN(limit->max_bytes, used + space->available_bytes);
+    space->total_bytes = MIN(space->total_bytes, MIN(limit->max_bytes, used + space->available_bytes));
     space->total_inodes = space->total_bytes / INODE_TYPICAL_BYTES;
-    space->free_bytes = MIN(space->free_bytes, limit->max_bytes - used);
     space->writable_bytes = MIN(space->writable_bytes, available);
     space->available_bytes = MIN(space->available_bytes, available);
+    space->free_bytes = MIN(space->available_bytes, space->total_bytes - MIN(used, space->total_bytes));
     return true;
 }
 

@@ -300,8 +300,9 @@ static int call_after_eviction(struct exec *exec)
     return exec_reject_full(exec, -ENOSPC);
 }
 
-/* Counts the keys that a read has found or missed. A directory is not a hit. A mount's requests, which use ids and
- * names, do not count: it serves most hits from its cache, and looks up each new file before it creates it. */
+/* Counts the keys that a read has found or missed. A mount finds a name with `stat` and then reads by id, so counting
+ * requests by id would count one hit many times. It also finds each directory of a path, even if the file is missing,
+ * so a directory is not a hit. */
 static void count_lookups(struct store_stats *stats, const struct kv_request *request, const struct kv_reply *reply)
 {
     uint64_t found = 0;
@@ -309,7 +310,7 @@ static void count_lookups(struct store_stats *stats, const struct kv_request *re
     case KV_OP_GET:
     case KV_OP_GETRANGE:
     case KV_OP_STAT:
-        if (request->inode.kind == KV_REF_KEY && request->inode.name.len) { /* the empty key is the root */
+        if (request->inode.kind != KV_REF_ID && request->inode.name.len) { /* the empty key is the root */
             stats->hits += reply->error == 0 && !(request->op == KV_OP_STAT && S_ISDIR(reply->attr.mode));
             stats->misses += reply->error == -ENOENT;
         }
@@ -321,7 +322,7 @@ static void count_lookups(struct store_stats *stats, const struct kv_request *re
             found += reply->entries[i].present;
         break;
     case KV_OP_EXISTS:
-        if (reply->error || !request->inode_count || request->inodes[0].kind != KV_REF_KEY)
+        if (reply->error)
             return;
         found = reply->uint;
         break;

@@ -126,11 +126,12 @@ top_has() { kv --json top -n 1 -i 100ms | jq -en "input | $1"; }
     kv policy --evict never config
     head -c 2M /dev/zero >"$A/config/large"
     for i in {1..120}; do write_file "cold/$i" <"$T/big"; done
-    read -r size available < <(df -k --output=size,avail "$B" | tail -n 1)
+    read -r size used available < <(df -k --output=size,used,avail "$B" | tail -n 1)
     [ "$size" -ge 8000 ]
+    [ "$used" -ge 7000 ]
     [ "$available" -ge 5800 ]
     [ "$available" -le 6144 ]
-    is '[0,0,0]' jq -c '.keyspace | [.hits, .misses, .evicted_missed_percent]' < <(kv --json info keyspace)
+    is '[true,0]' jq -c '.keyspace | [.misses > 0, .evicted_missed_percent]' < <(kv --json info keyspace)
     for i in {1..120}; do [ -e "$A/cold/$i" ] || write_file "cold/$i" <"$T/big"; done
     top_has '.shards[0].members[0].evicted_missed_ratio >= 0.4'
     (while kv exists config/large; do [ ! -e "$T/done" ] || break; done) >/dev/null 3>&- &

@@ -1,4 +1,6 @@
 /* Tests what a cache counts as a use or as a miss of an evicted key, and the space that it reports. */
+#include "kvcore/auth/users.h"
+#include "kvcore/store/session/session_auth.h"
 #include "tests/support/cache_fixture.h"
 
 static struct inode *inode_of(const char *text)
@@ -55,7 +57,25 @@ static void a_scan_uses_only_what_has_no_data_and_is_in_no_unit(void **state)
     DO(EXISTS, {0}, .inodes = (struct kv_ref[]){id_of("units/one/marker")}, .inode_count = 1);
     assert_true(age_of("plain/file") <= 1);
     assert_true(age_of("units/one") <= 1);
-    assert_int_equal(cache.store.stats.hits + cache.store.stats.misses, 0);
+    cache_close(state);
+}
+
+static void a_scan_does_not_displace_the_entry_that_a_program_has_found(void **state)
+{
+    enum { ENTRIES = 40 };
+    cache_open(EVICT_LRU);
+    for (unsigned i = 0; i < ENTRIES; i++) {
+        DO(MKDIR, key("c/new"), .options = KV_OPT_PARENTS);
+        DO(SET, key("c/new/file"), .value = ZEROS(VALUE));
+        DO(RENAME, key("c/new"), .target = key("c/%u", i));
+    }
+    advance_ms(10000);
+    DO(STAT, name_in("c", "0"), .options = KV_OPT_PEEK);
+    for (unsigned i = 0; i < ENTRIES; i++)
+        inspect("c", key("%u", i).name.data);
+    fill(4 * CAPACITY);
+    assert_true(exists(key("c/0/file")));
+    assert_false(exists(key("c/1/file")));
     cache_close(state);
 }
 
@@ -111,6 +131,17 @@ static void a_mount_misses_by_creating_and_a_write_by_key_never_misses(void **st
     cache_close(state);
 }
 
+static void a_mount_misses_by_linking(void **state)
+{
+    cache_open(EVICT_LRU);
+    fill(2 * CAPACITY);
+    DO(SET, key("new"), .value = ZEROS(1));
+    for (unsigned i = 0; i < CAPACITY / 2; i++)
+        RUN(LINK, id_of("new"), .target = name_in("fill", key("%u", i).name.data));
+    assert_in_range(ghosts_missed_percent(&cache.store.ghosts), 20, 100);
+    cache_close(state);
+}
+
 /* --- space --- */
 
 static uint64_t space_of(const char *text, const char *field)
@@ -145,6 +176,67 @@ static void a_store_that_cannot_evict_has_only_its_free_memory(void **state)
     }
 }
 
+/* The clock hands have either not run, or have counted the data as evictable. */
+static void data_is_unavailable_as_soon_as_it_is_protected(void **state)
+{
+    for (int has_limit = 0; has_limit < 2; has_limit++) {
+        uint64_t max = has_limit ? LIMIT / 2 : LIMIT;
+        cache_open(EVICT_LRU);
+        DO(MKDIR, key("app"));
+        if (has_limit)
+            assert_int_equal(SETTING(key("app"), XATTR_LIMIT, "1mb"), 0);
+        for (unsigned i = 0; i < max * 8 / 10 / VALUE; i++)
+            DO(SET, key("app/config/%u", i), .value = ZEROS(VALUE));
+        assert_in_range(space_of("app", "bytes_available"), max * 9 / 10, max);
+        assert_int_equal(SETTING(key("app/config"), XATTR_EVICT, "never"), 0);
+        assert_in_range(space_of("app", "bytes_available"), 0, max / 5);
+        DO(REMOVEXATTR, key("app/config"), .name = bytes_of(XATTR_EVICT));
+        evict_set_policy(&cache.store.evict, EVICT_TTL);
+        DO(SET, key("app/config/expiring"), .value = ZEROS(1), .options = KV_OPT_TTL, .ttl_ms = 1000);
+        assert_in_range(space_of("app", "bytes_available"), 0, max / 5);
+        cache_close(state);
+    }
+}
+
+static void a_large_directory_is_available_once_eviction_has_measured_it(void **state)
+{
+    cache_open(EVICT_LRU);
+    DO(MKDIR, key("app/config"), .options = KV_OPT_PARENTS);
+    assert_int_equal(SETTING(key("app/config"), XATTR_EVICT, "never"), 0);
+    for (unsigned i = 0; !cache.store.stats.evicted; i++)
+        DO(SET, key("app/%u", i), .value = ZEROS(10));
+    assert_in_range(space_of("", "bytes_available"), LIMIT * 9 / 10, LIMIT);
+    evict_init(&cache.store.evict, EVICT_LRU); /* as after a restart */
+    assert_in_range(space_of("", "bytes_available"), LIMIT / 10, LIMIT / 2);
+    cache_close(state);
+}
+
+static void a_limit_is_no_larger_than_the_store(void **state)
+{
+    cache_open(EVICT_LRU);
+    fill(2 * CAPACITY);
+    assert_int_equal(SETTING(key("fill"), XATTR_LIMIT, "1gb"), 0);
+    assert_in_range(space_of("fill", "bytes_total"), LIMIT * 9 / 10, LIMIT);
+    cache_close(state);
+}
+
+static void a_user_sees_the_limit_only_of_a_readable_inode(void **state)
+{
+    struct users *users;
+    struct errmsg errmsg;
+    assert_int_equal(users_parse(bytes_of("al $1$$0123456789012345678901 read=app/al"), &users, &errmsg), 0);
+    cache_open(EVICT_LRU);
+    DO(MKDIR, key("app/al"), .options = KV_OPT_PARENTS);
+    DO(MKDIR, key("app/bo"));
+    assert_int_equal(SETTING(key("app"), XATTR_LIMIT, "1mb"), 0);
+    store_set_users(&cache.store, users);
+    store_session_login(&cache.store, &cache.session, users_at(users, 0));
+    assert_int_equal(space_of("app/al", "bytes_total"), 1 << 20);
+    assert_int_equal(space_of("app/bo", "bytes_total"), LIMIT);
+    cache_close(state);
+    users_free(users);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -155,6 +247,12 @@ int main(void)
         cmocka_unit_test(a_mount_misses_by_creating_and_a_write_by_key_never_misses),
         cmocka_unit_test(evictable_memory_is_available_and_protected_memory_is_not),
         cmocka_unit_test(a_store_that_cannot_evict_has_only_its_free_memory),
+        cmocka_unit_test(a_scan_does_not_displace_the_entry_that_a_program_has_found),
+        cmocka_unit_test(a_mount_misses_by_linking),
+        cmocka_unit_test(data_is_unavailable_as_soon_as_it_is_protected),
+        cmocka_unit_test(a_large_directory_is_available_once_eviction_has_measured_it),
+        cmocka_unit_test(a_limit_is_no_larger_than_the_store),
+        cmocka_unit_test(a_user_sees_the_limit_only_of_a_readable_inode),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
