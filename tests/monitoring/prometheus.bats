@@ -43,7 +43,8 @@ http_of() { sed -nE 's!.*serving HTTP at https?://([0-9.:]+).*!\1!p' "$1.log" | 
 
 # scrape NAME: saves its metrics in NAME.metrics. promtool must accept them, and no series may appear twice.
 scrape() {
-    curl -sSf --noproxy '*' "http://$(http_of "$1")/metrics" >"$1.metrics" && promtool check metrics <"$1.metrics" &&
+    curl -sSf --noproxy '*' -u "default:${KV_PASSWORD:-}" "http://$(http_of "$1")/metrics" >"$1.metrics" &&
+        promtool check metrics <"$1.metrics" &&
         is '' uniq -d < <(sed '/^#/!s/ [^ ]*$//' "$1.metrics" | sort)
 }
 
