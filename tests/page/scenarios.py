@@ -129,7 +129,8 @@ def cluster(page, prefix, primary, primary_pid, replica):
         for section in "#clients", "#prefixes", "#locks":
             page.wait_for_text(section, MARKUP)
         page.wait_for_text("#operations", "set", "get")
-        plots = r"Requests all errors [\d.]+k?/s .* Latency p99 p50 [\d.]+ \S?s .* Memory [\d.]+ .iB .* Hit ratio 100%"
+        plots = r"Requests all errors [\d.]+k?/s .* Latency p99 p50 [\d.]+ \S?s .* Memory [\d.]+ .iB .* "
+        plots += r"Hit ratio \S unknown with mounts"
         page.wait_until(lambda: re.match(plots, page.text("#plots")), "the plots have values and units")
         assert page.evaluate("document.querySelectorAll('main script, main img').length") == 0
         assert not any(character in page.evaluate("document.body.textContent") for character in "\x1b\u202e\u200b")
