@@ -18,7 +18,7 @@ struct dir_limit {
     struct evict_hand hand;
     struct evict_recent recent;
     bool is_overdrawn;        /* it is in eviction.overdrawn */
-    size_t claim_index;       /* a hint: the limit's position in the current request's claims */
+    size_t charge_index;      /* a hint: the limit's position in eviction.limit_charges */
     int64_t next_warning_ms;  /* a rejection is not logged before this time */
     int64_t exhausted_ms;     /* when a search last found no victim */
     uint64_t exhausted_steps; /* the length of that search; 0 if it was followed by a successful one */

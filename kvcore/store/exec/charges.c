@@ -73,31 +73,31 @@ uint64_t charges_of_first_write(uint64_t offset, uint64_t length)
 
 /* --- checking the limits --- */
 
-static int add_claim(struct buf *claims, struct dir_limit *limit, uint64_t bytes)
+static int add_to_limit(struct buf *sums, struct dir_limit *limit, uint64_t bytes)
 {
-    struct claim *all = (struct claim *)claims->data;
-    size_t count = claims->len / sizeof *all;
-    if (limit->claim_index < count && all[limit->claim_index].limit_id == limit->id) {
-        all[limit->claim_index].bytes += bytes;
+    struct limit_charge *all = (struct limit_charge *)sums->data;
+    size_t count = sums->len / sizeof *all;
+    if (limit->charge_index < count && all[limit->charge_index].limit_id == limit->id) {
+        all[limit->charge_index].bytes += bytes;
         return 0;
     }
-    limit->claim_index = count;
-    return buf_append(claims, &(struct claim){limit->id, bytes}, sizeof *all);
+    limit->charge_index = count;
+    return buf_append(sums, &(struct limit_charge){limit->id, bytes}, sizeof *all);
 }
 
-static int sum_claims(struct exec *exec)
+static int sum_by_limit(struct exec *exec)
 {
     const struct tree *tree = exec->tree;
     struct eviction *eviction = &exec->store->eviction;
     const struct charge *charges = (const struct charge *)eviction->charges.data;
     int rc = exec->has_lost_charge ? -ENOMEM : 0;
-    eviction->claims.len = 0;
+    eviction->limit_charges.len = 0;
     for (size_t i = 0; rc == 0 && tree->limits.count && i < eviction->charges.len / sizeof *charges; i++) {
         const struct inode *from = charges[i].from_id ? tree_find(tree, charges[i].from_id) : NULL;
         struct dir_limit *limit = dir_limit_above(tree, tree_find(tree, charges[i].dir_id));
         for (; rc == 0 && limit && !(from && inode_is_within(from, tree_find(tree, limit->id)));
              limit = dir_limit_outer(tree, limit))
-            rc = add_claim(&eviction->claims, limit, charges[i].bytes);
+            rc = add_to_limit(&eviction->limit_charges, limit, charges[i].bytes);
         liveness_report(LIVENESS_ITEM_BYTES);
     }
     return rc;
@@ -114,14 +114,14 @@ static bool may_overdraw(const struct exec *exec, const struct dir_limit *limit,
 int charges_check(struct exec *exec)
 {
     struct eviction *eviction = &exec->store->eviction;
-    int rc = sum_claims(exec);
+    int rc = sum_by_limit(exec);
     exec->has_charges = exec->has_lost_charge = false;
-    const struct claim *claims = (const struct claim *)eviction->claims.data;
-    for (size_t i = 0; rc == 0 && i < eviction->claims.len / sizeof *claims; i++) {
-        struct dir_limit *limit = radix_find(&exec->tree->limits, claims[i].limit_id);
-        uint64_t used = dir_limit_used(exec->tree, limit) + claims[i].bytes;
+    const struct limit_charge *sums = (const struct limit_charge *)eviction->limit_charges.data;
+    for (size_t i = 0; rc == 0 && i < eviction->limit_charges.len / sizeof *sums; i++) {
+        struct dir_limit *limit = radix_find(&exec->tree->limits, sums[i].limit_id);
+        uint64_t used = dir_limit_used(exec->tree, limit) + sums[i].bytes;
         uint64_t reserved = exec->overdraft_bytes ? 0 : eviction_reserved_below(eviction, limit->id, exec->session->id);
-        if (used + reserved <= limit->max_bytes || claims[i].bytes <= exec->granted_charge_bytes)
+        if (used + reserved <= limit->max_bytes || sums[i].bytes <= exec->granted_charge_bytes)
             continue;
         if (dir_limit_is_removed(exec->tree, limit))
             continue;
@@ -130,7 +130,7 @@ int charges_check(struct exec *exec)
                 limit->is_overdrawn = buf_append(&eviction->overdrawn, &limit->id, sizeof limit->id) == 0;
             continue;
         }
-        exec->need.bytes = claims[i].bytes;
+        exec->need.bytes = sums[i].bytes;
         exec->need.limit_id = limit->id;
         rc = -ENOSPC;
     }

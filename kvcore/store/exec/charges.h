@@ -1,6 +1,6 @@
 /* Admission for directory limits (kvcore/tree/dir_limit.h). Internal to the store.
  *
- *   handler ──> exec_charge, for each target ──> exec_admit ──> charges_check ──> one claim for each limit
+ *   handler ──> exec_charge, for each target ──> exec_admit ──> charges_check ──> one sum for each limit
  *
  * Before it calls exec_admit, a handler names each directory in which it will add bytes. exec_admit sums these charges
  * for every limit above them. If a sum does not fit, the store evicts below that limit, and the handler runs again
@@ -43,7 +43,7 @@ static inline uint64_t charges_of_new_name(const struct inode *dir, uint32_t typ
 /* Returns the charge for the value of a new file after one write. */
 uint64_t charges_of_first_write(uint64_t offset, uint64_t length);
 
-/* For exec_admit: turns the charges into claims, and checks them. Returns 0, -ENOMEM, or -ENOSPC after it has set
+/* For exec_admit: turns the charges into one sum for each limit, and checks them. Returns 0, -ENOMEM, or -ENOSPC after it has set
  * exec->need. */
 int charges_check(struct exec *exec);
 

@@ -272,14 +272,14 @@ static void count_in_period(struct evict_recent *recent, uint64_t capacity, uint
     recent->bytes[0] += bytes;
 }
 
-void entries_count_write(struct exec *exec, uint64_t bytes, bool has_claims)
+void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges)
 {
     struct eviction *eviction = &exec->store->eviction;
-    const struct claim *claims = (const struct claim *)eviction->claims.data;
+    const struct limit_charge *sums = (const struct limit_charge *)eviction->limit_charges.data;
     count_in_period(&eviction->recent, evictable_capacity(exec->store, NULL), bytes, exec->now_ns);
-    for (size_t i = 0; has_claims && i < eviction->claims.len / sizeof *claims; i++) {
-        struct dir_limit *limit = radix_find(&exec->tree->limits, claims[i].limit_id);
-        count_in_period(&limit->recent, evictable_capacity(exec->store, limit), claims[i].bytes, exec->now_ns);
+    for (size_t i = 0; has_charges && i < eviction->limit_charges.len / sizeof *sums; i++) {
+        struct dir_limit *limit = radix_find(&exec->tree->limits, sums[i].limit_id);
+        count_in_period(&limit->recent, evictable_capacity(exec->store, limit), sums[i].bytes, exec->now_ns);
     }
 }
 

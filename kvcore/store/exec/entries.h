@@ -55,8 +55,8 @@ bool entries_keeps_flag(const struct store *store, const struct inode *dir);
 void entries_dissolve_large(struct store *store);
 bool entries_dissolve_configured(struct store *store);
 
-/* Counts an admitted write for the LFU periods of the store and, if it `has_claims`, of its limits. */
-void entries_count_write(struct exec *exec, uint64_t bytes, bool has_claims);
+/* Counts an admitted write for the LFU periods of the store and, if it `has_charges`, of its limits. */
+void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges);
 
 /* The files that one eviction takes last. */
 struct spared_files {

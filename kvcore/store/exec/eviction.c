@@ -469,7 +469,7 @@ static int free_below(struct store *store, const struct memory_need *need, struc
     if (evicts && before <= room + max / GRACE_SHARE && sessions_may_reclaim_any(&store->state.sessions))
         return 0;
     struct chooser chooser = chooser_of(store, need, limit);
-    /* The analysis visits every key, and a request may claim many limits. A small claim needs only the sorted ids. */
+    /* The analysis visits every key, and a request may charge many limits. A small charge needs only the sorted ids. */
     if (!*is_analyzed || need->growing_id || need->bytes > max / SMALL_SHARE)
         analyze_request(&chooser);
     *is_analyzed = true;
@@ -487,26 +487,26 @@ static int free_below(struct store *store, const struct memory_need *need, struc
         record_displaced(&chooser, before - used);
     if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
         eviction->reserved_for = need->session;
-        eviction->reserved_claim = (struct claim){limit->id, max - lower(max, used)};
+        eviction->reserved_charge = (struct limit_charge){limit->id, max - lower(max, used)};
     }
     return rc != -EINPROGRESS && used <= room ? 0 : rc; /* a reservation never makes a write fail */
 }
 
-/* The first pass evicts nothing, and finds a claim that can never fit. */
-static int free_claims(struct store *store, struct memory_need *need)
+/* The first pass evicts nothing, and finds a charge that can never fit. */
+static int free_below_limits(struct store *store, struct memory_need *need)
 {
-    const struct claim *claims = (const struct claim *)store->eviction.claims.data;
-    size_t count = store->eviction.claims.len / sizeof *claims;
+    const struct limit_charge *sums = (const struct limit_charge *)store->eviction.limit_charges.data;
+    size_t count = store->eviction.limit_charges.len / sizeof *sums;
     uint64_t largest = 0;
     bool is_analyzed = false;
     for (size_t freed = 0; freed < REQUEST_STEPS && store_has_expired(store); freed += REMOVALS_PER_RECORD)
         store_expire(store, REMOVALS_PER_RECORD);
     for (size_t i = 0; i < 2 * count; i++) {
-        struct dir_limit *limit = radix_find(&store->state.tree->limits, claims[i % count].limit_id);
+        struct dir_limit *limit = radix_find(&store->state.tree->limits, sums[i % count].limit_id);
         if (!limit || dir_limit_is_removed(store->state.tree, limit)) /* its directory has just expired */
             continue;
         need->limit_id = limit->id;
-        need->bytes = claims[i % count].bytes;
+        need->bytes = sums[i % count].bytes;
         largest = need->bytes > largest ? need->bytes : largest;
         int rc = need->bytes > limit->max_bytes ? -EFBIG : i < count ? 0 : free_below(store, need, limit, &is_analyzed);
         if (rc < 0)
@@ -577,7 +577,7 @@ int eviction_free_memory(struct store *store, struct memory_need *need)
     struct eviction *eviction = &store->eviction;
     entries_dissolve_large(store);
     if (need->limit_id)
-        return free_claims(store, need);
+        return free_below_limits(store, need);
     int rc = free_memory(store, need);
     uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));
     if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {

@@ -50,7 +50,7 @@ struct charge {
     uint64_t dir_id, from_id, bytes;
 };
 
-struct claim {
+struct limit_charge {
     uint64_t limit_id, bytes;
 };
 
@@ -77,11 +77,11 @@ struct eviction {
     uint64_t peak_bytes;         /* memory usage up to which growth has advanced the clock hand */
     uint64_t scan_steps;         /* steps that the clock hand still has to take for that growth */
 
-    struct buf charges, claims;      /* of the last write that had any */
-    struct dir_limit *current_limit; /* the limit for which a victim is being removed, or NULL */
-    struct claim reserved_claim;     /* like reserved_bytes, below a limit */
-    struct buf overdrawn;            /* ids of the limits that a script has exceeded */
-    uint64_t shrunk_id;              /* eviction_shrink_limits continues after this limit */
+    struct buf charges, limit_charges;   /* of the last write that had any */
+    struct dir_limit *current_limit;     /* the limit for which a victim is being removed, or NULL */
+    struct limit_charge reserved_charge; /* like reserved_bytes, below a limit */
+    struct buf overdrawn;                /* ids of the limits that a script has exceeded */
+    uint64_t shrunk_id;                  /* eviction_shrink_limits continues after this limit */
     struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX];   /* the most recent first */
     struct filling_dir listed[FILLING_DIRS_MAX], scanned_entries[FILLING_DIRS_MAX]; /* see entries_record_stat */
     struct evict_recent recent;
@@ -93,7 +93,7 @@ void eviction_close(struct eviction *eviction);
 
 /* Frees memory until the need fits, writing its own log records. Returns 0, -EFBIG (the file or value is too large for
  * this store), -ENOSPC (nothing more can be removed), -EDQUOT (the log has no space for the removals) or -EINPROGRESS
- * (the request must yield). With need->limit_id, makes room for all claims instead, and sets *need to the largest one,
+ * (the request must yield). With need->limit_id, makes room for all limit_charges instead, and sets *need to the largest one,
  * or to the one that has failed. */
 int eviction_free_memory(struct store *store, struct memory_need *need);
 
@@ -116,8 +116,8 @@ struct dir_limit *eviction_tightest_limit(const struct store *store, const struc
 /* Returns the room below a limit that is reserved for another session. */
 static inline uint64_t eviction_reserved_below(const struct eviction *eviction, uint64_t limit_id, uint64_t session)
 {
-    return eviction->reserved_for != session && eviction->reserved_claim.limit_id == limit_id
-               ? eviction->reserved_claim.bytes
+    return eviction->reserved_for != session && eviction->reserved_charge.limit_id == limit_id
+               ? eviction->reserved_charge.bytes
                : 0;
 }
 
@@ -131,7 +131,7 @@ static inline uint64_t eviction_reserved_bytes(const struct eviction *eviction, 
 static inline void eviction_end_reservation(struct eviction *eviction, uint64_t session)
 {
     if (eviction->reserved_for == session)
-        eviction->reserved_for = eviction->reserved_bytes = eviction->reserved_claim.bytes = 0;
+        eviction->reserved_for = eviction->reserved_bytes = eviction->reserved_charge.bytes = 0;
 }
 
 /* Call this after each write. Once half of the memory limit is used, it probes the files that clients cache, so that

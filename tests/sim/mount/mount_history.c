@@ -210,13 +210,13 @@ void past_acknowledge_all(void)
 /* --- checking --- */
 
 /* A statement about a state, which must be true of one of those that the call may see. */
-struct read_claim {
+struct claim {
     enum { CLAIM_ID, CLAIM_SIZE, CLAIM_MODE, CLAIM_MTIME, CLAIM_LINKS, CLAIM_EXECUTABLE, CLAIM_END, CLAIM_CELL } kind;
     uint64_t value;
     unsigned offset;
 };
 
-static bool is_true(const struct state *state, struct read_claim claim)
+static bool is_true(const struct state *state, struct claim claim)
 {
     switch (claim.kind) {
     case CLAIM_ID:
@@ -245,7 +245,7 @@ static const struct state *next_allowed(const struct state *state, uint64_t star
     return state->write->returned < start ? NULL : state->older;
 }
 
-static bool is_allowed(const struct state *state, uint64_t start, struct read_claim claim)
+static bool is_allowed(const struct state *state, uint64_t start, struct claim claim)
 {
     while (state && !is_true(state, claim))
         state = next_allowed(state, start);
@@ -303,7 +303,7 @@ static uint64_t find_last_use(const struct inode_history *inode, char value)
 /* Returns the violation, if any. `stale` is the kind for an outdated claim. Buffered changes are not in the history, so
  * nothing is checked while the host has some. */
 static enum mount_violation classify(const struct observer *observer, const struct inode_history *inode,
-                                     struct read_claim claim, enum mount_violation stale)
+                                     struct claim claim, enum mount_violation stale)
 {
     if (is_allowed(inode->newest, observer->start, claim))
         return VIOLATION_NONE;
@@ -336,7 +336,7 @@ static bool is_misrenamed(const struct observer *observer, unsigned name, uint64
 
 static void check_name(const struct observer *observer, unsigned name, uint64_t id, enum mount_violation kind)
 {
-    if (is_allowed(past.names[name], observer->start, (struct read_claim){CLAIM_ID, .value = id}))
+    if (is_allowed(past.names[name], observer->start, (struct claim){CLAIM_ID, .value = id}))
         return;
     if (kind == VIOLATION_NAME && id && is_misrenamed(observer, name, id))
         kind = VIOLATION_OVERTAKING;
@@ -366,7 +366,7 @@ void past_check_attrs(const struct observer *observer, const struct fuse_attr *a
     const struct {
         const char *name;
         unsigned mask;
-        struct read_claim claim;
+        struct claim claim;
     } fields[] = {{"size", STATX_SIZE, {CLAIM_SIZE, .value = attr->size}},
                   {"mode", STATX_MODE, {CLAIM_MODE, .value = attr->mode}},
                   {"mtime", STATX_MTIME, {CLAIM_MTIME, .value = (uint64_t)vfs_mtime_ns(attr)}},
@@ -382,7 +382,7 @@ void past_check_attrs(const struct observer *observer, const struct fuse_attr *a
 void past_check_executable(const struct observer *observer, uint64_t id, bool is_executable)
 {
     const struct inode_history *inode = find_inode(id);
-    struct read_claim claim = {CLAIM_EXECUTABLE, .value = is_executable};
+    struct claim claim = {CLAIM_EXECUTABLE, .value = is_executable};
     enum mount_violation kind = classify(observer, inode, claim, VIOLATION_ATTRS);
     if (kind)
         report(observer, kind, inode->newest, is_executable ? "permission to execute" : "no permission to execute");
@@ -405,8 +405,7 @@ void past_check_cells(const struct observer *observer, uint64_t id, const struct
     const struct inode_history *inode = find_inode(id);
     enum mount_violation kind = VIOLATION_NONE;
     for (unsigned i = 0; (!kind || MOUNT_EXCEPTIONS & 1u << kind) && i < MIN(cells->count + 1, cells->wanted); i++) {
-        struct read_claim claim = {i < cells->count ? CLAIM_CELL : CLAIM_END, (uint64_t)cells->data[i],
-                                   cells->offset + i};
+        struct claim claim = {i < cells->count ? CLAIM_CELL : CLAIM_END, (uint64_t)cells->data[i], cells->offset + i};
         enum mount_violation found = classify(observer, inode, claim, VIOLATION_DATA);
         kind = found ? found : kind;
     }

@@ -196,11 +196,11 @@ static void random_write(void)
 static void write_within_limits(void)
 {
     const struct tree *tree = cache.store.state.tree;
-    struct claim allowed[LIMITS_MAX];
+    struct limit_charge allowed[LIMITS_MAX];
     size_t count = 0;
     for (struct dir_limit *limit = NULL; count < LIMITS_MAX && (limit = dir_limit_next(tree, limit ? limit->id : 0));) {
         uint64_t used = walk_bytes(tree_find(tree, limit->id));
-        allowed[count++] = (struct claim){limit->id, used > limit->max_bytes ? used : limit->max_bytes};
+        allowed[count++] = (struct limit_charge){limit->id, used > limit->max_bytes ? used : limit->max_bytes};
     }
     random_write();
     for (size_t i = 0; i < count; i++) {
