@@ -12,6 +12,19 @@ static bool get(const struct inode *dir, const char *name, struct bytes *ret_val
     return inode_get_xattr(dir, bytes_of(name), ret_value);
 }
 
+static bool get_evict(const struct inode *dir, struct bytes *ret_value)
+{
+    return get(dir, XATTR_EVICT, ret_value) || get(dir, XATTR_EVICT_ENTRIES, ret_value);
+}
+
+struct bytes dir_policy_stored_name(const struct inode *inode, struct bytes name)
+{
+    struct bytes value;
+    bool is_entries = bytes_equal(name, bytes_of(XATTR_EVICT)) && !get(inode, XATTR_EVICT, &value) &&
+                      get(inode, XATTR_EVICT_ENTRIES, &value);
+    return is_entries ? bytes_of(XATTR_EVICT_ENTRIES) : name;
+}
+
 static bool copy_text(struct bytes value, char text[SETTING_TEXT_BYTES])
 {
     if (value.len == 0 || value.len >= SETTING_TEXT_BYTES || memchr(value.data, '\0', value.len))
@@ -63,7 +76,7 @@ bool dir_policy_is_valid(struct bytes name, struct bytes value)
 bool dir_policy_has_setting(const struct inode *dir)
 {
     struct bytes value;
-    return dir->flags & INODE_EXT && (get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value) ||
+    return dir->flags & INODE_EXT && (get_evict(dir, &value) || get(dir, XATTR_DEFAULT_TTL, &value) ||
                                       get(dir, XATTR_SET, &value) || get(dir, XATTR_LIMIT, &value));
 }
 
@@ -152,7 +165,7 @@ enum evict_scope dir_policy_name_scope(const struct tree *tree, const struct den
     const struct inode *inode = dentry_inode(name), *child = path->setting_child ? path->setting_child : inode;
     struct bytes value;
     for (const struct inode *dir = path->setting_dir; dir; child = dir, dir = inode_dir_parent(dir)) {
-        if (!get(dir, XATTR_EVICT, &value))
+        if (!get_evict(dir, &value))
             continue;
         if (bytes_equal(value, bytes_of("entries")))
             return SCOPE_DEFAULT;
@@ -173,7 +186,7 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *i
     *ret_unit = inode;
     if (!tree->has_settings)
         return SCOPE_DEFAULT;
-    if (inode_is_dir(inode) && get(inode, XATTR_EVICT, &value))
+    if (inode_is_dir(inode) && get_evict(inode, &value))
         return SCOPE_NEVER;
     for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
         const struct inode *unit = inode;
@@ -199,7 +212,7 @@ bool dir_policy_makes_entries(const struct tree *tree, const struct inode *dir)
 {
     struct bytes value;
     for (dir = tree->has_settings ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = inode_dir_parent(dir))
-        if (get(dir, XATTR_EVICT, &value))
+        if (get_evict(dir, &value))
             return bytes_equal(value, bytes_of("entries"));
     return false;
 }

@@ -10,6 +10,9 @@
  *   user.kv.limit        a size (size.h): the most that the subtree may be charged (dir_limit.h)
  *   user.kv.marks        one byte of enum dir_flag, set by the store; clients cannot read, set or list it
  *
+ * 0.3.0 reads an unknown value of user.kv.evict as "never". "entries" is therefore stored under the name
+ * XATTR_EVICT_ENTRIES, which 0.3.0 ignores and no client sees. If a directory has both xattrs, user.kv.evict applies.
+ *
  * The first four are called settings. Every limit above an inode applies. For the other settings, the value on the
  * nearest ancestor applies.
  *
@@ -20,6 +23,8 @@
 #define KV_TREE_DIR_POLICY_H
 
 #include "kvcore/tree/tree.h"
+
+#define XATTR_EVICT_ENTRIES "user.kv.evict-entries"
 
 enum dir_flag {
     DIR_IMPLICIT = 1,    /* created as a missing parent by a key operation */
@@ -44,6 +49,13 @@ bool dir_policy_is_setting(struct bytes name);
 /* Returns whether `value` is valid for the setting `name`. The caller must trim surrounding white space. */
 bool dir_policy_is_valid(struct bytes name, struct bytes value);
 bool dir_policy_has_setting(const struct inode *dir);
+/* Returns the name under which the inode stores the xattr that clients call `name`. */
+struct bytes dir_policy_stored_name(const struct inode *inode, struct bytes name);
+/* Returns the name that clients use for a stored xattr. */
+static inline struct bytes dir_policy_client_name(struct bytes name)
+{
+    return bytes_equal(name, bytes_of(XATTR_EVICT_ENTRIES)) ? bytes_of(XATTR_EVICT) : name;
+}
 
 /* Returns the value of the directory's user.kv.limit, or 0 if that is absent or invalid. */
 uint64_t dir_policy_limit_bytes(const struct inode *dir);

@@ -113,6 +113,7 @@ static int find_xattrs(struct source_download *from, struct copy_item *item)
             item->is_transient = xattr.value.data[0] & DIR_TRANSIENT;
             item->is_entry = xattr.value.data[0] & DIR_PUBLISHED; /* the setting `entries` marks the others anew */
         }
+        xattr.name = dir_policy_client_name(xattr.name);
         if (!is_internal(xattr.name) && buf_append(&from->xattrs, &xattr, sizeof xattr) < 0)
             return -ENOMEM;
     }

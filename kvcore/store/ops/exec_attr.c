@@ -153,7 +153,7 @@ int exec_GETXATTR(struct exec *exec)
     if (is_virtual(name))
         return get_virtual(exec, inode, name);
     const struct inode_ext *ext = inode_ext(inode);
-    if (!ext || !xattrs_get(ext->xattrs, name, &value))
+    if (!ext || !xattrs_get(ext->xattrs, dir_policy_stored_name(inode, name), &value))
         return -ENODATA;
     return exec_reply_bytes(exec, value);
 }
@@ -164,6 +164,22 @@ static bool is_secondary_copy(const struct exec *exec, const struct inode *inode
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct spread_dir *dir = ownership->map ? tree_spread_of(exec->tree, inode) : NULL;
     return dir && !slot_ownership_has_name(ownership, dir);
+}
+
+/* Removes the forms of user.kv.evict (dir_policy.h) other than `kept`. */
+static int remove_evict(struct exec *exec, uint64_t id, struct bytes kept)
+{
+    const struct bytes names[] = {bytes_of(XATTR_EVICT_ENTRIES), bytes_of(XATTR_EVICT)};
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < 2; i++) {
+        struct inode *dir = tree_find(exec->tree, id);
+        struct effect effect = exec_inode_effect(exec, EFFECT_REMOVE_XATTR, dir);
+        struct bytes value;
+        effect.name = names[i];
+        if (!bytes_equal(names[i], kept) && inode_get_xattr(dir, names[i], &value))
+            rc = exec_apply(exec, &effect);
+    }
+    return rc;
 }
 
 int exec_SETXATTR(struct exec *exec)
@@ -183,7 +199,7 @@ int exec_SETXATTR(struct exec *exec)
     if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
         return rc;
     const struct inode_ext *ext = inode_ext(inode);
-    bool exists = ext && xattrs_get(ext->xattrs, request->name, &old);
+    bool exists = ext && xattrs_get(ext->xattrs, dir_policy_stored_name(inode, request->name), &old);
     if (request->options & KV_OPT_NX && exists)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !exists)
@@ -202,9 +218,11 @@ int exec_SETXATTR(struct exec *exec)
     if (exec_is_acl(request->name))
         return exec_set_acl(exec, inode, request->name, request->value);
     struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, inode);
-    effect.name = request->name;
+    bool is_evict = bytes_equal(request->name, bytes_of(XATTR_EVICT));
+    effect.name = is_evict && bytes_equal(value, bytes_of("entries")) ? bytes_of(XATTR_EVICT_ENTRIES) : request->name;
     effect.value = value;
-    return exec_apply(exec, &effect);
+    rc = exec_apply(exec, &effect);
+    return rc == 0 && is_evict ? remove_evict(exec, effect.id, effect.name) : rc;
 }
 
 int exec_LISTXATTR(struct exec *exec)
@@ -221,9 +239,11 @@ int exec_LISTXATTR(struct exec *exec)
     struct kv_entry *entries = exec_entries(exec, count);
     if (!entries)
         return -ENOMEM;
-    for (count = at = 0; xattrs_next(xattrs, &at, &name, &value);)
-        if (is_shown(exec, name) && !is_virtual(name))
-            entries[count++] = (struct kv_entry){.name = name};
+    for (count = at = 0; xattrs_next(xattrs, &at, &name, &value);) {
+        struct bytes shown = dir_policy_client_name(name);
+        if (is_shown(exec, shown) && !is_virtual(shown) && bytes_equal(name, dir_policy_stored_name(inode, shown)))
+            entries[count++] = (struct kv_entry){.name = shown};
+    }
     exec->reply->kind = KV_REPLY_ENTRIES;
     exec->reply->shape = KV_ENTRY_NAME;
     exec->reply->entries = entries;
@@ -247,6 +267,7 @@ int exec_REMOVEXATTR(struct exec *exec)
         return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;
     }
     struct effect effect = exec_inode_effect(exec, EFFECT_REMOVE_XATTR, inode);
-    effect.name = exec->request->name;
-    return exec_apply(exec, &effect);
+    effect.name = dir_policy_stored_name(inode, exec->request->name);
+    rc = exec_apply(exec, &effect);
+    return rc == 0 && bytes_equal(effect.name, bytes_of(XATTR_EVICT)) ? remove_evict(exec, effect.id, effect.name) : rc;
 }

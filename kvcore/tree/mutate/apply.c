@@ -454,7 +454,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
         return rc;
     if (file_counts_xattr_bytes(inode) != before)
         file_counts_resize(tree, inode, file_counts_xattr_bytes(inode) - before);
-    if (dir_policy_is_setting(effect->name) || was_entry != dir_policy_is_marked_entry(inode))
+    if (dir_policy_is_setting(dir_policy_client_name(effect->name)) || was_entry != dir_policy_is_marked_entry(inode))
         dir_path_invalidate(tree);
     dir_policy_index(tree, inode);
     touch_attr(tree, inode, effect);
