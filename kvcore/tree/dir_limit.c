@@ -34,6 +34,7 @@ bool dir_limit_is_removed(const struct tree *tree, const struct dir_limit *limit
 
 uint64_t dir_limit_used(const struct tree *tree, const struct dir_limit *limit)
 {
+    file_counts_apply_deferred(tree);
     return file_counts_bytes(tree, tree_find(tree, limit->id));
 }
 

@@ -4,6 +4,8 @@
 #include "kvcore/containers/xattr.h"
 #include "kvcore/resp/keymap.h"
 
+enum { RESIZED_NAMES_MAX = 64 }; /* the growth of a file with more hard links is deferred */
+
 uint64_t file_counts_xattr_bytes(const struct inode *inode)
 {
     const struct xattrs *xattrs = inode_ext(inode) ? inode_ext(inode)->xattrs : NULL;
@@ -34,13 +36,30 @@ void file_counts_add_bytes(struct tree *tree, struct inode *dir, uint64_t bytes)
     pending->bytes += bytes;
 }
 
-void file_counts_resize(struct tree *tree, const struct inode *inode, uint64_t bytes)
+static void resize_names(struct tree *tree, const struct inode *inode, uint64_t bytes)
 {
     for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
         file_counts_add_bytes(tree, name->dir, bytes);
         if (name->kind == DENTRY_LINK)
             liveness_report(LIVENESS_COMPONENT_BYTES);
     }
+}
+
+void file_counts_resize(struct tree *tree, const struct inode *inode, uint64_t bytes)
+{
+    uintptr_t sum = file_counts_deferred(tree, inode) + bytes;
+    if (!sum)
+        radix_remove(&tree->deferred_bytes, &tree->mem, inode->id);
+    else if (inode_is_dir(inode) || inode_nlink(inode) <= RESIZED_NAMES_MAX ||
+             radix_set(&tree->deferred_bytes, &tree->mem, inode->id, (void *)sum) < 0)
+        resize_names(tree, inode, bytes);
+}
+
+void file_counts_apply_deferred(const struct tree *const_tree)
+{
+    struct tree *tree = (struct tree *)const_tree; /* no sum changes its meaning */
+    for (uint64_t id; tree->deferred_bytes.count && radix_next(&tree->deferred_bytes, 0, &id);)
+        resize_names(tree, tree_find(tree, id), (uintptr_t)radix_remove(&tree->deferred_bytes, &tree->mem, id));
 }
 
 uint64_t file_counts_bytes(const struct tree *tree, const struct inode *dir)

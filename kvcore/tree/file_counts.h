@@ -11,6 +11,9 @@
  * Creating or removing a chain of 4,096 directories would take quadratic time if each one updated all its ancestors.
  * Changes of the bytes alone therefore collect in tree->pending_bytes, which moves to a parent or a child in constant
  * time.
+ *
+ * A write to a file with a million hard links must not visit them all. Its growth collects in tree->deferred_bytes
+ * until a limit or a client needs an exact sum.
  */
 #ifndef KV_TREE_FILE_COUNTS_H
 #define KV_TREE_FILE_COUNTS_H
@@ -67,10 +70,17 @@ static inline void file_counts_add(struct inode *dir, struct file_counts counts,
 void file_counts_add_bytes(struct tree *tree, struct inode *dir, uint64_t bytes);
 /* Like file_counts_add_bytes, for the directory of each of the inode's names. */
 void file_counts_resize(struct tree *tree, const struct inode *inode, uint64_t bytes);
+/* Applies tree->deferred_bytes. */
+void file_counts_apply_deferred(const struct tree *tree);
+/* Returns the part of the file's charge that its names do not count yet. Wraps around for a decrease. */
+static inline uint64_t file_counts_deferred(const struct tree *tree, const struct inode *inode)
+{
+    return tree->deferred_bytes.count ? (uintptr_t)radix_find(&tree->deferred_bytes, inode->id) : 0;
+}
 /* Applies tree->pending_bytes. Must be called before a directory is freed, or moves in the tree or in memory. */
 void file_counts_flush(const struct tree *tree);
 
-/* Returns the charges of all names below the directory. */
+/* Returns the charges of all names below the directory, without tree->deferred_bytes. */
 uint64_t file_counts_bytes(const struct tree *tree, const struct inode *dir);
 /* Returns the charge for one name of the inode, with the contents of a directory. */
 uint64_t file_counts_subtree_bytes(const struct tree *tree, const struct inode *inode);

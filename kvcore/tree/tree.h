@@ -57,6 +57,7 @@ struct tree {
     bool has_entries;     /* some directory has, or once had, a flag of DIR_ENTRY */
     struct radix limits;  /* id of each directory with a limit -> struct dir_limit */
     struct pending_bytes pending_bytes;
+    struct radix deferred_bytes;        /* id of a file -> growth that its names do not count yet (file_counts.h) */
     struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
     struct radix empty_transient;       /* ids of empty directories with DIR_TRANSIENT; the values are the store's */
     uint64_t pending_transient;         /* an id that has yet to be added to empty_transient (dir_policy.h), or 0 */

@@ -138,6 +138,7 @@ static void verify_expiry_index(const struct expiry_index *index)
 void tree_verify(const struct tree *tree)
 {
     uint64_t count = 0, expiring = 0, expiring_dirs = 0, names = 0, entries = 0;
+    file_counts_apply_deferred(tree);
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         const struct tree_slot *in = &tree->slots[slot];
         uint64_t sequence;

@@ -62,6 +62,8 @@ void exec_charge_move(struct exec *exec, const struct inode *inode, const struct
 {
     if (!exec_is_charging(exec))
         return;
+    if (exec->tree->deferred_bytes.count && dir_limit_above(exec->tree, dir))
+        file_counts_apply_deferred(exec->tree);
     uint64_t bytes = file_counts_subtree_bytes(exec->tree, inode);
     exec_charge(exec, dir, from, bytes - MIN(bytes, old ? file_counts_subtree_bytes(exec->tree, old) : 0));
 }

@@ -86,6 +86,7 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
         return dir_policy_is_marked_entry(inode) ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_USAGE))) {
         exec_record_read_all(exec);
+        file_counts_apply_deferred(exec->tree);
         bool is_local = inode_is_dir(inode) && !(exec->store->state.ownership.map && tree_spread_of(exec->tree, inode));
         return is_local ? reply_number(exec, file_counts_bytes(exec->tree, inode)) : -ENODATA;
     }

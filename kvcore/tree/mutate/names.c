@@ -87,7 +87,9 @@ static void remove_dentry(struct tree *tree, struct inode *dir, struct dentry *d
 static void adjust_parent(struct tree *tree, struct inode *dir, const struct inode *child, int change)
 {
     if (!inode_is_dir(child)) {
-        file_counts_add(dir, file_counts_of(child), change);
+        struct file_counts counts = file_counts_of(child);
+        counts.bytes -= file_counts_deferred(tree, child);
+        file_counts_add(dir, counts, change);
         return;
     }
     if (dir_count(inode_dir(child))) {
@@ -180,6 +182,8 @@ static void free_inode(struct tree *tree, struct inode *inode)
         dir_policy_unindex_transient(tree, inode);
         dir_limit_remove(tree, inode);
     }
+    if (tree->deferred_bytes.count)
+        radix_remove(&tree->deferred_bytes, &tree->mem, inode->id);
     if (tree->pending_bytes.dir == inode)
         file_counts_flush(tree);
     if (tree->path->dir == inode)
