@@ -21,6 +21,7 @@ enum {
     /* A search below a limit that has found nothing is not repeated for one millisecond for each of this many steps. */
     RETRY_STEPS_PER_MS = 2000,
     SHRINK_RETRY_STEPS_PER_MS = 100,
+    STEPS_PER_LIMIT = 4 * EVICT_STEPS_PER_VICTIM, /* added to a slice, so that a small write to each limit fits in it */
     FRUITLESS_PASSES = 4,
     SMALL_SHARE = 64,
     GRACE_SHARE = 4, /* while locks are unknown, the store may exceed its limit by 1/GRACE_SHARE before it evicts */
@@ -414,7 +415,7 @@ static int free_memory(struct store *store, const struct memory_need *need)
 /* --- below a directory with a limit --- */
 
 /* Removes victims until at most `goal` bytes are charged. Returns -EINPROGRESS if the steps are used up first. */
-static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t steps)
+static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t *steps)
 {
     struct store *store = chooser->store;
     const struct tree *tree = store->state.tree;
@@ -422,11 +423,11 @@ static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t steps)
     const struct inode *top = tree_find(tree, limit->id);
     int rc = 0;
     while (rc == 0 && file_counts_bytes(tree, top) > goal) {
-        const struct dentry *name = evict_next_below(&store->evict, tree, &chooser->owner, top, &limit->hand, &steps);
+        const struct dentry *name = evict_next_below(&store->evict, tree, &chooser->owner, top, &limit->hand, steps);
         if (entries_dissolve_configured(store) && !name)
             continue;
         if (!name)
-            return steps ? -ENOSPC : -EINPROGRESS;
+            return *steps ? -ENOSPC : -EINPROGRESS;
         uint64_t files = file_counts_of(dentry_inode(name)).files;
         store->eviction.current_limit = limit;
         rc = remove_victim(store, dentry_inode(name), name);
@@ -436,18 +437,33 @@ static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t steps)
     return rc;
 }
 
+/* noeviction removes only emptied, implicit directories. Their index rules those out if it is the shorter search. */
+static bool may_have_emptied(const struct tree *tree, struct dir_limit *limit)
+{
+    const struct inode *top = tree_find(tree, limit->id);
+    if (tree->emptied.count > file_counts_of(top).files)
+        return true;
+    for (uint64_t id = 0; radix_next(&tree->emptied, id, &id); id++, limit->hand.fruitless_steps++) {
+        const struct inode *dir = tree_find(tree, id);
+        if (!dir_count(inode_dir(dir)) && dir_policy_flags(dir) & DIR_IMPLICIT && inode_is_within(dir, top))
+            return true;
+    }
+    return false;
+}
+
 /* Like evict_below, but does not soon repeat a long search that has found nothing. */
-static int search_below(struct chooser *chooser, uint64_t goal, uint64_t steps, unsigned retry_steps_per_ms)
+static int search_below(struct chooser *chooser, uint64_t goal, uint64_t *steps, unsigned retry_steps_per_ms)
 {
     struct store *store = chooser->store;
     struct dir_limit *limit = chooser->limit;
-    if (store->evict.policy == EVICT_NONE && !store->state.tree->emptied.count)
-        return -ENOSPC;
     if (limit->exhausted_steps && clock_mono_ms(store->options.clock) - limit->exhausted_ms <
                                       (int64_t)(limit->exhausted_steps / retry_steps_per_ms))
         return -ENOSPC;
-    open_inodes_query(store);
-    int rc = evict_below(chooser, goal, steps);
+    int rc = -ENOSPC;
+    if (store->evict.policy != EVICT_NONE || may_have_emptied(store->state.tree, limit)) {
+        open_inodes_query(store);
+        rc = evict_below(chooser, goal, steps);
+    }
     limit->exhausted_steps = rc == -ENOSPC ? limit->hand.fruitless_steps : 0;
     if (rc == -ENOSPC) {
         limit->exhausted_ms = clock_mono_ms(store->options.clock);
@@ -457,7 +473,8 @@ static int search_below(struct chooser *chooser, uint64_t goal, uint64_t steps, 
 }
 
 /* Makes room for need->bytes below need->limit_id. A directory that is already above its limit only must not grow. */
-static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit, bool *is_analyzed)
+static int free_below(struct store *store, const struct memory_need *need, struct dir_limit *limit, bool *is_analyzed,
+                      uint64_t *steps)
 {
     struct eviction *eviction = &store->eviction;
     uint64_t before = dir_limit_used(store->state.tree, limit), max = limit->max_bytes, room = max - need->bytes;
@@ -475,11 +492,19 @@ static int free_below(struct store *store, const struct memory_need *need, struc
     *is_analyzed = true;
     liveness_report(LIVENESS_ITEM_BYTES + eviction->request_ids.len);
     uint64_t goal = evicts && before > max ? before - need->bytes : room - reserved;
-    int rc = is_too_large(&chooser)
-                 ? -EFBIG
-                 : search_below(&chooser, goal, need->slice_steps ? need->slice_steps : UINT64_MAX, RETRY_STEPS_PER_MS);
-    if (rc == 0 && evicts) {
-        (void)evict_below(&chooser, goal - lower(goal, lower(max / BATCH_SHARE, BATCH_BYTES_MAX)), SHRINK_STEPS);
+    /* As in the store, a small write does not wait for a long search, and later writes continue that. */
+    bool may_exceed = evicts && need->bytes <= max / SMALL_SHARE && before + reserved <= room + max / SMALL_SHARE &&
+                      (limit->hand.last.candidate_bytes || limit->hand.current.candidate_bytes);
+    uint64_t unlimited = UINT64_MAX;
+    int rc = is_too_large(&chooser) ? -EFBIG
+                                    : search_below(&chooser, goal, need->slice_steps || may_exceed ? steps : &unlimited,
+                                                   RETRY_STEPS_PER_MS);
+    if (rc == -EINPROGRESS && may_exceed) {
+        rc = 0;
+    } else if (rc == 0 && evicts) {
+        uint64_t batch_steps =
+            lower(*steps, SHRINK_STEPS / (eviction->limit_charges.len / sizeof(struct limit_charge)));
+        (void)evict_below(&chooser, goal - lower(goal, lower(max / BATCH_SHARE, BATCH_BYTES_MAX)), &batch_steps);
         limit->hand.fruitless_passes = 0;
     }
     uint64_t used = dir_limit_used(store->state.tree, limit);
@@ -497,7 +522,7 @@ static int free_below_limits(struct store *store, struct memory_need *need)
 {
     const struct limit_charge *sums = (const struct limit_charge *)store->eviction.limit_charges.data;
     size_t count = store->eviction.limit_charges.len / sizeof *sums;
-    uint64_t largest = 0;
+    uint64_t largest = 0, steps = (need->slice_steps ? need->slice_steps : REQUEST_STEPS) + count * STEPS_PER_LIMIT;
     bool is_analyzed = false;
     for (size_t freed = 0; freed < REQUEST_STEPS && store_has_expired(store); freed += REMOVALS_PER_RECORD)
         store_expire(store, REMOVALS_PER_RECORD);
@@ -508,7 +533,9 @@ static int free_below_limits(struct store *store, struct memory_need *need)
         need->limit_id = limit->id;
         need->bytes = sums[i % count].bytes;
         largest = need->bytes > largest ? need->bytes : largest;
-        int rc = need->bytes > limit->max_bytes ? -EFBIG : i < count ? 0 : free_below(store, need, limit, &is_analyzed);
+        int rc = need->bytes > limit->max_bytes ? -EFBIG
+                 : i < count                    ? 0
+                                                : free_below(store, need, limit, &is_analyzed, &steps);
         if (rc < 0)
             return rc;
     }
@@ -525,7 +552,7 @@ static int shrink_below(struct store *store, struct dir_limit *limit, uint64_t s
     const struct memory_need nothing = {0};
     struct chooser chooser = chooser_of(store, &nothing, limit);
     store->eviction.request_ids.len = 0;
-    return search_below(&chooser, limit->max_bytes, steps, SHRINK_RETRY_STEPS_PER_MS);
+    return search_below(&chooser, limit->max_bytes, &steps, SHRINK_RETRY_STEPS_PER_MS);
 }
 
 int eviction_shrink_limits(struct store *store)
