@@ -297,7 +297,7 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
     const struct filling_dir *filling = store->eviction.filling, *used = store->eviction.used_entries;
     const struct filling_dir *scanned = store->eviction.scanned_entries;
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
-    ret_spared->born_ns = store->evict.policy != EVICT_LFU
+    ret_spared->born_ns = store->evict.policy != EVICT_LFU && !(limit && entries_are_used(store))
                               ? INT64_MAX
                               : recent_start_ns(limit ? &limit->recent : &store->eviction.recent, capacity);
     ret_spared->dir_count = 0;

@@ -14,9 +14,9 @@
  * minute.
  *
  * Two kinds of files are evicted last, so that a program rarely loses a directory that it is working on: those in the
- * few directories that were just being filled or looked up, and under LFU the newest files, which would otherwise rank
- * lowest. Each kind is limited to a share of the capacity, because a cache of single files also consists of new
- * directories at first.
+ * few directories that were just being filled or looked up, and the newest files. LFU would rank those lowest, and a
+ * limit's hand, which compares only adjacent names, would take them under LRU too. Each kind is limited to a share of
+ * the capacity, because a cache of single files also consists of new directories at first.
  */
 #ifndef KV_STORE_EXEC_ENTRIES_H
 #define KV_STORE_EXEC_ENTRIES_H
@@ -55,7 +55,7 @@ bool entries_keeps_flag(const struct store *store, const struct inode *dir);
 void entries_dissolve_large(struct store *store);
 bool entries_dissolve_configured(struct store *store);
 
-/* Counts an admitted write for the LFU periods of the store and, if it `has_charges`, of its limits. */
+/* Counts an admitted write for the periods (evict_recent) of the store and, if it `has_charges`, of its limits. */
 void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges);
 
 /* The files that one eviction takes last. */
