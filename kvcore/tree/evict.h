@@ -83,6 +83,7 @@ struct evict_hand {
         uint64_t candidate_bytes, secondary_bytes, protected_bytes;
         bool has_allowed; /* some candidate was not exempt */
     } current, last;
+    uint64_t blocked_id;       /* for the store: a large entry in which something is locked or in use, or 0 */
     bool has_passed;           /* a pass has ended, or evict_scan_below has run */
     unsigned fruitless_passes; /* since the last victim */
     uint64_t fruitless_steps;
@@ -108,6 +109,7 @@ struct evict {
     bool exhausted;                  /* the last search found no victim, and no candidate has appeared since */
     uint64_t next_id;                /* an inode to consider before the hand advances, or 0 */
     uint64_t configured_id; /* a directory whose setting has kept a unit or an entry from being evicted, or 0 */
+    uint64_t blocked_id;    /* as in struct evict_hand */
     uint64_t next_emptied;  /* cursor in tree->emptied */
     struct expiry_key next_expiring; /* cursor in the expiry index of files */
     uint64_t victims_until_rewind;   /* of that cursor */

@@ -242,15 +242,29 @@ static bool dissolve(struct store *store, const struct inode *dir, uint64_t max_
     return has_dissolved;
 }
 
+const struct inode *entries_find_large(const struct store *store, const struct inode *inode)
+{
+    const struct tree *tree = store->state.tree;
+    const struct inode *entry;
+    if (!tree->has_entries || dir_policy_scope(tree, inode, &entry) != SCOPE_DEFAULT ||
+        entries_scope(store, inode, &entry) == SCOPE_DEFAULT)
+        return NULL;
+    return file_counts_bytes(tree, entry) > capacity_at(store, entry) / ENTRY_SHARE ? entry : NULL;
+}
+
+bool entries_dissolve_if_large(struct store *store, uint64_t id)
+{
+    const struct inode *dir = tree_find(store->state.tree, id);
+    return dir && dissolve(store, dir, capacity_at(store, dir) / ENTRY_SHARE);
+}
+
 void entries_dissolve_large(struct store *store)
 {
     const struct tree *tree = store->state.tree;
     const struct charge *charges = (const struct charge *)store->eviction.charges.data;
     size_t count = tree->has_entries && entries_are_used(store) ? store->eviction.charges.len / sizeof *charges : 0;
-    for (size_t i = 0; i < count; i++) {
-        const struct inode *dir = tree_find(tree, charges[i].dir_id);
-        dissolve(store, dir, capacity_at(store, dir) / ENTRY_SHARE);
-    }
+    for (size_t i = 0; i < count; i++)
+        entries_dissolve_if_large(store, charges[i].dir_id);
 }
 
 bool entries_dissolve_configured(struct store *store)

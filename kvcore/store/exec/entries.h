@@ -55,6 +55,11 @@ bool entries_keeps_flag(const struct store *store, const struct inode *dir);
 void entries_dissolve_large(struct store *store);
 bool entries_dissolve_configured(struct store *store);
 
+/* Returns the large entry at or above the inode, or NULL. */
+const struct inode *entries_find_large(const struct store *store, const struct inode *inode);
+/* Dissolves the entry with this id if it is large, and returns whether it did. */
+bool entries_dissolve_if_large(struct store *store, uint64_t id);
+
 /* Counts an admitted write for the periods (evict_recent) of the store and, if it `has_charges`, of its limits. */
 void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges);
 

@@ -44,6 +44,7 @@ struct chooser {
     uint64_t growing_id;            /* the file or unit that the request extends, or 0 */
     uint64_t displaced_bytes;       /* memory evicted for growing_id so far */
     struct dir_limit *limit;        /* the limit below which victims are chosen, or NULL for the whole store */
+    bool has_blocked_entry;         /* see record_blocked */
     struct spared_files spared;
 };
 
@@ -55,13 +56,44 @@ static int compare_ids(const void *a, const void *b)
     return (one > other) - (one < other);
 }
 
+static uint64_t *blocked_id_of(const struct chooser *chooser)
+{
+    return chooser->limit ? &chooser->limit->hand.blocked_id : &chooser->store->evict.blocked_id;
+}
+
+/* A lock or a working directory keeps its whole entry. A large entry is remembered, so that it can be dissolved before
+ * an open file is evicted or a write fails. Its contents must therefore not count as protected. */
+static enum evict_priority record_blocked(struct chooser *chooser, const struct inode *inode,
+                                          enum evict_priority priority)
+{
+    const struct inode *entry = entries_find_large(chooser->store, inode);
+    if (entry) {
+        *blocked_id_of(chooser) = entry->id;
+        chooser->has_blocked_entry = true;
+    }
+    return entry == inode ? EVICT_NOT_NOW : priority;
+}
+
+/* Call this after each search. Returns whether it has dissolved an entry, so that another search may find a victim. */
+static bool dissolve_blocked(struct chooser *chooser, bool is_exhausted)
+{
+    bool has_dissolved = entries_dissolve_configured(chooser->store);
+    if (has_dissolved || !is_exhausted || !*blocked_id_of(chooser))
+        return has_dissolved;
+    has_dissolved = entries_dissolve_if_large(chooser->store, *blocked_id_of(chooser));
+    *blocked_id_of(chooser) = 0;
+    chooser->has_blocked_entry = false;
+    chooser->store->evict.exhausted &= !has_dissolved;
+    return has_dissolved;
+}
+
 static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
 {
-    const struct chooser *chooser = (struct chooser *)owner;
+    struct chooser *chooser = (struct chooser *)owner;
     const struct store *store = chooser->store;
     const struct buf *request_ids = &store->eviction.request_ids;
     if (locks_has(&store->locks, inode->id) || (inode_is_dir(inode) && store_is_pinned(store, inode)))
-        return EVICT_LOCKED;
+        return record_blocked(chooser, inode, EVICT_LOCKED);
     if (chooser->need && request_ids->len &&
         bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
         return EVICT_NOT_NOW;
@@ -76,7 +108,9 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     if (inode_is_dir(inode) && !radix_find(&store->open_inodes.counts, inode->id) && inode_dir_dentry(inode) &&
         dir_policy_entry(store->state.tree, inode_dir_dentry(inode)))
         return EVICT_LAST;
-    return inode_is_dir(inode) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
+    if (inode_is_dir(inode))
+        return record_blocked(chooser, inode, EVICT_NOT_NOW);
+    return chooser->has_blocked_entry ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
 }
 
 /* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
@@ -337,7 +371,7 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
         if (is_too_large(chooser))
             return -EFBIG;
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
-        if (entries_dissolve_configured(store) && !victim)
+        if (dissolve_blocked(chooser, !victim && steps > 0) && !victim)
             continue;
         if (victim)
             rc = remove_victim(store, victim, NULL);
@@ -424,7 +458,7 @@ static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t *steps)
     int rc = 0;
     while (rc == 0 && file_counts_bytes(tree, top) > goal) {
         const struct dentry *name = evict_next_below(&store->evict, tree, &chooser->owner, top, &limit->hand, steps);
-        if (entries_dissolve_configured(store) && !name)
+        if (dissolve_blocked(chooser, !name && *steps > 0) && !name)
             continue;
         if (!name)
             return *steps ? -ENOSPC : -EINPROGRESS;
@@ -644,7 +678,7 @@ int eviction_shrink(struct store *store)
     store->evict.exhausted = false;
     while (steps > 0 && !store_is_reaping(store) && is_over_limit_without_victims(store)) {
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser.owner, &steps);
-        if (entries_dissolve_configured(store) && !victim)
+        if (dissolve_blocked(&chooser, !victim && steps > 0) && !victim)
             continue;
         if (victim && remove_victim(store, victim, NULL) < 0)
             return -EAGAIN;
