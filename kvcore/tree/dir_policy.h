@@ -64,6 +64,11 @@ uint64_t dir_policy_limit_bytes(const struct inode *dir);
 unsigned dir_policy_flags(const struct inode *dir);
 /* Returns whether the inode is a directory with a flag of DIR_ENTRY. */
 bool dir_policy_is_marked_entry(const struct inode *inode);
+/* Returns whether the inode is a directory that was made read-only although it was incomplete. */
+static inline bool dir_policy_is_damaged(const struct inode *inode)
+{
+    return inode_is_dir(inode) && !(~dir_policy_flags(inode) & (DIR_PUBLISHED | DIR_INCOMPLETE));
+}
 /* Returns whether the inode is an entry: it is marked, is below the top level, is not spread and has no setting. */
 bool dir_policy_is_entry(const struct tree *tree, const struct inode *inode);
 /* Returns whether the inode has any xattr other than XATTR_DIR_FLAGS. */

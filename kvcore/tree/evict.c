@@ -210,7 +210,8 @@ static bool is_member_allowed(const struct evict_search *search, const struct in
 static enum victim_check check_victim(const struct evict_search *search, struct inode *victim)
 {
     struct evict_owner *owner = search->owner;
-    bool probes = search->evict->lrulfu.kind != LRULFU_NONE || is_empty_dir(victim), probed = false;
+    bool probes = (search->evict->lrulfu.kind != LRULFU_NONE && !dir_policy_is_damaged(victim)) || is_empty_dir(victim),
+         probed = false;
     if (!inode_is_dir(victim))
         return !is_allowed(search, victim)             ? CHECK_BLOCKED
                : probes && owner->probe(owner, victim) ? CHECK_PROBED
@@ -292,7 +293,8 @@ static void count_candidate(struct evict *evict, unsigned idleness)
 static bool is_due(const struct evict_search *search, const struct inode *inode)
 {
     const struct evict *evict = search->evict;
-    return search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff);
+    return search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff ||
+                              (search->tree->has_entries && dir_policy_is_damaged(inode)));
 }
 
 /* Returns whether the candidate is the victim. A victim is counted as the new file that will replace it; otherwise a
@@ -679,7 +681,7 @@ static const struct dentry *find_name(const struct tree *tree, const struct inod
 static int64_t rank_of(const struct evict *evict, const struct inode *inode)
 {
     if (evict->lrulfu.kind != LRULFU_NONE)
-        return lrulfu_idleness(&evict->lrulfu, inode);
+        return dir_policy_is_damaged(inode) ? INT64_MAX : lrulfu_idleness(&evict->lrulfu, inode);
     return is_empty_dir(inode) ? INT64_MAX : ~inode_expires_ns(inode);
 }
 

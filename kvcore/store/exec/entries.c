@@ -6,6 +6,7 @@
 #include "kvcore/tree/file_counts.h"
 
 #include <stdio.h>
+#include <xxhash.h>
 
 enum {
     PUBLISH_SECONDS = 3600,  /* after its creation, a directory can become an entry for this long */
@@ -66,6 +67,34 @@ static uint64_t evictable_capacity(const struct store *store, const struct dir_l
     return max > protected ? max - protected : 0;
 }
 
+/* --- directories that have lost all files --- */
+
+static uint32_t hash_key(const struct inode *dir)
+{
+    char key[KEY_BYTES_MAX];
+    int len = tree_key_of(dir, key);
+    return (uint32_t)XXH3_64bits(key, len < 0 ? 0 : (size_t)len);
+}
+
+void entries_record_lost(struct exec *exec, const struct inode *dir)
+{
+    if (!(dir_policy_flags(dir) & DIR_INCOMPLETE) || !may_be_published(exec, dir))
+        return;
+    uint32_t hash = hash_key(dir), until_s = (uint32_t)(inode_btime_ns(dir) / 1000000000 + PUBLISH_SECONDS);
+    exec->store->eviction.lost_dirs[hash % LOST_DIRS_MAX] = (struct lost_dir){hash, until_s};
+    exec->store->eviction.has_lost_dirs = true;
+}
+
+static void mark_if_lost(struct exec *exec, struct inode *new_dir)
+{
+    uint32_t hash = hash_key(new_dir);
+    struct lost_dir *lost = &exec->store->eviction.lost_dirs[hash % LOST_DIRS_MAX];
+    if (lost->key_hash != hash || lost->until_s <= exec->now_ns / 1000000000)
+        return;
+    lost->until_s = 0;
+    entries_mark_incomplete(exec, new_dir);
+}
+
 /* --- filling --- */
 
 /* Moves the directory to the front of the list. The last one drops out. */
@@ -94,8 +123,11 @@ void entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode
     uint64_t capacity = 0;
     if (!entries_are_used(exec->store) || dir == tree->root)
         return;
-    if (inode_is_dir(inode) && inode_btime_ns(inode) == exec->now_ns && dir_policy_makes_entries(tree, dir))
+    bool is_new_dir = inode_is_dir(inode) && inode_btime_ns(inode) == exec->now_ns;
+    if (is_new_dir && dir_policy_makes_entries(tree, dir))
         exec_add_dir_flags(exec, inode, DIR_NEW_ENTRY);
+    if (is_new_dir && exec->store->eviction.has_lost_dirs && !dir_count(inode_dir(inode)))
+        mark_if_lost(exec, inode);
     for (int depth = 0; depth < DEPTH_MAX && parent_of(dir) != tree->root && !is_boundary(exec, dir);
          depth++, dir = parent_of(dir)) {
         bool is_new_entry = dir_policy_flags(dir) & DIR_NEW_ENTRY, is_young = may_be_published(exec, dir);
@@ -140,8 +172,11 @@ void entries_publish(struct exec *exec, struct inode *inode)
         parent_of(inode) == exec->tree->root || is_boundary(exec, inode) || !may_be_published(exec, inode) ||
         dir_policy_flags(inode) & DIR_PUBLISHED)
         return;
-    exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
-    if (dir_policy_flags(inode) & DIR_INCOMPLETE)
+    bool is_incomplete = dir_policy_flags(inode) & DIR_INCOMPLETE;
+    /* With both flags, a package is evicted first and whole, so that its program fetches it again. */
+    if (!is_incomplete || file_counts_bytes(exec->tree, inode) <= capacity_at(exec->store, inode) / ENTRY_SHARE)
+        exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
+    if (is_incomplete)
         warn_of_read_only(exec, inode);
     else
         record_recent(exec->store->eviction.used_entries, inode, exec->now_ns);
@@ -172,12 +207,11 @@ void entries_mark_incomplete(struct exec *exec, struct inode *dir)
             exec_add_dir_flags(exec, dir, DIR_INCOMPLETE);
 }
 
-bool entries_keeps_flag(const struct store *store, const struct inode *dir)
+void entries_after_remove(struct exec *exec, uint64_t dir_id)
 {
-    for (size_t i = 0; !dir_count(inode_dir(dir)) && i < FILLING_DIRS_MAX && store->eviction.filling[i].id; i++)
-        if (store->eviction.filling[i].id == dir->id)
-            return entries_are_used(store) && dir_policy_flags(dir) & DIR_INCOMPLETE;
-    return false;
+    struct inode *dir = entries_are_used(exec->store) ? tree_find(exec->tree, dir_id) : NULL;
+    if (dir && !dir_count(inode_dir(dir)))
+        (void)exec_remove_dir_flags(exec, dir, DIR_INCOMPLETE);
 }
 
 /* --- using --- */
@@ -336,7 +370,7 @@ bool entries_is_spared_entry(const struct spared_files *spared, const struct ino
 {
     for (size_t i = 0; i < spared->dir_count; i++)
         if (spared->dirs[i] == dir)
-            return dir_policy_is_marked_entry(dir);
+            return dir_policy_is_marked_entry(dir) && !dir_policy_is_damaged(dir);
     return false;
 }
 

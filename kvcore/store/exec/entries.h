@@ -34,6 +34,11 @@ void entries_publish(struct exec *exec, struct inode *inode);
 int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_top_level);
 /* Call this in the record that evicts a file or a subtree from `dir`. */
 void entries_mark_incomplete(struct exec *exec, struct inode *dir);
+/* Call this before an empty directory is evicted. If it is incomplete, so is the next directory with its key, because a
+ * program that creates missing parents could otherwise publish the rest of its files. */
+void entries_record_lost(struct exec *exec, const struct inode *dir);
+/* Call this after a client has removed a name from the directory, or renamed it. */
+void entries_after_remove(struct exec *exec, uint64_t dir_id);
 
 /* Like dir_policy_scope, but an entry counts as a unit. */
 enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit);
@@ -44,10 +49,6 @@ bool entries_record_use(struct store *store, const struct inode *inode);
  * parent first. Such stats have a list of their own, so that a scan displaces no entry that a program is using. */
 void entries_record_stat(struct exec *exec, const struct inode *inode);
 void entries_record_listing(struct exec *exec, const struct inode *dir);
-
-/* Returns whether the directory is empty, incomplete and among those that were last being filled. Removing it would
- * remove its flag, and a program that creates missing parents could then publish the rest of its files. */
-bool entries_keeps_flag(const struct store *store, const struct inode *dir);
 
 /* These turn entries back into ordinary directories, in records of their own. The first does so for the large entries
  * that the current request has charged (charges.h). The second does so for those around store->evict.configured_id,

@@ -99,11 +99,8 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
         return EVICT_NOT_NOW;
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
-    if (!open_inodes_has(store, inode->id)) {
-        if (inode_is_dir(inode) && entries_keeps_flag(store, inode))
-            return EVICT_LAST;
+    if (!open_inodes_has(store, inode->id))
         return entries_is_spared(&chooser->spared, inode) ? EVICT_LATE : EVICT_NORMAL;
-    }
     /* After a restart every directory is presumed open, which must not stop a cache of entries from evicting. */
     if (inode_is_dir(inode) && !radix_find(&store->open_inodes.counts, inode->id) && inode_dir_dentry(inode) &&
         dir_policy_entry(store->state.tree, inode_dir_dentry(inode)))
@@ -215,6 +212,8 @@ static int remove_victim(struct store *store, struct inode *victim, const struct
     struct exec exec;
     exec_init(&exec, store, NULL, NULL, NULL);
     exec_set_time(&exec);
+    if (is_dir && names == 1)
+        entries_record_lost(&exec, victim);
     if (!is_dir || names > 1 || !(dir_policy_flags(victim) & (DIR_EMPTIED | DIR_IMPLICIT)))
         entries_mark_incomplete(&exec, parent);
     for (const struct dentry *link = name ? NULL : inode_first_dentry(victim);

@@ -60,7 +60,13 @@ struct filling_dir {
     int64_t added_ns;
 };
 
-enum { FILLING_DIRS_MAX = 16 };
+/* An incomplete directory that was evicted after its last file (entries.h). */
+struct lost_dir {
+    uint32_t key_hash;
+    uint32_t until_s; /* the real time at which it could no longer have been published */
+};
+
+enum { FILLING_DIRS_MAX = 16, LOST_DIRS_MAX = 2048 };
 
 enum eviction_warning { WARNING_LIMIT, WARNING_INCOMPLETE, WARNING_COUNT };
 
@@ -84,6 +90,8 @@ struct eviction {
     uint64_t shrunk_id;                  /* eviction_shrink_limits continues after this limit */
     struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX];   /* the most recent first */
     struct filling_dir listed[FILLING_DIRS_MAX], scanned_entries[FILLING_DIRS_MAX]; /* see entries_record_stat */
+    struct lost_dir lost_dirs[LOST_DIRS_MAX]; /* indexed by the hash; a collision replaces the older one */
+    bool has_lost_dirs;
     struct evict_recent recent;
     char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* messages of failed requests; the engine logs and clears them */
     int64_t next_incomplete_warning_ms;

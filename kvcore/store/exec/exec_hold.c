@@ -21,7 +21,7 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/permission.h"
 #include "kvcore/store/state/effective_perm.h"
 
@@ -278,6 +278,8 @@ int exec_remove(struct exec *exec, struct effect *effect)
         (void)exec_hold(exec, exec->store->holder->session, effect->ret_held);
     if (rc == 0 && queries && effect->ret_held)
         query_mounts(exec, effect->ret_held);
+    if (rc == 0 && exec->request && !(effect->flags & (EFFECT_EVICTED | EFFECT_EXPIRED | EFFECT_MIGRATING)))
+        entries_after_remove(exec, effect->dir);
     return rc;
 }
 
