@@ -87,6 +87,14 @@ static bool dissolve_blocked(struct chooser *chooser, bool is_exhausted)
     return has_dissolved;
 }
 
+/* After a restart every directory is presumed open, which must not stop a cache of entries from evicting. */
+static bool is_open(const struct store *store, const struct inode *inode)
+{
+    return open_inodes_has(store, inode->id) &&
+           (radix_find(&store->open_inodes.counts, inode->id) || !entries_are_used(store) || !inode_dir_dentry(inode) ||
+            !dir_policy_entry(store->state.tree, inode_dir_dentry(inode)));
+}
+
 static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
 {
     struct chooser *chooser = (struct chooser *)owner;
@@ -99,12 +107,8 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
         return EVICT_NOT_NOW;
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
-    if (!open_inodes_has(store, inode->id))
+    if (!is_open(store, inode))
         return entries_is_spared(&chooser->spared, inode) ? EVICT_LATE : EVICT_NORMAL;
-    /* After a restart every directory is presumed open, which must not stop a cache of entries from evicting. */
-    if (inode_is_dir(inode) && !radix_find(&store->open_inodes.counts, inode->id) && inode_dir_dentry(inode) &&
-        dir_policy_entry(store->state.tree, inode_dir_dentry(inode)))
-        return EVICT_LAST;
     if (inode_is_dir(inode))
         return record_blocked(chooser, inode, EVICT_NOT_NOW);
     return chooser->has_blocked_entry ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
