@@ -423,14 +423,15 @@ void evict_record_emptied(struct evict *evict, struct inode *dir, bool was_cache
 }
 
 /* Returns the directory emptied by the last eviction, if it can be evicted now. This removes a chain of directories in
- * a single pass. */
+ * a single pass. The store also names a damaged entry in next_id. */
 static struct inode *take_emptied(const struct evict_search *search)
 {
     struct evict *evict = search->evict;
     struct inode *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
     evict->next_id = 0;
-    if (!dir || !is_empty_dir(dir) || classify(evict, search->tree, dir) != CLASS_CANDIDATE ||
-        (evict->policy == EVICT_LRU && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff))
+    if (!dir || !(is_empty_dir(dir) || dir_policy_is_damaged(dir)) ||
+        classify(evict, search->tree, dir) != CLASS_CANDIDATE ||
+        (evict->policy == EVICT_LRU && is_empty_dir(dir) && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff))
         return NULL;
     enum victim_check check = check_victim(search, dir);
     if (check == CHECK_PROBED)

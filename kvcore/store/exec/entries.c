@@ -176,10 +176,12 @@ void entries_publish(struct exec *exec, struct inode *inode)
     /* With both flags, a package is evicted first and whole, so that its program fetches it again. */
     if (!is_incomplete || file_counts_bytes(exec->tree, inode) <= capacity_at(exec->store, inode) / ENTRY_SHARE)
         exec_add_dir_flags(exec, inode, DIR_PUBLISHED);
-    if (is_incomplete)
+    if (is_incomplete) {
+        exec->store->evict.next_id = inode->id;
         warn_of_read_only(exec, inode);
-    else
+    } else {
         record_recent(exec->store->eviction.used_entries, inode, exec->now_ns);
+    }
 }
 
 int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_top_level)
