@@ -393,7 +393,7 @@ static void scripts_repay_every_limit_that_they_exceed(void **state)
                             "$-1");
 }
 
-static void transaction_claims_only_what_grows(void **state)
+static void transaction_is_charged_only_what_grows(void **state)
 {
     (void)state;
     open_limited(EVICT_NONE);
@@ -471,6 +471,91 @@ static void only_an_administrator_changes_a_limit(void **state)
     env_close(&env);
 }
 
+static void write_visits_few_of_very_many_links(void **state)
+{
+    (void)state;
+    enum { LINKS = 500 };
+    open_limited(EVICT_NONE);
+    DO(SET, key("out/file"));
+    for (unsigned i = 0; i < LINKS; i++)
+        DO(LINK, key("out/file"), .target = key("%s/%u", i < 10 ? "a" : "out", i));
+    DO(SET, key("out/file"), .value = ZEROS(SIZE - 100));
+    struct inode_link *head = inode_ext(inode_at("out/file"))->links, *rest = head->next;
+    head->next = NULL; /* a walk would miss the other names */
+    DO(APPEND, key("out/%u", LINKS - 1), .value = ZEROS(100));
+    head->next = rest;
+    DO(UNLINK, key("a/0"));
+    DO(RENAME, key("a/1"), .target = key("out/1"));
+    assert_int_equal(dir_limit_used(cache.store.state.tree, limit_at("a")), 8 * CHARGE);
+}
+
+static void mset_over_many_limits_yields(void **state)
+{
+    (void)state;
+    enum { DIRS = 40, FILES = 100 };
+    static char names[DIRS][16];
+    struct kv_ref keys[DIRS];
+    struct bytes values[DIRS];
+    open_limited(EVICT_LRU);
+    for (unsigned i = 0; i < DIRS; i++) {
+        snprintf(names[i], sizeof names[i], "b/%u", i);
+        set_limit(names[i], "100000");
+        put_files(names[i], 0, FILES);
+        keys[i] = kv_ref_key(bytes_of(strcat(names[i], "/new")));
+        values[i] = ZEROS(50000);
+    }
+    const struct kv_request mset = {.op = KV_OP_MSET, .inodes = keys, .values = values, .inode_count = DIRS};
+    unsigned yields = 0;
+    cache.session.may_yield = true;
+    while (store_execute(&cache.store, &cache.session, &mset, &cache.reply).yields)
+        assert_true(++yields < DIRS);
+    assert_true(cache.reply.error == 0 && yields > 0);
+}
+
+/* The session cannot yield, like that of an embedded mount. */
+static void small_write_does_not_wait_for_a_long_search(void **state)
+{
+    (void)state;
+    enum { KEPT = 20000, BYTES = KEPT * 96 + MAX };
+    bool has_exceeded = false;
+    open_limited(EVICT_LRU);
+    set_limit("a", "2120000");
+    for (unsigned i = 0; i < KEPT; i++)
+        DO(SET, key("a/kept/%u", i));
+    assert_int_equal(SETTING(key("a/kept"), XATTR_EVICT, "never"), 0);
+    for (unsigned i = 0; i < 2 * FITS; i++) {
+        put_files("a", i, i + 1);
+        has_exceeded |= usage("a") > BYTES;
+        assert_true(usage("a") <= BYTES + BYTES / 64);
+    }
+    assert_true(has_exceeded);
+}
+
+static void rejected_write_does_not_walk_the_directory(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    put_files("a", 0, FITS);
+    DO(SET, key("out/dir/session"), .options = KV_OPT_TTL, .ttl_ms = 10);
+    advance_ms(20);
+    assert_int_equal(RUN(SET, key("a/new")), -EDQUOT);
+    assert_false(limit_at("a")->hand.has_passed);
+}
+
+static void lru_evicts_the_newest_files_of_a_limit_last(void **state)
+{
+    (void)state;
+    enum { NEW = FITS / 10 };
+    open_limited(EVICT_LRU);
+    put_files("a/old", 0, FITS);
+    for (unsigned round = 0; round < 40; round++) {
+        char dir[16];
+        snprintf(dir, sizeof dir, "a/%u", round);
+        put_files(dir, 0, NEW);
+        assert_int_equal(count_files(dir, 0, NEW), NEW);
+    }
+}
+
 #define LIMIT_TEST(name) cmocka_unit_test_teardown(name, close_limited)
 
 int main(void)
@@ -492,9 +577,14 @@ int main(void)
         LIMIT_TEST(large_write_yields_and_keeps_the_room_that_it_has_made),
         LIMIT_TEST(scripts_exceed_a_limit_only_briefly),
         LIMIT_TEST(scripts_repay_every_limit_that_they_exceed),
-        LIMIT_TEST(transaction_claims_only_what_grows),
+        LIMIT_TEST(transaction_is_charged_only_what_grows),
         LIMIT_TEST(expired_directory_has_no_limit),
         LIMIT_TEST(invalid_limits_are_rejected),
+        LIMIT_TEST(write_visits_few_of_very_many_links),
+        LIMIT_TEST(mset_over_many_limits_yields),
+        LIMIT_TEST(small_write_does_not_wait_for_a_long_search),
+        LIMIT_TEST(rejected_write_does_not_walk_the_directory),
+        LIMIT_TEST(lru_evicts_the_newest_files_of_a_limit_last),
         LIMIT_TEST(flush_keeps_limits),
         cmocka_unit_test(only_an_administrator_changes_a_limit),
     };

@@ -1,4 +1,5 @@
 /* Tests that LRU and LFU evict a published directory whole, and never let an incomplete one be published. */
+#include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/support/cache_fixture.h"
 
@@ -319,6 +320,153 @@ static void mark_can_be_copied_and_removed(void **state)
     assert_int_equal(survivors_beside_hot_file("c/pkg", FILES), 1);
 }
 
+static uint64_t id_of(const char *path)
+{
+    DO(STAT, key("%s", path));
+    return cache.reply.attr.id;
+}
+
+/* 0.3.0 evicts nothing below a directory whose stored user.kv.evict has a value that it does not know. */
+static void setting_is_stored_where_older_nodes_ignore_it(void **state)
+{
+    (void)state;
+    const char *const values[] = {"entries", "never", "entries"};
+    struct bytes name = bytes_of(XATTR_EVICT), stored;
+    cache_open(EVICT_LRU);
+    DO(MKDIR, key("c"));
+    for (size_t i = 0; i < 3; i++) {
+        assert_int_equal(SETTING(key("c"), XATTR_EVICT, values[i]), 0);
+        assert_int_equal(inode_get_xattr(tree_find(cache.store.state.tree, id_of("c")), name, &stored), i == 1);
+        DO(GETXATTR, key("c"), .name = name);
+        assert_true(bytes_equal(kv_reply_bytes(&cache.reply), bytes_of(values[i])));
+        DO(LISTXATTR, key("c"));
+        assert_true(cache.reply.count == 1 && bytes_equal(cache.reply.entries[0].name, name));
+        assert_int_equal(RUN(SETXATTR, key("c"), .name = name, .value = bytes_of("unit"), .options = KV_OPT_NX),
+                         -EEXIST);
+    }
+    DO(REMOVEXATTR, key("c"), .name = name);
+    assert_int_equal(RUN(REMOVEXATTR, key("c"), .name = name), -ENODATA);
+    unpack("c/pkg", 0, 2);
+    assert_false(is_entry("c/pkg"));
+}
+
+static struct store_holder idle_mount = {
+    .wants = wants_nothing, .is_cached = is_cached, .query_open_inodes = ignore_query};
+
+/* Reports the inodes as open for writing, or as working directories. */
+static void report_open(const struct kv_ref *inodes, size_t count)
+{
+    cached_id = 0;
+    idle_mount.session = &cache.session;
+    cache.store.holder = &idle_mount;
+    DO(INUSE, {0}, .inodes = inodes, .inode_count = count);
+}
+
+static void large_entry_in_use_dissolves_before_a_write_fails(void **state)
+{
+    enum { COUNT = CAPACITY * 8 / 10 };
+    const char *const used[] = {"c/tree", "c/tree/sub"};
+    for (unsigned i = 0; i < 16; i++, cache_close(state)) {
+        bool is_lock = i & 2, has_limit = i & 4;
+        cache_open(policies[i / 8]);
+        DO(SET, key("c/log"));
+        publish("c/tree", COUNT);
+        if (has_limit) {
+            cache.store.options.memory_bytes_max = 1 << 30;
+            assert_int_equal(SETTING(key("c"), XATTR_LIMIT, "2mb"), 0);
+        }
+        if (is_lock)
+            DO(LOCK, key("%s", used[i & 1]));
+        report_open((struct kv_ref[]){kv_ref_id(id_of("c/log")), kv_ref_id(id_of(used[i & 1]))}, is_lock ? 1 : 2);
+        advance_ms(10000);
+        for (unsigned n = 0; n < CAPACITY; n++)
+            DO(SET, key("c/%u", n), .value = ZEROS(VALUE));
+        assert_int_equal(count_files("c/tree", COUNT), COUNT);
+        DO(SET, key("c/large"), .value = ZEROS(LIMIT * 4 / 10));
+        assert_true(!is_entry("c/tree") && exists(key("c/log")));
+    }
+}
+
+static void open_files_are_evicted_after_spared_ones(void **state)
+{
+    FOR_EACH_POLICY(state)
+    {
+        DO(SET, key("c/log"), .value = ZEROS(VALUE));
+        report_open((struct kv_ref[]){kv_ref_id(id_of("c/log"))}, 1);
+        unpack("c/tmp", 0, CAPACITY / 3);
+        DO(SET, key("large"), .value = ZEROS(LIMIT * 8 / 10));
+        assert_true(count_files("c/tmp", CAPACITY / 3) < CAPACITY / 3 && exists(key("c/log")));
+    }
+}
+
+static void entries_stay_evictable_while_a_mount_has_not_reconnected(void **state)
+{
+    FOR_EACH_POLICY(state)
+    {
+        char dir[16];
+        open_inodes_await(&cache.store, &cache.session);
+        cache.store.state.sessions.awaiting_reclaim++;
+        assert_true(open_inodes_has(&cache.store, ROOT_ID));
+        for (unsigned i = 0; i < 2 * CAPACITY / FILES; i++, advance_ms(10000)) {
+            snprintf(dir, sizeof dir, "c/%u", i);
+            publish(dir, FILES);
+        }
+        cache.store.state.sessions.awaiting_reclaim--;
+    }
+}
+
+static void emptied_directory_stays_incomplete_beside_other_packages(void **state)
+{
+    (void)state;
+    char dir[16];
+    cache_open(EVICT_LRU);
+    unpack("c/stalled", 0, FILES / 2);
+    for (unsigned i = 0; i < 5 * CAPACITY / FILES; i++, advance_ms(10000)) {
+        snprintf(dir, sizeof dir, "c/%u", i);
+        publish(dir, FILES);
+    }
+    assert_int_equal(count_files("c/stalled", FILES), 0);
+    unpack("c/stalled", FILES / 2, FILES);
+    assert_int_equal(RUN(RENAME, key("c/stalled"), .target = key("c/pkg")), -ENOSPC);
+}
+
+static void unpack_and_lose_a_file(const char *dir)
+{
+    unpack(dir, 0, FILES);
+    advance_ms(10000);
+    while (count_files(dir, FILES) == FILES)
+        DO(SET, key("c/%u", cache.filled++), .value = ZEROS(VALUE));
+}
+
+static void directory_that_a_client_empties_is_complete_again(void **state)
+{
+    (void)state;
+    cache_open(EVICT_LRU);
+    unpack_and_lose_a_file("c/tmp");
+    for (unsigned i = 0; i < FILES; i++)
+        RUN(UNLINK, key("c/tmp/%s%u", i % 2 ? "sub/" : "", i));
+    DO(RMDIR, key("c/tmp/sub"));
+    publish("c/pkg", FILES);
+}
+
+static void incomplete_read_only_directory_is_evicted_first(void **state)
+{
+    for (unsigned i = 0; i < 4; i++, cache_close(state)) {
+        cache_open(policies[i / 2]);
+        DO(MKDIR, key("c"));
+        if (i & 1)
+            assert_int_equal(SETTING(key("c"), XATTR_LIMIT, "1mb"), 0);
+        unpack_and_lose_a_file("c/mod");
+        DO(SETATTR, key("c/mod"), .options = KV_OPT_MODE, .mode = 0555);
+        struct kv_ref name = kv_ref_name(id_of("c"), bytes_of("mod"));
+        for (unsigned left = CAPACITY / 2; RUN(STAT, name) == 0; assert_true(--left)) {
+            for (unsigned n = 0; n < FILES; n += 2)
+                RUN(GET, key("c/mod/%u", n));
+            DO(SET, key("c/%u", cache.filled++), .value = ZEROS(VALUE));
+        }
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -340,6 +488,13 @@ int main(void)
         cmocka_unit_test_teardown(lfu_evicts_the_newest_files_last, cache_close),
         cmocka_unit_test(setting_makes_new_directories_entries),
         cmocka_unit_test_teardown(mark_can_be_copied_and_removed, cache_close),
+        cmocka_unit_test_teardown(setting_is_stored_where_older_nodes_ignore_it, cache_close),
+        cmocka_unit_test(large_entry_in_use_dissolves_before_a_write_fails),
+        cmocka_unit_test(open_files_are_evicted_after_spared_ones),
+        cmocka_unit_test(entries_stay_evictable_while_a_mount_has_not_reconnected),
+        cmocka_unit_test_teardown(emptied_directory_stays_incomplete_beside_other_packages, cache_close),
+        cmocka_unit_test_teardown(directory_that_a_client_empties_is_complete_again, cache_close),
+        cmocka_unit_test(incomplete_read_only_directory_is_evicted_first),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
