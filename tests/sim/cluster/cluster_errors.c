@@ -17,6 +17,9 @@ bool errors_may_be_uncertain(const struct call *call)
 
 bool errors_is_expected(const struct call *call, int error)
 {
+    bool renames_dir = call->kind == CALL_MOVE_DIR || call->kind == CALL_EXCHANGE || call->kind == CALL_CHURN;
+    if (error == -ENOSPC && renames_dir && cluster.incomplete_ms >= call->started_ms)
+        return true;
     if (error == -ENOSPC)
         return needs_memory(call->kind) && cluster.rejected_ms >= call->started_ms;
     if (error == KV_UNCERTAIN)

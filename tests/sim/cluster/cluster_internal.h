@@ -197,6 +197,7 @@ extern struct cluster_sim {
     struct watcher *watcher;
     struct buf calls, seen_ids, static_files, victims;
     int64_t rejected_ms;     /* when a full shard last rejected a request */
+    int64_t incomplete_ms;   /* when a shard last rejected the rename of an incomplete directory */
     bool has_running_rename; /* see calls_end_renames */
     uint64_t last_number;
 } cluster;
@@ -364,7 +365,7 @@ void user_start(struct actor *user);
 void user_invalidate(struct actor *user, const struct kv_invalidation *invalidation);
 bool user_sees(const struct actor *user, unsigned path);
 /* Passes an eviction to the model, if the model has that path. */
-void users_record_eviction(const char *name, uint64_t id, int64_t at_ms);
+void users_record_eviction(const char *name, uint64_t id, bool has_contents, int64_t at_ms);
 bool users_are_idle(void);
 void users_check_calls(void);
 

@@ -14,6 +14,7 @@ enum {
     LIMIT_PERIOD_MS = 300,
     HEADROOM_BYTES = 300000,
     FRAMING_BYTES = 16 << 10, /* the part of a message between shards that needs no memory */
+    ANCESTORS_MAX = 32,
 };
 
 struct victim {
@@ -22,6 +23,8 @@ struct victim {
     uint64_t id;    /* of the inode, or of the model's file in it, which a mount may cache under another link */
     char key[SIM_KEY_BYTES];
     int64_t evicted_ms;
+    uint64_t ancestors[ANCESTORS_MAX]; /* ids of the directories above all its names */
+    bool has_contents;                 /* it is a dN/s that contains t */
     bool is_committed;
     /* The request that caused the eviction, until its recalls are acknowledged: */
     const struct sim_conn *conn;
@@ -31,13 +34,7 @@ struct victim {
 
 WRAPPED(evict_next);
 WRAPPED(eviction_free_memory);
-WRAPPED(entries_publish);
-WRAPPED(entries_mark_incomplete);
-
-/* The model removes one name for each eviction, so no directory may become an entry or incomplete here.
- * tests/unit/store/test_cross_shard_tree.c covers both in a cluster. */
-void __wrap_entries_publish(struct exec *exec, struct inode *inode) { (void)exec, (void)inode; }
-void __wrap_entries_mark_incomplete(struct exec *exec, struct inode *dir) { (void)exec, (void)dir; }
+WRAPPED(entries_check_rename);
 
 /* Iterates over all victims of the run, starting with NULL. */
 static struct victim *next_victim(struct victim *victim)
@@ -144,11 +141,17 @@ static bool is_locked(const struct primary *primary, uint64_t id)
 static void record_victim(const struct primary *primary, const struct inode *inode)
 {
     const struct store *store = &primary->store;
-    const struct inode *file = inode_is_dir(inode) ? tree_lookup(inode, bytes_of("b")) : NULL;
+    const struct inode *parent = inode_is_dir(inode) ? tree_lookup(inode, bytes_of("t")) : NULL;
+    const struct inode *file = inode_is_dir(inode) ? tree_lookup(parent ? parent : inode, bytes_of("b")) : NULL;
     struct victim victim = {.primary = primary,
                             .index = store->state.index + 1,
                             .id = (file ? file : inode)->id,
-                            .evicted_ms = cluster.now_ms};
+                            .evicted_ms = cluster.now_ms,
+                            .has_contents = parent};
+    size_t count = 0;
+    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
+        for (const struct inode *dir = name->dir; dir && count < ANCESTORS_MAX; dir = inode_dir_parent(dir))
+            victim.ancestors[count++] = dir->id;
     enum evict_policy policy = store->options.eviction;
     snprintf(victim.key, sizeof victim.key, "%.*s", SIM_KEY_BYTES - 1, key_of(inode));
     cluster_trace("  shard %u, index %" PRIu64 ": evicts %" PRIx64 " %s", primary->shard->number, victim.index,
@@ -160,6 +163,10 @@ static void record_victim(const struct primary *primary, const struct inode *ino
     if (!inode_is_dir(inode) && (policy == EVICT_NONE || (policy == EVICT_TTL && !(inode->flags & INODE_EXPIRES))))
         cluster_violation("shard %u evicts %s despite %s", primary->shard->number, victim.key,
                           evict_policy_names[policy]);
+    bool is_entry = dir_policy_is_marked_entry(inode) && (policy == EVICT_LRU || policy == EVICT_LFU);
+    if (parent && !is_entry)
+        cluster_violation("shard %u evicts %s whole, which is no entry", primary->shard->number, victim.key);
+    cluster.result.counts.evicted_entries += parent != NULL;
     cluster.result.counts.evicted++;
     cluster.result.counts.evicted_at_source += store->runtime.exporter || store->state.ownership.intent_count;
     CHECK(buf_append(&cluster.victims, &victim, sizeof victim) == 0);
@@ -185,7 +192,7 @@ void memory_commit(const struct primary *primary, uint64_t index)
         if (victim->primary != primary || victim->index > index || victim->is_committed)
             continue;
         victim->is_committed = true;
-        users_record_eviction(sim_path_of(victim->key), victim->id, victim->evicted_ms);
+        users_record_eviction(sim_path_of(victim->key), victim->id, victim->has_contents, victim->evicted_ms);
     }
 }
 
@@ -236,6 +243,23 @@ int __wrap_eviction_free_memory(struct store *store, struct memory_need *need)
         check_exhausted(primary);
     primary->is_full = rc < 0 && rc != -EINPROGRESS;
     return rc == -EINPROGRESS && cluster.bug == CLUSTER_TARGET_NEVER_YIELDS ? -ENOSPC : rc;
+}
+
+/* A rename may fail as incomplete only if something below the directory was evicted. */
+int __wrap_entries_check_rename(struct exec *exec, const struct inode *inode, bool to_top_level)
+{
+    int rc = __real_entries_check_rename(exec, inode, to_top_level);
+    bool has_lost_file = false;
+    if (rc == 0)
+        return 0;
+    for (struct victim *victim = NULL; (victim = next_victim(victim));)
+        for (size_t i = 0; i < ANCESTORS_MAX; i++)
+            has_lost_file |= victim->ancestors[i] == inode->id;
+    if (!has_lost_file)
+        cluster_violation("%s cannot be renamed, although it has lost nothing", key_of(inode));
+    cluster.incomplete_ms = cluster.now_ms;
+    cluster.result.counts.incomplete_renames++;
+    return rc;
 }
 
 /* A cache may exceed its limit by a quarter during a migration, and by a quarter of that until its clients have

@@ -168,6 +168,7 @@ static bool succeeds(const struct state *state, const struct call *call, const s
         return !(state->no_subtree & here) &&
                (call->cell % 2 ? state->no_subtree & there : state->no_parent & there || here == there);
     case CALL_EVICTED_PARENT:
+    case CALL_EVICTED_ENTRY:
         return !(state->no_parent & here);
     case CALL_EVICTED_SUBTREE:
         return state->no_parent & ~state->no_subtree & here;
@@ -244,6 +245,9 @@ static void apply_to_names(struct state *state, const struct call *call, struct 
     case CALL_EXPIRED:
         rename_file(state, file, file.names, 0);
         break;
+    case CALL_EVICTED_ENTRY:
+        state->no_subtree |= 1u << call->path;
+        /* fall through */
     case CALL_EVICTED_PARENT:
         unlink_path(state, call->path);
         state->dirs &= ~(1u << call->path);

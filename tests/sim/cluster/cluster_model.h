@@ -35,6 +35,7 @@ static const struct cell {
     X(EVICTED, 0)         /* not a call: the file `id` at `path` is evicted */                                         \
     X(EVICTED_PARENT, 0)  /* the same for dN/s/t, with its contents */                                                 \
     X(EVICTED_SUBTREE, 0) /* the same for an empty dN/s */                                                             \
+    X(EVICTED_ENTRY, 0)   /* the same for a dN/s with its contents */                                                  \
     X(UNLINK, 3)                                                                                                       \
     X(RENAME, 12)   /* to `other` */                                                                                   \
     X(NOREPLACE, 2) /* rename, if `other` does not exist */                                                            \

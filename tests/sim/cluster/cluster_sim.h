@@ -121,6 +121,8 @@ struct cluster_bug_info {
     X(evicted, "evictions")                                                                                            \
     X(evicted_at_source, "evictions at the source of a migration or rename")                                           \
     X(evicted_for_import, "evictions for a migration or rename at its target")                                         \
+    X(evicted_entries, "evictions of a whole entry")                                                                   \
+    X(incomplete_renames, "renames of incomplete directories")                                                         \
     X(rejected_imports, "messages rejected by a full target")                                                          \
     X(rejected_renames, "renames that failed with ENOSPC")                                                             \
     X(events, "events watched")                                                                                        \

@@ -436,7 +436,7 @@ static void record_expiry(struct call call)
     record_call(&call);
 }
 
-void users_record_eviction(const char *name, uint64_t id, int64_t at_ms)
+void users_record_eviction(const char *name, uint64_t id, bool has_contents, int64_t at_ms)
 {
     static const struct {
         const char *const *names;
@@ -445,7 +445,7 @@ void users_record_eviction(const char *name, uint64_t id, int64_t at_ms)
         {paths, CALL_EVICTED}, {dirs, CALL_RMDIR}, {parents, CALL_EVICTED_PARENT}, {subtrees, CALL_EVICTED_SUBTREE}};
     struct call call = {.client = SIM_USERS, .id = id, .started_ms = at_ms, .ended_ms = at_ms};
     for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
-        call.kind = forms[i].kind;
+        call.kind = has_contents && forms[i].kind == CALL_EVICTED_SUBTREE ? CALL_EVICTED_ENTRY : forms[i].kind;
         for (call.path = 0; call.path < PATHS; call.path++)
             if (forms[i].names[call.path] && strcmp(forms[i].names[call.path], name) == 0)
                 record_call(&call);
