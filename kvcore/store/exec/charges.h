@@ -43,8 +43,8 @@ static inline uint64_t charges_of_new_name(const struct inode *dir, uint32_t typ
 /* Returns the charge for the value of a new file after one write. */
 uint64_t charges_of_first_write(uint64_t offset, uint64_t length);
 
-/* For exec_admit: turns the charges into one sum for each limit, and checks them. Returns 0, -ENOMEM, or -ENOSPC after it has set
- * exec->need. */
+/* For exec_admit: turns the charges into one sum for each limit, and checks them. Returns 0, -ENOMEM, or -ENOSPC after
+ * it has set exec->need. */
 int charges_check(struct exec *exec);
 
 /* Fails the request because the limit in exec->need has no room. `cause` is an error of eviction_free_memory, or

@@ -209,13 +209,6 @@ void entries_mark_incomplete(struct exec *exec, struct inode *dir)
             exec_add_dir_flags(exec, dir, DIR_INCOMPLETE);
 }
 
-void entries_after_remove(struct exec *exec, uint64_t dir_id)
-{
-    struct inode *dir = entries_are_used(exec->store) ? tree_find(exec->tree, dir_id) : NULL;
-    if (dir && !dir_count(inode_dir(dir)))
-        (void)exec_remove_dir_flags(exec, dir, DIR_INCOMPLETE);
-}
-
 /* --- using --- */
 
 enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit)

@@ -37,8 +37,6 @@ void entries_mark_incomplete(struct exec *exec, struct inode *dir);
 /* Call this before an empty directory is evicted. If it is incomplete, so is the next directory with its key, because a
  * program that creates missing parents could otherwise publish the rest of its files. */
 void entries_record_lost(struct exec *exec, const struct inode *dir);
-/* Call this after a client has removed a name from the directory, or renamed it. */
-void entries_after_remove(struct exec *exec, uint64_t dir_id);
 
 /* Like dir_policy_scope, but an entry counts as a unit. */
 enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit);

@@ -101,8 +101,8 @@ void eviction_close(struct eviction *eviction);
 
 /* Frees memory until the need fits, writing its own log records. Returns 0, -EFBIG (the file or value is too large for
  * this store), -ENOSPC (nothing more can be removed), -EDQUOT (the log has no space for the removals) or -EINPROGRESS
- * (the request must yield). With need->limit_id, makes room for all limit_charges instead, and sets *need to the largest one,
- * or to the one that has failed. */
+ * (the request must yield). With need->limit_id, makes room for all limit_charges instead, and sets *need to the
+ * largest one, or to the one that has failed. */
 int eviction_free_memory(struct store *store, struct memory_need *need);
 
 /* Evicts one small batch from a store that is above its limit. Returns 0 if it is within the limit or nothing more can

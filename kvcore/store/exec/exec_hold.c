@@ -21,9 +21,10 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
-#include "kvcore/store/exec/entries.h"
+#include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
 #include "kvcore/store/state/effective_perm.h"
+#include "kvcore/tree/dir_policy.h"
 
 /* For admission: the approximate memory of an inode without its value, and the size of a release record. */
 enum { INODE_BYTES = 256, RELEASE_RECORD_BYTES = 64 };
@@ -266,6 +267,14 @@ void exec_query_cached_holds(struct exec *exec, const struct resumable_session *
     }
 }
 
+/* A directory that a client has emptied lacks nothing. */
+static void clear_incomplete_if_empty(struct exec *exec, uint64_t dir_id)
+{
+    struct inode *dir = tree_find(exec->tree, dir_id);
+    if (dir && !dir_count(inode_dir(dir)))
+        (void)exec_remove_dir_flags(exec, dir, DIR_INCOMPLETE);
+}
+
 int exec_remove(struct exec *exec, struct effect *effect)
 {
     bool kept = holder_wants(exec, effect) && !(effect->flags & EFFECT_HOLD),
@@ -279,7 +288,7 @@ int exec_remove(struct exec *exec, struct effect *effect)
     if (rc == 0 && queries && effect->ret_held)
         query_mounts(exec, effect->ret_held);
     if (rc == 0 && exec->request && !(effect->flags & (EFFECT_EVICTED | EFFECT_EXPIRED | EFFECT_MIGRATING)))
-        entries_after_remove(exec, effect->dir);
+        clear_incomplete_if_empty(exec, effect->dir);
     return rc;
 }
 
