@@ -198,6 +198,9 @@ write_until_evicted() {
     fails kv stat "$1"
 }
 
+# is_evicted_by_write KEY: for a file in a new directory, which is evicted last for some seconds.
+is_evicted_by_write() { write_megabytes 2 && ! kv stat "$1" &>/dev/null; }
+
 has_reports() { ! is_in_use "$KV_STORE" 0; }
 
 # expect_open_inodes_survive: KV_STORE is an LRU cache of 4 MB. Each inode in use has an unused counterpart, which must be
@@ -212,7 +215,8 @@ expect_open_inodes_survive() {
     wait_until has_reports
     write_megabytes 8
     fails kv stat cache/closed
-    fails kv stat cache/unused/f
+    wait_until is_evicted_by_write cache/unused/f
+    wait_until is_evicted_by_write cache/cwd/f
     write_until_evicted cache/unused
     write_until_evicted units/unused
 

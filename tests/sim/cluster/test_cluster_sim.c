@@ -15,8 +15,10 @@ static void a_cluster_behaves_as_one_store(void **state)
 {
     struct cluster_result result;
     struct cluster_counts sums = {0};
+    static const uint64_t rare[] = {145, 182, 192}; /* evict a whole entry, and rename an incomplete directory */
     (void)state;
-    for (uint64_t seed = 1; seed <= CORRECT_SEEDS; seed++) {
+    for (size_t i = 0; i < CORRECT_SEEDS + sizeof rare / sizeof *rare; i++) {
+        uint64_t seed = i < CORRECT_SEEDS ? i + 1 : rare[i - CORRECT_SEEDS];
         cluster_sim_run(seed, CLUSTER_NO_BUG, false, &result);
         if (result.violation[0])
             fail_msg("simulate_cluster --seed %llu: %s", (unsigned long long)seed, result.violation);
