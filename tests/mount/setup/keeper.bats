@@ -107,7 +107,8 @@ is_stopped() { grep -q '^State:.T' "/proc/$1/status"; }
 @test "as a container's first process, kvfs restarts its daemon and obeys SIGTERM" {
     needs_root "for a PID namespace"
     unshare --pid --fork true || skip "cannot create a PID namespace"
-    install_script 'exec unshare --pid --fork "$KV_BIN/kvfs" "$@"'
+    # The leak check needs the /proc of its own PID namespace.
+    install_script 'ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 exec unshare --pid --fork "$KV_BIN/kvfs" "$@"'
     start_mount
     crash_process "$(daemon_of "$M")"
     wait_until grep -q 'restarted as' "$T/kvfs.log"

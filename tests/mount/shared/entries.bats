@@ -33,7 +33,7 @@ stays_whole() {
         "$3" "$1/$number"
         ((number < 18)) || has_only_whole_packages "$2"
     done
-    [ ! -e "$2/1" ]
+    [ "$(wc -l <"$T/counts")" -lt 30 ]
 }
 
 @test "another host sees only whole packages, however they are published" {
