@@ -89,10 +89,12 @@ struct evict_hand {
     uint64_t fruitless_steps;
 };
 
+enum { EVICT_RECENT_PERIODS = 7 };
+
 /* Identifies the newest files of a store or a limit by their birth time. A period ends when an eighth of the capacity
  * has been written. Index 0 is the current period, and 1 the previous one. */
 struct evict_recent {
-    int64_t start_ns[2];
+    int64_t start_ns[EVICT_RECENT_PERIODS]; /* 0 for a period before the first */
     uint64_t bytes[2];
 };
 

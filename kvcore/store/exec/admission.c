@@ -56,7 +56,7 @@ int exec_admit(struct exec *exec, uint64_t bytes)
             return -ENOSPC;
         }
     }
-    if (exec->store->evict.policy == EVICT_LFU || (has_charges && entries_are_used(exec->store)))
+    if (entries_are_used(exec->store))
         entries_count_write(exec, bytes, has_charges);
     exec->is_admitted = true;
     return 0;

@@ -14,6 +14,7 @@ enum {
     FILLING_PAUSE_MS = 5000, /* a directory that gains no descendant for this long is no longer being filled */
     FILLING_PERCENT = 45,    /* of the capacity: the largest directory that counts as being filled */
     SPARED_PERCENT = 60,     /* all of them together, with room to grow */
+    SLOW_DIRS_MAX = 4,       /* more directories that still grow after most of a turnover hold single files */
     ENTRY_SHARE = 8,         /* an entry is large above 1/8 of the capacity */
     PERIOD_SHARE = 8,
     SCAN_SECONDS = 60, /* after a listing, a stat of a child may belong to a scan for this long */
@@ -308,10 +309,14 @@ bool entries_dissolve_configured(struct store *store)
 
 static void count_in_period(struct evict_recent *recent, uint64_t capacity, uint64_t bytes, int64_t now_ns)
 {
-    if (!recent->start_ns[0])
+    if (!recent->start_ns[0]) {
         *recent = (struct evict_recent){{now_ns, now_ns}, {0, 0}};
-    else if (recent->bytes[0] >= capacity / PERIOD_SHARE)
-        *recent = (struct evict_recent){{now_ns, recent->start_ns[0]}, {0, recent->bytes[0]}};
+    } else if (recent->bytes[0] >= capacity / PERIOD_SHARE) {
+        memmove(recent->start_ns + 1, recent->start_ns, sizeof recent->start_ns - sizeof *recent->start_ns);
+        recent->start_ns[0] = now_ns;
+        recent->bytes[1] = recent->bytes[0];
+        recent->bytes[0] = 0;
+    }
     recent->bytes[0] += bytes;
 }
 
@@ -334,25 +339,42 @@ static int64_t recent_start_ns(const struct evict_recent *recent, uint64_t capac
     return recent->start_ns[recent->bytes[0] + recent->bytes[1] <= capacity / 2];
 }
 
+/* Returns the birth time before which a growing directory belongs to a cache of single files, or 0. */
+static int64_t find_single_files_ns(const struct store *store, const struct evict_recent *recent, int64_t since_ns)
+{
+    const struct filling_dir *list = store->eviction.filling;
+    int64_t old_ns = recent->start_ns[EVICT_RECENT_PERIODS - 1];
+    size_t slow = 0;
+    for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
+        const struct inode *dir = tree_find(store->state.tree, list[i].id);
+        slow += dir && inode_btime_ns(dir) < old_ns && list[i].added_ns >= old_ns;
+    }
+    return slow > SLOW_DIRS_MAX ? old_ns : 0;
+}
+
 void entries_find_spared(const struct store *store, const struct dir_limit *limit, struct spared_files *ret_spared)
 {
     const struct tree *tree = store->state.tree;
     const struct filling_dir *filling = store->eviction.filling, *used = store->eviction.used_entries;
     const struct filling_dir *scanned = store->eviction.scanned_entries;
+    const struct evict_recent *recent = limit ? &limit->recent : &store->eviction.recent;
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
     ret_spared->born_ns = store->evict.policy != EVICT_LFU && !(limit && entries_are_used(store))
                               ? INT64_MAX
-                              : recent_start_ns(limit ? &limit->recent : &store->eviction.recent, capacity);
+                              : recent_start_ns(recent, capacity);
     ret_spared->dir_count = 0;
     if (!entries_are_used(store) || !(filling[0].id || used[0].id || scanned[0].id))
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - FILLING_PAUSE_MS * 1000000ll;
+    int64_t single_files_ns = find_single_files_ns(store, recent, since_ns);
     for (const struct filling_dir *list = filling; list; list = list == filling ? used
                                                                 : list == used  ? scanned
                                                                                 : NULL) {
         for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
             const struct inode *dir = tree_find(tree, list[i].id);
-            if (!dir || (list == filling && dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED)) ||
+            if (!dir ||
+                (list == filling &&
+                 (dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED) || inode_btime_ns(dir) < single_files_ns)) ||
                 file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
                 continue;
             left -= file_counts_bytes(tree, dir);

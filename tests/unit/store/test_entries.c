@@ -135,6 +135,24 @@ static void incomplete_directory_cannot_be_published(void **state)
     }
 }
 
+static void many_growing_directories_displace_no_other_keys(void **state)
+{
+    enum { DIRS = 16, ROUNDS = CAPACITY };
+    unsigned kept = 0;
+    (void)state;
+    cache_open(EVICT_LRU);
+    for (unsigned dir = 0; dir < DIRS; dir++)
+        DO(MKDIR, key("files/%u", dir), .options = KV_OPT_PARENTS);
+    for (unsigned i = 0; i < ROUNDS; i++) {
+        advance_ms(1);
+        DO(SET, key("files/%u/%u", i % DIRS, i), .value = ZEROS(VALUE));
+        fill(1);
+    }
+    for (unsigned i = 0; i < ROUNDS / 4; i++)
+        kept += exists(key("files/%u/%u", i % DIRS, i));
+    assert_int_equal(kept, 0);
+}
+
 static void slowly_filled_directory_is_evicted_last(void **state)
 {
     FOR_EACH_POLICY(state)
@@ -481,6 +499,7 @@ int main(void)
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
         cmocka_unit_test_teardown(lfu_keeps_a_hot_file_beside_protected_data, cache_close),
+        cmocka_unit_test(many_growing_directories_displace_no_other_keys),
         cmocka_unit_test(slowly_filled_directory_is_evicted_last),
         cmocka_unit_test_teardown(new_directories_of_single_files_are_not_spared, cache_close),
         cmocka_unit_test_teardown(large_entry_dissolves_only_when_a_write_into_it_must_evict, cache_close),
