@@ -25,6 +25,7 @@ has_space() { exits 0 "^ *$2 +$3\$" df -k --output=size,avail "$1"; }
     export KV_STORE=kv://$(address_of a)
     kv mkdir -p app/v1.2 apple $'odd\e[2J\xff'
     exits 2 'takes a size above 0, such as 2gb, or inherit' kv policy --limit 0 app
+    exits 2 'add a unit' kv policy --limit 10 app
     for dir in app apple $'odd\e[2J\xff'; do kv policy --limit 1mb "$dir"; done
     put app/v1.2/file 600K
     exits 0 '^limit: 1mb \(from app\), 600.[0-9] KiB used$' kv policy app/v1.2

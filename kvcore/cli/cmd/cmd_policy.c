@@ -118,6 +118,14 @@ static int show_settings(struct cli *cli, const char *key)
     return exit_code;
 }
 
+/* A forgotten unit would make an evicting store empty the directory. */
+static bool lacks_unit(const char *size)
+{
+    enum { PLAIN_BYTES_MIN = 4096 };
+    char *end;
+    return strtoull(size, &end, 10) < PLAIN_BYTES_MIN && !*end;
+}
+
 int run_policy(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"evict", required_argument, NULL, 'e'},
@@ -136,6 +144,9 @@ int run_policy(struct cli *cli, int argc, char **argv)
         values[i] = optarg;
         if (!is_inherit(optarg) && !dir_policy_is_valid(bytes_of(settings[i].xattr), bytes_of(optarg)))
             args_fail(&args, "--%s takes %s, or inherit", settings[i].name, settings[i].values);
+        if (i == SETTING_LIMIT && lacks_unit(optarg))
+            args_fail(&args, "--limit %s means bytes, which holds almost no file; add a unit, such as mb or gb",
+                      optarg);
     }
     args_expect(&args, 1, 1);
     const char *key = args_directory(args.operands[0]);
