@@ -429,7 +429,7 @@ static struct inode *take_emptied(const struct evict_search *search)
     struct evict *evict = search->evict;
     struct inode *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
     evict->next_id = 0;
-    if (!dir || !(is_empty_dir(dir) || dir_policy_is_damaged(dir)) ||
+    if (!dir || !(is_empty_dir(dir) || (evict->lrulfu.kind != LRULFU_NONE && dir_policy_is_damaged(dir))) ||
         classify(evict, search->tree, dir) != CLASS_CANDIDATE ||
         (evict->policy == EVICT_LRU && is_empty_dir(dir) && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff))
         return NULL;

@@ -106,6 +106,7 @@ static bool is_internal(struct bytes name)
 static int find_xattrs(struct source_download *from, struct copy_item *item)
 {
     uint64_t left = from->record.has_xattrs ? inode_codec_get_count(&from->encoded_xattrs, XATTR_TOTAL_BYTES_MAX) : 0;
+    bool has_evict = false;
     for (from->xattrs.len = 0; left; left--) {
         struct item_xattr xattr;
         inode_codec_get_xattr(&from->encoded_xattrs, &xattr.name, &xattr.value);
@@ -114,6 +115,10 @@ static int find_xattrs(struct source_download *from, struct copy_item *item)
             item->is_entry = xattr.value.data[0] & DIR_PUBLISHED; /* the setting `entries` marks the others anew */
         }
         xattr.name = dir_policy_client_name(xattr.name);
+        bool is_evict = bytes_equal(xattr.name, bytes_of(XATTR_EVICT));
+        if (is_evict && has_evict) /* an older node has set another value beside `entries`, and that one applies */
+            continue;
+        has_evict |= is_evict;
         if (!is_internal(xattr.name) && buf_append(&from->xattrs, &xattr, sizeof xattr) < 0)
             return -ENOMEM;
     }
