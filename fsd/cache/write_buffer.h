@@ -189,6 +189,8 @@ bool write_buffer_may_be_short(const struct write_buffer *buffer, uint64_t id);
 
 /* Returns whether the file has a change that is not complete. */
 bool write_buffer_is_dirty(const struct write_buffer *buffer, uint64_t id);
+/* Returns whether the file's changes include a write or a new size, and not only other attributes. */
+bool write_buffer_has_data(const struct write_buffer *buffer, uint64_t id);
 bool write_buffer_holds_truncation(const struct write_buffer *buffer, uint64_t id);
 /* Applies the file's changes to attributes from the store, which may already include some of them. Returns false if the
  * file is not dirty. */

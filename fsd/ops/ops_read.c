@@ -161,12 +161,12 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, cons
 
 static const struct kv_request *request_attr(struct fs_call *call);
 
-/* An empty reply does not show where the file ends. Changes that were buffered during the read are newer than it. */
+/* An empty reply does not show where the file ends. Data that was buffered during the read is newer than it. */
 static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
 {
     struct attr_barrier *barrier = call->fs->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, call->id);
-    if (reply->error || fs_is_dirty(call->fs, call->id))
+    if (reply->error || (call->fs->writeback && write_buffer_has_data(call->fs->buffer.changes, call->id)))
         return finish_data(call, reply);
     /* The next mapping of a direct handle drops these pages. */
     if (call->fs->lease.is_held && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))

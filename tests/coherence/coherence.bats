@@ -30,6 +30,11 @@ run_checker() {
     run_checker --seconds 1.5 --lease 5 --users --records flock journal fcntl --variants fresh
 }
 
+@test "a buffered change of attributes lets no reader see null bytes while another host rewrites the file" {
+    is_long
+    run_checker --seconds 6 --lease 5 --mount-options writeback --records rewrite --variants quiet
+}
+
 @test "the history of an embedded mount and its key-value clients is consistent" {
     is_long
     run_checker --seconds 2 --embedded
