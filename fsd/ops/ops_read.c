@@ -166,7 +166,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
 {
     struct attr_barrier *barrier = call->fs->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, call->id);
-    if (reply->error || (call->fs->writeback && write_buffer_has_data(call->fs->buffer.changes, call->id)))
+    if (reply->error || fs_has_buffered_data(call->fs, call->id))
         return finish_data(call, reply);
     /* The next mapping of a direct handle drops these pages. */
     if (call->fs->lease.is_held && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))

@@ -304,6 +304,11 @@ static inline bool fs_is_dirty(const struct fs *fs, uint64_t id)
     return fs->writeback && write_buffer_is_dirty(fs->buffer.changes, id);
 }
 
+static inline bool fs_has_buffered_data(const struct fs *fs, uint64_t id)
+{
+    return fs->writeback && write_buffer_has_data(fs->buffer.changes, id);
+}
+
 static inline bool fs_has_taken_name(const struct fs *fs, uint64_t dir, int thread)
 {
     return fs->taken_names.last_seq &&

@@ -116,7 +116,8 @@ static int find_xattrs(struct source_download *from, struct copy_item *item)
         }
         xattr.name = dir_policy_client_name(xattr.name);
         bool is_evict = bytes_equal(xattr.name, bytes_of(XATTR_EVICT));
-        if (is_evict && has_evict) /* an older node has set another value beside `entries`, and that one applies */
+        /* Names are sorted, so a value that an older node has set comes before `entries`, and overrides it. */
+        if (is_evict && has_evict)
             continue;
         has_evict |= is_evict;
         if (!is_internal(xattr.name) && buf_append(&from->xattrs, &xattr, sizeof xattr) < 0)

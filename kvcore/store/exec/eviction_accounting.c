@@ -104,9 +104,11 @@ uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_li
 {
     const struct tree *tree = store->state.tree;
     struct protection_walk walk = {.store = store, .top = limit ? tree_find(tree, limit->id) : tree->root};
+    if (store->evict.policy == EVICT_NONE)
+        return 0;
     file_counts_apply_deferred(tree);
     uint64_t charges = file_counts_bytes(tree, walk.top), used = limit ? charges : store_used(store);
-    if (store->evict.policy == EVICT_NONE || !charges)
+    if (!charges)
         return 0;
     sum_protected(&walk, walk.top);
     bool has_passed =
