@@ -265,6 +265,8 @@ void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id);
 /* Returns the number of files whose use the server has yet to learn of. Hits beyond META_CACHE_REPORT_FILES are not
  * reported. */
 static inline size_t meta_cache_unreported(const struct meta_cache *cache) { return cache->values.used_count; }
+/* Omits the last read from the report if another client has written that file, which counts as a use already. */
+void meta_cache_cancel_report(struct meta_cache *cache, const struct kv_invalidation *change);
 /* Returns false if there are no such files. Otherwise the caller sends *ret_request, and ignores its reply. */
 bool meta_cache_next_report(struct meta_cache *cache, struct kv_request *ret_request);
 

@@ -411,6 +411,13 @@ void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id)
         record_use(cache, inode);
 }
 
+void meta_cache_cancel_report(struct meta_cache *cache, const struct kv_invalidation *change)
+{
+    struct meta_cache_values *values = &cache->values;
+    if (change->kind == KV_INVAL_DATA && values->used_count && values->used[values->used_count - 1] == change->id)
+        values->used_count--;
+}
+
 static bool is_linked(struct meta_cache *cache, uint64_t id)
 {
     const struct cached_inode *inode = meta_cache_find_inode(cache, id);

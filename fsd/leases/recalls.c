@@ -444,6 +444,8 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         recalls->nameless_seq = recalls->recall_seq;
     recalls->recall_seq = recall->ticket;
     recalls->received += recall->count;
+    for (size_t i = 0; i < recall->count; i++)
+        meta_cache_cancel_report(&recalls->fs->meta_cache, &recall->invalidations[i]);
     prefetcher_report(&recalls->fs->prefetcher); /* the recall may be a probe before an eviction */
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_invalidation *change = &recall->invalidations[i];

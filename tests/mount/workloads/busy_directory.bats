@@ -54,7 +54,8 @@ check() {
         kv set file $value
         [ "$(cat "$T/mnt/file")" = $value ]
     done
-    fails grep -E '^(read|exists):[1-9]' <(kv info calls)
+    # A stat is no use of the file, so the mount reports the last read.
+    fails grep -E '^(read:[1-9]|exists:[2-9])' <(kv info calls)
 }
 
 @test "only an empty file has a block size of 1 MiB" {
