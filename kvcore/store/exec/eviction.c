@@ -220,8 +220,8 @@ static int remove_victim(struct store *store, struct inode *victim, const struct
         entries_record_lost(&exec, victim);
     if (!is_dir || names > 1 || !(dir_policy_flags(victim) & (DIR_EMPTIED | DIR_IMPLICIT)))
         entries_mark_incomplete(&exec, parent);
-    for (const struct dentry *link = name ? NULL : inode_first_dentry(victim);
-         link && (link = inode_next_dentry(link));)
+    for (const struct dentry *link = name ? NULL : inode_next_dentry(inode_first_dentry(victim)); link;
+         link = inode_next_dentry(link))
         entries_mark_incomplete(&exec, link->dir);
     int rc;
     if (is_dir && names <= UNIT_NAMES_MAX) {
