@@ -198,7 +198,8 @@ static void write_within_limits(void)
     const struct tree *tree = cache.store.state.tree;
     struct limit_charge allowed[LIMITS_MAX];
     size_t count = 0;
-    for (struct dir_limit *limit = NULL; count < LIMITS_MAX && (limit = dir_limit_next(tree, limit ? limit->id : 0));) {
+    for (struct dir_limit *limit = dir_limit_next(tree, 0); limit && count < LIMITS_MAX;
+         limit = dir_limit_next(tree, limit->id)) {
         uint64_t used = walk_bytes(tree_find(tree, limit->id));
         allowed[count++] = (struct limit_charge){limit->id, used > limit->max_bytes ? used : limit->max_bytes};
     }
