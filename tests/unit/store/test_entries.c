@@ -499,7 +499,7 @@ int main(void)
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
         cmocka_unit_test_teardown(lfu_keeps_a_hot_file_beside_protected_data, cache_close),
-        cmocka_unit_test(many_growing_directories_displace_no_other_keys),
+        cmocka_unit_test_teardown(many_growing_directories_displace_no_other_keys, cache_close),
         cmocka_unit_test(slowly_filled_directory_is_evicted_last),
         cmocka_unit_test_teardown(new_directories_of_single_files_are_not_spared, cache_close),
         cmocka_unit_test_teardown(large_entry_dissolves_only_when_a_write_into_it_must_evict, cache_close),
