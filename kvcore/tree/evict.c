@@ -323,6 +323,13 @@ static bool visit_candidate(const struct evict_search *search, struct inode *ino
     return false;
 }
 
+/* Every path walk into an entry checks its top directory, so this one probe shows whether a program is reading it. */
+static void probe_if_entry(const struct evict_search *search, struct inode *candidate)
+{
+    if (search->tree->has_entries && inode_is_dir(candidate) && dir_policy_is_marked_entry(candidate))
+        search->owner->probe(search->owner, candidate);
+}
+
 /* Returns whether the inode is the victim. */
 static bool visit(const struct evict_search *search, struct inode *inode)
 {
@@ -341,8 +348,12 @@ static bool visit(const struct evict_search *search, struct inode *inode)
         evict->current.secondary_bytes += secondary_bytes(inode);
     if (kind == CLASS_UNIT_MEMBER && is_probe_due(evict, inode))
         search->owner->probe(search->owner, inode);
-    return (kind == CLASS_CANDIDATE || (kind == CLASS_SECONDARY && has_excess_secondary(search))) &&
-           visit_candidate(search, inode, priority);
+    if (kind != CLASS_CANDIDATE && !(kind == CLASS_SECONDARY && has_excess_secondary(search)))
+        return false;
+    if (visit_candidate(search, inode, priority))
+        return true;
+    probe_if_entry(search, inode);
+    return false;
 }
 
 /* Prefetches the entries of the indexes from which these inodes would be removed. */
@@ -746,6 +757,8 @@ static bool step_hand(const struct evict_search *search, const struct inode *top
         hand->window[hand->window_len++] = (struct evict_name){name->dir->id, dentry_inode(name)->id};
         is_complete = hand->window_len == EVICT_WINDOW;
     }
+    if (kind == CLASS_CANDIDATE && search->evicts && search->evict->lrulfu.kind != LRULFU_NONE)
+        probe_if_entry(search, dentry_inode(name));
     if (kind != CLASS_CANDIDATE && inode_is_dir(dentry_inode(name)))
         next = dir_next(inode_dir(dentry_inode(name)), NULL);
     while (!next && !(next = dir_next(inode_dir(name->dir), name)) && name->dir != top)

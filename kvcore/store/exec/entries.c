@@ -224,11 +224,11 @@ enum evict_scope entries_scope(const struct store *store, const struct inode *in
     return entry == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
 }
 
-bool entries_record_use(struct store *store, const struct inode *inode)
+bool entries_record_probe(struct store *store, const struct inode *inode)
 {
     if (!entries_are_used(store) || !dir_policy_is_entry(store->state.tree, inode))
         return false;
-    record_recent(store->eviction.used_entries, inode, clock_real_ns(store->options.clock));
+    record_recent(store->eviction.possibly_used, inode, clock_real_ns(store->options.clock));
     return true;
 }
 
@@ -239,7 +239,7 @@ void entries_record_listing(struct exec *exec, const struct inode *dir)
         record_recent(exec->store->eviction.listed, dir, clock_real_ns(exec->store->options.clock));
 }
 
-void entries_record_stat(struct exec *exec, const struct inode *inode)
+void entries_record_stat(struct exec *exec, struct inode *inode)
 {
     struct eviction *eviction = &exec->store->eviction;
     if (!entries_are_used(exec->store) || !dir_policy_is_entry(exec->tree, inode))
@@ -249,7 +249,8 @@ void entries_record_stat(struct exec *exec, const struct inode *inode)
     for (size_t i = 0; exec->request->options & KV_OPT_PEEK && i < FILLING_DIRS_MAX; i++)
         is_scan |= eviction->listed[i].id == parent_of(inode)->id &&
                    eviction->listed[i].added_ns > now_ns - SCAN_SECONDS * 1000000000ll;
-    record_recent(is_scan ? eviction->scanned_entries : eviction->used_entries, inode, now_ns);
+    record_recent(is_scan ? eviction->possibly_used : eviction->used_entries, inode, now_ns);
+    inode->flags &= (uint8_t)~INODE_PROBED;
 }
 
 /* --- dissolving --- */
@@ -352,27 +353,34 @@ static int64_t find_single_files_ns(const struct store *store, const struct evic
     return slow > SLOW_DIRS_MAX ? old_ns : 0;
 }
 
+static bool is_listed(const struct spared_files *spared, const struct inode *dir)
+{
+    for (size_t i = 0; i < spared->dir_count; i++)
+        if (spared->dirs[i] == dir)
+            return true;
+    return false;
+}
+
 void entries_find_spared(const struct store *store, const struct dir_limit *limit, struct spared_files *ret_spared)
 {
     const struct tree *tree = store->state.tree;
-    const struct filling_dir *filling = store->eviction.filling, *used = store->eviction.used_entries;
-    const struct filling_dir *scanned = store->eviction.scanned_entries;
+    const struct filling_dir *filling = store->eviction.filling;
+    const struct filling_dir *lists[] = {filling, store->eviction.used_entries, store->eviction.possibly_used};
     const struct evict_recent *recent = limit ? &limit->recent : &store->eviction.recent;
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
     ret_spared->born_ns = store->evict.policy != EVICT_LFU && !(limit && entries_are_used(store))
                               ? INT64_MAX
                               : recent_start_ns(recent, capacity);
     ret_spared->dir_count = 0;
-    if (!entries_are_used(store) || !(filling[0].id || used[0].id || scanned[0].id))
+    if (!entries_are_used(store) || !(lists[0]->id || lists[1]->id || lists[2]->id))
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - FILLING_PAUSE_MS * 1000000ll;
     int64_t single_files_ns = find_single_files_ns(store, recent, since_ns);
-    for (const struct filling_dir *list = filling; list; list = list == filling ? used
-                                                                : list == used  ? scanned
-                                                                                : NULL) {
+    for (size_t rank = 0; rank < sizeof lists / sizeof *lists; rank++) {
+        const struct filling_dir *list = lists[rank];
         for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
             const struct inode *dir = tree_find(tree, list[i].id);
-            if (!dir ||
+            if (!dir || is_listed(ret_spared, dir) ||
                 (list == filling &&
                  (dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED) || inode_btime_ns(dir) < single_files_ns)) ||
                 file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
@@ -385,10 +393,7 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
 
 bool entries_is_spared_entry(const struct spared_files *spared, const struct inode *dir)
 {
-    for (size_t i = 0; i < spared->dir_count; i++)
-        if (spared->dirs[i] == dir)
-            return dir_policy_is_marked_entry(dir) && !dir_policy_is_damaged(dir);
-    return false;
+    return is_listed(spared, dir) && dir_policy_is_marked_entry(dir) && !dir_policy_is_damaged(dir);
 }
 
 bool entries_is_in_spared_dir(const struct spared_files *spared, const struct inode *file)
@@ -396,8 +401,7 @@ bool entries_is_in_spared_dir(const struct spared_files *spared, const struct in
     const struct inode *dir = inode_first_dentry(file) ? inode_first_dentry(file)->dir : NULL;
     for (int depth = 0; dir && depth < DEPTH_MAX && !(dir_policy_flags(dir) & DIR_PUBLISHED);
          depth++, dir = parent_of(dir))
-        for (size_t i = 0; i < spared->dir_count; i++)
-            if (spared->dirs[i] == dir)
-                return true;
+        if (is_listed(spared, dir))
+            return true;
     return false;
 }

@@ -40,12 +40,12 @@ void entries_record_lost(struct exec *exec, const struct inode *dir);
 
 /* Like dir_policy_scope, but an entry counts as a unit. */
 enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit);
-/* Call this when a mount has looked up an inode, or may just have found it in its cache. A program that has found an
- * entry is about to read it. Returns whether the inode is an entry. */
-bool entries_record_use(struct store *store, const struct inode *inode);
-/* Call these for a mount's stat and readdir. du(1) and a package manager send the same stat, but only du(1) lists the
- * parent first. Such stats have a list of their own, so that a scan displaces no entry that a program is using. */
-void entries_record_stat(struct exec *exec, const struct inode *inode);
+/* Call this when eviction has found an inode in a mount's cache. Returns whether the inode is an entry, which then counts
+ * as possibly used. Such entries are spared only after those that are known to be in use. */
+bool entries_record_probe(struct store *store, const struct inode *inode);
+/* Call these for a mount's stat and readdir. A program that has found an entry is about to read it. du(1) sends the
+ * same stat, but lists the parent first, so that the entry counts only as possibly used. */
+void entries_record_stat(struct exec *exec, struct inode *inode);
 void entries_record_listing(struct exec *exec, const struct inode *dir);
 
 /* These turn entries back into ordinary directories, in records of their own. The first does so for the large entries

@@ -144,7 +144,8 @@ static bool probe(struct evict_owner *owner, struct inode *inode)
     struct store *store = chooser->store;
     if (!recall_cached(store, inode))
         return false;
-    if (chooser->need && (chooser->limit || store->evict.policy == EVICT_LFU) && entries_record_use(store, inode)) {
+    if (chooser->need && (chooser->limit || store->evict.policy == EVICT_LFU) &&
+        !entries_is_spared_entry(&chooser->spared, inode) && entries_record_probe(store, inode)) {
         entries_find_spared(store, chooser->limit, &chooser->spared);
         owner->has_deferred = true;
     }

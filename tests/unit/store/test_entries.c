@@ -217,6 +217,63 @@ static void entry_in_the_cache_of_a_mount_gets_time_to_be_used(void **state)
     }
 }
 
+enum { PACKAGES = 40, PACKAGE_FILES = CAPACITY / 16 };
+
+/* The ids of the packages whose attributes a kernel has cached, or 0. */
+static uint64_t cached_packages[PACKAGES];
+
+static bool has_cached_package(struct store_holder *holder, uint64_t id, bool recall)
+{
+    (void)holder;
+    for (size_t i = 0; i < PACKAGES; i++) {
+        if (cached_packages[i] != id)
+            continue;
+        cached_packages[i] = recall ? 0 : id;
+        return true;
+    }
+    return false;
+}
+
+/* A path walk sends a request only if the kernel lacks the attributes. Returns whether the package exists. */
+static bool walk_into_package(unsigned package)
+{
+    static struct lookup_result found;
+    if (tree_walk(cache.store.state.tree, key("c/%u", package).name, false, INT64_MIN, &found) < 0 || !found.inode)
+        return false;
+    if (cached_packages[package] != found.inode->id)
+        DO(STAT, kv_ref_id(found.inode->id), .options = KV_OPT_PEEK);
+    cached_packages[package] = found.inode->id;
+    return true;
+}
+
+/* One host reads a package from its kernel's cache, while another one fills the store with further packages. */
+static void entry_that_a_mount_reads_from_its_cache_is_kept(void **state)
+{
+    struct store_holder holder = {
+        .wants = wants_nothing, .is_cached = has_cached_package, .query_open_inodes = ignore_query};
+    for (unsigned i = 0; i < 4; i++, cache_close(state)) {
+        cache_open(policies[i / 2]);
+        DO(MKDIR, key("c"));
+        if (i & 1)
+            assert_int_equal(SETTING(key("c"), XATTR_LIMIT, "1900kb"), 0);
+        memset(cached_packages, 0, sizeof cached_packages);
+        cache.store.holder = &holder;
+        for (unsigned package = 0; package < PACKAGES; package++, advance_ms(100)) {
+            for (unsigned file = 0; file < PACKAGE_FILES; file++) {
+                unpack("c/tmp", file, file + 1);
+                assert_true(!package || walk_into_package(0));
+            }
+            DO(RENAME, key("c/tmp"), .target = key("c/%u", package));
+            assert_true(walk_into_package(package));
+        }
+        unsigned kept = 0;
+        for (unsigned package = 0; package < PACKAGES; package++)
+            kept += exists(key("c/%u", package));
+        assert_in_range(kept, 12, 18);
+        cache.store.holder = NULL;
+    }
+}
+
 static void new_directories_of_single_files_are_not_spared(void **state)
 {
     (void)state;
@@ -496,6 +553,7 @@ int main(void)
         cmocka_unit_test(incomplete_directory_cannot_be_published),
         cmocka_unit_test(entry_that_was_just_looked_up_is_evicted_last),
         cmocka_unit_test(entry_in_the_cache_of_a_mount_gets_time_to_be_used),
+        cmocka_unit_test(entry_that_a_mount_reads_from_its_cache_is_kept),
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
         cmocka_unit_test_teardown(lfu_keeps_a_hot_file_beside_protected_data, cache_close),
