@@ -2,6 +2,7 @@
 
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/hash_set.h"
 #include "kvcore/topology/address.h"
 
 #include <dirent.h>
@@ -15,6 +16,7 @@
 #include <sys/mount.h>
 #include <sys/stat.h>
 #include <unistd.h>
+#include <xxhash.h>
 
 /* Decodes the kernel's octal escapes in place, such as "\040" for a space. */
 static void unescape(char *text)
@@ -214,15 +216,49 @@ void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_d
     buf_close(&text);
 }
 
-int mountinfo_has_nested(const char *device)
+static int has_nested(pid_t process, const char *device)
 {
-    struct buf text = read_mountinfo(getpid());
+    struct buf text = read_mountinfo(process);
     bool is_found = false;
     if (!text.data)
         return -EIO;
     visit_dirs(device, text.data, false, set_true, &is_found);
     buf_close(&text);
     return is_found;
+}
+
+/* Returns a hash of the start of the process's mountinfo, or 0. A mount id belongs to one namespace, and unlike
+ * /proc/PID/ns/mnt, every user can read it. */
+static uint64_t hash_first_mount(pid_t process)
+{
+    char path[64], start[16];
+    snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return 0;
+    ssize_t len = read(fd, start, sizeof start);
+    close(fd);
+    return len > 0 ? XXH3_64bits(start, (size_t)len) : 0;
+}
+
+int mountinfo_has_nested(const char *device, bool in_all_namespaces)
+{
+    int result = has_nested(getpid(), device);
+    DIR *processes = result == 0 && in_all_namespaces ? opendir("/proc") : NULL;
+    struct hash_set *seen = NULL;
+    if (!processes)
+        return result;
+    for (const struct dirent *entry; result == 0 && (entry = readdir(processes));) {
+        pid_t process = atoi(entry->d_name);
+        uint64_t hash = process ? hash_first_mount(process) : 0;
+        if (!hash || hash_set_has(seen, hash))
+            continue;
+        (void)hash_set_add(&seen, hash);
+        result = has_nested(process, device) > 0;
+    }
+    hash_set_free(&seen);
+    closedir(processes);
+    return result;
 }
 
 bool mountinfo_has_changed(int *fd)

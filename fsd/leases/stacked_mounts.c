@@ -11,6 +11,7 @@
 
 #include <stdlib.h>
 #include <sys/param.h>
+#include <time.h>
 #include <unistd.h>
 
 struct deferred_statfs {
@@ -24,7 +25,9 @@ struct deferred_statfs {
 struct mount_scan {
     uv_work_t work; /* must be first; its data is the struct stacked_mounts, or NULL once that is closed */
     char device_number[sizeof((struct fs *)0)->device_number];
+    bool in_all_namespaces;
     int result; /* of mountinfo_has_nested */
+    uint64_t cpu_us;
 };
 
 static void on_timer(uv_timer_t *timer);
@@ -51,6 +54,7 @@ static void abort_preparation(struct stacked_mounts *stacked)
     stacked->state = STACKED_UNDETECTED;
     stacked->has_overlay = false;
     stacked->must_scan = !stacked->fs->dentries.incomplete;
+    stacked->full_scan_ms = stacked->must_scan ? 0 : UINT64_MAX;
     stacked->fs->caches_entries = true;
     log_warning("cannot expire the kernel's cached names: too many names, or out of memory. A nested mount may "
                 "disappear, and an overlay may fail with \"Stale file handle\"; to prevent that, mount kvfs with -o "
@@ -161,23 +165,34 @@ bool stacked_mounts_inherit(struct stacked_mounts *stacked)
 
 /* --- nested mounts --- */
 
+static uint64_t thread_cpu_us(void)
+{
+    struct timespec time;
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
+    return (uint64_t)time.tv_sec * 1000000 + (uint64_t)time.tv_nsec / 1000;
+}
+
 static void run_scan(uv_work_t *work)
 {
     struct mount_scan *scan = (struct mount_scan *)work;
-    scan->result = mountinfo_has_nested(scan->device_number);
+    uint64_t start_us = thread_cpu_us();
+    scan->result = mountinfo_has_nested(scan->device_number, scan->in_all_namespaces);
+    scan->cpu_us = thread_cpu_us() - start_us;
 }
 
 static void on_scanned(uv_work_t *work, int status)
 {
     struct stacked_mounts *stacked = work->data;
-    int result = ((struct mount_scan *)work)->result;
+    const struct mount_scan scan = *(struct mount_scan *)work;
     (void)status;
     free(work);
     if (!stacked)
         return;
     stacked->scan = NULL;
-    stacked->must_scan |= result < 0;
-    if (result > 0)
+    stacked->must_scan |= scan.result < 0;
+    if (scan.in_all_namespaces)
+        stacked->full_scan_ms = now_ms(stacked) + scan.cpu_us * STACKED_SCAN_SHARE / 1000;
+    if (scan.result > 0)
         start_preparation(stacked);
 }
 
@@ -186,12 +201,15 @@ void stacked_mounts_poll(struct stacked_mounts *stacked)
     if (!stacked->fs->caches_entries || stacked->scan)
         return;
     stacked->must_scan |= mountinfo_has_changed(&stacked->mountinfo_fd);
-    struct mount_scan *scan = stacked->must_scan ? calloc(1, sizeof *scan) : NULL;
+    bool is_full_scan_due = now_ms(stacked) >= stacked->full_scan_ms;
+    struct mount_scan *scan =
+        stacked->must_scan || (is_full_scan_due && stacked->mountinfo_fd >= 0) ? calloc(1, sizeof *scan) : NULL;
     if (!scan)
         return;
     stacked->must_scan = false;
     stacked->scan = scan;
     scan->work.data = stacked;
+    scan->in_all_namespaces = is_full_scan_due;
     memcpy(scan->device_number, stacked->fs->device_number, sizeof scan->device_number);
     CHECK(uv_queue_work(stacked->timer.loop, &scan->work, run_scan, on_scanned) == 0);
 }

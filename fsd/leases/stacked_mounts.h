@@ -2,7 +2,8 @@
  * short timeouts instead (timed_names.h), until the unmount.
  *
  * Nested mounts: the kernel unmounts whatever is mounted on a dentry of an older epoch. No request shows such a mount,
- * so a worker reads /proc/self/mountinfo after it has changed. A mount that exists only in another mount namespace goes
+ * so a worker reads /proc/self/mountinfo after it has changed. It also reads the other processes' mount tables at
+ * intervals, because an open one would keep its namespace alive. A mount that no process in /proc can see goes
  * undetected, and needs the option submounts.
  *
  * Overlays: an overlay keeps references to the dentries of its layers. A dentry of an older epoch never becomes valid
@@ -34,6 +35,7 @@
 enum {
     STACKED_POLL_MS = 1,
     STACKED_SLOW_POLL_MS = 20, /* while no statfs waits */
+    STACKED_SCAN_SHARE = 500,  /* reading all mount tables takes at most 1/500 of a CPU */
     STACKED_APPLY_MS = 1000,
     STACKED_STALL_MS_MAX = 10000, /* the further wait for a visible thread that does not run */
     STACKED_CALLER_MS = 100,      /* the longest wait for the caller of a statfs to block */
@@ -56,6 +58,7 @@ struct stacked_mounts {
     bool has_failed;         /* the notifier's queue was full */
     int mountinfo_fd;        /* see mountinfo_has_changed */
     bool must_scan;          /* no scan has succeeded since the last change */
+    uint64_t full_scan_ms;   /* when the next scan of all namespaces is due */
     struct mount_scan *scan; /* NULL while the worker is idle */
 };
 

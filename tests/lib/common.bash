@@ -213,16 +213,24 @@ no_kvfs_runs() {
     done
 }
 
-# mount_unseen_tmpfs DIR: mounts a tmpfs in another mount namespace, where kvfs does not detect it. umount_all ends it.
+# mount_unseen_tmpfs DIR: mounts a tmpfs in another mount namespace. Its only process has an empty root directory, so
+# its mountinfo is empty, and kvfs does not detect the tmpfs. umount_all ends it.
 mount_unseen_tmpfs() {
     UNSEEN_DIR=$1
-    # shellcheck disable=SC2016 # the inner shell's arguments
-    unshare --mount sh -c 'mount -t tmpfs none "$1" && touch "$1/mark" "$2" && exec sleep 600' sh "$1" "$T/unseen" 3>&- &
+    mkdir -p "$T/empty-root"
+    unshare --mount /usr/bin/python3 -c 'import ctypes, os, sys, time
+root, point, ready = (os.fsencode(path[1:]) for path in sys.argv[1:])
+os.chdir("/")
+os.chroot(root)
+assert ctypes.CDLL(None).mount(b"none", point, b"tmpfs", 0, None) == 0
+os.mknod(point + b"/mark")
+os.mknod(ready)
+time.sleep(600)' "$T/empty-root" "$1" "$T/unseen" 3>&- &
     UNSEEN_PID=$!
     wait_until test -e "$T/unseen"
 }
 
-has_unseen_tmpfs() { [ -e "/proc/$UNSEEN_PID/root$UNSEEN_DIR/mark" ]; }
+has_unseen_tmpfs() { [ -e "/proc/$UNSEEN_PID/cwd$UNSEEN_DIR/mark" ]; }
 
 # umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount is busy.
 umount_all() {

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # A mount that loses its leases keeps its nested mounts, whatever calls are in flight. A relay holds those calls.
-# Most nested mounts here are in another mount namespace, where kvfs does not detect them, so it still uses epochs.
+# Most nested mounts here are hidden from kvfs, so it still uses epochs.
 
 load ../../lib/common
 load ../../lib/lost_reply
@@ -17,6 +17,7 @@ setup() {
 teardown() {
     [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
     [ -z "${SERVER_PID:-}" ] || start_mute_relay "$T/s.sock" unused
+    [ -z "${CONTAINER_PID:-}" ] || { kill "$CONTAINER_PID" && wait "$CONTAINER_PID"; } || true
     [ -z "${IS_DETECTED:-}" ] || umount "$NESTED" || true
     umount_all
     stop_mute_relay
@@ -100,7 +101,7 @@ finish_calls() {
 
 expect_nested() {
     finish_calls
-    [ -e "/proc/${UNSEEN_PID:-self}/root$NESTED/mark" ]
+    if [ -n "${UNSEEN_PID:-}" ]; then has_unseen_tmpfs; else [ -e "${CONTAINER_ROOT:-}$NESTED/mark" ]; fi
     grep -x 'cache.epochs: 0' "$M/.kvfs/stats"
 }
 
@@ -237,6 +238,15 @@ change_name_in_locked_dir() {
 
 @test "a detected mount stays if a name has changed in a locked directory, without stacks and system calls" {
     CACHE_LEASE=1s KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_detected made
+    change_name_in_locked_dir
+}
+
+@test "a mount that exists only in a container is detected, without the permission to inspect that container" {
+    CACHE_LEASE=1s KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_store made
+    # shellcheck disable=SC2016 # the inner shell's argument
+    unshare --mount sh -c 'mount -t tmpfs none "$1" && touch "$1/mark" && exec sleep 600' sh "$NESTED" 3>&- &
+    CONTAINER_PID=$! CONTAINER_ROOT=/proc/$!/root
+    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
     change_name_in_locked_dir
 }
 

@@ -55,9 +55,9 @@ bool __wrap_mountinfo_has_changed(int *fd)
     return fiber_self()->host->has_nested_mount;
 }
 
-int __wrap_mountinfo_has_nested(const char *device)
+int __wrap_mountinfo_has_nested(const char *device, bool in_all_namespaces)
 {
-    (void)device;
+    (void)device, (void)in_all_namespaces;
     return 1;
 }
 
