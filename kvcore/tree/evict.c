@@ -326,7 +326,7 @@ static bool visit_candidate(const struct evict_search *search, struct inode *ino
 /* Every path walk into an entry checks its top directory, so this one probe shows whether a program is reading it. */
 static void probe_if_entry(const struct evict_search *search, struct inode *candidate)
 {
-    if (search->tree->has_entries && inode_is_dir(candidate) && dir_policy_is_marked_entry(candidate))
+    if (search->tree->has_entries && dir_policy_is_marked_entry(candidate))
         search->owner->probe(search->owner, candidate);
 }
 

@@ -167,6 +167,20 @@ static void warn_of_read_only(struct exec *exec, const struct inode *dir)
              exec_show_key(dir, key));
 }
 
+/* Removes the directories whose files would count twice towards the spared share: those inside the new entry, and those
+ * around it that have no other files. */
+static void remove_covered(const struct tree *tree, struct filling_dir *list, const struct inode *entry)
+{
+    size_t kept = 0;
+    for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id; i++) {
+        const struct inode *dir = tree_find(tree, list[i].id);
+        if (dir && !inode_is_within(dir, entry) &&
+            !(file_counts_of(dir).files == file_counts_of(entry).files && inode_is_within(entry, dir)))
+            list[kept++] = list[i];
+    }
+    memset(list + kept, 0, (FILLING_DIRS_MAX - kept) * sizeof *list);
+}
+
 void entries_publish(struct exec *exec, struct inode *inode)
 {
     if (!entries_are_used(exec->store) || !inode_is_dir(inode) || !inode_dir_part(inode)->below.files ||
@@ -181,6 +195,8 @@ void entries_publish(struct exec *exec, struct inode *inode)
         exec->store->evict.next_id = inode->id;
         warn_of_read_only(exec, inode);
     } else {
+        remove_covered(exec->tree, exec->store->eviction.filling, inode);
+        remove_covered(exec->tree, exec->store->eviction.used_entries, inode);
         record_recent(exec->store->eviction.used_entries, inode, exec->now_ns);
     }
 }
@@ -224,9 +240,24 @@ enum evict_scope entries_scope(const struct store *store, const struct inode *in
     return entry == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
 }
 
+/* A program that has found the emptied parent of a package is about to create the package there. */
+static bool is_emptied(const struct inode *dir)
+{
+    return dir_policy_flags(dir) & DIR_EMPTIED && !dir_count(inode_dir(dir));
+}
+
+/* An entry inside another one is not evicted by itself. */
+static bool is_spared_after_use(const struct store *store, const struct inode *inode)
+{
+    const struct tree *tree = store->state.tree;
+    return tree->has_entries && entries_are_used(store) && inode_is_dir(inode) &&
+           (is_emptied(inode) ||
+            (dir_policy_is_entry(tree, inode) && dir_policy_entry(tree, inode_dir_dentry(inode)) == inode));
+}
+
 bool entries_record_probe(struct store *store, const struct inode *inode)
 {
-    if (!entries_are_used(store) || !dir_policy_is_entry(store->state.tree, inode))
+    if (!is_spared_after_use(store, inode))
         return false;
     record_recent(store->eviction.possibly_used, inode, clock_real_ns(store->options.clock));
     return true;
@@ -242,7 +273,7 @@ void entries_record_listing(struct exec *exec, const struct inode *dir)
 void entries_record_stat(struct exec *exec, struct inode *inode)
 {
     struct eviction *eviction = &exec->store->eviction;
-    if (!entries_are_used(exec->store) || !dir_policy_is_entry(exec->tree, inode))
+    if (!is_spared_after_use(exec->store, inode) || !parent_of(inode))
         return;
     int64_t now_ns = clock_real_ns(exec->store->options.clock);
     bool is_scan = false;
@@ -353,7 +384,7 @@ static int64_t find_single_files_ns(const struct store *store, const struct evic
     return slow > SLOW_DIRS_MAX ? old_ns : 0;
 }
 
-static bool is_listed(const struct spared_files *spared, const struct inode *dir)
+static bool is_spared_dir(const struct spared_files *spared, const struct inode *dir)
 {
     for (size_t i = 0; i < spared->dir_count; i++)
         if (spared->dirs[i] == dir)
@@ -380,9 +411,9 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
         const struct filling_dir *list = lists[rank];
         for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
             const struct inode *dir = tree_find(tree, list[i].id);
-            if (!dir || is_listed(ret_spared, dir) ||
-                (list == filling &&
-                 (dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED) || inode_btime_ns(dir) < single_files_ns)) ||
+            if (!dir || is_spared_dir(ret_spared, dir) ||
+                (list == filling && (dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED) ||
+                                     inode_btime_ns(dir) < single_files_ns || is_emptied(dir))) ||
                 file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
                 continue;
             left -= file_counts_bytes(tree, dir);
@@ -393,7 +424,8 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
 
 bool entries_is_spared_entry(const struct spared_files *spared, const struct inode *dir)
 {
-    return is_listed(spared, dir) && dir_policy_is_marked_entry(dir) && !dir_policy_is_damaged(dir);
+    return is_spared_dir(spared, dir) &&
+           (dir_policy_is_marked_entry(dir) ? !dir_policy_is_damaged(dir) : is_emptied(dir));
 }
 
 bool entries_is_in_spared_dir(const struct spared_files *spared, const struct inode *file)
@@ -401,7 +433,7 @@ bool entries_is_in_spared_dir(const struct spared_files *spared, const struct in
     const struct inode *dir = inode_first_dentry(file) ? inode_first_dentry(file)->dir : NULL;
     for (int depth = 0; dir && depth < DEPTH_MAX && !(dir_policy_flags(dir) & DIR_PUBLISHED);
          depth++, dir = parent_of(dir))
-        if (is_listed(spared, dir))
+        if (is_spared_dir(spared, dir))
             return true;
     return false;
 }

@@ -40,8 +40,8 @@ void entries_record_lost(struct exec *exec, const struct inode *dir);
 
 /* Like dir_policy_scope, but an entry counts as a unit. */
 enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit);
-/* Call this when eviction has found an inode in a mount's cache. Returns whether the inode is an entry, which then counts
- * as possibly used. Such entries are spared only after those that are known to be in use. */
+/* Call this when eviction has found an inode in a mount's cache. Returns whether the inode is an entry or an emptied
+ * directory, which then counts as possibly used. These are spared only after those that are known to be in use. */
 bool entries_record_probe(struct store *store, const struct inode *inode);
 /* Call these for a mount's stat and readdir. A program that has found an entry is about to read it. du(1) sends the
  * same stat, but lists the parent first, so that the entry counts only as possibly used. */

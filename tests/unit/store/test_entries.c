@@ -274,6 +274,49 @@ static void entry_that_a_mount_reads_from_its_cache_is_kept(void **state)
     }
 }
 
+/* Like Go, unpacks a module into a parent of its own, and makes the deepest directory read-only first. */
+static void unpack_module(unsigned number)
+{
+    char dir[32];
+    snprintf(dir, sizeof dir, "c/%u/lib", number);
+    unpack(dir, 0, PACKAGE_FILES);
+    DO(SETATTR, key("%s/sub", dir), .options = KV_OPT_MODE, .mode = 0555);
+    DO(SETATTR, key("%s", dir), .options = KV_OPT_MODE, .mode = 0555);
+    DO(STAT, key("%s/sub", dir));
+    DO(STAT, kv_ref_id(cache.reply.attr.id), .options = KV_OPT_PEEK);
+}
+
+static void module_counts_once_towards_the_spared_share(void **state)
+{
+    (void)state;
+    enum { SPARED = 7 };
+    cache_open(EVICT_LFU);
+    for (unsigned number = 0; number < PACKAGES; number++, advance_ms(100)) {
+        unpack_module(number);
+        for (unsigned i = 0; number < 16 && i < 100; i++)
+            DO(GET, key("c/%u/lib/0", number));
+        for (unsigned age = 0; age < SPARED && age <= number; age++)
+            assert_true(exists(key("c/%u/lib", number - age)));
+    }
+}
+
+static void emptied_parent_that_was_just_looked_up_is_evicted_last(void **state)
+{
+    (void)state;
+    cache_open(EVICT_LFU);
+    unpack_module(0);
+    DO(STAT, key("c/0"));
+    struct kv_ref parent = kv_ref_id(cache.reply.attr.id);
+    DO(EXPIRE, key("c/0/lib"), .ttl_ms = 1000);
+    advance_ms(10000);
+    DO(STAT, parent, .options = KV_OPT_PEEK);
+    fill(8 * CAPACITY);
+    assert_true(exists(key("c/0")));
+    advance_ms(10000);
+    fill(16 * CAPACITY);
+    assert_false(exists(key("c/0")));
+}
+
 static void new_directories_of_single_files_are_not_spared(void **state)
 {
     (void)state;
@@ -554,6 +597,8 @@ int main(void)
         cmocka_unit_test(entry_that_was_just_looked_up_is_evicted_last),
         cmocka_unit_test(entry_in_the_cache_of_a_mount_gets_time_to_be_used),
         cmocka_unit_test(entry_that_a_mount_reads_from_its_cache_is_kept),
+        cmocka_unit_test_teardown(module_counts_once_towards_the_spared_share, cache_close),
+        cmocka_unit_test_teardown(emptied_parent_that_was_just_looked_up_is_evicted_last, cache_close),
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
         cmocka_unit_test_teardown(lfu_keeps_a_hot_file_beside_protected_data, cache_close),
