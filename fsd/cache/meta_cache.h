@@ -64,8 +64,9 @@ enum {
     META_CACHE_BATCH_FILES = 256,             /* files per read-ahead request */
     META_CACHE_BATCH_BYTES = 1 << 20,
     META_CACHE_BLOCK_BYTES = 64 << 10,
-    META_CACHE_READ_BLOCKS = 17,    /* the blocks that an unaligned read of 1 MiB touches */
-    META_CACHE_REPORT_FILES = 1024, /* files per report of use */
+    META_CACHE_READ_BLOCKS = 17,         /* the blocks that an unaligned read of 1 MiB touches */
+    META_CACHE_REPORT_FILES = 1024,      /* files per report of use */
+    META_CACHE_REWRITES_PER_REPORT = 17, /* a prime, so that files that are written in turn all get reports */
 };
 
 /* The number of recent lookups of absent names in one directory. */
@@ -98,6 +99,7 @@ struct meta_cache_values {
     struct bytes pieces[META_CACHE_READ_BLOCKS]; /* the data of the last hit */
     uint64_t used[META_CACHE_REPORT_FILES];
     size_t used_count;
+    unsigned rewrites; /* see meta_cache_cancel_report */
     struct kv_ref report[META_CACHE_REPORT_FILES];
 };
 
@@ -265,7 +267,8 @@ void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id);
 /* Returns the number of files whose use the server has yet to learn of. Hits beyond META_CACHE_REPORT_FILES are not
  * reported. */
 static inline size_t meta_cache_unreported(const struct meta_cache *cache) { return cache->values.used_count; }
-/* Omits the last read from the report if another client has written that file, which counts as a use already. */
+/* Usually omits the last read from the report if another client has written that file, so that not every write costs
+ * a report. Some reads are reported, because LFU does not count a mount's write as a use. */
 void meta_cache_cancel_report(struct meta_cache *cache, const struct kv_invalidation *change);
 /* Returns false if there are no such files. Otherwise the caller sends *ret_request, and ignores its reply. */
 bool meta_cache_next_report(struct meta_cache *cache, struct kv_request *ret_request);

@@ -414,7 +414,8 @@ void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id)
 void meta_cache_cancel_report(struct meta_cache *cache, const struct kv_invalidation *change)
 {
     struct meta_cache_values *values = &cache->values;
-    if (change->kind == KV_INVAL_DATA && values->used_count && values->used[values->used_count - 1] == change->id)
+    if (change->kind == KV_INVAL_DATA && values->used_count && values->used[values->used_count - 1] == change->id &&
+        ++values->rewrites % META_CACHE_REWRITES_PER_REPORT)
         values->used_count--;
 }
 

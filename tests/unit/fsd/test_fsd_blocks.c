@@ -214,6 +214,19 @@ static void first_hit_is_reported_as_a_use(void **state)
     assert_false(meta_cache_next_report(&cache, &report));
 }
 
+static void some_reads_of_a_rewritten_file_are_reported(void **state)
+{
+    (void)state;
+    struct kv_request report;
+    unsigned reports = 0;
+    for (unsigned i = 0; i < 2 * META_CACHE_REWRITES_PER_REPORT; i++) {
+        cache.values.used[cache.values.used_count++] = ID;
+        meta_cache_cancel_report(&cache, &(struct kv_invalidation){.id = ID, .kind = KV_INVAL_DATA});
+        reports += meta_cache_next_report(&cache, &report);
+    }
+    assert_int_equal(reports, 2);
+}
+
 static void quiet_time_follows_from_the_timestamps(void **state)
 {
     (void)state;
@@ -318,6 +331,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(read_that_overlaps_a_change_is_not_cached, setup, teardown),
         cmocka_unit_test_setup_teardown(only_a_repeated_read_is_served_under_a_lock, setup, teardown),
         cmocka_unit_test_setup_teardown(first_hit_is_reported_as_a_use, setup, teardown),
+        cmocka_unit_test_setup_teardown(some_reads_of_a_rewritten_file_are_reported, setup, teardown),
         cmocka_unit_test(quiet_time_follows_from_the_timestamps),
         cmocka_unit_test_setup_teardown(blocks_return_with_a_lease_on_the_same_data, setup, teardown),
         cmocka_unit_test_setup_teardown(retained_blocks_end_with_any_write_or_a_reconnect, setup, teardown),
