@@ -44,9 +44,12 @@ struct mountinfo_entry {
 static bool next_entry(const char **text, struct mountinfo_entry *ret_entry)
 {
     while (*text && **text) {
-        const char *line = *text, *dash = strstr(line, " - "), *end = strchr(line, '\n');
-        *text = end ? end + 1 : NULL;
-        if (!dash || (end && dash > end) ||
+        char line[4 * PATH_MAX]; /* sscanf would measure the whole text for each line */
+        const char *end = strchrnul(*text, '\n');
+        snprintf(line, sizeof line, "%.*s", (int)(end - *text), *text);
+        *text = *end ? end + 1 : NULL;
+        const char *dash = strstr(line, " - ");
+        if (!dash ||
             sscanf(line, "%u %u %31s %4095s %4095s", &ret_entry->id, &ret_entry->parent_id, ret_entry->device,
                    ret_entry->root, ret_entry->path) != 5 ||
             sscanf(dash, " - %63s %4095s", ret_entry->type, ret_entry->source) != 2)
@@ -185,14 +188,20 @@ static void set_true(void *flag, const char *path)
     *(bool *)flag = true;
 }
 
+/* `process` is 0 for this one, whose pid in /proc differs if that belongs to an outer PID namespace. */
+static int open_mountinfo(pid_t process)
+{
+    char path[64] = "/proc/self/mountinfo";
+    if (process)
+        snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
+    return open(path, O_RDONLY | O_CLOEXEC);
+}
+
 /* Returns the contents of /proc/PID/mountinfo, or an empty buffer on failure. The caller closes the buffer. */
 static struct buf read_mountinfo(pid_t process)
 {
     struct buf text = {0};
-    char path[64] = "/proc/self/mountinfo"; /* /proc may belong to an outer PID namespace */
-    if (process != getpid())
-        snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    int fd = open_mountinfo(process);
     if (fd < 0)
         return text;
     if (buf_read_all(&text, fd, SIZE_MAX) < 0 || buf_append(&text, "", 1) < 0)
@@ -203,7 +212,7 @@ static struct buf read_mountinfo(pid_t process)
 
 bool mountinfo_search(mountinfo_finder *find, const char *query, char *result, size_t result_bytes)
 {
-    struct buf text = read_mountinfo(getpid());
+    struct buf text = read_mountinfo(0);
     bool found = find(query, text.data, result, result_bytes);
     buf_close(&text);
     return found;
@@ -211,7 +220,7 @@ bool mountinfo_search(mountinfo_finder *find, const char *query, char *result, s
 
 void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_dir_visitor *on_directory, void *user)
 {
-    struct buf text = read_mountinfo(process);
+    struct buf text = read_mountinfo(process == getpid() ? 0 : process);
     mountinfo_visit_dirs(device, text.data, on_directory, user);
     buf_close(&text);
 }
@@ -231,9 +240,8 @@ static int has_nested(pid_t process, const char *device)
  * /proc/PID/ns/mnt, every user can read it. */
 static uint64_t hash_first_mount(pid_t process)
 {
-    char path[64], start[16];
-    snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    char start[16];
+    int fd = open_mountinfo(process);
     if (fd < 0)
         return 0;
     ssize_t len = read(fd, start, sizeof start);
@@ -241,9 +249,10 @@ static uint64_t hash_first_mount(pid_t process)
     return len > 0 ? XXH3_64bits(start, (size_t)len) : 0;
 }
 
-int mountinfo_has_nested(const char *device, bool in_all_namespaces)
+pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces)
 {
-    int result = has_nested(getpid(), device);
+    int result = has_nested(0, device);
+    result = result > 0 ? getpid() : result;
     DIR *processes = result == 0 && in_all_namespaces ? opendir("/proc") : NULL;
     struct hash_set *seen = NULL;
     if (!processes)
@@ -253,8 +262,10 @@ int mountinfo_has_nested(const char *device, bool in_all_namespaces)
         uint64_t hash = process ? hash_first_mount(process) : 0;
         if (!hash || hash_set_has(seen, hash))
             continue;
-        (void)hash_set_add(&seen, hash);
-        result = has_nested(process, device) > 0;
+        int found = has_nested(process, device);
+        if (found == 0)
+            (void)hash_set_add(&seen, hash);
+        result = found > 0 ? process : 0;
     }
     hash_set_free(&seen);
     closedir(processes);
@@ -265,7 +276,7 @@ bool mountinfo_has_changed(int *fd)
 {
     if (*fd >= 0)
         return poll(&(struct pollfd){.fd = *fd, .events = POLLPRI}, 1, 0) > 0;
-    *fd = open("/proc/self/mountinfo", O_RDONLY | O_CLOEXEC);
+    *fd = open_mountinfo(0);
     return *fd >= 0;
 }
 

@@ -40,9 +40,9 @@ typedef void mountinfo_dir_visitor(void *user, const char *path);
 void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_dir_visitor *on_directory, void *user);
 /* Like mountinfo_visit_dirs, for the current mounts of `process`. */
 void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_dir_visitor *on_directory, void *user);
-/* Returns 1 if something is mounted below the file system's root, and otherwise 0. Examines the mount namespace of this
- * process, or those of all processes in /proc. Returns -EIO if the mounts of this process cannot be read. */
-int mountinfo_has_nested(const char *device, bool in_all_namespaces);
+/* Returns a process in whose mount namespace something is mounted below the file system's root, or 0. Examines this
+ * process, or all processes in /proc. Returns -EIO if the mounts of this process cannot be read. */
+pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces);
 /* Returns whether the namespace of this process has changed since the last call. The first call opens *fd, which starts
  * at -1, and returns true. The caller closes it. */
 bool mountinfo_has_changed(int *fd);

@@ -26,7 +26,7 @@ struct mount_scan {
     uv_work_t work; /* must be first; its data is the struct stacked_mounts, or NULL once that is closed */
     char device_number[sizeof((struct fs *)0)->device_number];
     bool in_all_namespaces;
-    int result; /* of mountinfo_has_nested */
+    pid_t result; /* of mountinfo_find_nested */
     uint64_t cpu_us;
 };
 
@@ -176,7 +176,7 @@ static void run_scan(uv_work_t *work)
 {
     struct mount_scan *scan = (struct mount_scan *)work;
     uint64_t start_us = thread_cpu_us();
-    scan->result = mountinfo_has_nested(scan->device_number, scan->in_all_namespaces);
+    scan->result = mountinfo_find_nested(scan->device_number, scan->in_all_namespaces);
     scan->cpu_us = thread_cpu_us() - start_us;
 }
 
@@ -192,8 +192,10 @@ static void on_scanned(uv_work_t *work, int status)
     stacked->must_scan |= scan.result < 0;
     if (scan.in_all_namespaces)
         stacked->full_scan_ms = now_ms(stacked) + scan.cpu_us * STACKED_SCAN_SHARE / 1000;
-    if (scan.result > 0)
-        start_preparation(stacked);
+    if (scan.result <= 0)
+        return;
+    log_info("another file system is mounted inside this mount; `findmnt --task %d` shows it", (int)scan.result);
+    start_preparation(stacked);
 }
 
 void stacked_mounts_poll(struct stacked_mounts *stacked)

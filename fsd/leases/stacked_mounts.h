@@ -3,8 +3,8 @@
  *
  * Nested mounts: the kernel unmounts whatever is mounted on a dentry of an older epoch. No request shows such a mount,
  * so a worker reads /proc/self/mountinfo after it has changed. It also reads the other processes' mount tables at
- * intervals, because an open one would keep its namespace alive. A mount that no process in /proc can see goes
- * undetected, and needs the option submounts.
+ * intervals. Rejected: polling those for changes, because an open table keeps its namespace alive. A mount that no
+ * process in /proc can see goes undetected, and needs the option submounts.
  *
  * Overlays: an overlay keeps references to the dentries of its layers. A dentry of an older epoch never becomes valid
  * again, so the overlay fails there with ESTALE until it is unmounted. An overlay sends a statfs to each layer before

@@ -30,7 +30,7 @@ WRAP(engine_open);
 WRAP(quiet_time_left_ms);
 WRAP(meta_cache_init);
 WRAP(mountinfo_has_changed);
-WRAP(mountinfo_has_nested);
+WRAP(mountinfo_find_nested);
 
 /* --- the event loops --- */
 
@@ -55,7 +55,7 @@ bool __wrap_mountinfo_has_changed(int *fd)
     return fiber_self()->host->has_nested_mount;
 }
 
-int __wrap_mountinfo_has_nested(const char *device, bool in_all_namespaces)
+pid_t __wrap_mountinfo_find_nested(const char *device, bool in_all_namespaces)
 {
     (void)device, (void)in_all_namespaces;
     return 1;
