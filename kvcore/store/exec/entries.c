@@ -17,8 +17,7 @@ enum {
     SLOW_DIRS_MAX = 4,       /* more directories that still grow after most of a turnover hold single files */
     ENTRY_SHARE = 8,         /* an entry is large above 1/8 of the capacity */
     PERIOD_SHARE = 8,
-    SCAN_SECONDS = 60, /* after a listing, a stat of a child may belong to a scan for this long */
-    DEPTH_MAX = 64,    /* ancestors that are examined for one file */
+    DEPTH_MAX = 64, /* ancestors that are examined for one file */
     WARNING_INTERVAL_MS = 10000,
 };
 
@@ -146,8 +145,12 @@ void entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode
             filling = dir;
     }
     const struct inode *unit;
-    if (filling && dir_policy_scope(tree, filling, &unit) == SCOPE_DEFAULT)
-        record_recent(exec->store->eviction.filling, filling, exec->now_ns);
+    if (!filling || dir_policy_scope(tree, filling, &unit) != SCOPE_DEFAULT)
+        return;
+    /* Nothing shows when such an entry is complete, so it must not rank above the entries that are used after it. */
+    struct eviction *eviction = &exec->store->eviction;
+    record_recent(dir_policy_flags(filling) & DIR_NEW_ENTRY ? eviction->used_entries : eviction->filling, filling,
+                  exec->now_ns);
 }
 
 /* --- publishing --- */
@@ -259,28 +262,15 @@ bool entries_record_probe(struct store *store, const struct inode *inode)
 {
     if (!is_spared_after_use(store, inode))
         return false;
-    record_recent(store->eviction.possibly_used, inode, clock_real_ns(store->options.clock));
+    record_recent(store->eviction.probed_entries, inode, clock_real_ns(store->options.clock));
     return true;
-}
-
-void entries_record_listing(struct exec *exec, const struct inode *dir)
-{
-    const struct inode *unit;
-    if (entries_scope(exec->store, dir, &unit) == SCOPE_DEFAULT)
-        record_recent(exec->store->eviction.listed, dir, clock_real_ns(exec->store->options.clock));
 }
 
 void entries_record_stat(struct exec *exec, struct inode *inode)
 {
-    struct eviction *eviction = &exec->store->eviction;
-    if (!is_spared_after_use(exec->store, inode) || !parent_of(inode))
+    if (!is_spared_after_use(exec->store, inode))
         return;
-    int64_t now_ns = clock_real_ns(exec->store->options.clock);
-    bool is_scan = false;
-    for (size_t i = 0; exec->request->options & KV_OPT_PEEK && i < FILLING_DIRS_MAX; i++)
-        is_scan |= eviction->listed[i].id == parent_of(inode)->id &&
-                   eviction->listed[i].added_ns > now_ns - SCAN_SECONDS * 1000000000ll;
-    record_recent(is_scan ? eviction->possibly_used : eviction->used_entries, inode, now_ns);
+    record_recent(exec->store->eviction.used_entries, inode, clock_real_ns(exec->store->options.clock));
     inode->flags &= (uint8_t)~INODE_PROBED;
 }
 
@@ -396,7 +386,7 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
 {
     const struct tree *tree = store->state.tree;
     const struct filling_dir *filling = store->eviction.filling;
-    const struct filling_dir *lists[] = {filling, store->eviction.used_entries, store->eviction.possibly_used};
+    const struct filling_dir *lists[] = {filling, store->eviction.used_entries, store->eviction.probed_entries};
     const struct evict_recent *recent = limit ? &limit->recent : &store->eviction.recent;
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
     ret_spared->born_ns = store->evict.policy != EVICT_LFU && !(limit && entries_are_used(store))

@@ -40,13 +40,12 @@ void entries_record_lost(struct exec *exec, const struct inode *dir);
 
 /* Like dir_policy_scope, but an entry counts as a unit. */
 enum evict_scope entries_scope(const struct store *store, const struct inode *inode, const struct inode **ret_unit);
-/* Call this when eviction has found an inode in a mount's cache. Returns whether the inode is an entry or an emptied
- * directory, which then counts as possibly used. These are spared only after those that are known to be in use. */
-bool entries_record_probe(struct store *store, const struct inode *inode);
-/* Call these for a mount's stat and readdir. A program that has found an entry is about to read it. du(1) sends the
- * same stat, but lists the parent first, so that the entry counts only as possibly used. */
+/* Call this for a mount's stat. A program that has found an entry is about to read it. Rejected: ignoring the stats
+ * after a listing of the parent, as from du(1), because mounts also list directories to cache missing names. */
 void entries_record_stat(struct exec *exec, struct inode *inode);
-void entries_record_listing(struct exec *exec, const struct inode *dir);
+/* Call this when eviction has found an inode in a mount's cache. Returns whether the inode is an entry or an emptied
+ * directory. It may be in use, and is spared after those that are known to be. */
+bool entries_record_probe(struct store *store, const struct inode *inode);
 
 /* These turn entries back into ordinary directories, in records of their own. The first does so for the large entries
  * that the current request has charged (charges.h). The second does so for those around store->evict.configured_id,

@@ -88,8 +88,8 @@ struct eviction {
     struct limit_charge reserved_charge; /* like reserved_bytes, below a limit */
     struct buf overdrawn;                /* ids of the limits that a script has exceeded */
     uint64_t shrunk_id;                  /* eviction_shrink_limits continues after this limit */
-    struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX]; /* the most recent first */
-    struct filling_dir listed[FILLING_DIRS_MAX], possibly_used[FILLING_DIRS_MAX]; /* see entries_record_stat */
+    /* The directories that are evicted last, the most recent first (entries.h). */
+    struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX], probed_entries[FILLING_DIRS_MAX];
     struct lost_dir lost_dirs[LOST_DIRS_MAX]; /* indexed by the hash; a collision replaces the older one */
     bool has_lost_dirs;
     struct evict_recent recent;

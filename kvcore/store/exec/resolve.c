@@ -113,8 +113,6 @@ static int find_id(struct exec *exec, uint64_t id, struct inode **ret_inode)
     exec_record_read(exec, inode->version);
     if (exec->tree->has_entries && exec->request->op == KV_OP_STAT)
         entries_record_stat(exec, inode);
-    else if (exec->tree->has_entries && exec->request->op == KV_OP_READDIR)
-        entries_record_listing(exec, inode);
     record_use(exec, inode, true);
     *ret_inode = inode;
     return 0;

@@ -60,7 +60,7 @@ static void a_scan_uses_only_what_has_no_data_and_is_in_no_unit(void **state)
     cache_close(state);
 }
 
-static void a_scan_does_not_displace_the_entry_that_a_program_has_found(void **state)
+static void a_scan_keeps_no_entry_but_a_lookup_after_it_does(void **state)
 {
     enum { ENTRIES = 40 };
     cache_open(EVICT_LRU);
@@ -70,12 +70,13 @@ static void a_scan_does_not_displace_the_entry_that_a_program_has_found(void **s
         DO(RENAME, key("c/new"), .target = key("c/%u", i));
     }
     advance_ms(10000);
-    DO(STAT, name_in("c", "0"), .options = KV_OPT_PEEK);
     for (unsigned i = 0; i < ENTRIES; i++)
         inspect("c", key("%u", i).name.data);
+    advance_ms(10000);
+    DO(STAT, name_in("c", "0"), .options = KV_OPT_PEEK);
     fill(4 * CAPACITY);
-    assert_true(exists(key("c/0/file")));
-    assert_false(exists(key("c/1/file")));
+    for (unsigned i = 0; i < ENTRIES; i++)
+        assert_int_equal(exists(key("c/%u/file", i)), i == 0);
     cache_close(state);
 }
 
@@ -247,7 +248,7 @@ int main(void)
         cmocka_unit_test(a_mount_misses_by_creating_and_a_write_by_key_never_misses),
         cmocka_unit_test(evictable_memory_is_available_and_protected_memory_is_not),
         cmocka_unit_test(a_store_that_cannot_evict_has_only_its_free_memory),
-        cmocka_unit_test(a_scan_does_not_displace_the_entry_that_a_program_has_found),
+        cmocka_unit_test(a_scan_keeps_no_entry_but_a_lookup_after_it_does),
         cmocka_unit_test(a_mount_misses_by_linking),
         cmocka_unit_test(data_is_unavailable_as_soon_as_it_is_protected),
         cmocka_unit_test(a_large_directory_is_available_once_eviction_has_measured_it),

@@ -300,10 +300,25 @@ static void module_counts_once_towards_the_spared_share(void **state)
     }
 }
 
+static void complete_new_entries_do_not_displace_one_in_use(void **state)
+{
+    (void)state;
+    char dir[16];
+    cache_open(EVICT_LFU);
+    DO(MKDIR, key("c"));
+    assert_int_equal(SETTING(key("c"), XATTR_EVICT, "entries"), 0);
+    for (unsigned number = 0; number < PACKAGES; number++, advance_ms(100)) {
+        snprintf(dir, sizeof dir, "c/%u", number);
+        unpack(dir, 0, PACKAGE_FILES);
+        DO(STAT, key("c/0"));
+        DO(STAT, kv_ref_id(cache.reply.attr.id), .options = KV_OPT_PEEK);
+    }
+}
+
 static void emptied_parent_that_was_just_looked_up_is_evicted_last(void **state)
 {
     (void)state;
-    cache_open(EVICT_LFU);
+    cache_open(EVICT_LRU);
     unpack_module(0);
     DO(STAT, key("c/0"));
     struct kv_ref parent = kv_ref_id(cache.reply.attr.id);
@@ -598,6 +613,7 @@ int main(void)
         cmocka_unit_test(entry_in_the_cache_of_a_mount_gets_time_to_be_used),
         cmocka_unit_test(entry_that_a_mount_reads_from_its_cache_is_kept),
         cmocka_unit_test_teardown(module_counts_once_towards_the_spared_share, cache_close),
+        cmocka_unit_test_teardown(complete_new_entries_do_not_displace_one_in_use, cache_close),
         cmocka_unit_test_teardown(emptied_parent_that_was_just_looked_up_is_evicted_last, cache_close),
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
