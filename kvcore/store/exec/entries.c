@@ -147,10 +147,9 @@ void entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode
     const struct inode *unit;
     if (!filling || dir_policy_scope(tree, filling, &unit) != SCOPE_DEFAULT)
         return;
-    /* Nothing shows when such an entry is complete, so it must not rank above the entries that are used after it. */
-    struct eviction *eviction = &exec->store->eviction;
-    record_recent(dir_policy_flags(filling) & DIR_NEW_ENTRY ? eviction->used_entries : eviction->filling, filling,
-                  exec->now_ns);
+    record_recent(exec->store->eviction.filling, filling, exec->now_ns);
+    if (dir_policy_flags(filling) & DIR_NEW_ENTRY)
+        record_recent(exec->store->eviction.used_entries, filling, exec->now_ns);
 }
 
 /* --- publishing --- */
@@ -249,7 +248,7 @@ static bool is_emptied(const struct inode *dir)
     return dir_policy_flags(dir) & DIR_EMPTIED && !dir_count(inode_dir(dir));
 }
 
-/* An entry inside another one is not evicted by itself. */
+/* Returns whether the inode is an emptied directory, or an entry that is not inside another one. */
 static bool is_spared_after_use(const struct store *store, const struct inode *inode)
 {
     const struct tree *tree = store->state.tree;
@@ -382,34 +381,51 @@ static bool is_spared_dir(const struct spared_files *spared, const struct inode 
     return false;
 }
 
+/* Adds the directory if it is below the limit, and fits into `left` bytes. Returns its bytes, or 0. */
+static uint64_t add_spared(const struct tree *tree, const struct dir_limit *limit, const struct inode *dir,
+                           uint64_t left, struct spared_files *spared)
+{
+    if (!dir || is_spared_dir(spared, dir) || file_counts_bytes(tree, dir) > left ||
+        (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
+        return 0;
+    spared->dirs[spared->dir_count++] = dir;
+    return file_counts_bytes(tree, dir);
+}
+
 void entries_find_spared(const struct store *store, const struct dir_limit *limit, struct spared_files *ret_spared)
 {
     const struct tree *tree = store->state.tree;
     const struct filling_dir *filling = store->eviction.filling;
-    const struct filling_dir *lists[] = {filling, store->eviction.used_entries, store->eviction.probed_entries};
+    const struct filling_dir *used[] = {store->eviction.used_entries, store->eviction.probed_entries};
     const struct evict_recent *recent = limit ? &limit->recent : &store->eviction.recent;
-    uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
+    uint64_t capacity = evictable_capacity(store, limit), share = capacity / 100 * SPARED_PERCENT, left = share;
     ret_spared->born_ns = store->evict.policy != EVICT_LFU && !(limit && entries_are_used(store))
                               ? INT64_MAX
                               : recent_start_ns(recent, capacity);
     ret_spared->dir_count = 0;
-    if (!entries_are_used(store) || !(lists[0]->id || lists[1]->id || lists[2]->id))
+    if (!entries_are_used(store) || !(filling->id || used[0]->id || used[1]->id))
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - FILLING_PAUSE_MS * 1000000ll;
     int64_t single_files_ns = find_single_files_ns(store, recent, since_ns);
-    for (size_t rank = 0; rank < sizeof lists / sizeof *lists; rank++) {
-        const struct filling_dir *list = lists[rank];
-        for (size_t i = 0; i < FILLING_DIRS_MAX && list[i].id && list[i].added_ns > since_ns; i++) {
-            const struct inode *dir = tree_find(tree, list[i].id);
-            if (!dir || is_spared_dir(ret_spared, dir) ||
-                (list == filling && (dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED) ||
-                                     inode_btime_ns(dir) < single_files_ns || is_emptied(dir))) ||
-                file_counts_bytes(tree, dir) > left || (limit && !inode_is_within(dir, tree_find(tree, limit->id))))
-                continue;
-            left -= file_counts_bytes(tree, dir);
-            ret_spared->dirs[ret_spared->dir_count++] = dir;
-        }
+    /* Nothing shows when a DIR_NEW_ENTRY is complete, so only the last few rank above the entries in use. */
+    uint64_t new_entry_bytes = 0;
+    for (size_t i = 0; i < FILLING_DIRS_MAX && filling[i].id && filling[i].added_ns > since_ns; i++) {
+        const struct inode *dir = tree_find(tree, filling[i].id);
+        if (!dir || dir_policy_flags(dir) & (DIR_INCOMPLETE | DIR_PUBLISHED) || inode_btime_ns(dir) < single_files_ns ||
+            is_emptied(dir))
+            continue;
+        bool is_new_entry = dir_policy_flags(dir) & DIR_NEW_ENTRY;
+        if (is_new_entry && new_entry_bytes >= capacity / ENTRY_SHARE)
+            continue;
+        uint64_t bytes = add_spared(tree, limit, dir, left, ret_spared);
+        new_entry_bytes += is_new_entry ? bytes : 0;
+        left -= bytes;
     }
+    /* Those directories may consist mostly of published entries, which they do not spare. */
+    left = left > share / 2 ? left : share / 2;
+    for (size_t rank = 0; rank < sizeof used / sizeof *used; rank++)
+        for (size_t i = 0; i < FILLING_DIRS_MAX && used[rank][i].id && used[rank][i].added_ns > since_ns; i++)
+            left -= add_spared(tree, limit, tree_find(tree, used[rank][i].id), left, ret_spared);
 }
 
 bool entries_is_spared_entry(const struct spared_files *spared, const struct inode *dir)

@@ -60,7 +60,7 @@ static void a_scan_uses_only_what_has_no_data_and_is_in_no_unit(void **state)
     cache_close(state);
 }
 
-static void a_scan_keeps_no_entry_but_a_lookup_after_it_does(void **state)
+static void a_lookup_spares_its_entry_for_five_seconds(void **state)
 {
     enum { ENTRIES = 40 };
     cache_open(EVICT_LRU);
@@ -248,7 +248,7 @@ int main(void)
         cmocka_unit_test(a_mount_misses_by_creating_and_a_write_by_key_never_misses),
         cmocka_unit_test(evictable_memory_is_available_and_protected_memory_is_not),
         cmocka_unit_test(a_store_that_cannot_evict_has_only_its_free_memory),
-        cmocka_unit_test(a_scan_keeps_no_entry_but_a_lookup_after_it_does),
+        cmocka_unit_test(a_lookup_spares_its_entry_for_five_seconds),
         cmocka_unit_test(a_mount_misses_by_linking),
         cmocka_unit_test(data_is_unavailable_as_soon_as_it_is_protected),
         cmocka_unit_test(a_large_directory_is_available_once_eviction_has_measured_it),
