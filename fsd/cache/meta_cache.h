@@ -66,7 +66,7 @@ enum {
     META_CACHE_BLOCK_BYTES = 64 << 10,
     META_CACHE_READ_BLOCKS = 17,         /* the blocks that an unaligned read of 1 MiB touches */
     META_CACHE_REPORT_FILES = 1024,      /* files per report of use */
-    META_CACHE_REWRITES_PER_REPORT = 17, /* a prime, so that files that are written in turn all get reports */
+    META_CACHE_REWRITES_PER_REPORT = 17, /* a prime, so that a few files that are written in turn all get reports */
 };
 
 /* The number of recent lookups of absent names in one directory. */

@@ -252,7 +252,9 @@ static uint64_t hash_first_mount(pid_t process)
 pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces)
 {
     int result = has_nested(0, device);
-    result = result > 0 ? getpid() : result;
+    char self[16] = "";
+    if (result > 0 && readlink("/proc/self", self, sizeof self - 1) > 0)
+        result = atoi(self);
     DIR *processes = result == 0 && in_all_namespaces ? opendir("/proc") : NULL;
     struct hash_set *seen = NULL;
     if (!processes)
