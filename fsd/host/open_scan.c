@@ -7,6 +7,7 @@
 
 #include <dirent.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -99,6 +100,23 @@ static void scan_process(struct scanner *scanner, int proc_fd, const char *name,
     close(fd);
 }
 
+/* The store does not know the locks that the kernel keeps by itself. A line of /proc/locks looks like
+ * "1: FLOCK  ADVISORY  WRITE 4711 00:2e:1234 0 EOF", and a waiting request's line has one more field. */
+static void scan_locks(struct scanner *scanner)
+{
+    FILE *locks = fopen("/proc/locks", "re");
+    char line[256];
+    unsigned major, minor;
+    uint64_t id;
+    if (!locks)
+        return;
+    while (fgets(line, sizeof line, locks))
+        if (sscanf(line, "%*s %*s %*s %*s %*d %x:%x:%" SCNu64, &major, &minor, &id) == 3 && major == scanner->major &&
+            minor == scanner->minor && id != ROOT_ID && add_new(&scanner->seen_ids, id))
+            add_ref(scanner, &scanner->files, kv_ref_id(id));
+    fclose(locks);
+}
+
 /* Builds the result. Directories come first, because evicting one breaks the programs that use it. */
 static struct open_scan finish(struct scanner *scanner)
 {
@@ -131,6 +149,7 @@ void open_scan_run(const char *device, struct bytes subdir, const struct buf *wr
             if (atoi(entry->d_name) > 0)
                 scan_process(&scanner, dirfd(processes), entry->d_name, atoi(entry->d_name));
         closedir(processes);
+        scan_locks(&scanner);
     }
     *ret_scan = finish(&scanner);
 }

@@ -1,6 +1,7 @@
 /* Finds the inodes of one mount that programs use, by reading /proc (proc(5)):
  *
  *   by id    each process's working directory and root, its open directories, and its files that are open for writing
+ *            or locked
  *   by key   directories that are the source of a bind mount or have something mounted on them, in any mount namespace
  *
  * The scan sees the processes that this daemon may inspect: for root all of its PID namespace, for another user that

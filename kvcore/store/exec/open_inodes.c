@@ -6,7 +6,11 @@
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
 
-enum { QUERY_INTERVAL_MS = 100, REFRESH_INTERVAL_MS = 2000 };
+enum {
+    QUERY_INTERVAL_MS = 100,
+    REFRESH_INTERVAL_MS = 2000,
+    BURST_BYTES = 64 << 20, /* clients may write this much before a report arrives */
+};
 
 static void query_session(struct store *store, struct session *session)
 {
@@ -36,7 +40,9 @@ void open_inodes_query(struct store *store) { query_if_due(store, QUERY_INTERVAL
 void open_inodes_refresh(struct store *store)
 {
     uint64_t max = store->options.memory_bytes_max;
-    if (store_used(store) > max - max / 8)
+    bool may_evict_soon =
+        store->evict.policy != EVICT_NONE && (store->state.tree->limits.count || store_used(store) + BURST_BYTES > max);
+    if (may_evict_soon || store_used(store) > max - max / 8)
         query_if_due(store, REFRESH_INTERVAL_MS);
 }
 

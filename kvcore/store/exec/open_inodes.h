@@ -38,8 +38,8 @@ struct open_inodes {
  * because it limits its own rate and no reply waits for it. */
 void open_inodes_query(struct store *store);
 
-/* Queries at a low rate while the store is nearly full, so that the first write after an idle period does not evict on
- * the basis of old reports. Call this about once a second. */
+/* Queries at a low rate while the store is nearly full or has a directory with a limit, so that the first writes after
+ * an idle period do not evict on the basis of old reports. Call this about once a second. */
 void open_inodes_refresh(struct store *store);
 
 /* Returns whether, according to the last reports, this directory is open or a working directory, or this file is open

@@ -126,6 +126,21 @@ uses_three() {
     done
 }
 
+@test "a limit in an empty embedded store spares a log, a locked file and a working directory at its first eviction" {
+    is_long
+    mount_kvfs "$T/data" "$M" -o maxmemory=1gb,maxmemory-policy=allkeys-lru
+    mkdir -p "$M/d/new"
+    kv -s "$T/data" policy --limit 500kb d
+    touch "$M/d/lock" "$M/d/log" "$M/d/new/file"
+    mv "$M/d/new" "$M/d/entry"
+    start_program "cd $M/d/entry && exec 4<../lock 5>>../log && flock 4"
+    wait_until is_in_use "$T/data" 3
+    for i in {1..15}; do cp "$T/big" "$M/d/$i"; done
+    [ ! -e "$M/d/1" ]
+    ls "$M/d/log" "$M/d/entry/file"
+    fails flock -n "$M/d/lock" true
+}
+
 @test "the report of a killed mount ends with its session" {
     is_long
     start_server "${SMALL[@]}" --lease 1s

@@ -107,6 +107,14 @@ static void queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_
     env.now_ms += 1999;
     open_inodes_refresh(&env.store);
     assert_false(was_queried(mount));
+
+    evict_set_policy(&env.store.evict, EVICT_LRU);
+    for (unsigned mib = 60; mib <= 70; mib += 10) {
+        env.now_ms += 2000;
+        env.store.options.memory_bytes_max = mib << 20;
+        open_inodes_refresh(&env.store);
+        assert_int_equal(was_queried(mount), mib == 60);
+    }
 }
 
 static void a_user_protects_only_visible_directories_and_writable_files(void **state)
