@@ -398,7 +398,7 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
     const struct filling_dir *filling = store->eviction.filling;
     const struct filling_dir *used[] = {store->eviction.used_entries, store->eviction.probed_entries};
     const struct evict_recent *recent = limit ? &limit->recent : &store->eviction.recent;
-    uint64_t capacity = evictable_capacity(store, limit), share = capacity / 100 * SPARED_PERCENT, left = share;
+    uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
     ret_spared->born_ns = store->evict.policy != EVICT_LFU && !(limit && entries_are_used(store))
                               ? INT64_MAX
                               : recent_start_ns(recent, capacity);
@@ -421,8 +421,6 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
         new_entry_bytes += is_new_entry ? bytes : 0;
         left -= bytes;
     }
-    /* Those directories may consist mostly of published entries, which they do not spare. */
-    left = left > share / 2 ? left : share / 2;
     for (size_t rank = 0; rank < sizeof used / sizeof *used; rank++)
         for (size_t i = 0; i < FILLING_DIRS_MAX && used[rank][i].id && used[rank][i].added_ns > since_ns; i++)
             left -= add_spared(tree, limit, tree_find(tree, used[rank][i].id), left, ret_spared);

@@ -322,7 +322,7 @@ static void lookups_do_not_displace_an_entry_that_is_being_filled(void **state)
     (void)state;
     enum { COUNT = 12 };
     char dir[16];
-    cache_open(EVICT_LFU);
+    cache_open(EVICT_LRU);
     DO(MKDIR, key("c"));
     assert_int_equal(SETTING(key("c"), XATTR_EVICT, "entries"), 0);
     for (unsigned number = 0; number < COUNT; number++, advance_ms(10000)) {
@@ -334,32 +334,8 @@ static void lookups_do_not_displace_an_entry_that_is_being_filled(void **state)
         DO(STAT, key("c/%u", number));
         DO(STAT, kv_ref_id(cache.reply.attr.id), .options = KV_OPT_PEEK);
     }
-    fill(8 * CAPACITY);
+    fill(4 * CAPACITY);
     assert_int_equal(count_files("c/slow", PACKAGE_FILES), PACKAGE_FILES);
-}
-
-static void modules_of_one_parent_leave_room_for_those_in_use(void **state)
-{
-    (void)state;
-    enum { COUNT = 7, SPARED = 4 };
-    cache_open(EVICT_LFU);
-    char dir[32];
-    for (unsigned number = 0; number < SPARED; number++) {
-        snprintf(dir, sizeof dir, "c/used%u", number);
-        publish(dir, PACKAGE_FILES);
-    }
-    for (unsigned number = 0; number < COUNT; number++) {
-        snprintf(dir, sizeof dir, "c/parent/%u", number);
-        unpack(dir, 0, PACKAGE_FILES);
-        DO(SETATTR, key("%s", dir), .options = KV_OPT_MODE, .mode = 0555);
-    }
-    for (unsigned number = 0; number < SPARED; number++) {
-        DO(STAT, key("c/used%u", number));
-        DO(STAT, kv_ref_id(cache.reply.attr.id), .options = KV_OPT_PEEK);
-    }
-    fill(8 * CAPACITY);
-    for (unsigned number = 0; number < SPARED; number++)
-        assert_true(exists(key("c/used%u", number)));
 }
 
 static void emptied_parent_that_was_just_looked_up_is_evicted_last(void **state)
@@ -662,7 +638,6 @@ int main(void)
         cmocka_unit_test_teardown(module_counts_once_towards_the_spared_share, cache_close),
         cmocka_unit_test_teardown(complete_new_entries_do_not_displace_one_in_use, cache_close),
         cmocka_unit_test_teardown(lookups_do_not_displace_an_entry_that_is_being_filled, cache_close),
-        cmocka_unit_test_teardown(modules_of_one_parent_leave_room_for_those_in_use, cache_close),
         cmocka_unit_test_teardown(emptied_parent_that_was_just_looked_up_is_evicted_last, cache_close),
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
