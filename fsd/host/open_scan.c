@@ -7,7 +7,6 @@
 
 #include <dirent.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -39,6 +38,20 @@ static void add_ref(struct scanner *scanner, struct buf *refs, struct kv_ref ref
         (void)buf_append(refs, &ref, sizeof ref);
 }
 
+/* The store does not know the locks that the kernel keeps by itself. Rejected: /proc/locks, which in a PID namespace
+ * omits a lock once the process that took it has exited, as flock(1) does. */
+static bool holds_lock(int descriptors_fd, const char *name)
+{
+    char text[256];
+    snprintf(text, sizeof text, "../fdinfo/%.20s", name);
+    int fd = openat(descriptors_fd, text, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return false;
+    ssize_t len = read(fd, text, sizeof text);
+    close(fd);
+    return len > 0 && memmem(text, (size_t)len, "\nlock:", strlen("\nlock:"));
+}
+
 /* Follows one of a process's links in /proc. The link's own mode shows how a descriptor was opened. */
 static void scan_link(struct scanner *scanner, int dir_fd, const char *name)
 {
@@ -48,7 +61,8 @@ static void scan_link(struct scanner *scanner, int dir_fd, const char *name)
         target.stx_dev_major != scanner->major || target.stx_dev_minor != scanner->minor || target.stx_ino == ROOT_ID)
         return;
     bool is_dir = S_ISDIR(target.stx_mode);
-    if (!is_dir && (fstatat(dir_fd, name, &link, AT_SYMLINK_NOFOLLOW) != 0 || !(link.st_mode & S_IWUSR)))
+    if (!is_dir && (fstatat(dir_fd, name, &link, AT_SYMLINK_NOFOLLOW) != 0 ||
+                    !(link.st_mode & S_IWUSR || holds_lock(dir_fd, name))))
         return;
     if (add_new(&scanner->seen_ids, target.stx_ino))
         add_ref(scanner, is_dir ? &scanner->dirs : &scanner->files, kv_ref_id(target.stx_ino));
@@ -100,23 +114,6 @@ static void scan_process(struct scanner *scanner, int proc_fd, const char *name,
     close(fd);
 }
 
-/* The store does not know the locks that the kernel keeps by itself. A line of /proc/locks looks like
- * "1: FLOCK  ADVISORY  WRITE 4711 00:2e:1234 0 EOF", and a waiting request's line has one more field. */
-static void scan_locks(struct scanner *scanner)
-{
-    FILE *locks = fopen("/proc/locks", "re");
-    char line[256];
-    unsigned major, minor;
-    uint64_t id;
-    if (!locks)
-        return;
-    while (fgets(line, sizeof line, locks))
-        if (sscanf(line, "%*s %*s %*s %*s %*d %x:%x:%" SCNu64, &major, &minor, &id) == 3 && major == scanner->major &&
-            minor == scanner->minor && id != ROOT_ID && add_new(&scanner->seen_ids, id))
-            add_ref(scanner, &scanner->files, kv_ref_id(id));
-    fclose(locks);
-}
-
 /* Builds the result. Directories come first, because evicting one breaks the programs that use it. */
 static struct open_scan finish(struct scanner *scanner)
 {
@@ -149,7 +146,6 @@ void open_scan_run(const char *device, struct bytes subdir, const struct buf *wr
             if (atoi(entry->d_name) > 0)
                 scan_process(&scanner, dirfd(processes), entry->d_name, atoi(entry->d_name));
         closedir(processes);
-        scan_locks(&scanner);
     }
     *ret_scan = finish(&scanner);
 }

@@ -6,6 +6,7 @@
 #include "kvcore/rpc/cause.h"
 #include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/entries.h"
+#include "kvcore/store/exec/open_inodes.h"
 
 #include <stdio.h>
 
@@ -56,6 +57,8 @@ int exec_admit(struct exec *exec, uint64_t bytes)
             return -ENOSPC;
         }
     }
+    if (has_charges)
+        open_inodes_query_for_limits(exec->store);
     if (entries_are_used(exec->store))
         entries_count_write(exec, bytes, has_charges);
     exec->is_admitted = true;

@@ -1,10 +1,12 @@
 #include "kvcore/store/exec/open_inodes.h"
 
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
+#include "kvcore/tree/dir_limit.h"
 
 enum {
     QUERY_INTERVAL_MS = 100,
@@ -36,6 +38,16 @@ static void query_if_due(struct store *store, int64_t interval_ms)
 }
 
 void open_inodes_query(struct store *store) { query_if_due(store, QUERY_INTERVAL_MS); }
+
+void open_inodes_query_for_limits(struct store *store)
+{
+    const struct tree *tree = store->state.tree;
+    BUF_FOREACH(const struct limit_charge, sum, &store->eviction.limit_charges) {
+        const struct dir_limit *limit = radix_find(&tree->limits, sum->limit_id);
+        if (store->evict.policy != EVICT_NONE && dir_limit_used(tree, limit) + sum->bytes > limit->max_bytes / 2)
+            open_inodes_query(store);
+    }
+}
 
 void open_inodes_refresh(struct store *store)
 {

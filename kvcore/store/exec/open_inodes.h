@@ -38,12 +38,15 @@ struct open_inodes {
  * because it limits its own rate and no reply waits for it. */
 void open_inodes_query(struct store *store);
 
-/* Queries at a low rate while the store is nearly full or has a directory with a limit, so that the first writes after
- * an idle period do not evict on the basis of old reports. Call this about once a second. */
+/* Queries if the write that has just been admitted fills more than half of a directory's limit. */
+void open_inodes_query_for_limits(struct store *store);
+
+/* Queries at a low rate while a burst of writes could fill the store or a limit, so that those writes do not evict on
+ * the basis of old reports. Call this about once a second. */
 void open_inodes_refresh(struct store *store);
 
 /* Returns whether, according to the last reports, this directory is open or a working directory, or this file is open
- * for writing. Cheap enough to call for each eviction candidate. */
+ * for writing or locked by a kernel. Cheap enough to call for each eviction candidate. */
 bool open_inodes_has(const struct store *store, uint64_t id);
 
 /* Returns whether every mount that sends reports has sent one after this time. */

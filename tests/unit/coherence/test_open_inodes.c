@@ -86,7 +86,7 @@ static void a_mount_that_has_never_reported_is_not_queried(void **state)
     assert_false(was_queried(old));
 }
 
-static void queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_full(void **state)
+static void queries_are_rate_limited_and_an_idle_store_queries_only_if_it_may_evict_soon(void **state)
 {
     struct session *mount = env_mount(&env, NULL, 0);
     (void)state;
@@ -114,6 +114,28 @@ static void queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_
         env.store.options.memory_bytes_max = mib << 20;
         open_inodes_refresh(&env.store);
         assert_int_equal(was_queried(mount), mib == 60);
+    }
+}
+
+static void a_write_beyond_half_of_a_limit_or_of_the_store_queries(void **state)
+{
+    static const char zeros[300 << 10];
+    struct session *mount = env_mount(&env, NULL, 0);
+    (void)state;
+    put("cache/first");
+    evict_set_policy(&env.store.evict, EVICT_LRU);
+    const struct kv_request limit = {
+        .op = KV_OP_SETXATTR, .inode = key_ref("cache"), .name = bytes_of("user.kv.limit"), .value = bytes_of("1mb")};
+    assert_int_equal(env_run(&env, env.root, limit), 0);
+    assert_int_equal(report(mount, NULL, 0), 0);
+    const char *const keys[] = {"cache/a", "cache/b", "other/a", "other/b"};
+    for (size_t i = 0; i < 4; i++, env.now_ms += 100) {
+        const struct kv_request set = {
+            .op = KV_OP_SET, .inode = key_ref(keys[i]), .value = bytes_make(zeros, sizeof zeros)};
+        if (i == 3)
+            env.store.options.memory_bytes_max = store_used(&env.store) * 3 / 2;
+        assert_int_equal(env_run(&env, env.root, set), 0);
+        assert_int_equal(was_queried(mount), i % 2);
     }
 }
 
@@ -177,7 +199,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_report_replaces_only_its_own_sessions_previous_one),
         TEST(a_mount_that_has_never_reported_is_not_queried),
-        TEST(queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_full),
+        TEST(queries_are_rate_limited_and_an_idle_store_queries_only_if_it_may_evict_soon),
+        TEST(a_write_beyond_half_of_a_limit_or_of_the_store_queries),
         TEST(a_user_protects_only_visible_directories_and_writable_files),
         TEST(invalid_reports_protect_nothing),
         TEST(after_a_failover_every_directory_is_in_use_until_all_mounts_have_reported),
