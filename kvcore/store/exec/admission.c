@@ -57,7 +57,7 @@ int exec_admit(struct exec *exec, uint64_t bytes)
             return -ENOSPC;
         }
     }
-    if (has_charges)
+    if (has_charges && exec->store->evict.policy != EVICT_NONE)
         open_inodes_query_for_limits(exec->store);
     if (entries_are_used(exec->store))
         entries_count_write(exec, bytes, has_charges);

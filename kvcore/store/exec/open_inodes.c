@@ -11,6 +11,7 @@
 enum {
     QUERY_INTERVAL_MS = 100,
     REFRESH_INTERVAL_MS = 2000,
+    LIMIT_QUERY_SHARE = 16, /* a directory's limit causes a query each time that 1/16 of it has been written */
     BURST_BYTES = 64 << 20, /* clients may write this much before a report arrives */
 };
 
@@ -43,9 +44,13 @@ void open_inodes_query_for_limits(struct store *store)
 {
     const struct tree *tree = store->state.tree;
     BUF_FOREACH(const struct limit_charge, sum, &store->eviction.limit_charges) {
-        const struct dir_limit *limit = radix_find(&tree->limits, sum->limit_id);
-        if (store->evict.policy != EVICT_NONE && dir_limit_used(tree, limit) + sum->bytes > limit->max_bytes / 2)
-            open_inodes_query(store);
+        struct dir_limit *limit = radix_find(&tree->limits, sum->limit_id);
+        limit->unqueried_bytes += sum->bytes;
+        if (limit->unqueried_bytes < limit->max_bytes / LIMIT_QUERY_SHARE ||
+            dir_limit_used(tree, limit) + sum->bytes <= limit->max_bytes / 2)
+            continue;
+        limit->unqueried_bytes = 0;
+        open_inodes_query(store);
     }
 }
 

@@ -38,7 +38,7 @@ struct open_inodes {
  * because it limits its own rate and no reply waits for it. */
 void open_inodes_query(struct store *store);
 
-/* Queries if the write that has just been admitted fills more than half of a directory's limit. */
+/* Queries in proportion to the writes below a limit that is over half full. Call this for each admitted write. */
 void open_inodes_query_for_limits(struct store *store);
 
 /* Queries at a low rate while a burst of writes could fill the store or a limit, so that those writes do not evict on

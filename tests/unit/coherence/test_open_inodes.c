@@ -136,6 +136,11 @@ static void a_write_beyond_half_of_a_limit_or_of_the_store_queries(void **state)
             env.store.options.memory_bytes_max = store_used(&env.store) * 3 / 2;
         assert_int_equal(env_run(&env, env.root, set), 0);
         assert_int_equal(was_queried(mount), i % 2);
+        if (i == 1) {
+            env.now_ms += 100;
+            put("cache/small");
+            assert_false(was_queried(mount));
+        }
     }
 }
 
