@@ -242,7 +242,7 @@ static void count_candidate(struct evict *evict, unsigned idleness)
     evict->exhausted = false;
 }
 
-static bool is_due(const struct evict_search *search, const struct inode *inode)
+static inline bool is_due(const struct evict_search *search, const struct inode *inode)
 {
     const struct evict *evict = search->evict;
     return search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff ||
