@@ -181,6 +181,7 @@ static int run_sentinel(struct hosted_sentinel *hosted, const struct hosted_stat
     snprintf(settings->dir, sizeof settings->dir, "%s", hosted->dir);
     settings->auth = hosted->job.auth;
     settings->sentinels = state->sentinels;
+    settings->has_members = hosted->options.has_members;
     int rc = embedded_sentinel_start(settings, &hosted->job.sentinel, errmsg);
     free(settings);
     return rc;
@@ -404,6 +405,8 @@ static void send_reply(const struct hosted_sentinel *hosted, struct conn *conn, 
     fields_bytes(&fields, "note", bytes_of(hosted->last_error.text));
     if (hosted->is_copy)
         fields_number(&fields, "copied", 1);
+    if (hosted->options.has_members)
+        fields_number(&fields, "members", 1);
     if (rc == 0)
         rc = fields_finish(&fields, &reply);
     if (rc < 0)

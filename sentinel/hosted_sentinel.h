@@ -42,6 +42,7 @@ struct hosted_sentinel_options {
     int announced_port;                /* port at which other hosts reach the sentinel; 0 if the same */
     bool is_copy;                      /* the data directory was copied since the last start */
     bool is_restored;                  /* the operator wants the saved sentinel to run even from a copy */
+    bool has_members;                  /* the node has the setting `members` */
     struct service *other;             /* handles all operations except `duty` */
 };
 

@@ -171,6 +171,7 @@ void sentinel_peers_sync_list(struct sentinel *sentinel)
 void sentinel_peers_start(struct sentinel *sentinel)
 {
     sentinel->peer_table.are_acceptors = sentinel->registers->ops->serve;
+    sentinel->peer_table.has_members = sentinel->settings->has_members;
     sentinel->ping_timer.data = sentinel;
     uv_timer_start(&sentinel->ping_timer, on_ping_timer, 0, 0);
 }

@@ -103,7 +103,8 @@ void status_add_rows(struct sentinel *sentinel, const struct kv_request *request
     if (request->op == KV_OP_EVENTS)
         event_log_add_rows(&sentinel->events, only ? request->name : bytes_of(""),
                            request->options & KV_OPT_SINCE ? request->offset : 0, fields);
-    bool are_safe = request->op == KV_OP_ADVICE && health_check_sentinels(&sentinel->peer_table, fields);
+    bool are_safe =
+        request->op == KV_OP_ADVICE && health_check_sentinels(&sentinel->peer_table, sentinel->discovery.map, fields);
     for (uint32_t i = 0; i < sentinel->monitor_count; i++) {
         const struct monitor *monitor = &sentinel->monitors[i]->monitor;
         if (only ? monitor != &only->monitor : sentinel->monitors[i]->is_retired)
@@ -165,7 +166,7 @@ void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary)
     ret_summary->group.sentinels = sentinel->registers->sentinels;
     for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
         ret_summary->peers_up += !peer->last_error[0] && !health_check_find_duplicate(peers, peer);
-    bool are_safe = health_check_sentinels(peers, &findings);
+    bool are_safe = health_check_sentinels(peers, sentinel->discovery.map, &findings);
     ret_summary->findings = take_findings(&findings);
     for (uint32_t i = 0; i < sentinel->monitor_count; i++) {
         const struct monitor_io *io = sentinel->monitors[i];

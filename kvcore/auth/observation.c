@@ -2,6 +2,7 @@
 
 #include "kvcore/topology/member_status.h"
 #include "kvcore/topology/register_value.h"
+#include "kvcore/topology/store_register.h"
 
 /* Any field of a `member` request can change the receiver, so only the request in which all are zero is a query. */
 static bool is_status_query(struct bytes request)
@@ -13,11 +14,12 @@ static bool is_status_query(struct bytes request)
     return is_query;
 }
 
-/* A read that names a member also tells the sentinel that member's address. */
+/* A read that names a member also tells the sentinel that member's address. STORE_REGISTER is for admins only. */
 static bool is_register_read(struct bytes encoded)
 {
     struct register_request request;
-    return register_request_decode(encoded, &request) == 0 && !request.value.version && !request.node;
+    return register_request_decode(encoded, &request) == 0 && !request.value.version && !request.node &&
+           strcmp(request.name, STORE_REGISTER) != 0;
 }
 
 bool observation_matches(const struct kv_request *request)

@@ -84,6 +84,8 @@ static const struct setting rows[] = {
     {"members", SETTING_CUSTOM, FIELD(members), .parse = parse_nodes, .format = setting_format_string,
      .placeholder = "HOST:PORT,...",
      .help = "form a replicated store with automatic failover; the same list on every node"},
+    {"first-shard", SETTING_TRISTATE, FIELD(first_shard),
+     .help = "no: the members form a further shard, and wait for kv cluster add (default yes)"},
     {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_nodes, .format = setting_format_string,
      .placeholder = "HOST:PORT,...",
      .help = "join the shard of these nodes, unless this node already belongs to a shard"},
@@ -310,6 +312,8 @@ int config_check(const struct config *config, struct errmsg *errmsg)
 void config_warn(const struct config *config)
 {
     store_config_warn(&config->store, config->dir[0]);
+    if (config->first_shard != TRISTATE_UNSET && !config->members[0])
+        log_warning("first-shard has no effect without members: set members to the nodes of this shard");
     if (config->sub_replica && !config->replica_of[0])
         log_warning("sub-replica has no effect without replica-of: set replica-of to the node to replicate from");
     if (config->cache_lease_ms > config->lease_ms && config->cache_lease_ms != CACHE_LEASE_MS_DEFAULT)

@@ -27,6 +27,7 @@ struct config {
     uint64_t history_bytes;              /* 0 disables the history */
     char replica_of[REPLICA_OF_BYTES];   /* comma-separated HOST:PORT of a shard's members, or "" */
     char members[REPLICA_OF_BYTES];      /* likewise, of the nodes that form a store by themselves */
+    enum tristate first_shard;           /* if no, the members form a shard for `kv cluster add` */
     enum tristate io_uring;              /* unless no, replies are sent through io_uring if it is available */
     enum tristate busy_poll;             /* unless no, the event loop polls briefly after a reply */
     enum tristate shard_member;          /* whether a start without data means that a disk is missing */

@@ -2,10 +2,12 @@
 
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
+#include "kvcore/topology/sentinel_count.h"
 
 #include <stdio.h>
 
 #define REPORT_ARGUMENT "members"
+#define NO_SETTING_TEXT "the node runs without the setting `members`"
 
 enum {
     CALL_TIMEOUT_MS = 3000,
@@ -15,6 +17,8 @@ enum {
     FIRST_POLL_MS = 1200, /* a shard polls a missing member at least once a second */
     WARNING_MS = 1500,    /* shorter waits and failures are normal, and are not logged */
     WARNING_REPEAT_MS = 60000,
+    DISMISS_MS = 10000, /* how long a removed node leaves its sentinel to `kv member remove` */
+    YIELD_MS = 10000,   /* how long other members wait for one that fails to add its sentinel */
 };
 
 /* --- reports --- */
@@ -22,6 +26,42 @@ enum {
 static const struct slot_ownership *ownership_of(const struct formation_io *io)
 {
     return &io->replication->engine->store.state.ownership;
+}
+
+/* Writes the shard's members if the node is in a cluster, and otherwise the setting. */
+static void list_members(const struct formation_io *io, char ret_list[FORMATION_LIST_BYTES])
+{
+    const struct member *member = &io->replication->member;
+    const struct membership *membership = &member->file.membership;
+    int len = 0;
+    ret_list[0] = '\0';
+    for (uint32_t i = 0; ownership_of(io)->map && member->in_shard && i < membership->config.count; i++)
+        if (membership->addresses[i][0] && !formation_list_contains(ret_list, membership->addresses[i]))
+            len += snprintf(ret_list + len, (size_t)(FORMATION_LIST_BYTES - len), "%s%s", len ? "," : "",
+                            membership->addresses[i]);
+    if (!len)
+        snprintf(ret_list, FORMATION_LIST_BYTES, "%s", io->config->members);
+}
+
+/* The sentinel has saved the address of its first start, but follows the node when that is renamed. */
+static void format_sentinel(const struct formation_io *io, char ret_address[MEMBER_ADDRESS_BYTES])
+{
+    const char *saved = hosted_sentinel_address(io->sentinel);
+    if (saved[0] && io->name[0])
+        snprintf(ret_address, MEMBER_ADDRESS_BYTES, "%.*s%s", (int)(strrchr(io->name, ':') - io->name), io->name,
+                 strrchr(saved, ':'));
+    else
+        snprintf(ret_address, MEMBER_ADDRESS_BYTES, "%s", saved);
+}
+
+static bool can_host(const struct formation_io *io)
+{
+    const struct member *member = &io->replication->member;
+    const struct slot_ownership *ownership = ownership_of(io);
+    const struct shard_member *entry = shard_config_find(&member->file.membership.config, member->file.node);
+    return ownership->map && sentinel_count_includes(ownership->map, ownership->number) && member->in_shard && entry &&
+           (entry->in_sync || hosted_sentinel_address(io->sentinel)[0]) && member_has_primary(member, clock_now_ms()) &&
+           !removal_io_is_removed(&io->removal);
 }
 
 static void build_report(struct formation_io *io, struct formation_report *report)
@@ -35,7 +75,7 @@ static void build_report(struct formation_io *io, struct formation_report *repor
         snprintf(report->error, sizeof report->error, "the node is loading or saving its state");
         return;
     }
-    snprintf(report->list, sizeof report->list, "%s", io->config->members);
+    list_members(io, report->list);
     report->process = member->process;
     if (member->in_shard) {
         report->shard = membership->shard;
@@ -48,8 +88,10 @@ static void build_report(struct formation_io *io, struct formation_report *repor
     report->is_expected =
         clock_now_ms() - io->start_ms < FIRST_POLL_MS || suspension_is_expected(&replication->suspension);
     report->admits = io->step.action == FORMATION_ADMIT;
-    snprintf(report->sentinel, sizeof report->sentinel, "%s", hosted_sentinel_address(io->sentinel));
+    format_sentinel(io, report->sentinel);
     report->can_vote = hosted_sentinel_can_vote(io->sentinel, &io->group);
+    report->can_host = can_host(io);
+    report->awaits_add = io->config->first_shard == TRISTATE_NO;
 }
 
 static void send_report(struct formation_io *io, struct conn *conn, uint32_t id)
@@ -71,6 +113,9 @@ static void send_report(struct formation_io *io, struct conn *conn, uint32_t id)
     fields_number(&fields, "is_expected", report.is_expected);
     fields_number(&fields, "admits", report.admits);
     fields_number(&fields, "can_vote", report.can_vote);
+    fields_number(&fields, "can_host",
+                  report.can_host && !(io->was_blocked && clock_now_ms() - io->step_ms > YIELD_MS));
+    fields_number(&fields, "awaits_add", report.awaits_add);
     conn->internal = true;
     int rc = fields_finish(&fields, &reply);
     if (rc < 0)
@@ -110,8 +155,10 @@ static void parse_report(const struct kv_reply *reply, struct formation_report *
     report->is_expected = kv_reply_number(reply, "is_expected");
     report->admits = kv_reply_number(reply, "admits");
     report->can_vote = kv_reply_number(reply, "can_vote");
+    report->can_host = kv_reply_number(reply, "can_host");
+    report->awaits_add = kv_reply_number(reply, "awaits_add");
     if (!report->error[0] && !report->list[0])
-        snprintf(report->error, sizeof report->error, "the node runs without the setting `members`");
+        snprintf(report->error, sizeof report->error, NO_SETTING_TEXT);
 }
 
 static void on_message(struct service *service, struct conn *conn, const struct message *message)
@@ -122,13 +169,15 @@ static void on_message(struct service *service, struct conn *conn, const struct 
     if (request->op == KV_OP_DUTY && message->type == MESSAGE_REQUEST && !request->name.len &&
         bytes_equal(request->value, bytes_of(REPORT_ARGUMENT)))
         send_report(io, conn, message->id);
-    else
+    else if (!removal_io_reject_replica(&io->removal, conn, message))
         other->on_message(other, conn, message);
 }
 
 static void on_close(struct service *service, struct conn *conn)
 {
-    struct service *other = hosted_sentinel_service(((struct formation_io *)service)->sentinel);
+    struct formation_io *io = (struct formation_io *)service;
+    struct service *other = hosted_sentinel_service(io->sentinel);
+    removal_io_drop_conn(&io->removal, conn);
     other->on_close(other, conn);
 }
 
@@ -147,7 +196,7 @@ static void end_round(struct formation_io *io, const char *error)
     errmsg_set(&status, 0, "%s%s%s", io->step.text, error[0] ? ": " : "", error);
     suspension_set_reason(&io->replication->suspension, status.text);
     int64_t now_ms = clock_now_ms();
-    bool is_blocked = error[0] || io->step.action == FORMATION_WAIT;
+    bool is_blocked = error[0] || io->step.action == FORMATION_WAIT || io->step.action == FORMATION_SERVE;
     /* The error is not compared, because each sentinel may fail the same step with a different one. */
     if (strcmp(io->step.text, io->last_step) != 0 || is_blocked != io->was_blocked) {
         strcpy(io->last_step, io->step.text);
@@ -173,8 +222,9 @@ static void on_step_reply(void *io, const struct kv_reply *reply)
 static void call(struct formation_io *io, const char *address, const struct kv_request *request,
                  peers_on_reply *on_reply)
 {
+    bool changes_sentinels = request->op == KV_OP_ENROLL || request->op == KV_OP_DISMISS;
     int rc = peers_call(&io->replication->peers, address, request,
-                        request->op == KV_OP_ENROLL ? ENROLL_TIMEOUT_MS : CALL_TIMEOUT_MS, on_reply, io);
+                        changes_sentinels ? ENROLL_TIMEOUT_MS : CALL_TIMEOUT_MS, on_reply, io);
     if (rc < 0)
         end_round(io, error_text(rc));
 }
@@ -208,11 +258,11 @@ static void on_enroll_reply(void *user, const struct kv_reply *reply)
     on_step_reply(io, reply);
 }
 
-static void enroll(struct formation_io *io)
+static void change_sentinels(struct formation_io *io, enum kv_op op)
 {
     const struct sentinel_list *others = &io->step.sentinels;
     call(io, others->addresses[io->enroll_attempts % others->count],
-         &(struct kv_request){.op = KV_OP_ENROLL, .name = bytes_of(io->formation.own.sentinel)}, on_enroll_reply);
+         &(struct kv_request){.op = op, .name = bytes_of(io->formation.own.sentinel)}, on_enroll_reply);
 }
 
 static void on_map_stored(void *user, const struct kv_reply *reply)
@@ -269,6 +319,17 @@ static void assign_slots(struct formation_io *io)
 
 /* --- rounds --- */
 
+/* A cluster's sentinels may monitor a new shard before that has the slot map, but only under a name like "shard-1". */
+static bool has_unmanaged_shard(const struct formation_io *io)
+{
+    const struct formation *formation = &io->formation;
+    const struct membership *membership = &io->replication->member.file.membership;
+    for (uint32_t i = 0; i < formation->count; i++)
+        if (strcmp(formation->reports[i].error, NO_SETTING_TEXT) == 0)
+            return true;
+    return membership->group.registers_id && strncmp(membership->group.name, "shard-", strlen("shard-")) != 0;
+}
+
 static void observe_self(struct formation_io *io)
 {
     struct formation *formation = &io->formation;
@@ -278,11 +339,34 @@ static void observe_self(struct formation_io *io)
         return;
     const struct slot_map *map = ownership_of(io)->map;
     formation->has_primary = member->in_shard && member_has_primary(member, clock_now_ms());
-    formation->sentinels = map ? map->group.sentinels : io->group.sentinels;
+    if (formation->has_primary)
+        io->primary_ms = clock_now_ms();
+    formation->is_removed = removal_io_is_removed(&io->removal);
+    formation->may_dismiss = !io->primary_ms || clock_now_ms() - io->primary_ms > DISMISS_MS;
+    formation->has_unmanaged_shard = has_unmanaged_shard(io);
+    formation->sentinels = map ? map->group.sentinels : (struct sentinel_list){0};
+    formation->voters = io->group.sentinels;
     if (map ? !slot_map_shard(map, ownership_of(io)->number) : io->was_in_cluster)
         snprintf(formation->own.error, sizeof formation->own.error,
                  "this node has left its cluster; remove the setting `members`");
     io->was_in_cluster |= map && member_is_monitored(member);
+}
+
+static void serve_unmanaged(struct formation_io *io)
+{
+    io->replication->unready_reason = NULL;
+    suspension_stop_awaiting_cluster(&io->replication->suspension);
+}
+
+/* A replica sends its address only when it connects. */
+static void set_name(struct formation_io *io, const char *name)
+{
+    struct primary_link *link = io->replication->primary_link;
+    if (strcmp(io->name, name) == 0)
+        return;
+    snprintf(io->name, sizeof io->name, "%s", name);
+    if (link && link->state != PRIMARY_LINK_LOADING && primary_conn_is_up(&link->primary))
+        primary_link_abort(link, -ECONNRESET, "this node reconnects to announce its new name");
 }
 
 static void run_step(struct formation_io *io)
@@ -291,8 +375,10 @@ static void run_step(struct formation_io *io)
     formation_plan(&io->formation, &io->step);
     if (io->step.action == FORMATION_DONE || io->formation.own.can_vote)
         io->replication->unready_reason = NULL;
+    if (io->formation.is_removed)
+        io->replication->unready_reason = REMOVAL_TEXT;
     if (io->step.name)
-        snprintf(io->name, sizeof io->name, "%s", io->step.name);
+        set_name(io, io->step.name);
     suspension_admit_replicas(&io->replication->suspension,
                               io->step.action == FORMATION_ADMIT || io->replication->is_bootstrapping);
     switch (io->step.action) {
@@ -304,7 +390,14 @@ static void run_step(struct formation_io *io)
         start_sentinel(io);
         break;
     case FORMATION_ENROLL:
-        enroll(io);
+        change_sentinels(io, KV_OP_ENROLL);
+        break;
+    case FORMATION_DISMISS:
+        change_sentinels(io, KV_OP_DISMISS);
+        break;
+    case FORMATION_SERVE:
+        serve_unmanaged(io);
+        end_round(io, "");
         break;
     case FORMATION_ASSIGN:
         assign_slots(io);
@@ -322,12 +415,35 @@ static void on_report(void *user, const struct kv_reply *reply)
         run_step(query->io);
 }
 
+/* A node whose address is not in its setting may have been renamed, so it looks for itself among the listed names. */
+static void select_nodes(struct formation_io *io)
+{
+    const struct config *config = io->config;
+    const struct shard_file *file = &io->replication->member.file;
+    bool is_loading = engine_is_loading(io->replication->engine);
+    const struct slot_map *map = is_loading ? NULL : ownership_of(io)->map;
+    char members[FORMATION_LIST_BYTES];
+    if (map && formation_list_contains(config->members, membership_address(&file->membership, file->node)))
+        list_members(io, members);
+    else
+        snprintf(members, sizeof members, "%s", config->members);
+    formation_init(&io->formation, members,
+                   config->announce_sentinel_port ? config->announce_sentinel_port : config->sentinel_port);
+    if (!map || map->group.sentinels.count >= sentinel_count_for_map(map))
+        return;
+    io->formation.wanted_sentinels = sentinel_count_for_map(map);
+    for (uint32_t i = 0; i < map->shard_count; i++)
+        if (map->shards[i].number != ownership_of(io)->number)
+            formation_add_others(&io->formation, map->shards[i].addresses);
+}
+
 static void on_round_due(uv_timer_t *timer)
 {
     struct formation_io *io = timer->data;
     const struct kv_request request = {.op = KV_OP_DUTY, .name = bytes_of(""), .value = bytes_of(REPORT_ARGUMENT)};
-    io->pending_queries = io->formation.count;
-    for (uint32_t i = 0; i < io->formation.count; i++) {
+    select_nodes(io);
+    uint32_t count = io->pending_queries = io->formation.count + io->formation.other_count;
+    for (uint32_t i = 0; i < count; i++) {
         io->queries[i] = (struct formation_query){io, &io->formation.reports[i]};
         int rc = peers_call(&io->replication->peers, io->formation.names[i], &request, CALL_TIMEOUT_MS, on_report,
                             &io->queries[i]);
@@ -341,8 +457,7 @@ void formation_io_open(struct formation_io *io, const struct config *config, str
 {
     *io = (struct formation_io){
         .service = {on_message, on_close}, .config = config, .replication = replication, .sentinel = sentinel};
-    formation_init(&io->formation, config->members,
-                   config->announce_sentinel_port ? config->announce_sentinel_port : config->sentinel_port);
+    removal_io_open(&io->removal, replication);
     /* An operator who replaced the next disk earlier would lose the majority of the sentinels. */
     replication->unready_reason = "this member's sentinel does not vote yet";
     uv_timer_init(replication->loop, &io->timer);
@@ -359,11 +474,16 @@ void formation_io_start(struct formation_io *io)
     if (formation_list_contains(io->config->members, saved))
         snprintf(io->name, sizeof io->name, "%s", saved);
     io->start_ms = clock_now_ms();
+    observe_self(io);
+    if (formation_is_unmanaged(&io->formation)) /* the first round may wait for a member that is down */
+        serve_unmanaged(io);
     uv_timer_start(&io->timer, on_round_due, 0, 0);
 }
 
 void formation_io_close(struct formation_io *io)
 {
-    if (io->config)
-        uv_close((uv_handle_t *)&io->timer, NULL);
+    if (!io->config)
+        return;
+    removal_io_close(&io->removal);
+    uv_close((uv_handle_t *)&io->timer, NULL);
 }

@@ -5,6 +5,7 @@
 #define KV_KVCORED_FORMATION_IO_H
 
 #include "kvcore/kvcored/config.h"
+#include "kvcore/kvcored/removal_io.h"
 #include "replica/host/replication.h"
 #include "replica/member/formation.h"
 #include "sentinel/hosted_sentinel.h"
@@ -21,15 +22,17 @@ struct formation_io {
     const struct config *config;
     struct replication *replication;
     struct hosted_sentinel *sentinel;
+    struct removal_io removal;
     struct formation formation;
     struct formation_step step;
-    struct formation_query queries[SHARD_MEMBERS_MAX];
+    struct formation_query queries[FORMATION_NODES_MAX];
     struct sentinel_group group; /* of this node's sentinel */
     uv_timer_t timer;
     unsigned pending_queries, enroll_attempts;
     char last_step[ERROR_TEXT_BYTES];
     int64_t start_ms, step_ms; /* when the data was loaded, and when last_step or was_blocked changed */
     int64_t log_due_ms;
+    int64_t primary_ms; /* when this node last had a primary; 0 if never */
     bool was_blocked, was_in_cluster;
 };
 

@@ -161,6 +161,7 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
                                                     .announced_port = config->announce_sentinel_port,
                                                     .is_copy = engine_is_copied(&daemon->engine),
                                                     .is_restored = config->restored,
+                                                    .has_members = config->members[0],
                                                     .other = &daemon->replication.service};
     int rc = hosted_sentinel_new(&daemon->loop, &options, &daemon->sentinel, errmsg);
     if (rc < 0)

@@ -51,6 +51,14 @@ void sentinel_list_format(const struct sentinel_list *list, char *ret_text, size
         len += (size_t)snprintf(ret_text + len, text_bytes - len, "%s%s", i ? ", " : "", list->addresses[i]);
 }
 
+bool sentinel_list_contains(const struct sentinel_list *list, const char *address)
+{
+    for (uint32_t i = 0; i < list->count; i++)
+        if (strcmp(list->addresses[i], address) == 0)
+            return true;
+    return false;
+}
+
 bool sentinel_list_equal(const struct sentinel_list *a, const struct sentinel_list *b)
 {
     for (uint32_t i = 0; a->count == b->count && i < a->count; i++)

@@ -85,6 +85,7 @@ struct membership {
 const char *membership_address(const struct membership *membership, uint64_t node);
 /* Writes the addresses separated by ", ", truncated to fit. */
 void sentinel_list_format(const struct sentinel_list *list, char *ret_text, size_t text_bytes);
+bool sentinel_list_contains(const struct sentinel_list *list, const char *address);
 /* Returns whether the lists have the same addresses in the same order. */
 bool sentinel_list_equal(const struct sentinel_list *a, const struct sentinel_list *b);
 /* Sets a member's address. An unknown node is first added as an out-of-sync member. Returns false if that would exceed

@@ -116,6 +116,9 @@ struct replication {
     struct peers peers;
     struct primary_progress primary;
     const char *unready_reason; /* the owner may set this to fail the readiness check of a node that serves */
+    /* If the owner sets this, `forget` in a monitored shard calls it, and the owner replies. */
+    void (*remove_member)(void *user, struct conn *conn, uint32_t id, uint64_t node);
+    void *remove_user;
     /* The fields below are private to replica/host. */
     uv_timer_t tick;
     unsigned ticks;

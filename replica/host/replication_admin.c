@@ -424,7 +424,7 @@ static void start_forget(struct replication *replication, struct conn *conn, uin
     member_forget(member, node, false);
 }
 
-/* Removes a member that is permanently gone. If the node does return, it joins as a new member. */
+/* Removes a member that is permanently gone. Without `remove_member`, a node that returns joins again. */
 static void forget(struct replication *replication, struct conn *conn, const struct message *message)
 {
     struct membership *membership = &replication->member.file.membership;
@@ -447,6 +447,8 @@ static void forget(struct replication *replication, struct conn *conn, const str
             "or stop it");
     else if (!member_has_quorum(&replication->member))
         replication_reject(conn, message->id, -EBUSY, "forget: %s", MEMBER_NO_QUORUM_TEXT);
+    else if (replication->remove_member && member_is_monitored(&replication->member))
+        replication->remove_member(replication->remove_user, conn, message->id, membership->config.members[i].node);
     else
         start_forget(replication, conn, message->id, membership->config.members[i].node);
 }

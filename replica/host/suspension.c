@@ -109,12 +109,16 @@ static bool is_formed(const struct suspension *suspension)
             store->state.tree->inode_count > 1);
 }
 
+void suspension_stop_awaiting_cluster(struct suspension *suspension)
+{
+    suspension->awaits_cluster = false;
+    suspension_end(suspension);
+}
+
 bool suspension_tick(struct suspension *suspension)
 {
-    if (suspension->awaits_cluster && is_formed(suspension)) {
-        suspension->awaits_cluster = false;
-        suspension_end(suspension);
-    }
+    if (suspension->awaits_cluster && is_formed(suspension))
+        suspension_stop_awaiting_cluster(suspension);
     role_set_forming(&suspension->engine->store.role, suspension->awaits_cluster && suspension->member->in_shard);
     /* Only an operator makes a node join a cluster, or lets sentinels adopt it in place of another shard. */
     if (suspension->empty_since_ms &&

@@ -55,6 +55,8 @@ bool suspension_rejects_replicas(const struct suspension *suspension);
 
 /* Returns whether an existing shard has recently polled this node as its member. */
 bool suspension_is_expected(const struct suspension *suspension);
+/* Lets the node serve from now on. */
+void suspension_stop_awaiting_cluster(struct suspension *suspension);
 /* Allows or forbids replicas to create a shard with this node. */
 void suspension_admit_replicas(struct suspension *suspension, bool admits);
 /* Sets the message for rejected clients. */

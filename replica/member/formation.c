@@ -1,17 +1,17 @@
 #include "replica/member/formation.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/topology/sentinel_count.h"
+#include "replica/member/removal.h"
 
 #include <stdio.h>
 #include <string.h>
 
-enum { SENTINELS_FEW = 3, SENTINELS_MANY = 5 };
-
 static bool next_name(const char **list, char ret_name[MEMBER_ADDRESS_BYTES])
 {
-    int len = (int)strcspn(*list, ",");
+    int len = (int)strcspn(*list, ", ");
     snprintf(ret_name, MEMBER_ADDRESS_BYTES, "%.*s", len, *list);
-    *list += len + ((*list)[len] == ',');
+    *list += len + ((*list)[len] != '\0');
     return len;
 }
 
@@ -21,6 +21,13 @@ void formation_init(struct formation *formation, const char *list, int sentinel_
     while (formation->count < SHARD_MEMBERS_MAX && next_name(&list, formation->names[formation->count]))
         formation->count++;
     CHECK(!*list);
+}
+
+void formation_add_others(struct formation *formation, const char *addresses)
+{
+    while (formation->count + formation->other_count < FORMATION_NODES_MAX &&
+           next_name(&addresses, formation->names[formation->count + formation->other_count]))
+        formation->other_count++;
 }
 
 bool formation_list_contains(const char *list, const char *address)
@@ -65,16 +72,24 @@ static bool reject_duplicates(const struct formation *formation, struct formatio
     return false;
 }
 
+/* Returns the index of the first name that leads to this node, or -1. */
+static int find_own_report(const struct formation *formation)
+{
+    for (uint32_t i = 0; i < formation->count; i++)
+        if (formation->reports[i].process == formation->own.process)
+            return (int)i;
+    return -1;
+}
+
 /* Returns this node's index, or -1. An outdated DNS record may lead another member's name to this node, so a node
  * changes its name only while all names lead to different nodes. */
 static int find_self(const struct formation *formation)
 {
     const struct formation_report *own = &formation->own;
-    bool keeps_name = formation_list_contains(own->list, own->address) && find_unreachable(formation) >= 0;
-    for (uint32_t i = 0; i < formation->count; i++)
-        if (keeps_name ? strcmp(formation->names[i], own->address) == 0 : formation->reports[i].process == own->process)
+    for (uint32_t i = 0; find_unreachable(formation) >= 0 && i < formation->count; i++)
+        if (strcmp(formation->names[i], own->address) == 0)
             return (int)i;
-    return -1;
+    return find_own_report(formation);
 }
 
 static bool await_name(const struct formation *formation, struct formation_step *step)
@@ -128,8 +143,9 @@ static bool join_existing(const struct formation *formation, struct formation_st
 {
     for (uint32_t i = 0; i < formation->count; i++) {
         const struct formation_report *report = &formation->reports[i];
+        bool is_member = report->cluster && formation_list_contains(report->list, step->name);
         if (strcmp(report->address, formation->names[i]) != 0 || has_foreign_keys(report) ||
-            !lists_majority_of(formation->own.list, report->list))
+            !(is_member || lists_majority_of(formation->own.list, report->list)))
             continue;
         if (!step->primary || strcmp(step->primary, step->name) == 0 || strcmp(report->primary, report->address) == 0)
             step->primary = report->primary;
@@ -178,17 +194,17 @@ static bool create_shard(const struct formation *formation, uint32_t self, struc
 
 /* --- the sentinels --- */
 
-static uint32_t count_wanted_sentinels(const struct formation *formation)
-{
-    return formation->count >= SENTINELS_MANY  ? SENTINELS_MANY
-           : formation->count >= SENTINELS_FEW ? SENTINELS_FEW
-                                               : formation->count;
-}
-
 static void add_sentinel(struct sentinel_list *list, const char *address)
 {
     if (list->count < SENTINELS_MAX)
         memcpy(list->addresses[list->count++], address, MEMBER_ADDRESS_BYTES);
+}
+
+static void add_other_sentinels(struct formation_step *step, const struct sentinel_list *list, const char *own)
+{
+    for (uint32_t i = 0; i < list->count; i++)
+        if (strcmp(list->addresses[i], own) != 0)
+            add_sentinel(&step->sentinels, list->addresses[i]);
 }
 
 /* step->sentinels must not include this node's sentinel, which could otherwise bootstrap new registers. */
@@ -203,12 +219,13 @@ static bool join_sentinels(const struct formation *formation, struct formation_s
 
 static bool create_cluster(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
-    uint32_t wanted = count_wanted_sentinels(formation);
-    bool has_sentinel = formation->own.sentinel[0];
+    uint32_t wanted = sentinel_count_for_members(formation->count);
+    bool has_sentinel = formation->own.sentinel[0], awaits_add = false;
     for (uint32_t i = 0; i < formation->count; i++) {
         const struct formation_report *report = &formation->reports[i];
         if (report->cluster)
             return decide(step, FORMATION_WAIT, "waiting for the primary's data");
+        awaits_add |= report->awaits_add;
         has_sentinel |= report->sentinel[0] != '\0';
         if (report->can_vote && i != self)
             add_sentinel(&step->sentinels, report->sentinel);
@@ -218,36 +235,80 @@ static bool create_cluster(const struct formation *formation, uint32_t self, str
     for (uint32_t i = 0; i < formation->count; i++)
         if (!formation->reports[i].address[0])
             return decide(step, FORMATION_WAIT, "waiting for %s to join", formation->names[i]);
+    if (awaits_add)
+        return decide(step, FORMATION_WAIT, "the shard is formed, and waits for `kv cluster add %s`",
+                      formation->own.list);
     if (self == 0 && !has_sentinel)
         return decide(step, FORMATION_BOOTSTRAP, "starting the first sentinel");
     if (self < wanted && !formation->own.can_vote)
         return join_sentinels(formation, step);
-    if (self > 0 || formation->sentinels.count < wanted || step->sentinels.count + 1 < wanted)
+    if (self > 0 || formation->voters.count < wanted || step->sentinels.count + 1 < wanted)
         return decide(step, FORMATION_WAIT, "waiting for the sentinels of the new store");
     step->primary = formation->own.primary;
     return decide(step, FORMATION_ASSIGN, "assigning the hash slots");
 }
 
-/* `kv cluster` may move sentinels to other nodes, so an unlisted sentinel is added only to a group that is too small.
- * That is also the state after an interrupted replacement, which removes the lost acceptor first. */
+/* A sentinel that has already started comes first. That includes one whose replacement of a lost acceptor has only
+ * removed that acceptor so far. */
+static bool precedes(const struct formation_report *a, const struct formation_report *b)
+{
+    if (!a->sentinel[0] != !b->sentinel[0])
+        return a->sentinel[0];
+    return strcmp(a->address, b->address) < 0;
+}
+
+/* Returns whether this node should add a sentinel to the group. A group without hosted sentinels is left to the
+ * operator. */
+static bool is_sentinel_needed(const struct formation *formation)
+{
+    const struct formation_report *own = &formation->own;
+    uint32_t count = formation->sentinels.count;
+    bool is_hosted = own->sentinel[0];
+    for (uint32_t i = 0; i < formation->count + formation->other_count; i++) {
+        const struct formation_report *report = &formation->reports[i];
+        if (report->cluster != own->cluster || report->process == own->process)
+            continue;
+        is_hosted |= report->sentinel[0] != '\0';
+        count += report->can_host && !sentinel_list_contains(&formation->sentinels, report->sentinel) &&
+                 precedes(report, own);
+    }
+    return own->can_host && is_hosted && count < formation->wanted_sentinels;
+}
+
+/* `kv cluster` may move sentinels to other nodes, so an unlisted sentinel is added only to a group that is too
+ * small. */
 static bool restore_sentinel(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
-    const struct sentinel_list *listed = &formation->sentinels;
     const struct formation_report *own = &formation->own;
     char address[MEMBER_ADDRESS_BYTES];
     snprintf(address, sizeof address, "%.*s:%d", (int)(strrchr(step->name, ':') - step->name), step->name,
              formation->sentinel_port);
-    for (uint32_t i = 0; i < listed->count; i++)
-        if (strcmp(listed->addresses[i], own->sentinel[0] ? own->sentinel : address) != 0)
-            add_sentinel(&step->sentinels, listed->addresses[i]);
-    bool is_listed = step->sentinels.count < listed->count;
-    bool is_needed = own->sentinel[0] ? listed->count < count_wanted_sentinels(formation)
-                                      : listed->count < SENTINELS_FEW && self < SENTINELS_FEW;
-    if (own->can_vote || !(is_listed || is_needed))
+    add_other_sentinels(step, &formation->sentinels, own->sentinel[0] ? own->sentinel : address);
+    if (own->can_vote && !sentinel_list_contains(&formation->voters, own->sentinel) && step->sentinels.count &&
+        formation->reports[self].process == own->process)
+        return decide(step, FORMATION_ENROLL, "moving this node's sentinel to %s", own->sentinel);
+    bool is_listed = step->sentinels.count < formation->sentinels.count;
+    if (own->can_vote || !(is_listed || is_sentinel_needed(formation)))
         return decide(step, FORMATION_DONE, "this node is the member %s", step->name);
     if (!formation->has_primary) /* the list may be outdated */
         return decide(step, FORMATION_WAIT, "waiting for a primary");
     return join_sentinels(formation, step);
+}
+
+/* If the node's name leads elsewhere, the address of its sentinel may belong to a new member. */
+static bool stay_removed(const struct formation *formation, struct formation_step *step)
+{
+    add_other_sentinels(step, &formation->voters, formation->own.sentinel);
+    if (formation->own.can_vote && formation->may_dismiss && step->sentinels.count && find_own_report(formation) >= 0)
+        return decide(step, FORMATION_DISMISS, "this node was removed from its store, and is removing its sentinel");
+    return decide(step, FORMATION_WAIT, REMOVAL_TEXT);
+}
+
+/* A node that rejected clients here would still replicate, and would stop the store once it is promoted. */
+bool formation_is_unmanaged(const struct formation *formation)
+{
+    const struct formation_report *own = &formation->own;
+    return own->shard && !own->cluster && (own->has_keys || formation->has_unmanaged_shard);
 }
 
 static bool plan(const struct formation *formation, struct formation_step *step)
@@ -255,6 +316,13 @@ static bool plan(const struct formation *formation, struct formation_step *step)
     const struct formation_report *own = &formation->own;
     if (own->error[0])
         return decide(step, FORMATION_WAIT, "%s", own->error);
+    if (formation->is_removed && !formation->has_primary)
+        return stay_removed(formation, step);
+    if (formation_is_unmanaged(formation))
+        return decide(step, FORMATION_SERVE,
+                      "the setting has no effect yet, because this shard was set up without it. Stop its sentinels, "
+                      "run `kv sentinel release` at the primary, and then `kv cluster create %s`",
+                      own->list);
     if (has_foreign_keys(own) || (own->sentinel[0] && !own->shard && !own->cluster))
         return reject_foreign("this node", step);
     if (reject_duplicates(formation, step) || reject_two_stores(formation, step))

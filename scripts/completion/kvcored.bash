@@ -12,7 +12,8 @@ _kvcored() {
         ;;
     --durability) mapfile -t COMPREPLY < <(compgen -W 'memory written replicated synced' -- "$cur") ;;
     --persistence) mapfile -t COMPREPLY < <(compgen -W 'log+snapshots log snapshots none' -- "$cur") ;;
-    --snapshot-at-exit | --shard-member | --sub-replica | --restored | --io-uring | --busy-poll | --tls-replication)
+    --snapshot-at-exit | --shard-member | --first-shard | --sub-replica | --restored | --io-uring | --busy-poll | \
+        --tls-replication)
         mapfile -t COMPREPLY < <(compgen -W 'yes no' -- "$cur")
         ;;
     --slowlog-threshold | --slowlog-max-len) ;;

@@ -1,7 +1,7 @@
 #include "sentinel/core/health_check.h"
 
 #include "kvcore/text/progress.h"
-#include "kvcore/topology/slot_map.h"
+#include "kvcore/topology/sentinel_count.h"
 #include "sentinel/core/registers.h"
 
 #include <stdarg.h>
@@ -18,6 +18,7 @@ struct health_report {
     struct kv_fields *fields;
     const char *name;
     bool is_safe;
+    bool has_members; /* see struct sentinel_peers */
 };
 
 static void add_row(struct health_report *report, enum health_level level, struct bytes text)
@@ -156,14 +157,45 @@ static void check_peer(struct health_report *report, const struct sentinel_peers
 
 uint32_t health_check_count_available(const struct sentinel_peers *peers) { return count_available(peers, NULL).count; }
 
-bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields *fields)
+static bool is_on_member_host(const struct slot_map *map, const char *sentinel)
 {
-    struct health_report report = {fields, "", true};
+    const char *port = strrchr(sentinel, ':');
+    for (uint32_t i = 0; port && i < map->shard_count; i++)
+        for (const char *at = map->shards[i].addresses; *at; at += strcspn(at, " "), at += strspn(at, " "))
+            if (strncmp(at, sentinel, (size_t)(port + 1 - sentinel)) == 0)
+                return true;
+    return false;
+}
+
+/* The members start a missing sentinel by themselves, but not while the sentinel of a former member is listed. With
+ * several shards, `kv cluster rebalance` would also migrate slots. */
+static void check_placement(struct health_report *report, const struct sentinel_peers *peers,
+                            const struct slot_map *map)
+{
+    uint32_t wanted = sentinel_count_for_map(map);
+    struct bytes primary = map->shard_count > 1 ? map_shard_primary(&map->shards[0]) : bytes_of("");
+    for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
+        if (peer->last_error[0] && !is_on_member_host(map, peer->address))
+            add_finding(report, LEVEL_FAULT,
+                        "the sentinel %s does not reply, and no member runs on its host: run `kv sentinel remove %s`",
+                        peer->address, peer->address);
+    if (peers->count < wanted)
+        add_finding(report, LEVEL_FAULT,
+                    "the members need %u sentinels, and have %u: make sure that all members run. If none starts a "
+                    "sentinel within seconds, run `kv cluster %s%.*s`",
+                    wanted, peers->count, primary.len ? "add --empty " : "rebalance", (int)primary.len, primary.data);
+}
+
+bool health_check_sentinels(const struct sentinel_peers *peers, const struct slot_map *map, struct kv_fields *fields)
+{
+    struct health_report report = {fields, "", true, peers->has_members};
     struct availability available = count_available(peers, NULL);
     uint32_t needed = peers->are_acceptors ? peers->count / 2 + 1 : 1;
     bool lacks_etcd = !peers->are_acceptors && !available.count;
     for (uint32_t i = 0; i < peers->count; i++)
         check_peer(&report, peers, &peers->entries[i], lacks_etcd ? LEVEL_FAULT : LEVEL_WARNING);
+    if (peers->has_members && map)
+        check_placement(&report, peers, map);
     if (peers->clone.original[0])
         add_finding(&report, LEVEL_WARNING,
                     "the sentinel at %s is a clone of %s, and does not vote: " REGISTERS_CLONE_REMEDY,
@@ -174,6 +206,7 @@ bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields
                     available.count < needed ? "no shard can fail over now" : "the loss of one would stop failovers",
                     lacks_etcd                       ? "repair their access to etcd"
                     : available.count < peers->count ? "restore the others"
+                    : peers->has_members             ? "a store needs three members with sentinels"
                                                      : "run three or more (`kv sentinel add`)");
     else if (available.count - available.colocated < needed)
         add_finding(&report, LEVEL_DANGER,
@@ -191,7 +224,7 @@ bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields
 
 void health_check_creation(struct bytes value, struct kv_fields *fields)
 {
-    struct health_report report = {fields, "", true};
+    struct health_report report = {fields, "", .is_safe = true};
     struct cluster_creation creation;
     struct buf text = {0};
     if (cluster_creation_decode(value, &creation) < 0)
@@ -264,7 +297,7 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
                     node->address, primary->address);
     else if (!monitor_is_responsive(monitor, i, now_ms))
         add_unreachable(report, "replica", node->address, node->last_error[0] ? node->last_error : "timed out",
-                        node->last_cause, "kv forget");
+                        node->last_cause, report->has_members ? "kv member remove" : "kv forget");
     else if (!monitor->membership.config.members[i].in_sync)
         add_finding(report, LEVEL_WARNING,
                     "the replica %s is not in sync, %llu records behind; `kv replicas` shows its progress",
@@ -349,7 +382,7 @@ static void check_map_address(struct health_report *report, const struct monitor
 
 void health_check_nodes(const struct monitor *monitor, struct kv_fields *fields)
 {
-    struct health_report report = {fields, monitor->settings->name, true};
+    struct health_report report = {fields, monitor->settings->name, .is_safe = true};
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
         if (node->last_recv_ms && !node->last_error[0] && !node->reported_ms)
             check_expiry(&report, "node", node->address, node->last.tls_expiry, node->last.time_ms);
@@ -360,7 +393,7 @@ void health_check_nodes(const struct monitor *monitor, struct kv_fields *fields)
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
                         int64_t now_ms, struct kv_fields *fields)
 {
-    struct health_report report = {fields, monitor->settings->name, true};
+    struct health_report report = {fields, monitor->settings->name, true, peers->has_members};
     if (monitor->blocked_reason[0])
         add_finding(&report, LEVEL_DANGER, "%s", monitor->blocked_reason);
     else if (!monitor_primary(monitor)[0])

@@ -5,6 +5,7 @@
 #define KV_SENTINEL_CORE_HEALTH_CHECK_H
 
 #include "kvcore/rpc/fields.h"
+#include "kvcore/topology/slot_map.h"
 #include "sentinel/core/monitor.h"
 #include "sentinel/core/vote.h"
 
@@ -13,6 +14,7 @@ struct sentinel_peers {
     struct sentinel_peer entries[SENTINELS_MAX];
     uint32_t count;
     bool are_acceptors;          /* the sentinels store the registers themselves, so a majority is needed */
+    bool has_members;            /* the store has the setting `members` */
     struct sentinel_clone clone; /* a clone that is running */
 };
 
@@ -23,8 +25,8 @@ const struct sentinel_peer *health_check_find_duplicate(const struct sentinel_pe
 /* Returns the number of distinct sentinels that reply and can use the registers. */
 uint32_t health_check_count_available(const struct sentinel_peers *peers);
 
-/* Both functions add rows to `fields`, and return true if none has the level `danger`. */
-bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields *fields);
+/* Both functions add rows to `fields`, and return true if none has the level `danger`. `map` may be NULL. */
+bool health_check_sentinels(const struct sentinel_peers *peers, const struct slot_map *map, struct kv_fields *fields);
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
                         int64_t now_ms, struct kv_fields *fields);
 /* Checks only the nodes' certificates and settings, for a shard that cannot fail over anyway. */

@@ -54,6 +54,7 @@ struct settings {
     struct monitor_settings monitors[MONITORS_MAX];
     unsigned monitor_count;
     enum log_level log_level;
+    bool has_members; /* not in the file: the sentinel runs inside a node with the setting `members` */
 };
 
 extern const struct config_schema sentinel_settings_schema;

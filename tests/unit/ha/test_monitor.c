@@ -588,7 +588,7 @@ static bool health_check_reports(const char *level, const char *substring)
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
     bool found = false;
-    health_check_shard(&f.monitor, &f.peers, health_check_sentinels(&f.peers, &fields), f.now_ms, &fields);
+    health_check_shard(&f.monitor, &f.peers, health_check_sentinels(&f.peers, NULL, &fields), f.now_ms, &fields);
     assert_int_equal(fields_finish_rows(&fields, &reply), 0);
     for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row++)
         found |= strcmp(row->name, "name") == 0 && bytes_equal(row[1].text, bytes_of(level)) &&
