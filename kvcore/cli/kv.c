@@ -326,8 +326,14 @@ static const struct command commands[] = {
      run_failover},
     {"forget", "NODE", "Remove a permanently lost replica from its shard",
      "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\n"
-     "run kv replicaof none against it.\n",
+     "run kv replicaof none against it. With the setting members, use kv member remove, which also replaces the\n"
+     "member's sentinel.\n",
      run_forget},
+    {"member", "remove NODE", "Remove a member from a store with the setting members",
+     "NODE is the member's address or id, as shown by kv replicas. It may be running, even as the primary, or lost.\n"
+     "Another member takes over its sentinel. The node stays out until it starts with an empty directory.\n"
+     "To resume an interrupted command, run it again.\n",
+     run_member},
     {"promote", "[--force]", "Promote a replica after its primary has been lost",
      "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n"
      "  --force    accept the loss of acknowledged writes\n\n" NODE_HELP,

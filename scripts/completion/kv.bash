@@ -153,6 +153,10 @@ _kv() {
             dump | load | check) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
             replicaof) mapfile -t COMPREPLY < <(compgen -W none -- "$cur") ;;
             failover | forget) mapfile -t COMPREPLY < <(compgen -W "$(_kv_replicas)" -- "$cur") ;;
+            member)
+                [[ $prev == member ]] && candidates=remove || candidates=$(_kv_replicas)
+                mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
+                ;;
             replicas | promote | whoami | passwd) ;;
             sentinel) mapfile -t COMPREPLY < <(compgen -W "$(_kv_sentinel "${words[@]:i+1}")" -- "$cur") ;;
             config) mapfile -t COMPREPLY < <(compgen -W "$(_kv_config "${words[@]:i+1}")" -- "$cur") ;;

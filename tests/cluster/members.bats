@@ -11,7 +11,7 @@ setup() {
     local name
     setup_nodes
     declare -gA NODE_PORT=() SENTINEL_PORT=()
-    for name in a b c d; do
+    for name in a b c d e f; do
         NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
         SENTINEL_PORT[$name]=$(reserve_ports 127.0.0.1)
         : >"$T/$name.log"
@@ -151,8 +151,8 @@ form_store() {
     wait_until kv set key value
     MEMBERS=$(list_of a b c d) start_members d
     wait_until is_healthy 4
-    start_node e
-    kv cluster add --empty "$(address_of e)"
+    start_node g
+    kv cluster add --empty "$(address_of g)"
     move_key key 2
     is value kv get key
     wait_until cluster_check_passes
@@ -175,4 +175,97 @@ form_store() {
     : >"$T/b.log"
     start_members b
     wait_until grep 'warning: members: ' "$T/b.log"
+}
+
+# has_sentinels NAME...: succeeds if exactly these nodes' sentinels are listed, and the cluster has no fault.
+has_sentinels() {
+    local name
+    [ "$(cluster_status '.sentinels[].address' | sort)" = "$(for name; do echo "localhost:${SENTINEL_PORT[$name]}"; done | sort)" ] &&
+        cluster_check_passes
+}
+
+has_sentinel_count() { [ "$(cluster_status '.sentinels | length')" = "$1" ] && cluster_check_passes; }
+
+is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* ]]; }
+
+@test "the sentinels follow the members through growth, removal and forget" {
+    is_long
+    form_store
+    MEMBERS=$(list_of a b c d e)
+    export KV_STORE=kv://$MEMBERS
+    start_members d e
+    wait_until has_sentinels a b c d e
+    kv cluster rebalance
+    has_sentinels a b c d e
+    kv failover "$(list_of a)" || kv replicas | grep -E "$(list_of a) +primary"
+    kill_node e
+    wait_until kv forget "$(list_of e)"
+    wait_until exits 1 "run .kv sentinel remove localhost:${SENTINEL_PORT[e]}" kv cluster check
+    start_members e
+    wait_until has_sentinels a b c d
+    wait_until is_removed e
+    exits 0 'no longer the primary' kv member remove "$(list_of a)"
+    has_sentinels b c d
+    wait_until is_removed a
+    kv member remove "$(list_of a)"
+    exits 1 'is not a member' kv member remove "$(list_of f)"
+    kill_node d
+    wait_until exits 0 'away +no' kv replicas
+    exits 4 'min-in-sync is 2' kv member remove "$(list_of b)"
+}
+
+@test "a further shard forms and heals like the first, and a lost member's sentinel moves" {
+    is_long
+    form_store
+    MEMBERS=$(list_of d e f)
+    NODE_ARGUMENTS=(--first-shard no)
+    start_members d e f
+    kv cluster add --empty "$MEMBERS"
+    move_key key 2
+    has_sentinel_count 5
+    remove_disks d
+    start_members d
+    wait_until kv -s "$T/d" ready
+    wait_until has_sentinel_count 5
+    kill_node c
+    kv member remove "$(list_of c)"
+    has_sentinels a b d e f
+    kill_node "$(kv cluster status --json | jq -r '.shards[1].primary | sub("localhost"; "127.0.0.1")' |
+        grep -lxFf - "$T"/*.address | xargs basename -s .address)"
+    wait_until kv set key other
+}
+
+@test "a shard with separate sentinels serves with members, and moves to them" {
+    is_long
+    local name port list
+    list=$(for name in a b c; do reserve_ports 127.0.0.1; done | sed 's/^/127.0.0.1:/' | paste -sd,)
+    start_node a --shard-member no --sentinel-port "${SENTINEL_PORT[a]}"
+    for name in b c; do start_node $name --replica-of "$(address_of a)" --sentinel-port "${SENTINEL_PORT[$name]}"; done
+    wait_until in_sync a b c
+    for port in ${list//,/ }; do
+        printf 'listen = {"%s"}\ndir = "%s"\nsentinels = {"%s"}\nmonitor cache {\nnodes = {"%s"}\n}\n' \
+            "$port" "$T/s${port#*:}" "${list//,/\", \"}" "$(address_of a)" >"$T/$port.conf"
+        kvsentinel --config "$T/$port.conf" >>"$T/sentinels.log" 2>&1 3>&- &
+        NODE_PID[s${port#*:}]=$!
+    done
+    wait_until exits 0 'cache +ok' kv -s "kv+sentinel://$list" sentinel status
+    kv set key value
+    stop_node c
+    start_members c
+    wait_until kv failover "$(list_of c)"
+    is value kv get key
+    wait_until grep -q 'kv cluster create' "$T/c.log"
+
+    for port in ${list//,/ }; do stop_node "s${port#*:}"; done
+    wait_until on c sentinel release
+    kv cluster create "$MEMBERS"
+    for name in a b; do
+        stop_node $name
+        start_members $name
+        wait_until kv -s "$T/$name" ready
+    done
+    wait_until is_healthy
+    kill_node c
+    wait_until kv set other value
+    is value kv get key
 }

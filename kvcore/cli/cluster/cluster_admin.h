@@ -9,6 +9,7 @@
  *   cluster_spread.c    spread                           spread_plan.c        its next step, without I/O
  *   cluster_memory.c    measures memory by slot          memory_plan.c        balances it, without I/O
  *   memory_advice.c     names the cause of an imbalance, without I/O
+ *   cluster_members.c   `kv member remove`
  *   cluster_support.c   finds programs that predate spread directories
  *
  * The authoritative slot map is stored in a compare-and-swap register on the sentinels; nodes hold copies.
@@ -133,6 +134,9 @@ const struct kv_reply *cluster_call_sentinels(struct cluster_admin *admin, const
                                               int64_t deadline_ms);
 /* Reads the version of the named register, which is 0 if the register has never been written. */
 int cluster_register_version(struct cluster_admin *admin, const char *name, uint64_t *ret_version);
+/* Sends a read or a compare-and-swap to the sentinels. *ret_value is borrowed until the next call. */
+int cluster_call_register(struct cluster_admin *admin, struct register_request *request, int64_t deadline_ms,
+                          struct register_value *ret_value);
 /* Stores `next` if the register holds the preceding version, or only reads if `next` is NULL. Sets *ret_stored to the
  * register's resulting value, zeroed if it is empty. `next` and `ret_stored` may alias. */
 int cluster_cas_membership(struct cluster_admin *admin, const char *name, const struct membership *next,
@@ -191,8 +195,18 @@ int cluster_refresh_sentinels(struct cluster_admin *admin);
  * Does nothing unless the cluster's sentinels include hosted ones. */
 int cluster_place_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
                             uint32_t leaving);
+/* The same for the map's shards, after the member at the address `removed` has left the map. Also removes that member's
+ * sentinel, once its successor votes. `is_running` is true if that member still replies there. */
+int cluster_replace_sentinel(struct cluster_admin *admin, const char *removed, bool is_running);
+/* Checks whether a node has the setting `members`. Releases up to 0.3.0 never report it. */
+int cluster_has_members_setting(struct cluster_admin *admin, const char *node, bool *ret_has_setting);
 /* Stops the sentinels hosted by all reachable members of a shard. The first address must be the primary's. */
 int cluster_stop_sentinels(struct cluster_admin *admin, const char *addresses);
+
+/* --- cluster_members.c --- */
+
+/* Removes the member with this address, or with the id `node` if that is not 0. */
+int cluster_remove_member(struct cluster_admin *admin, const char *address, uint64_t node);
 
 /* --- cluster_fence.c --- */
 
@@ -227,6 +241,8 @@ void cluster_warn_of_old_clients(struct cluster_admin *admin);
 
 /* Lists the addresses of a primary's shard, separated by spaces, the primary first. */
 void cluster_list_members(const struct node_view *primary, char ret_addresses[CLUSTER_ADDRESSES_BYTES]);
+/* Updates the map to list exactly the current members of a shard. */
+int cluster_update_addresses(struct cluster_admin *admin, uint32_t shard, const struct node_view *primary);
 /* Returns whether the node belongs to a shard in the map. */
 bool cluster_has_node(const struct cluster_admin *admin, const struct node_view *view);
 

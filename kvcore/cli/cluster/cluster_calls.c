@@ -422,9 +422,8 @@ const struct kv_reply *cluster_call_sentinels(struct cluster_admin *admin, const
     return reply;
 }
 
-/* *ret_value is borrowed until the next call. */
-static int call_register(struct cluster_admin *admin, struct register_request *request, int64_t deadline_ms,
-                         struct register_value *ret_value)
+int cluster_call_register(struct cluster_admin *admin, struct register_request *request, int64_t deadline_ms,
+                          struct register_value *ret_value)
 {
     struct buf bytes = {0};
     request->registers_id = admin->sentinel_group.registers_id;
@@ -444,7 +443,7 @@ int cluster_register_version(struct cluster_admin *admin, const char *name, uint
     struct register_request request = {0};
     struct register_value value;
     snprintf(request.name, sizeof request.name, "%s", name);
-    int rc = call_register(admin, &request, cluster_deadline(admin), &value);
+    int rc = cluster_call_register(admin, &request, cluster_deadline(admin), &value);
     if (rc == 0)
         *ret_version = value.version;
     return rc;
@@ -458,7 +457,7 @@ int cluster_cas_membership(struct cluster_admin *admin, const char *name, const 
     struct buf bytes = {0};
     snprintf(request.name, sizeof request.name, "%s", name);
     CHECK(!next || membership_to_value(next, uv_hrtime(), &bytes, &request.value) == 0);
-    int rc = call_register(admin, &request, cluster_deadline(admin), &value);
+    int rc = cluster_call_register(admin, &request, cluster_deadline(admin), &value);
     buf_close(&bytes);
     if (rc == 0 && membership_from_value(&value, ret_stored) < 0)
         return cluster_fail(admin, -EPROTO, "the sentinels' register '%s' was written by another version of kvfs",
@@ -472,7 +471,7 @@ int cluster_record_creation(struct cluster_admin *admin, const struct cluster_cr
     struct cluster_creation stored;
     struct register_value value;
     struct buf bytes = {0};
-    int rc = call_register(admin, &request, cluster_deadline(admin), &value);
+    int rc = cluster_call_register(admin, &request, cluster_deadline(admin), &value);
     if (rc < 0)
         return rc;
     bool is_recorded = cluster_creation_decode(value.bytes, &stored) == 0;
@@ -485,7 +484,7 @@ int cluster_record_creation(struct cluster_admin *admin, const struct cluster_cr
     request.value =
         (struct register_value){value.version + 1, uv_hrtime(), creation ? buf_bytes(&bytes) : bytes_of("")};
     /* If another command wins the swap, the record is left to that command. */
-    rc = call_register(admin, &request, cluster_deadline(admin), &value);
+    rc = cluster_call_register(admin, &request, cluster_deadline(admin), &value);
     buf_close(&bytes);
     return rc;
 }
@@ -494,7 +493,7 @@ static int call_for_map(struct cluster_admin *admin, struct register_request *re
 {
     struct register_value value;
     struct slot_map *map = NULL;
-    int rc = call_register(admin, request, deadline_ms, &value);
+    int rc = cluster_call_register(admin, request, deadline_ms, &value);
     if (rc < 0)
         return rc;
     admin->version = value.version;

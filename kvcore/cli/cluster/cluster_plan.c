@@ -1,6 +1,7 @@
 #include "kvcore/cli/cluster/cluster_plan.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/topology/sentinel_count.h"
 
 #include <ctype.h>
 #include <stdlib.h>
@@ -388,11 +389,11 @@ static size_t count_machines(const struct plan_node *nodes, size_t count)
     return machines;
 }
 
-void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others)
+void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others, uint32_t members)
 {
-    enum { FEW = 3, MANY = 5 };
-    const struct plan_node *chosen[MANY];
-    size_t wanted = count_machines(nodes, count) + others >= MANY ? MANY : FEW;
+    const struct plan_node *chosen[SENTINELS_MANY];
+    size_t hosts = members ? members : count_machines(nodes, count) + others;
+    size_t wanted = hosts >= SENTINELS_MANY ? SENTINELS_MANY : SENTINELS_FEW;
     for (size_t i = 0; i < count; i++)
         nodes[i].is_chosen = false;
     for (size_t taken = 0; taken + others < wanted && taken < count; taken++) {

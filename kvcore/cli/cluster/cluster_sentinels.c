@@ -6,6 +6,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
+#include "kvcore/cli/common/address_match.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/status/row.h"
 
@@ -20,7 +21,8 @@ struct hosted_view {
     char sentinel[MEMBER_ADDRESS_BYTES]; /* address of the hosted sentinel; "" if there is none */
     bool is_configured;                  /* the node runs a sentinel from its own configuration */
     bool has_failed;
-    bool is_copy; /* it does not start, because its directory is a copy */
+    bool has_members; /* the node has that setting, and a release that keeps removed members out */
+    bool is_copy;     /* it does not start, because its directory is a copy */
 };
 
 /* Sends a `duty` request. An empty `command` only queries the state. */
@@ -40,16 +42,18 @@ static int call_hosted(struct cluster_admin *admin, const char *node, const char
     hosted.is_configured = strcmp(state, "configured") == 0;
     hosted.has_failed = strcmp(state, "failed") == 0;
     hosted.is_copy = kv_reply_number(reply, "copied");
+    hosted.has_members = kv_reply_number(reply, "members");
     *ret_hosted = hosted;
     return 0;
 }
 
-static bool is_listed(const struct sentinel_list *list, const char *address)
+int cluster_has_members_setting(struct cluster_admin *admin, const char *node, bool *ret_has_setting)
 {
-    for (uint32_t i = 0; i < list->count; i++)
-        if (strcmp(list->addresses[i], address) == 0)
-            return true;
-    return false;
+    struct hosted_view hosted;
+    int rc = call_hosted(admin, node, "", "", &hosted);
+    if (rc == 0)
+        *ret_has_setting = hosted.has_members;
+    return rc;
 }
 
 /* A node reports the address with which its sentinel was started. If the node's address has changed since, the old one
@@ -61,7 +65,7 @@ static void update_address(struct cluster_admin *admin, struct hosted_view *host
     if (!port)
         return;
     snprintf(address, sizeof address, "%.*s%s", (int)(strrchr(hosted->node, ':') - hosted->node), hosted->node, port);
-    if (strcmp(address, hosted->sentinel) == 0 && is_listed(&admin->sentinel_group.sentinels, address))
+    if (strcmp(address, hosted->sentinel) == 0 && sentinel_list_contains(&admin->sentinel_group.sentinels, address))
         return;
     const struct kv_reply *reply =
         cluster_call(admin, address, &(struct kv_request){.op = KV_OP_SENTINELS}, CLUSTER_QUERY_MS);
@@ -152,6 +156,11 @@ int cluster_bootstrap_sentinels(struct cluster_admin *admin, const struct map_sh
 
 /* --- reconfiguration --- */
 
+static int ping(struct cluster_admin *admin, const char *address)
+{
+    return cluster_call(admin, address, &(struct kv_request){.op = KV_OP_PING}, CLUSTER_QUERY_MS)->error;
+}
+
 /* Adds or removes a sentinel. The request goes to another sentinel, because the affected one is not yet a voter or is
  * about to stop being one. */
 static int change_list(struct cluster_admin *admin, enum kv_op op, const char *address)
@@ -164,7 +173,9 @@ static int change_list(struct cluster_admin *admin, enum kv_op op, const char *a
         memcpy(target, list->addresses[i % list->count], sizeof target);
         if (strcmp(target, address) == 0 && list->count > 1)
             continue;
-        int rc = cluster_call(admin, target, &request, RECONFIG_TIMEOUT_MS)->error;
+        int rc = ping(admin, target); /* a host that is down would take the long timeout */
+        if (rc == 0)
+            rc = cluster_call(admin, target, &request, RECONFIG_TIMEOUT_MS)->error;
         if (rc == 0 || rc == -ENOENT) {
             *list = (struct sentinel_list){.count = 1}; /* this sentinel has the new list */
             memcpy(list->addresses[0], target, sizeof target);
@@ -226,7 +237,9 @@ struct sentinel_candidates {
     struct hosted_view *hosted; /* eligible nodes first, then the others */
     struct plan_node *nodes;    /* one for each eligible node */
     size_t eligible_count, count;
-    uint32_t listed; /* number of listed sentinels that these nodes host */
+    uint32_t listed;  /* number of listed sentinels that these nodes host */
+    uint32_t members; /* number of nodes that stay, reachable or not */
+    bool has_members; /* one of them has the setting `members` */
 };
 
 static void add_candidate(struct cluster_admin *admin, struct sentinel_candidates *candidates, const char *address,
@@ -234,10 +247,12 @@ static void add_candidate(struct cluster_admin *admin, struct sentinel_candidate
 {
     struct hosted_view hosted;
     struct node_view view;
+    candidates->members += stays;
     if (call_hosted(admin, address, "", "", &hosted) < 0 || cluster_query_node(admin, address, &view) < 0)
         return;
+    candidates->has_members |= stays && hosted.has_members;
     update_address(admin, &hosted);
-    bool is_sentinel = is_listed(&admin->sentinel_group.sentinels, hosted.sentinel);
+    bool is_sentinel = sentinel_list_contains(&admin->sentinel_group.sentinels, hosted.sentinel);
     candidates->listed += is_sentinel;
     candidates->hosted[candidates->count++] = hosted;
     if (!stays || hosted.is_configured || (hosted.has_failed && !hosted.is_copy))
@@ -246,6 +261,25 @@ static void add_candidate(struct cluster_admin *admin, struct sentinel_candidate
     candidates->hosted[candidates->eligible_count] = hosted;
     candidates->nodes[candidates->eligible_count++] = (struct plan_node){
         view.status.host, XXH64(address, (size_t)(strrchr(address, ':') - address), 0), shard, is_sentinel, false};
+}
+
+/* Adds the listed sentinels on a removed member's host that do not reply. They get no `node`. */
+static void add_lost_sentinels(struct cluster_admin *admin, struct sentinel_candidates *candidates, const char *member)
+{
+    const struct sentinel_list *list = &admin->sentinel_group.sentinels;
+    char address[MEMBER_ADDRESS_BYTES];
+    for (uint32_t i = 0; i < list->count; i++) {
+        bool is_hosted = false;
+        for (size_t j = 0; j < candidates->count; j++)
+            is_hosted |= strcmp(candidates->hosted[j].sentinel, list->addresses[i]) == 0;
+        snprintf(address, sizeof address, "%.*s%s", (int)(strrchr(member, ':') - member), member,
+                 strrchr(list->addresses[i], ':'));
+        if (is_hosted || !address_match(admin->cli->loop, address, list->addresses[i]) ||
+            ping(admin, list->addresses[i]) == 0)
+            continue;
+        memcpy(candidates->hosted[candidates->count++].sentinel, list->addresses[i], MEMBER_ADDRESS_BYTES);
+        candidates->listed++;
+    }
 }
 
 static int apply_placement(struct cluster_admin *admin, struct sentinel_candidates *candidates)
@@ -264,7 +298,8 @@ static int apply_placement(struct cluster_admin *admin, struct sentinel_candidat
         candidates->listed -= candidates->nodes[i].is_sentinel;
         candidates->nodes[i].is_sentinel = false;
     }
-    plan_sentinels(candidates->nodes, candidates->eligible_count, list->count - candidates->listed);
+    plan_sentinels(candidates->nodes, candidates->eligible_count, list->count - candidates->listed,
+                   candidates->has_members ? candidates->members : 0);
     for (size_t i = 0; rc == 0 && i < candidates->eligible_count; i++)
         if (candidates->nodes[i].is_chosen && !candidates->nodes[i].is_sentinel && list->count < SENTINELS_MAX)
             rc = start_hosted(admin, &candidates->hosted[i]);
@@ -274,24 +309,28 @@ static int apply_placement(struct cluster_admin *admin, struct sentinel_candidat
         struct hosted_view *hosted = &candidates->hosted[i];
         if (!hosted->sentinel[0] || (i < candidates->eligible_count && candidates->nodes[i].is_chosen))
             continue;
-        if (is_listed(list, hosted->sentinel) && (rc = change_list(admin, KV_OP_DISMISS, hosted->sentinel)) == 0)
+        if (sentinel_list_contains(list, hosted->sentinel) &&
+            (rc = change_list(admin, KV_OP_DISMISS, hosted->sentinel)) == 0)
             rc = publish_list(admin);
-        if (rc == 0)
+        if (rc == 0 && hosted->node[0])
             rc = stop_hosted(admin, hosted);
+        else if (rc == 0)
+            cluster_report(admin, "%s is no longer a sentinel", hosted->sentinel);
     }
     /* add those that did not fit into the list before */
     for (size_t i = 0; rc == 0 && i < candidates->eligible_count; i++)
-        if (candidates->nodes[i].is_chosen && !is_listed(list, candidates->hosted[i].sentinel))
+        if (candidates->nodes[i].is_chosen && !sentinel_list_contains(list, candidates->hosted[i].sentinel))
             rc = start_hosted(admin, &candidates->hosted[i]);
     return rc < 0 ? rc : publish_list(admin);
 }
 
-int cluster_place_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
-                            uint32_t leaving)
+/* `removed` is the address of a former member, or NULL. */
+static int place_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
+                           uint32_t leaving, const char *removed, bool is_running)
 {
-    struct sentinel_candidates candidates = {calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *candidates.hosted),
-                                             calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *candidates.nodes), 0, 0,
-                                             0};
+    size_t capacity = (size_t)count * SHARD_MEMBERS_MAX + 1 + SENTINELS_MAX;
+    struct sentinel_candidates candidates = {.hosted = calloc(capacity, sizeof *candidates.hosted),
+                                             .nodes = calloc(capacity, sizeof *candidates.nodes)};
     char address[MEMBER_ADDRESS_BYTES];
     CHECK(candidates.hosted && candidates.nodes);
     int rc = cluster_refresh_sentinels(admin);
@@ -301,11 +340,26 @@ int cluster_place_sentinels(struct cluster_admin *admin, const struct map_shard 
             if (strchr(address, ':'))
                 add_candidate(admin, &candidates, address, shards[i].number, shards[i].number != leaving);
     }
+    if (rc == 0 && is_running)
+        add_candidate(admin, &candidates, removed, 0, false);
+    if (rc == 0 && removed && candidates.listed)
+        add_lost_sentinels(admin, &candidates, removed);
     if (rc == 0 && candidates.listed)
         rc = apply_placement(admin, &candidates);
     free(candidates.hosted);
     free(candidates.nodes);
     return rc;
+}
+
+int cluster_place_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
+                            uint32_t leaving)
+{
+    return place_sentinels(admin, shards, count, leaving, NULL, false);
+}
+
+int cluster_replace_sentinel(struct cluster_admin *admin, const char *removed, bool is_running)
+{
+    return place_sentinels(admin, admin->map->shards, admin->map->shard_count, 0, removed, is_running);
 }
 
 int cluster_stop_sentinels(struct cluster_admin *admin, const char *addresses)

@@ -403,9 +403,8 @@ static bool has_slots(const struct slot_map *map, uint32_t shard)
     return slot_set_count(&slots);
 }
 
-/* Updates the map to list exactly the current members. Clients distrust a single-node shard as long as a former member
- * replies. */
-static int update_addresses(struct cluster_admin *admin, uint32_t shard, const struct node_view *primary)
+/* Clients distrust a single-node shard as long as a former member replies. */
+int cluster_update_addresses(struct cluster_admin *admin, uint32_t shard, const struct node_view *primary)
 {
     char members[CLUSTER_ADDRESSES_BYTES];
     const struct map_shard *found;
@@ -431,7 +430,7 @@ static int join_shard(struct cluster_admin *admin, uint32_t shard, bool is_first
                 admin, -EEXIST,
                 "%s; start shard %u with its data, or abandon the data with `kv cluster add --force %s`",
                 admin->last_error, shard, view.address);
-        if ((rc = cluster_fence(admin, shard, &view)) < 0 || (rc = update_addresses(admin, shard, &view)) < 0)
+        if ((rc = cluster_fence(admin, shard, &view)) < 0 || (rc = cluster_update_addresses(admin, shard, &view)) < 0)
             return rc;
         rc = cluster_join(admin, view.address, admin->map, shard);
         if (rc == 0)
@@ -454,12 +453,12 @@ static int add_shard(struct cluster_admin *admin, const struct map_shard *shard,
         if ((rc = check_primary(admin, &primary, is_first && !admin->map)) == 0)
             rc = add_to_map(admin, &primary);
     if (rc == 0 && cluster_has_node(admin, &primary) && cluster_primary(admin, number, 0, &listed) < 0)
-        rc = update_addresses(admin, number, &primary); /* the shard's addresses have changed */
+        rc = cluster_update_addresses(admin, number, &primary); /* the shard's addresses have changed */
     if (rc == 0)
         rc = join_shard(admin, number, is_first && admin->map->shard_count == 1);
     /* the primary would do this too, but other shards would learn it late */
     if (rc == 0 && primary.status.membership.shard)
-        rc = update_addresses(admin, number, &primary);
+        rc = cluster_update_addresses(admin, number, &primary);
     if (rc == 0)
         rc = cluster_repair_copies(admin, number);
     *ret_number = number;
@@ -561,9 +560,32 @@ static int replace_lost(struct cluster_admin *admin, const struct map_shard *nam
     return rc < 0 ? rc : cluster_unmonitor(admin, replacement.address);
 }
 
+/* Nodes with the setting `members` form their shard by themselves. Other errors are left to check_shards. */
+static int await_formation(struct cluster_admin *admin, const struct map_shard *shard)
+{
+    int64_t deadline_ms = cluster_deadline(admin);
+    char address[MEMBER_ADDRESS_BYTES];
+    struct node_view view;
+    for (const char *rest = shard->addresses; addresses_next(&rest, address);) {
+        bool has_setting = false;
+        (void)cluster_has_members_setting(admin, address, &has_setting);
+        while (has_setting && query_when_loaded(admin, address, &view) == 0 && !view.status.membership.shard &&
+               !view.cluster)
+            if (!cluster_pause(admin, CLUSTER_POLL_MS, deadline_ms))
+                return cluster_fail(admin, -ETIMEDOUT,
+                                    "%s has not joined its `members`; `kv -s %s://%s ready` shows why", address,
+                                    admin->cli->address.is_secure ? "kvs" : "kv", address);
+    }
+    return 0;
+}
+
 int cluster_add(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count)
 {
-    int rc = check_shards(admin, shards, count, false);
+    int rc = 0;
+    for (uint32_t i = 0; rc == 0 && !admin->force && i < count; i++)
+        rc = await_formation(admin, &shards[i]);
+    if (rc == 0)
+        rc = check_shards(admin, shards, count, false);
     for (uint32_t i = 0; rc == 0 && admin->force && i < count; i++)
         rc = replace_lost(admin, &shards[i]);
     for (uint32_t i = 0; rc == 0 && i < count; i++)

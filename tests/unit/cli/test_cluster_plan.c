@@ -378,7 +378,7 @@ static void random_commands_keep_every_range_even(void **state)
 
 /* Returns the nodes that are chosen to run a sentinel. A node is written as a letter for its machine and a digit for
  * its shard. The letter is a capital if the node already runs a sentinel. */
-static const char *choose(const char *nodes, uint32_t others)
+static const char *choose_for_members(const char *nodes, uint32_t others, uint32_t members)
 {
     static char chosen[32];
     struct plan_node all[16];
@@ -387,12 +387,22 @@ static const char *choose(const char *nodes, uint32_t others)
         uint64_t machine = (uint64_t)(nodes[3 * i] | 0x20);
         all[i] = (struct plan_node){machine, machine, (uint32_t)nodes[3 * i + 1], nodes[3 * i] < 'a', false};
     }
-    plan_sentinels(all, count, others);
+    plan_sentinels(all, count, others, members);
     chosen[0] = '\0';
     for (size_t i = 0; i < count; i++)
         if (all[i].is_chosen)
             len += (size_t)snprintf(chosen + len, sizeof chosen - len, "%s%.2s", len ? " " : "", nodes + 3 * i);
     return chosen;
+}
+
+static const char *choose(const char *nodes, uint32_t others) { return choose_for_members(nodes, others, 0); }
+
+static void members_count_instead_of_machines(void **state)
+{
+    (void)state;
+    assert_string_equal(choose_for_members("A1 A1 A1 A1 A1", 0, 5), "A1 A1 A1 A1 A1");
+    assert_string_equal(choose_for_members("A1 B1 C1 d1", 0, 5), "A1 B1 C1 d1");
+    assert_string_equal(choose_for_members("A1 B1 C1 D1", 0, 4), "A1 B1 C1");
 }
 
 static void sentinels_are_spread_over_machines_then_shards(void **state)
@@ -448,6 +458,7 @@ int main(void)
         TEST(undo_keeps_only_the_ancestors_that_are_needed),
         TEST(linked_slots_of_a_range_stay_together_and_the_rest_is_distributed),
         TEST(random_commands_keep_every_range_even),
+        TEST(members_count_instead_of_machines),
         TEST(sentinels_are_spread_over_machines_then_shards),
         TEST(sentinels_stay_unless_another_machine_is_free),
         TEST(slot_ranges_are_parsed_and_formatted),
