@@ -16,8 +16,9 @@ SYSTEM_PREFIX := $(filter /usr /usr/local,$(PREFIX))
 SBINDIR ?= $(if $(SYSTEM_PREFIX),/usr/sbin,$(PREFIX)/sbin)
 SYSCONFDIR ?= $(if $(SYSTEM_PREFIX),/etc,$(PREFIX)/etc)
 LOCALSTATEDIR ?= $(if $(SYSTEM_PREFIX),/var,$(PREFIX)/var)
-# Tests, benchmarks and demos must not read this host's kvfs-client.conf(5).
+# Tests, benchmarks and demos must not read this host's kvfs-client.conf(5), or use its cached addresses.
 export KV_CONFIG :=
+export KV_ADDRESS_CACHE :=
 FUZZ_SECONDS ?= 20
 FUZZ_DEFINES := -DSLOTS=16
 # V=1 shows the commands.

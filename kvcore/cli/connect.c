@@ -1,6 +1,7 @@
 #include "kvcore/cli/connect.h"
 
 #include "kvcore/cli/tls_init.h"
+#include "kvcore/client/address_cache.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -18,6 +19,17 @@ static bool creates_cluster(const struct cli *cli)
         if (strcmp(*argument, "create") == 0)
             return strcmp(cli->command->name, "cluster") == 0;
     return false;
+}
+
+/* A single host after -s selects that node, for example to test it. */
+static void load_address_cache(struct cli *cli, bool has_option)
+{
+    static struct address_cache cache;
+    if (has_option && !cli->address.other_count)
+        return;
+    address_cache_init(&cache, false); /* scripts may treat any output on stderr as a failure */
+    address_cache_load(&cache, &cli->address);
+    cli->address_cache = &cache;
 }
 
 int connect_resolve(struct cli *cli, const char *store, struct connect_options *options)
@@ -42,6 +54,7 @@ int connect_resolve(struct cli *cli, const char *store, struct connect_options *
     exit_code = cli->address.is_secure ? tls_init_client(cli, &options->tls) : EXIT_OK;
     if (exit_code != EXIT_OK)
         return exit_code;
+    load_address_cache(cli, store != NULL);
     if (options->user && !options->user[0])
         return fail(cli, EXIT_USAGE, "--user takes a name, but is empty");
     if (connect_options_resolve_user(options, &cli->address, &errmsg) < 0)

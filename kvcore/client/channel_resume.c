@@ -21,7 +21,7 @@ void channel_save_session(const struct channel *channel)
     if (!channel->log || !channel->ever_up || channel->in_on_identity)
         return;
     TAILQ_FOREACH(node, &machine->nodes.list, list) {
-        if (node->is_sentinel || !node->at.host[0] || node->origin == NODE_REDIRECT)
+        if (node->is_sentinel || !node->at.host[0] || node->origin > NODE_MEMBER)
             continue;
         member_address_format(node->at.host, node->at.port, members + len);
         len += strlen(members + len);

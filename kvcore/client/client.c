@@ -1,5 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/address_cache.h"
 #include "kvcore/client/bulk_flow.h"
 #include "kvcore/client/client_internal.h"
 #include "kvcore/client/route/ring.h"
@@ -276,6 +277,12 @@ bool client_node(const struct client *client, struct address_node *ret_node)
     return false;
 }
 
+bool client_cached_node(const struct client *client, struct address_node *ret_node)
+{
+    const struct primary_conn *link = client_link(client, 0);
+    return link && primary_conn_node(link, ret_node) && link->machine.current->node->origin == NODE_CACHED;
+}
+
 bool client_probe(struct client *client)
 {
     const struct shard_channel *conn;
@@ -376,6 +383,8 @@ int client_new(uv_loop_t *loop, const struct address *address, const struct clie
     client->address = *address;
     client->options = *options;
     client->options.name = client->name = options->name ? strdup(options->name) : NULL;
+    struct address_cache *cache = options->parent ? options->parent->options.address_cache : options->address_cache;
+    client->options.address_cache = address_cache_applies(cache, address) ? cache : NULL;
     TAILQ_INIT(&client->channels);
     bool by_hash = address->by_hash && !options->this_node;
     int rc = options->name && !client->name ? -ENOMEM : by_hash ? 0 : shard_channel_open_seed(client);

@@ -51,6 +51,7 @@
 
 #include <uv.h>
 
+struct address_cache;
 struct client;
 struct primary_conn;
 
@@ -91,6 +92,9 @@ struct client_options {
      * the members that the parent has discovered, because the given nodes may be down or their addresses reused.
      * Borrowed until client_free. */
     const struct client *parent;
+    /* Nodes to try after those of the address. The client updates the cache, and ignores one of another address. A
+     * client with a parent only reads the parent's cache. Borrowed until client_free; may be NULL. */
+    struct address_cache *address_cache;
     /* Called when the client connects or disconnects, and when the first attempt fails. `reason` is a message for the
      * log. May be NULL. */
     void (*on_state)(void *user, bool connected,
@@ -213,6 +217,8 @@ bool client_is_routed(const struct client *client);
 
 /* Gets the address of the first connected node. Returns false if disconnected, or connected over a Unix socket. */
 bool client_node(const struct client *client, struct address_node *ret_node);
+/* Like client_node, for a client with `this_node`. Also returns false unless the node is from the address cache. */
+bool client_cached_node(const struct client *client, struct address_node *ret_node);
 
 /* Returns whether at least one shard is connected and has not stopped replying; see primary_conn_probe. */
 bool client_probe(struct client *client);

@@ -16,7 +16,7 @@ static bool has_found_other_store(const struct link_machine *machine)
 {
     const struct client_node *node;
     TAILQ_FOREACH(node, &machine->nodes.list, list)
-        if (node->code == -EXDEV && machine->failures)
+        if (node->code == -EXDEV && node->origin != NODE_CACHED && machine->failures)
             return true;
     return false;
 }

@@ -1,5 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/address_cache.h"
 #include "kvcore/client/client_internal.h"
 #include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/clock.h"
@@ -7,6 +8,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 /* Creates a client's channels, and forwards their events to the router and to the client's caller. */
 
@@ -23,6 +25,49 @@ void shard_channel_report_inuse(const struct shard_channel *conn)
                                       .inode_count = client->inuse.len / sizeof(struct kv_ref)};
     if (client->reports_inuse && !conn->closing && channel_link(conn->channel)->machine.session.lease_ms)
         channel_notify(conn->channel, &report);
+}
+
+/* --- the address cache --- */
+
+enum { CACHED_SHARDS_MAX = 4 }; /* any shard leads to the others */
+
+static void format_members(const struct nodes *nodes, struct cached_store *store)
+{
+    const struct client_node *node;
+    char *end = store->nodes;
+    unsigned count = 0;
+    TAILQ_FOREACH(node, &nodes->list, list) {
+        if (node->origin != NODE_MEMBER || count == ADDRESS_NODES_MAX)
+            continue;
+        if (count++)
+            *end++ = ' ';
+        member_address_format(node->at.host, node->at.port, end);
+        end += strlen(end);
+    }
+}
+
+static void update_address_cache(struct client *client)
+{
+    const struct primary_conn *link = client->options.address_cache ? client_link(client, 0) : NULL;
+    if (!link || !primary_conn_is_up(link) || client->options.parent || client->options.this_node)
+        return;
+    const struct identity *server = &link->machine.server;
+    const struct slot_map *map = client_map(client);
+    bool has_id = !server->is_proxy && !client->by_proxy && (server->cluster || server->shard);
+    if (has_id && server->cluster && (!map || !map->version)) /* the slot map follows */
+        return;
+    struct cached_store store = {.cluster = server->cluster, .shard = server->cluster ? 0 : server->shard};
+    struct nodes nodes;
+    int rc = nodes_init(&nodes, &client->address);
+    if (rc == 0 && has_id) {
+        nodes_copy_members(&nodes, &link->machine.nodes);
+        for (uint32_t i = 0; map && i < map->shard_count && i < CACHED_SHARDS_MAX; i++)
+            nodes_add_members(&nodes, bytes_of(map->shards[i].addresses));
+        format_members(&nodes, &store);
+    }
+    if (rc == 0)
+        address_cache_update(client->options.address_cache, &store);
+    nodes_close(&nodes);
 }
 
 /* --- from direct to routed -------------------------------------------------------------------------------------- */
@@ -73,6 +118,7 @@ static void on_identity(void *user, const struct identity *identity, bool is_new
         start_routing(client, ROUTER_NO_SHARD);
     else if (identity->cluster && !identity->is_proxy)
         start_routing(client, ROUTER_UNNAMED);
+    update_address_cache(client);
     if (!conn->shard)
         return;
     if (is_new)
@@ -406,6 +452,10 @@ int shard_channel_open_seed(struct client *client)
     /* The inherited nodes are of one shard, which may be unresponsive. */
     for (uint32_t i = 0; map && map->cluster && i < map->shard_count && i < SEED_SHARDS_MAX; i++)
         channel_describe(client->seed->channel, client->address.text, 0, map_shard_primary(&map->shards[i]));
+    const struct address_cache *cache = client->options.address_cache;
+    if (rc == 0 && cache)
+        link_machine_add_cached(&channel_link(client->seed->channel)->machine, cache->store.cluster, cache->store.shard,
+                                bytes_of(cache->store.nodes), (int64_t)uv_now(client->loop));
     return rc;
 }
 
@@ -547,6 +597,7 @@ static void on_map(void *user, bool moved)
             channel_refresh_verifier(conn->channel);
     }
     routing_record_save(client);
+    update_address_cache(client);
     watch_mux_on_map(client->watchers);
     if (moved && client->until_ms)
         recall_merged_dirs(client);

@@ -62,8 +62,11 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
         .on_admit = downstream_on_login, .on_users = on_users, .server_kind = "proxy"};
     proxy->loop = loop;
     proxy->settings = settings;
+    address_cache_init(&proxy->address_cache, true);
+    address_cache_load(&proxy->address_cache, &settings->store);
     struct client_options options = proxy_client_options(proxy);
     options.on_state = on_state;
+    options.address_cache = &proxy->address_cache;
     int rc = conn_group_init(&proxy->group, loop);
     if (rc == 0)
         rc = tunnels_init(&proxy->tunnels, loop, settings->store.login.tls);

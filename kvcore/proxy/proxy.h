@@ -19,6 +19,7 @@
 
 #include "kvcore/auth/auth.h"
 #include "kvcore/base/errmsg.h"
+#include "kvcore/client/address_cache.h"
 #include "kvcore/client/client.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
@@ -44,6 +45,7 @@ struct proxy {
     /* The fields below are private to this directory. */
     uv_loop_t *loop;
     const struct proxy_settings *settings;
+    struct address_cache address_cache;
     struct conn_group group;
     struct auth *auth;
     LIST_HEAD(, pool) pools; /* per-user pools */

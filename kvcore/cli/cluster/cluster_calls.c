@@ -380,6 +380,7 @@ int cluster_locate(struct cluster_admin *admin)
     struct buf named = {0};
     int rc;
     if (cli->address.kind == ADDRESS_TCP) {
+        cli_use_cached_node(cli);
         cluster_format_addresses(&cli->address, &named);
         rc = locate_by_tcp(admin, named.data);
         buf_close(&named);

@@ -5,6 +5,7 @@
 #include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/diagnose_error.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/client/address_cache.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -133,7 +134,27 @@ struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
         .resumable_at_node = !cli->replica && resumes_at_any_node(cli->command),
         .from_replica = cli->replica,
         .this_node = is_node_op(op),
+        .address_cache = is_node_op(op) && !cli->address.other_count ? NULL : cli->address_cache,
     };
+}
+
+void cli_use_cached_node(struct cli *cli)
+{
+    const struct client_options options = {
+        .name = "kv", .while_loading = true, .this_node = true, .address_cache = cli->address_cache};
+    struct address *address = &cli->address;
+    struct client *client;
+    struct errmsg errmsg;
+    if (!address_cache_applies(cli->address_cache, address) || !cli->address_cache->store.nodes[0] ||
+        address->by_sentinels || client_new(cli->loop, address, &options, &client) < 0)
+        return;
+    struct address_node node;
+    if (client_await(client, CLIENT_CONNECT_MS, &errmsg) == 0 && client_cached_node(client, &node)) {
+        memcpy(address->host, node.host, sizeof address->host);
+        address->port = node.port;
+        address->other_count = 0;
+    }
+    client_free(client, NULL, NULL);
 }
 
 struct kv_request cli_request(const struct cli *cli, const struct kv_request *request)

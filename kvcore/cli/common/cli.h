@@ -44,9 +44,10 @@ struct cli {
     struct address address;   /* where to connect */
     char directory[4096];     /* the data directory if the store was given as one; otherwise empty */
     const char *store_source; /* origin of the address, for messages: "-s", "$KV_STORE" or CLI_SOURCE_DEFAULT */
-    uint32_t timeout_ms;      /* 0 means no timeout */
-    bool has_timeout;         /* --timeout was given */
-    bool replica;             /* read-only access through a replica */
+    struct address_cache *address_cache; /* may be NULL */
+    uint32_t timeout_ms;                 /* 0 means no timeout */
+    bool has_timeout;                    /* --timeout was given */
+    bool replica;                        /* read-only access through a replica */
     bool json;
     const char *durability; /* level that each write requests; NULL for the server's default */
     uv_loop_t *loop;
@@ -63,6 +64,9 @@ int cli_locate(struct cli *cli, const char *store, const char *source);
 
 /* Returns the client options for a connection whose first request is `op`. */
 struct client_options cli_client_options(const struct cli *cli, enum kv_op op);
+
+/* For a command that connects without a client: if only a cached node replies, points cli->address at that node. */
+void cli_use_cached_node(struct cli *cli);
 
 /* Returns a copy of `request` with the global options applied. */
 struct kv_request cli_request(const struct cli *cli, const struct kv_request *request);

@@ -127,6 +127,8 @@ int run_top(struct cli *cli, int argc, char **argv)
         setlocale(LC_CTYPE, "");
     top.is_full_screen = !cli->json && screen_is_available();
     top.has_color = top.is_full_screen && !(no_color && no_color[0]);
+    if (!options.this_node)
+        cli_use_cached_node(cli);
     int rc = collector_new(cli->loop, &cli->address, &options, &top.collector);
     if (rc < 0) {
         cli_error(cli, "cannot start polling: %s", error_text(rc));

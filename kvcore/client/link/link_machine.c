@@ -6,6 +6,8 @@
 #include <stdio.h>
 #include <xxhash.h>
 
+enum { CACHED_DELAY_MS = 500 };
+
 static const char replaced_text[] = "unresponsive, and another node is the primary now";
 static const char new_path_text[] = "only a new connection gets replies; this host's address or route may have changed";
 
@@ -39,6 +41,16 @@ void link_machine_inherit(struct link_machine *machine, const struct link_machin
     }
     nodes_copy_members(&machine->nodes, &from->nodes);
     machine->in_shard |= machine->nodes.count > 1;
+}
+
+void link_machine_add_cached(struct link_machine *machine, uint64_t cluster, uint64_t shard, struct bytes nodes,
+                             int64_t now_ms)
+{
+    if (machine->server.shard || machine->server.cluster || !nodes.len || (!cluster && !shard))
+        return;
+    machine->cached_cluster = cluster;
+    machine->cached_shard = cluster ? 0 : shard;
+    nodes_add_cached(&machine->nodes, nodes, now_ms + CACHED_DELAY_MS);
 }
 
 /* --- the list of nodes --- */
@@ -217,12 +229,22 @@ static void report_failure(struct link_machine *machine)
     for (struct client_node *node = TAILQ_FIRST(&machine->nodes.list), *next; node; node = next) {
         next = TAILQ_NEXT(node, list);
         node->failed = false;
-        if (node->origin == NODE_REDIRECT && node->dial == DIAL_IDLE)
+        if (node->origin == NODE_REDIRECT && node->is_cached)
+            node->origin = NODE_CACHED;
+        else if (node->origin == NODE_REDIRECT && node->dial == DIAL_IDLE)
             attempts_remove_node(machine, node);
     }
     machine->actions->report = LINK_REPORT_FAILED;
     machine->actions->code = failure.code;
     machine->actions->rejected = failure.rejected;
+}
+
+static void start_cached_nodes(struct link_machine *machine)
+{
+    struct client_node *node;
+    TAILQ_FOREACH(node, &machine->nodes.list, list)
+        if (node->origin == NODE_CACHED && node->dial == DIAL_IDLE && !node->failed && !node->code)
+            node->due_ms = machine->now_ms;
 }
 
 /* Makes the transitions that depend on all attempts. A report defers them to LINK_CONTINUE, because the owner must drop
@@ -239,15 +261,19 @@ static void advance(struct link_machine *machine)
         select_candidate(machine, best);
     if (machine->state == LINK_SELECTED && machine->current->state == SOCKET_CANDIDATE && !machine->actions->report)
         start_session(machine);
-    else if (machine->state == LINK_DIALING && nodes_all_failed(&machine->nodes))
+    else if (machine->state == LINK_DIALING && nodes_all_failed(&machine->nodes, NODE_CACHED))
         report_failure(machine);
+    else if (machine->state == LINK_DIALING && nodes_all_failed(&machine->nodes, NODE_REDIRECT))
+        start_cached_nodes(machine);
 }
 
 /* --- replies to hello --- */
 
 static void handle_rejection(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
 {
-    if (reply->error == KV_MOVED && machine->options.mode != CONNECT_ANY_NODE)
+    if (reply->error == KV_MOVED && sock->node->origin == NODE_CACHED)
+        nodes_add_cached(&machine->nodes, reply->primary, machine->now_ms);
+    else if (reply->error == KV_MOVED && machine->options.mode != CONNECT_ANY_NODE)
         follow_redirect(machine, reply->primary);
     if (reply->is_loading) /* the node is healthy and will be ready soon, so keep the backoff short */
         sock->node->backoff_ms = CLIENT_BACKOFF_FIRST_MS * 2;

@@ -27,6 +27,10 @@
  * selected only after the other nodes have failed or have had a moment to reply. A new client has no shard yet, and
  * derives it from the given nodes (store_vote.h).
  *
+ * Cached nodes: a new client tries the nodes that an earlier client has learned once the given nodes have failed or
+ * have had CACHED_DELAY_MS to reply. Their addresses may have been reused, so such a node, and any node to which it
+ * redirects, must report the cached store's id. It has no vote, so a given node of another store overrules it.
+ *
  * Tunnels: the given nodes may be proxies that tunnel the connection to one shard's primary. The addresses that this
  * primary reports are then ignored, because they may be unreachable. If the connection is unresponsive, the client
  * opens a second one to the same address, which may be a load balancer in front of several proxies.
@@ -160,9 +164,10 @@ struct link_machine {
     const struct address *address;
     link_check_node *check_node;
     struct nodes nodes;
-    struct link_sockets sockets; /* connecting or connected sockets */
-    struct link_sockets idle;    /* TLS sockets kept for their node's next attempt */
-    struct link_socket *current; /* NULL in LINK_DIALING and LINK_CLOSED */
+    uint64_t cached_cluster, cached_shard; /* the id that a NODE_CACHED must report; the other is 0 */
+    struct link_sockets sockets;           /* connecting or connected sockets */
+    struct link_sockets idle;              /* TLS sockets kept for their node's next attempt */
+    struct link_socket *current;           /* NULL in LINK_DIALING and LINK_CLOSED */
     /* When to settle for a candidate that is not preferred or, in LINK_SELECTED, to try other nodes; 0 if never. */
     int64_t select_due_ms;
     int64_t fast_retry_until_ms; /* end of the fast retry period */
@@ -191,6 +196,11 @@ int link_machine_init(struct link_machine *machine, const struct address *addres
 /* Restricts a new machine to the store that `from` has used, and adds the members that `from` has discovered. Does
  * nothing if `from` has not been connected to a shard or a cluster. */
 void link_machine_inherit(struct link_machine *machine, const struct link_machine *from);
+
+/* Adds the space-separated nodes of a cluster, or of a shard if `cluster` is 0, to a new machine. Does nothing if the
+ * machine has inherited a store. */
+void link_machine_add_cached(struct link_machine *machine, uint64_t cluster, uint64_t shard, struct bytes nodes,
+                             int64_t now_ms);
 
 void link_machine_step(struct link_machine *machine, const struct link_event *event, int64_t now_ms,
                        struct link_actions *ret_actions);

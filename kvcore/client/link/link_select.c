@@ -24,8 +24,16 @@ bool link_select_uses_votes(const struct link_machine *machine)
            !machine->options.tunnel && machine->options.mode != CONNECT_ANY_NODE;
 }
 
+static bool is_cached_store(const struct link_machine *machine, const struct identity *candidate)
+{
+    return machine->cached_cluster ? candidate->cluster == machine->cached_cluster
+                                   : candidate->shard == machine->cached_shard;
+}
+
 const char *link_select_rejection(const struct link_machine *machine, const struct link_socket *sock)
 {
+    if (sock->node->origin == NODE_CACHED && !is_cached_store(machine, &sock->reply.identity))
+        return "a cached address that belongs to another store now";
     const char *reason = identity_check_error(check_identity(machine, sock));
     if (!reason && link_select_uses_votes(machine) && !store_vote_allows(&machine->nodes, &sock->reply.identity))
         reason = "belongs to another store than the other nodes; its address may have been reused";
@@ -142,6 +150,8 @@ static bool is_only_attempt(const struct link_machine *machine, const struct lin
  * requested after a timeout either: a deposed primary withholds that reply, and the client needs its member list. */
 bool link_select_allows_session(const struct link_machine *machine, const struct link_socket *sock)
 {
-    return is_only_attempt(machine, sock) && !machine->options.verifies_first_node && !machine->server.in_shard &&
-           !machine->server.cluster && !nodes_have_shard(&machine->nodes, sock->node) && sock->node->code != -ETIMEDOUT;
+    bool has_cached_nodes = machine->cached_cluster || machine->cached_shard;
+    return is_only_attempt(machine, sock) && !has_cached_nodes && !machine->options.verifies_first_node &&
+           !machine->server.in_shard && !machine->server.cluster && !nodes_have_shard(&machine->nodes, sock->node) &&
+           sock->node->code != -ETIMEDOUT;
 }

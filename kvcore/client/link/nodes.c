@@ -104,6 +104,17 @@ void nodes_add_members(struct nodes *nodes, struct bytes members)
         nodes_add(nodes, member, NODE_MEMBER);
 }
 
+void nodes_add_cached(struct nodes *nodes, struct bytes addresses, int64_t due_ms)
+{
+    for (struct bytes address; next_member(&addresses, &address);) {
+        struct client_node *node = nodes_add(nodes, address, NODE_CACHED);
+        if (node && node->origin == NODE_CACHED && !node->is_cached) {
+            node->is_cached = true;
+            node->due_ms = due_ms;
+        }
+    }
+}
+
 void nodes_copy_members(struct nodes *nodes, const struct nodes *from)
 {
     const struct client_node *member, *node;
@@ -111,7 +122,7 @@ void nodes_copy_members(struct nodes *nodes, const struct nodes *from)
         TAILQ_FOREACH(node, &nodes->list, list)
             if (node->at.port == member->at.port && strcasecmp(node->at.host, member->at.host) == 0)
                 break;
-        if (!node && member->origin != NODE_REDIRECT && !member->is_sentinel)
+        if (!node && member->origin <= NODE_MEMBER && !member->is_sentinel)
             append_node(nodes, member->at.host, member->at.port, NODE_MEMBER);
     }
 }
@@ -129,7 +140,7 @@ bool nodes_have_shard(const struct nodes *nodes, const struct client_node *excep
 {
     const struct client_node *node;
     TAILQ_FOREACH(node, &nodes->list, list)
-        if (node != except && node->state != NODE_UNKNOWN)
+        if (node != except && node->origin != NODE_CACHED && node->state != NODE_UNKNOWN)
             return true;
     return false;
 }
@@ -167,11 +178,11 @@ void nodes_record_error(struct client_node *node, int code, bool rejected, const
     snprintf(node->reason, sizeof node->reason, "%s", reason);
 }
 
-bool nodes_all_failed(const struct nodes *nodes)
+bool nodes_all_failed(const struct nodes *nodes, enum node_origin last)
 {
     const struct client_node *node;
     TAILQ_FOREACH(node, &nodes->list, list)
-        if (!node->failed)
+        if (!node->failed && node->origin <= last)
             return false;
     return true;
 }
@@ -183,6 +194,8 @@ static int error_rank(const struct client_node *node, bool was_up)
         return 4; /* the store exists and will serve soon */
     if (node->code == -ENXIO)
         return -1; /* another sentinel may monitor the shard */
+    if (node->rejected && node->origin == NODE_CACHED)
+        return -1; /* another store may have reused the address */
     if (node->rejected)
         return was_up ? 1 : 3;
     return node->code == -ETIMEDOUT ? 2 : 0;

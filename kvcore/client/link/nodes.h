@@ -6,6 +6,7 @@
  *    NODE_GIVEN      in the user's address (which may list sentinels): permanently
  *    NODE_MEMBER     reported as a shard member: until a primary no longer lists it
  *    NODE_REDIRECT   the target of a redirect, which may be stale: for one round of attempts
+ *    NODE_CACHED     learned by an earlier client (address_cache.h): until a primary has reported the members
  */
 #ifndef KV_CLIENT_LINK_NODES_H
 #define KV_CLIENT_LINK_NODES_H
@@ -18,14 +19,15 @@
 #include <stdint.h>
 #include <sys/queue.h>
 
-/* Room for given nodes, members and redirect targets. */
-#define NODES_MAX (3 * ADDRESS_NODES_MAX)
+/* Room for the nodes of each origin. */
+#define NODES_MAX (4 * ADDRESS_NODES_MAX)
 
 struct resolver_request;
 struct primary_conn;
 struct protocol_probe;
 
-enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_REDIRECT };
+/* A node with several origins has the first of them. */
+enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_REDIRECT, NODE_CACHED };
 
 enum node_state {
     NODE_UNKNOWN,     /* has not replied, or is standalone */
@@ -51,6 +53,7 @@ struct client_node {
     enum node_origin origin;
     struct address_node at; /* TCP address; an empty host means the Unix socket */
     bool is_sentinel;       /* the node only redirects to the primary */
+    bool is_cached;         /* the node returns to NODE_CACHED when a redirect to it has failed */
     bool is_whole_shard;    /* the slot map lists this node as the only member of the shard */
     uint64_t primary_hash;  /* for a sentinel: hash of the primary's address in its last reply */
     uint32_t given_bit;     /* a unique bit if the node is in the user's address; otherwise 0 */
@@ -110,13 +113,16 @@ struct client_node *nodes_duplicate_first(struct nodes *nodes);
 /* Adds each of the space-separated addresses in `members`. */
 void nodes_add_members(struct nodes *nodes, struct bytes members);
 
+/* Adds the space-separated addresses that are not in the list yet as NODE_CACHED, to be tried at `due_ms`. */
+void nodes_add_cached(struct nodes *nodes, struct bytes addresses, int64_t due_ms);
+
 /* Adds the given nodes and members of `from`, except sentinels. */
 void nodes_copy_members(struct nodes *nodes, const struct nodes *from);
 
 /* Returns whether the node is among the space-separated addresses in `members`. */
 bool nodes_is_listed(const struct client_node *node, struct bytes members);
 
-/* Returns whether any node other than `except` belongs, or may belong, to a shard. */
+/* Returns whether any node other than `except` belongs, or may belong, to a shard. Ignores cached nodes. */
 bool nodes_have_shard(const struct nodes *nodes, const struct client_node *except);
 
 /* Returns whether replicas reply while no node that could be their primary is loading or waiting. Nodes in
@@ -130,8 +136,8 @@ struct client_node *nodes_find_due(const struct nodes *nodes);
  * precedence. */
 void nodes_record_error(struct client_node *node, int code, bool rejected, const char *reason);
 
-/* Returns whether every node has failed in the current round. */
-bool nodes_all_failed(const struct nodes *nodes);
+/* Returns whether every node with this origin or an earlier one has failed in the current round. */
+bool nodes_all_failed(const struct nodes *nodes, enum node_origin last);
 
 /* Combines the errors of all nodes, and picks the most informative code. If the client has been connected before
  * (`was_up`), a timeout outranks a rejection, because the unresponsive node may well be the primary. */

@@ -14,7 +14,7 @@ enum { KEY = 42, SOCKETS_MAX = 8 };
 static struct address address;
 static struct link_machine machine;
 static struct link_actions actions;
-static struct link_socket sockets[SOCKETS_MAX], *socket_to[2]; /* the last socket to each of the two nodes */
+static struct link_socket sockets[SOCKETS_MAX], *socket_to[4]; /* the last socket to each of the nodes a to d */
 static unsigned socket_count;
 static int64_t now_ms;
 static uint64_t session_id;
@@ -249,6 +249,104 @@ static void a_new_session_under_the_same_key_does_not_count_as_resumed(void **st
     assert_true(resumes_with_id(0)); /* an older node */
 }
 
+enum { CLUSTER = 5, OTHER_CLUSTER = 6 };
+
+static void cache_node_c(void) { link_machine_add_cached(&machine, CLUSTER, 0, bytes_of("b:1 c:1"), now_ms); }
+
+static void reply_from(unsigned node, struct hello_reply reply)
+{
+    step((struct link_event){.kind = LINK_HELLO_REPLY, .socket = socket_to[node], .reply = &reply});
+}
+
+static void accept_in_cluster(unsigned node, uint64_t cluster)
+{
+    reply_from(node, (struct hello_reply){.members = bytes_of("c:1 d:1"),
+                                          .identity = {.in_shard = true, .shard = cluster, .cluster = cluster}});
+}
+
+static void fail_given_nodes(void)
+{
+    cache_node_c();
+    refuse(0);
+    refuse(1);
+    assert_int_equal(actions.report, LINK_REPORT_NONE);
+    assert_int_equal(actions.due_ms, now_ms);
+    run_timer();
+    assert_false(socket_to[2]->hello.wants_session);
+}
+
+static void a_cached_node_is_used_once_the_given_nodes_have_failed(void **state)
+{
+    (void)state;
+    fail_given_nodes();
+    accept_in_cluster(2, CLUSTER);
+    assert_ptr_equal(machine.current, socket_to[2]);
+}
+
+static void a_cached_node_is_tried_while_the_given_nodes_are_unresponsive(void **state)
+{
+    int64_t start_ms = now_ms;
+    (void)state;
+    cache_node_c();
+    step((struct link_event){.kind = LINK_CONTINUE});
+    run_timer();
+    assert_in_range(now_ms - start_ms, 100, CLIENT_CONNECT_MS - 1);
+    accept_in_cluster(2, CLUSTER);
+    assert_ptr_equal(machine.current, socket_to[2]);
+}
+
+static void a_cached_node_of_another_store_is_rejected(void **state)
+{
+    (void)state;
+    fail_given_nodes();
+    accept_in_cluster(2, OTHER_CLUSTER);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_int_equal(machine.nodes.count, 3);
+}
+
+static void the_redirect_of_a_cached_node_leads_to_no_other_store(void **state)
+{
+    (void)state;
+    fail_given_nodes();
+    reply_from(2, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("d:1")});
+    run_timer();
+    accept_in_cluster(3, OTHER_CLUSTER);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+}
+
+static void a_failed_login_at_a_cached_node_is_not_permanent(void **state)
+{
+    (void)state;
+    fail_given_nodes();
+    reply_from(2, (struct hello_reply){.error = KV_NOAUTH, .rejected = true});
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_false(actions.rejected);
+}
+
+static void a_given_node_may_redirect_to_a_new_store_at_a_cached_address(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("c:1")});
+    accept_in_cluster(0, OTHER_CLUSTER); /* the query for its store */
+    refuse(1);
+    run_timer();
+    accept_in_cluster(2, OTHER_CLUSTER);
+    assert_ptr_equal(machine.current, socket_to[2]);
+}
+
+static void a_given_replica_of_another_store_overrules_a_cached_node(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_MOVED});
+    accept_in_cluster(0, OTHER_CLUSTER);
+    refuse(1);
+    run_timer();
+    accept_in_cluster(2, CLUSTER);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+}
+
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void)
@@ -262,6 +360,13 @@ int main(void)
         TEST(a_path_that_recovers_before_that_reply_is_kept),
         TEST(a_client_with_leases_does_not_wait_for_a_socket_that_cannot_connect),
         TEST(a_new_session_under_the_same_key_does_not_count_as_resumed),
+        TEST(a_cached_node_is_used_once_the_given_nodes_have_failed),
+        TEST(a_cached_node_is_tried_while_the_given_nodes_are_unresponsive),
+        TEST(a_cached_node_of_another_store_is_rejected),
+        TEST(the_redirect_of_a_cached_node_leads_to_no_other_store),
+        TEST(a_failed_login_at_a_cached_node_is_not_permanent),
+        TEST(a_given_node_may_redirect_to_a_new_store_at_a_cached_address),
+        TEST(a_given_replica_of_another_store_overrules_a_cached_node),
     };
     return cmocka_run_group_tests_name("link_machine", tests, NULL, NULL);
 }

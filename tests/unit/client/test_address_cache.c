@@ -1,0 +1,208 @@
+/* Tests the file with a client's learned addresses. test_link_machine.c tests how a client uses them. */
+#include "kvcore/client/address_cache.h"
+
+#include <fcntl.h>
+#include <ftw.h>
+#include <inttypes.h>
+#include <setjmp.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+#define STORE "kvs://a,b,c"
+#define NODES "d:7400 [::1]:7401"
+
+static char top[256], dir[300], file[400];
+static struct address_cache cache;
+
+static const char *load_with(const char *store, const char *system_dir)
+{
+    static struct address address;
+    struct errmsg errmsg;
+    assert_int_equal(address_parse(store, &address, &errmsg), 0);
+    address_cache_init(&cache, false);
+    cache.system_dir = system_dir;
+    address_cache_load(&cache, &address);
+    return cache.store.nodes;
+}
+
+static const char *load(const char *store) { return load_with(store, NULL); }
+
+static void update(uint64_t cluster, const char *nodes)
+{
+    struct cached_store store = {.cluster = cluster};
+    snprintf(store.nodes, sizeof store.nodes, "%s", nodes);
+    address_cache_update(&cache, &store);
+}
+
+static int setup(void **state)
+{
+    (void)state;
+    snprintf(top, sizeof top, "%s/addresses.XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
+    assert_non_null(mkdtemp(top));
+    snprintf(dir, sizeof dir, "%s/cache/kvfs", top);
+    setenv("KV_ADDRESS_CACHE", dir, true);
+    load(STORE);
+    update(7, NODES);
+    snprintf(file, sizeof file, "%s/%016" PRIx64, dir, cache.key);
+    return 0;
+}
+
+static int remove_entry(const char *path, const struct stat *status, int kind, struct FTW *walk)
+{
+    (void)status, (void)kind, (void)walk;
+    return remove(path);
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    return nftw(top, remove_entry, 4, FTW_DEPTH | FTW_PHYS);
+}
+
+static void write_file(const char *data, size_t len)
+{
+    int fd = open(file, O_WRONLY | O_TRUNC);
+    assert_int_equal(write(fd, data, len), len);
+    close(fd);
+}
+
+static void only_the_same_scheme_and_hosts_share_a_file(void **state)
+{
+    (void)state;
+    assert_string_equal(load("kvs://ann:secret@C,a:7400,b/jobs"), NODES);
+    assert_int_equal(cache.store.cluster, 7);
+    assert_string_equal(load("kv://a,b,c"), "");
+    assert_string_equal(load("kvs://a,b"), "");
+    assert_string_equal(load("kvs://a,b,c:7401"), "");
+    assert_string_equal(load("kvs+hash://a,b,c"), "");
+    assert_string_equal(load("kvs+sentinel://a:7400,b:7400,c:7400/main"), "");
+}
+
+static void the_file_is_written_only_for_a_change(void **state)
+{
+    (void)state;
+    assert_int_equal(unlink(file), 0);
+    update(7, "[::1]:7401 d:7400");
+    load(STORE);
+    update(7, "");
+    assert_int_equal(access(file, F_OK), -1);
+    update(7, NODES);
+    update(8, NODES);
+    load(STORE);
+    assert_int_equal(cache.store.cluster, 8);
+    update(9, "");
+    assert_string_equal(load(STORE), "");
+}
+
+static void a_truncated_or_changed_file_is_ignored_and_replaced(void **state)
+{
+    char line[256];
+    (void)state;
+    int fd = open(file, O_RDONLY);
+    ssize_t len = read(fd, line, sizeof line);
+    close(fd);
+    assert_true(len > 0);
+    for (ssize_t i = 0; i < len; i++) {
+        write_file(line, (size_t)i);
+        assert_string_equal(load(STORE), "");
+        line[i] ^= 1;
+        write_file(line, (size_t)len);
+        assert_string_equal(load(STORE), "");
+        line[i] ^= 1;
+    }
+    assert_int_equal(truncate(file, 1 << 20), 0);
+    assert_string_equal(load(STORE), "");
+    update(7, NODES);
+    assert_string_equal(load(STORE), NODES);
+}
+
+static void a_file_that_others_can_replace_is_ignored(void **state)
+{
+    (void)state;
+    assert_int_equal(chmod(file, 0664), 0);
+    assert_string_equal(load(STORE), "");
+    assert_int_equal(chmod(file, 0644) | chmod(dir, 01777), 0);
+    assert_string_equal(load(STORE), "");
+    assert_int_equal(chmod(dir, 0755), 0);
+    assert_string_equal(load(STORE), NODES);
+}
+
+static void a_file_or_directory_of_another_user_is_ignored(void **state)
+{
+    (void)state;
+    if (geteuid() != 0 || chown(file, 1234, 0) < 0) {
+        puts("skipped: needs root to change an owner");
+        skip();
+    }
+    assert_string_equal(load(STORE), "");
+    assert_int_equal(chown(file, 0, 0) | chown(dir, 1234, 0), 0);
+    assert_string_equal(load(STORE), "");
+}
+
+static void a_symlink_or_a_fifo_is_ignored(void **state)
+{
+    char moved[sizeof file + 8];
+    (void)state;
+    snprintf(moved, sizeof moved, "%s.moved", file);
+    assert_int_equal(rename(file, moved), 0);
+    assert_int_equal(symlink(moved, file), 0);
+    assert_string_equal(load(STORE), "");
+    assert_int_equal(unlink(file), 0);
+    assert_int_equal(mkfifo(file, 0600), 0);
+    assert_string_equal(load(STORE), "");
+}
+
+static void a_failed_write_is_repeated(void **state)
+{
+    (void)state;
+    assert_int_equal(unlink(file), 0);
+    assert_int_equal(mkdir(file, 0755), 0);
+    update(7, "e:7400");
+    assert_true(cache.save_error < 0);
+    assert_int_equal(rmdir(file), 0);
+    update(7, "e:7400");
+    assert_string_equal(load(STORE), "e:7400");
+}
+
+static void the_newer_of_a_users_file_and_roots_is_used(void **state)
+{
+    (void)state;
+    setenv("KV_ADDRESS_CACHE", top, true);
+    assert_string_equal(load_with(STORE, dir), NODES);
+    update(7, "e:7400");
+    assert_int_equal(utimensat(AT_FDCWD, file, (struct timespec[]){{1, 0}, {1, 0}}, 0), 0);
+    assert_string_equal(load_with(STORE, dir), "e:7400");
+    assert_int_equal(utimensat(AT_FDCWD, file, (struct timespec[]){{1, 0}, {INT32_MAX, 0}}, 0), 0);
+    assert_string_equal(load_with(STORE, dir), NODES);
+}
+
+static void an_empty_variable_disables_the_cache(void **state)
+{
+    (void)state;
+    setenv("KV_ADDRESS_CACHE", "", true);
+    address_cache_init(&cache, false);
+    assert_string_equal(cache.dir, "");
+    assert_null(cache.system_dir);
+}
+
+#define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(only_the_same_scheme_and_hosts_share_a_file),
+        TEST(the_file_is_written_only_for_a_change),
+        TEST(a_truncated_or_changed_file_is_ignored_and_replaced),
+        TEST(a_file_that_others_can_replace_is_ignored),
+        TEST(a_file_or_directory_of_another_user_is_ignored),
+        TEST(a_symlink_or_a_fifo_is_ignored),
+        TEST(a_failed_write_is_repeated),
+        TEST(the_newer_of_a_users_file_and_roots_is_used),
+        TEST(an_empty_variable_disables_the_cache),
+    };
+    return cmocka_run_group_tests_name("address_cache", tests, NULL, NULL);
+}
