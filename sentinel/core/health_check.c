@@ -157,14 +157,18 @@ static void check_peer(struct health_report *report, const struct sentinel_peers
 
 uint32_t health_check_count_available(const struct sentinel_peers *peers) { return count_available(peers, NULL).count; }
 
-static bool is_on_member_host(const struct slot_map *map, const char *sentinel)
+/* Returns whether the host of this sentinel has fewer members than sentinels. */
+static bool lacks_member(const struct sentinel_peers *peers, const struct slot_map *map, const char *sentinel)
 {
     const char *port = strrchr(sentinel, ':');
-    for (uint32_t i = 0; port && i < map->shard_count; i++)
+    size_t host_len = port ? (size_t)(port + 1 - sentinel) : 0;
+    int surplus = 0;
+    for (uint32_t i = 0; i < peers->count; i++)
+        surplus += strncmp(peers->entries[i].address, sentinel, host_len) == 0;
+    for (uint32_t i = 0; i < map->shard_count; i++)
         for (const char *at = map->shards[i].addresses; *at; at += strcspn(at, " "), at += strspn(at, " "))
-            if (strncmp(at, sentinel, (size_t)(port + 1 - sentinel)) == 0)
-                return true;
-    return false;
+            surplus -= strncmp(at, sentinel, host_len) == 0;
+    return surplus > 0;
 }
 
 /* The members start a missing sentinel by themselves, but not while the sentinel of a former member is listed. With
@@ -175,9 +179,9 @@ static void check_placement(struct health_report *report, const struct sentinel_
     uint32_t wanted = sentinel_count_for_map(map);
     struct bytes primary = map->shard_count > 1 ? map_shard_primary(&map->shards[0]) : bytes_of("");
     for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
-        if (peer->last_error[0] && !is_on_member_host(map, peer->address))
+        if (peer->last_error[0] && lacks_member(peers, map, peer->address))
             add_finding(report, LEVEL_FAULT,
-                        "the sentinel %s does not reply, and no member runs on its host: run `kv sentinel remove %s`",
+                        "the sentinel %s does not reply, and belongs to no member: run `kv sentinel remove %s`",
                         peer->address, peer->address);
     if (peers->count < wanted)
         add_finding(report, LEVEL_FAULT,

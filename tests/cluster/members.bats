@@ -188,7 +188,7 @@ has_sentinel_count() { [ "$(cluster_status '.sentinels | length')" = "$1" ] && c
 
 is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* ]]; }
 
-@test "the sentinels follow the members through growth, removal and forget" {
+@test "the sentinels follow the members through growth, forget, removal and renaming" {
     is_long
     form_store
     MEMBERS=$(list_of a b c d e)
@@ -209,6 +209,10 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     wait_until is_removed a
     kv member remove "$(list_of a)"
     exits 1 'is not a member' kv member remove "$(list_of f)"
+    stop_node d
+    MEMBERS=$(list_of b c),$(address_of d) start_members d
+    wait_until exits 0 "127.0.0.1:${SENTINEL_PORT[d]} " kv cluster status
+    wait_until exits 0 "$(address_of d) +replica +following +yes" kv replicas
     kill_node d
     wait_until exits 0 'away +no' kv replicas
     exits 4 'min-in-sync is 2' kv member remove "$(list_of b)"
