@@ -4,10 +4,12 @@
 
 bool removal_excludes(const struct member *member, const struct removals *removals, uint64_t node)
 {
-    const struct shard_member *entry = shard_config_find(&member->file.membership.config, node);
+    const struct shard_config *config = &member->file.membership.config;
+    const struct shard_member *entry = shard_config_find(config, node);
     if (!member_is_primary(member) || !store_register_is_removed(removals->value, node))
         return false;
-    return !entry || !entry->in_sync || member_count_in_sync(member) > member->options.min_in_sync;
+    /* member_count_in_sync would admit the node again while its exclusion is being proposed. */
+    return !entry || !entry->in_sync || shard_config_count_in_sync(config) > member->options.min_in_sync;
 }
 
 /* An earlier primary forgot a member only after its id was recorded. A read in this node's own epoch therefore returns

@@ -77,6 +77,10 @@ static void a_removed_member_stays_only_while_min_in_sync_needs_it(void **state)
     init_primary(3, 3);
     assert_true(removal_excludes(&member, &removals, 3));
     assert_false(removal_excludes(&member, &removals, 2));
+    member.shard.proposed = member.shard.config;
+    member.shard.proposed.version = 1;
+    member.shard.proposed.members[2].in_sync = false;
+    assert_true(removal_excludes(&member, &removals, 3));
     member.options.min_in_sync = 3;
     assert_false(removal_excludes(&member, &removals, 3));
 }
