@@ -5,6 +5,7 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/proxy/classify.h"
 #include "kvcore/proxy/redis_order.h"
+#include "kvcore/rpc/any_key.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -167,16 +168,17 @@ static bool try_forward_redis(struct reply_target target, const struct kv_reques
         !reply_bound_admit(&downstream->reply_bound, request, &kind))
         return false;
     redis_order_add(downstream->redis_order, request, shard, is_first);
-    if (shard != REDIS_ORDER_ALONE && client_map(downstream_client(downstream)))
+    const struct client *client = downstream_client(downstream);
+    const struct slot_map *map = client ? client_map(client) : NULL;
+    if (shard != REDIS_ORDER_ALONE && map)
         redis_order_add_sharded(downstream->redis_order, request,
                                 kind == REPLY_LIMITED && shard == REDIS_ORDER_ANY_SHARD);
-    struct kv_request split;
-    if (request->resp_flags & KV_RESP_EXEC && downstream->proxy->settings->splits_transactions) {
-        split = *request;
-        split.options |= KV_OPT_SPLIT;
-        request = &split;
-    }
-    forward_begin_redis(target, request, kind);
+    struct kv_request sent = *request;
+    if (request->resp_flags & KV_RESP_EXEC && downstream->proxy->settings->splits_transactions)
+        sent.options |= KV_OPT_SPLIT;
+    if (redis_order_allows_any_key(map, request))
+        any_key_allow(&sent);
+    forward_begin_redis(target, &sent, kind);
     return true;
 }
 

@@ -8,6 +8,8 @@ uint32_t redis_order_shard(const struct slot_map *map, const struct kv_request *
     uint32_t shard = REDIS_ORDER_ANY_SHARD;
     if (!kv_op_is_resp(request->op) || !request->inode_count)
         return REDIS_ORDER_ALONE;
+    if (map && map->shard_count == 1)
+        return REDIS_ORDER_ONLY_SHARD;
     for (size_t i = 0; map && !splits_pipelines && i < request->inode_count; i++) {
         uint32_t owner = map->owners[spread_value_slot(&map->spreads, request->inodes[i].name)];
         if (i > 0 && owner != shard)
@@ -38,6 +40,11 @@ static bool has_script(const struct kv_request *request)
         is_found = commands.spec->flags & RESP_SCRIPT;
     resp_commands_close(&commands);
     return is_found;
+}
+
+bool redis_order_allows_any_key(const struct slot_map *map, const struct kv_request *request)
+{
+    return map && map->cluster && map->shard_count == 1 && kv_op_is_resp(request->op) && has_script(request);
 }
 
 bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard)
@@ -76,7 +83,8 @@ void redis_order_add(struct redis_order *order, const struct kv_request *request
 
 void redis_order_add_sharded(struct redis_order *order, const struct kv_request *request, bool may_repeat_apart)
 {
-    order->has_reads = order->has_reading_script = false;
+    if (order->shard != REDIS_ORDER_ONLY_SHARD)
+        order->has_reads = order->has_reading_script = false;
     if (request->op != KV_OP_RESP && !(may_repeat_apart && has_several_keys(request)))
         return;
     uint64_t *delays = request->op == KV_OP_RESP ? order->delays_multi_key : order->delays_reads;

@@ -13,8 +13,9 @@
  *   it reads a key of an earlier multi-key read that   with split pipelines, it could overtake the repeated one
  *   has a limit (reply_bound.h)
  *
- * Keys are compared by a hash, so a command sometimes waits needlessly. In a store without a slot map, a script may use
- * any key.
+ * Keys are compared by a hash, so a command sometimes waits needlessly. In a store of one shard, a script may use any
+ * key, and the store client keeps the order of all commands (order_queue.h). That holds only for the commands that it
+ * gets while its slot map has one shard, so a change in the number of shards counts as a change of the shard.
  */
 #ifndef KV_PROXY_REDIS_ORDER_H
 #define KV_PROXY_REDIS_ORDER_H
@@ -22,20 +23,28 @@
 #include "kvcore/rpc/request.h"
 #include "kvcore/topology/slot_map.h"
 
-enum { REDIS_ORDER_BITS = 4096, REDIS_ORDER_ANY_SHARD = 0, REDIS_ORDER_ALONE = SHARD_NUMBER_MAX + 1 };
+enum {
+    REDIS_ORDER_BITS = 4096,
+    REDIS_ORDER_ANY_SHARD = 0,
+    REDIS_ORDER_ALONE = SHARD_NUMBER_MAX + 1,
+    REDIS_ORDER_ONLY_SHARD, /* of a slot map with one shard */
+};
 
 /* The commands since the connection last had none in flight. A zeroed struct has none. */
 struct redis_order {
     uint32_t shard;                     /* of the last command */
     bool has_keys;                      /* the bitmaps may have bits set */
-    bool has_reads, has_reading_script; /* only in a store without a slot map */
+    bool has_reads, has_reading_script; /* only in a store of one shard */
     uint64_t delays_writes[REDIS_ORDER_BITS / 64], delays_reads[REDIS_ORDER_BITS / 64];
     uint64_t delays_multi_key[REDIS_ORDER_BITS / 64];
 };
 
 /* Returns the shard that has all of a request's keys, or REDIS_ORDER_ALONE if there is none. `map` is NULL for a store
- * of one shard. With `splits_pipelines`, returns REDIS_ORDER_ANY_SHARD for every request that has keys. */
+ * without a slot map. With `splits_pipelines`, all shards of a map that has several are REDIS_ORDER_ANY_SHARD. */
 uint32_t redis_order_shard(const struct slot_map *map, const struct kv_request *request, bool splits_pipelines);
+
+/* Returns whether the request is a script, or a transaction with one, that may use any key of a cluster (any_key.h). */
+bool redis_order_allows_any_key(const struct slot_map *map, const struct kv_request *request);
 
 /* Returns whether the request, for the shard from redis_order_shard, may follow the commands in flight. */
 bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard);

@@ -1,6 +1,8 @@
 /* Lets a command get its reply from the host: through one request, or through a task that sends several. */
 #include "kvcore/redis/redis_internal.h"
 
+#include "kvcore/rpc/any_key.h"
+
 bool redis_append_command(struct buf *commands, const struct redis_command *command, struct bytes encoded)
 {
     struct resp_writer encoder = {.out = commands};
@@ -18,6 +20,8 @@ void redis_submit(struct redis_conn *redis, const struct kv_request *request)
     redis_init_message(&message);
     message.id = redis->last_id;
     message.request = *request;
+    if (redis->host->kind == REDIS_HOST_NODE && kv_op_is_resp(request->op))
+        any_key_allow(&message.request); /* a node executes the commands of a connection in order */
     redis->state->is_reply_postponed = true;
     redis->conn->handler->on_message(redis->conn, &message);
 }

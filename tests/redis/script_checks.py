@@ -287,6 +287,15 @@ def check_undeclared_keys(client):
     assert client.dbsize() == 2
 
 
+def check_order_of_undeclared_keys(client):
+    """Each script declares the same key, and appends to another."""
+    client.keys('spread/*')
+    pipeline = client.pipeline(transaction=False)
+    for _ in range(50):
+        pipeline.eval(CALL, 1, 'spread/declared', 'append', 'spread/log', 's').append('spread/log', 'c')
+    assert pipeline.execute() == list(range(1, 101))
+
+
 def check_only_declared_keys(client):
     assert client.eval(CALL, 1, 'k', 'incr', 'k') == 1
     for command in 'get other', 'scan 0', 'keys *', 'dbsize', 'randomkey', 'select 1':

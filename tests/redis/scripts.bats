@@ -116,6 +116,23 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check p undeclared_keys
 }
 
+@test "a script uses undeclared keys in a cluster while it has one shard, and stays in order" {
+    is_long
+    start_cluster 1
+    start_proxy p "$KV_STORE"
+    use_redis_at "$(address_of p)"
+    check n1a undeclared_keys
+    check p undeclared_keys
+    kv mkdir spread
+    kv cluster spread spread
+    check p order_of_undeclared_keys
+    start_shard 2
+    kv cluster add --quiet "$(members_of 2)"
+    check p only_declared_keys
+    kv cluster remove --quiet 2
+    wait_until is 1 rcli eval "return redis.call('exists', 'k')" 0
+}
+
 # That proxy would repeat a slow script without keys at another shard.
 @test "a script writes no undeclared key through a proxy that has the slot map of a dissolved cluster" {
     is_long

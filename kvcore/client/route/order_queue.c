@@ -10,7 +10,7 @@ static uint16_t index_of(const struct spread_table *spreads, const struct kv_ref
 
 /* A request that may block joins no queue, because it would delay the others. Neither does a request for the root,
  * which is on every shard. */
-void order_queue_assign(struct order_queue_set *set, const struct spread_table *spreads,
+void order_queue_assign(struct order_queue_set *set, const struct spread_table *spreads, bool has_one_shard,
                         const struct kv_request *request)
 {
     const struct kv_ref *inode = route_inode(request), *target = route_target(request);
@@ -22,6 +22,8 @@ void order_queue_assign(struct order_queue_set *set, const struct spread_table *
         set->indexes[set->count++] = kv_op_is_resp(request->op)
                                          ? (uint16_t)spread_value_slot(spreads, request->inodes[i].name)
                                          : index_of(spreads, &request->inodes[i]);
+    if (has_one_shard && request->inode_count && kv_op_is_resp(request->op))
+        set->indexes[set->count++] = ORDER_QUEUE_RESP;
     if (request->inode_count || ref_is_root(inode))
         return;
     set->indexes[set->count++] = index_of(spreads, inode);

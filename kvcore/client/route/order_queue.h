@@ -3,6 +3,8 @@
  * An ordering queue counts the requests (struct route) for one hash slot, or for the inode ids that hash to the same
  * queue. A request is sent only if no earlier request in its queues is blocked, and all those in flight are at its own
  * destination. In all functions, `table` is an array of ORDER_QUEUES queues.
+ *
+ * On an only shard, a script may use any key. All Redis commands with keys therefore share one further queue there.
  */
 #ifndef KV_CLIENT_ROUTE_ORDER_QUEUE_H
 #define KV_CLIENT_ROUTE_ORDER_QUEUE_H
@@ -10,7 +12,7 @@
 #include "kvcore/base/spread.h"
 #include "kvcore/rpc/request.h"
 
-enum { ORDER_QUEUES = 2 * SLOTS };
+enum { ORDER_QUEUE_RESP = 2 * SLOTS, ORDER_QUEUES };
 
 struct order_queue {
     uint32_t blocked, in_flight;
@@ -32,7 +34,7 @@ struct order_queue_set {
 
 /* Computes the queues of a request: for each reference its slot, or an index of at least SLOTS if it is routed by id.
  * The set must be in the state ORDER_NONE. */
-void order_queue_assign(struct order_queue_set *set, const struct spread_table *spreads,
+void order_queue_assign(struct order_queue_set *set, const struct spread_table *spreads, bool has_one_shard,
                         const struct kv_request *request);
 /* Changes the set's state, and updates the counters of its queues. `shard` is used only with ORDER_IN_FLIGHT. */
 void order_queue_set_state(struct order_queue *table, struct order_queue_set *set, enum order_state state,

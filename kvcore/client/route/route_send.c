@@ -1,6 +1,7 @@
 /* Admits a route: blocks it, sends it to one shard, or starts the kind of routing that its request needs. */
 #include "kvcore/base/check.h"
 #include "kvcore/client/route/router_internal.h"
+#include "kvcore/rpc/any_key.h"
 
 enum { VERIFIER_POLL_MS = 20 };
 
@@ -70,7 +71,7 @@ static bool is_resp_on_hash_ring(const struct route *route)
 static bool is_repeatable_resp(const struct route *route)
 {
     return route->request.op == KV_OP_RESP && !route->parent && !route->pinned &&
-           (route->suits_any_shard || route->request.options & KV_OPT_MAP);
+           (route->suits_any_shard || (route->request.options & KV_OPT_MAP && !any_key_is_allowed(&route->request)));
 }
 
 static void send_to(struct route *route, struct router_shard *shard)

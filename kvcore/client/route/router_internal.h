@@ -289,7 +289,8 @@ void route_record_location(const struct router_shard *shard, uint64_t id);
 
 static inline void route_assign_queues(struct route *route)
 {
-    order_queue_assign(&route->queues, router_spreads(route->router), &route->request);
+    const struct slot_map *map = route->router->map;
+    order_queue_assign(&route->queues, router_spreads(route->router), map && map->shard_count == 1, &route->request);
 }
 
 static inline void route_pin(struct route *route, struct router_shard *shard)

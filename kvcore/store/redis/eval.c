@@ -8,6 +8,7 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
 #include "kvcore/redis/paths.h"
+#include "kvcore/rpc/any_key.h"
 #include "kvcore/store/redis/sandbox.h"
 #include "kvcore/store/redis/script.h"
 
@@ -32,10 +33,14 @@ struct eval {
     size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
 };
 
-/* The nodes of kv+hash:// have no slot map, so their client sends the option `map`. */
+/* The nodes of kv+hash:// have no slot map, so their client sends the option `map`. The file of an unfinished
+ * cross-shard rename is protected only by the slot check, which sees the declared keys. */
 static bool has_all_keys(const struct exec *exec)
 {
-    return !exec->store->state.ownership.map && !(exec->request->options & KV_OPT_MAP);
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    if (any_key_is_allowed(exec->request))
+        return !ownership->map || (ownership->is_only_shard && !ownership->intent_count);
+    return !ownership->map && !(exec->request->options & KV_OPT_MAP);
 }
 
 static struct bytes key_at(const struct redis_call *call, size_t index)

@@ -72,6 +72,28 @@ static void script_may_use_any_key_of_a_single_shard(void **state)
     assert_true(may_follow_sharded("rb", false, "Wa") && may_follow_sharded("Ra", false, "wb"));
 }
 
+static bool may_follow_in_cluster(const char *first, uint32_t first_shards, const char *second, uint32_t second_shards)
+{
+    static struct slot_map map = {.cluster = 1};
+    struct redis_order order = {0};
+    struct kv_ref keys[4];
+    struct kv_request request = request_of(first, keys);
+    map.shard_count = first_shards;
+    redis_order_add(&order, &request, redis_order_shard(&map, &request, false), true);
+    redis_order_add_sharded(&order, &request, false);
+    request = request_of(second, keys);
+    map.shard_count = second_shards;
+    return redis_order_allows(&order, &request, redis_order_shard(&map, &request, false));
+}
+
+static void script_may_use_any_key_of_a_cluster_of_one_shard(void **state)
+{
+    (void)state;
+    assert_false(may_follow_in_cluster("rb", 1, "Wa", 1) || may_follow_in_cluster("Ra", 1, "wb", 1));
+    assert_true(may_follow_in_cluster("Wa", 1, "Wb", 1) && may_follow_in_cluster("Wa", 1, "rb", 1));
+    assert_false(may_follow_in_cluster("wb", 2, "Wa", 1) || may_follow_in_cluster("Wa", 1, "wb", 2));
+}
+
 static void command_waits_if_another_shard_could_overtake(void **state)
 {
     (void)state;
@@ -104,6 +126,7 @@ int main(void)
         cmocka_unit_test(independent_commands_are_pipelined),
         cmocka_unit_test(command_waits_if_a_retry_could_reorder_it),
         cmocka_unit_test(script_may_use_any_key_of_a_single_shard),
+        cmocka_unit_test(script_may_use_any_key_of_a_cluster_of_one_shard),
         cmocka_unit_test(command_waits_if_another_shard_could_overtake),
         cmocka_unit_test(command_without_keys_runs_alone),
         cmocka_unit_test(keys_are_forgotten_when_no_command_is_in_flight),

@@ -588,6 +588,35 @@ static void writes_stay_in_order_when_two_slots_become_one(void **state)
     expect_incr(1, 2);
 }
 
+static void submit_redis_write(struct kv_ref key)
+{
+    submit((struct kv_request){.op = KV_OP_RESP, .inodes = &key, .inode_count = 1});
+}
+
+/* After a directory is spread, the second write to a slot waits for the first. It may be a script that also writes the
+ * key of the third. */
+static void redis_commands_stay_in_order_across_the_slots_of_an_only_shard(void **state)
+{
+    (void)state;
+    start_router(7, false);
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        sim.map->owners[slot] = HOME;
+    for (uint32_t number = HOME + 1; number <= SHARDS; number++)
+        slot_map_remove(sim.map, number);
+    spread_over(HOME, HOME);
+    publish_map();
+    const struct kv_ref keys[] = {child_in(0), child_in(0), child_in(1)};
+    for (size_t i = 0; i < 3; i++)
+        submit_redis_write(keys[i]);
+    for (size_t i = 0; i < 3; i++) {
+        assert_string_equal(next_at(HOME, KV_OP_RESP)->names[0], keys[i].name.data);
+        send_reply(HOME, KV_OP_RESP, OK);
+    }
+    for (size_t i = 0; i < 3; i++)
+        submit_redis_write(keys[i]);
+    assert_queues(3, 0, 0);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_teardown(name, teardown)
@@ -625,6 +654,7 @@ int main(void)
         TEST(listing_continues_after_the_directory_has_become_ordinary),
         TEST(writes_stay_in_order_when_their_key_gets_another_slot),
         TEST(writes_stay_in_order_when_two_slots_become_one),
+        TEST(redis_commands_stay_in_order_across_the_slots_of_an_only_shard),
     };
     return cmocka_run_group_tests_name("router_spread", tests, NULL, NULL);
 }
