@@ -17,6 +17,12 @@ void redis_conn_block(struct redis_conn *redis, bool is_blocked)
     redis_update_pause(redis);
 }
 
+void redis_conn_close_after_input(struct redis_conn *redis)
+{
+    if (redis->state)
+        redis->state->closes_after_input = true;
+}
+
 void redis_on_idle(struct redis_conn *redis)
 {
     redis->state->waits_for_replies = false;

@@ -241,7 +241,8 @@ static size_t on_input(struct conn_reader *reader, struct bytes input)
         if (rest.len)
             yield_if_slice_is_used(redis);
     }
-    if (conn->has_eof && conn_is_active(conn) && !redis->state->is_finishing)
+    bool is_last_input = conn->has_eof || (redis->state->closes_after_input && !rest.len);
+    if (is_last_input && conn_is_active(conn) && !redis->state->is_finishing)
         redis_finish(redis, 0);
     return redis->state->is_finishing ? input.len : input.len - rest.len;
 }

@@ -148,6 +148,9 @@ void redis_conn_push(struct redis_conn *redis, struct bytes encoded);
  * executed, so that later ones do not overtake it. */
 void redis_conn_block(struct redis_conn *redis, bool is_blocked);
 
+/* Closes the connection after the replies to the commands that have arrived so far. */
+void redis_conn_close_after_input(struct redis_conn *redis);
+
 /* Makes the task produce the reply to the command that is being executed. Takes `task`. */
 void redis_conn_start_task(struct redis_conn *redis, struct redis_task *task);
 

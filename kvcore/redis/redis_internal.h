@@ -62,11 +62,13 @@ struct redis_state {
     struct buf pushes;         /* messages that follow the task's reply */
     struct redis_login login;
     struct redis_transaction transaction;
+    struct moved_series moved;
     uint64_t slice_loop_ms; /* identifies the loop iteration of the current time slice */
     int64_t slice_start_ms;
     bool is_reply_postponed; /* the command that is being executed has not written its reply */
     bool is_blocked;         /* by redis_conn_block */
     bool waits_for_replies;  /* the next command needs a connection without requests in flight */
+    bool closes_after_input; /* by redis_conn_close_after_input */
     bool is_finishing;       /* input is discarded, and the connection closes after the last reply */
     int close_error;         /* if is_finishing: the argument of on_close */
 };

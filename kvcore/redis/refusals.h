@@ -22,6 +22,7 @@ enum refusal_reason {
     REFUSAL_OPTION,
     REFUSAL_OTHER,
     REFUSAL_MOVED,
+    REFUSAL_MOVED_REPEATEDLY, /* see refusals_track_moved */
     REFUSAL_UNAVAILABLE,
     REFUSAL_NONE, /* also the number of reasons */
 };
@@ -42,9 +43,16 @@ struct refusal_counter {
     bool is_logged[RESP_CMD_COUNT + 1]; /* by command; the last is for undecoded input */
 };
 
+/* A series of MOVED errors without a long pause. A zeroed struct is empty. */
+struct moved_series {
+    uint64_t count;
+    int64_t first_ms, last_ms;
+};
+
 /* A zeroed struct is empty. */
 struct refusals {
     struct refusal_counter by_reason[REFUSAL_NONE];
+    struct moved_series first_moved; /* the first MOVED of each connection */
 };
 
 /* Returns whether the reply at offset `start` is an error, and then its text. */
@@ -63,6 +71,10 @@ enum refusal_reason refusal_classify_listed(struct bytes error);
 
 /* Ignores REFUSAL_NONE. Logs each command once per reason, and again after REFUSAL_RECENT_MS without that reason. */
 void refusals_add(struct refusals *table, const struct refusal *refusal, int64_t now_ms);
+
+/* Records a MOVED in a store of one shard, and returns whether the client evidently does not follow it. `of_conn`
+ * belongs to the client's connection. */
+bool refusals_track_moved(struct refusals *table, struct moved_series *of_conn, int64_t now_ms);
 
 void refusals_add_info(const struct refusals *table, int64_t now_ms, struct kv_fields *fields);
 

@@ -7,6 +7,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/redis/topology.h"
 #include "kvcore/resp/reply.h"
 
 #include <stdlib.h>
@@ -25,6 +26,14 @@ int redis_grow_pending(struct pending_commands *pending)
     return 0;
 }
 
+/* With several shards, MOVED is routine. A connection that is about to be closed may be a Sentinel client's. */
+static bool ignores_moved(struct redis_conn *redis)
+{
+    const struct slot_map *map = redis_topology_of(redis).map;
+    return map && map->shard_count == 1 && !redis->state->closes_after_input &&
+           refusals_track_moved(redis->host->refusals(redis), &redis->state->moved, clock_now_ms());
+}
+
 void redis_count_refusal(struct redis_conn *redis, enum refusal_reason reason, const struct resp_spec *spec,
                          struct bytes error)
 {
@@ -33,6 +42,8 @@ void redis_count_refusal(struct redis_conn *redis, enum refusal_reason reason, c
     const struct refusal refusal = {reason,        spec, error, redis->auth->peer, redis->name ? redis->name : "",
                                     redis->library};
     refusals_add(redis->host->refusals(redis), &refusal, clock_now_ms());
+    if (reason == REFUSAL_MOVED && ignores_moved(redis))
+        redis_count_refusal(redis, REFUSAL_MOVED_REPEATEDLY, spec, error);
 }
 
 static bool is_outage(int error)

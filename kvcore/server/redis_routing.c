@@ -25,6 +25,14 @@ void redis_routing_refresh_map(struct redis_conn *redis)
     ((struct client_conn *)redis->conn->owner)->server->store->runtime.map_is_stale = true;
 }
 
+/* Returns whether an outdated sentinel may have sent the client to this former primary of a whole store. */
+static bool may_come_from_sentinel(const struct client_conn *client)
+{
+    const struct store *store = client->server->store;
+    return !client->redis.accepts_replica && client->session->started_ms < store->role.misdirected_until_ms &&
+           (!store->state.ownership.map || store->state.ownership.is_only_shard);
+}
+
 bool redis_routing_admit(struct client_conn *client, const struct kv_request *request)
 {
     const struct store *store = client->server->store;
@@ -32,8 +40,7 @@ bool redis_routing_admit(struct client_conn *client, const struct kv_request *re
     client->session->reads_replica = !(expects_primary && store->state.ownership.map && request->inode_count);
     /* A write gets READONLY, but nothing would tell a reader that a sentinel has sent it to the old primary. Redis
      * Sentinel disconnects such clients, too. */
-    return !(expects_primary && request->op == KV_OP_RESP_READ && !store->state.ownership.map &&
-             client->session->started_ms < store->role.misdirected_until_ms);
+    return !(request->op == KV_OP_RESP_READ && client->session->reads_replica && may_come_from_sentinel(client));
 }
 
 /* For keys that share a slot in Redis. CROSSSLOT would blame a client that has grouped its keys correctly. */
@@ -56,6 +63,9 @@ void redis_routing_redirect(struct client_conn *client, const struct kv_request 
         recommend_proxy(reply);
     if (!is_misdirected)
         return;
+    /* A Cluster client follows the redirection. A Sentinel client queries its sentinels only when it reconnects. */
+    if (topology.is_replica && may_come_from_sentinel(client))
+        redis_conn_close_after_input(&client->redis);
     struct resp_writer writer = {.out = &server->redirect};
     server->redirect.len = 0;
     redis_write_redirect(&writer, &topology, request->inodes[0].name);

@@ -42,11 +42,34 @@ static void a_refusal_is_reported_for_ten_minutes_and_a_redirection_is_not(void 
     expect_recent(&table, REFUSAL_RECENT_MS, "");
 }
 
+static void a_connection_that_keeps_getting_moved_is_detected_but_one_pipeline_is_not(void **state)
+{
+    (void)state;
+    struct refusals table = {0};
+    struct moved_series pipeline = {0}, slow = {0};
+    for (int i = 0; i < 500; i++)
+        assert_false(refusals_track_moved(&table, &pipeline, i));
+    assert_false(refusals_track_moved(&table, &slow, 0));
+    assert_false(refusals_track_moved(&table, &slow, 3600000));
+    assert_true(refusals_track_moved(&table, &slow, 7200000));
+}
+
+static void a_client_with_a_connection_for_each_request_is_detected_until_it_stops(void **state)
+{
+    (void)state;
+    struct refusals table = {0};
+    for (int i = 1; i <= 12; i++)
+        assert_int_equal(refusals_track_moved(&table, &(struct moved_series){0}, i * 5000), i >= 10);
+    assert_false(refusals_track_moved(&table, &(struct moved_series){0}, 200000));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_unlisted_error_is_a_refusal_unless_a_script_may_have_raised_it),
         cmocka_unit_test(a_refusal_is_reported_for_ten_minutes_and_a_redirection_is_not),
+        cmocka_unit_test(a_connection_that_keeps_getting_moved_is_detected_but_one_pipeline_is_not),
+        cmocka_unit_test(a_client_with_a_connection_for_each_request_is_detected_until_it_stops),
     };
     return cmocka_run_group_tests_name("refusals", tests, NULL, NULL);
 }

@@ -1,0 +1,68 @@
+#!/usr/bin/env bats
+# Redis clients that connect to the nodes of a store with `members`, and do not follow MOVED.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
+load ../lib/redis
+
+setup() {
+    is_long
+    setup_nodes
+}
+
+teardown() {
+    local name
+    for name in "${!NODE_PID[@]}"; do kill_node "$name"; done
+    teardown_nodes
+}
+
+has_three_members_and_sentinels() {
+    [ "$(kv cluster status | grep -cE ' (serving|following) +yes *$|:[0-9]+ +up *$')" = 6 ]
+}
+
+form_store() {
+    local name members=
+    for name in a b c; do
+        NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
+        members+=,127.0.0.1:${NODE_PORT[$name]}
+    done
+    for name in a b c; do start_node $name --members "${members#,}" --sentinel-port "$(reserve_ports 127.0.0.1)"; done
+    export KV_STORE=kv://${members#,}
+    wait_until has_three_members_and_sentinels
+}
+
+is_reported_after_a_get() {
+    rcli get key
+    kv top --json -n 1 -i 100ms | is_json "any(f['kind'] == 'refused-commands' and 'get from 127' in f['text'] and
+        'kv setup client --redis' in f['remedy'] for f in v['findings'])"
+}
+
+@test "an old primary disconnects the clients that a sentinel may have sent, and reports one that stays" {
+    form_store
+    use_redis_at "$(cluster_status '.shards[0].primary')"
+    /usr/bin/python3 - <<'EOF'
+import os, socket, subprocess, time
+
+def connect():
+    connection = socket.create_connection((os.environ["REDIS_HOST"], os.environ["REDIS_PORT"]), timeout=30)
+    connection.sendall(b"PING\r\n")
+    replies = connection.makefile("rb")
+    assert replies.readline() == b"+PONG\r\n"
+    return connection, replies
+
+early = connect()
+started = time.monotonic()
+switchover = subprocess.Popen(["kv", "failover"])
+assert early[1].read() == b""
+pipelines = {b"GET a\r\nSET b 1\r\n": [b"-MOVED"] * 2, b"MULTI\r\nINCR a\r\n": [b"+OK", b"-MOVED"], b"DBSIZE\r\n": []}
+late = [connect() for _ in pipelines]
+is_in_time = time.monotonic() - started < 1.9  # a starved test may miss the node's two seconds
+assert switchover.wait() == 0
+for (connection, replies), (commands, expected) in zip(late if is_in_time else [], pipelines.items()):
+    connection.sendall(commands)
+    assert [line.split()[0] for line in replies] == expected
+EOF
+    wait_until is_reported_after_a_get
+}
