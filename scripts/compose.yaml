@@ -1,4 +1,5 @@
-# Three kvfs nodes and a mount. An application adds the following; see docs/operating/containers.md.
+# Three kvfs nodes, a mount, and a proxy for Redis clients. An application adds the following for the mount; see
+# docs/operating/containers.md.
 #
 #     volumes: ["kvfs:/data:nocopy"]
 #     depends_on: {kvfs-mount: {condition: service_healthy}}
@@ -61,7 +62,8 @@ services:
         shared='password-file = /client/password' scheme=kv
         if [ "$$TLS" = yes ]; then
             openssl req -x509 -newkey ec -pkeyopt group:P-256 -noenc -days 3650 -subj /CN=kvfs \
-                -addext subjectAltName=DNS:kvfs-1,DNS:kvfs-2,DNS:kvfs-3 -keyout /server/node.key -out /client/node.pem
+                -addext subjectAltName=DNS:kvfs-1,DNS:kvfs-2,DNS:kvfs-3,DNS:kvfs-redis \
+                -keyout /server/node.key -out /client/node.pem
             printf '%s = %s\n' tls-cert-file /client/node.pem tls-key-file /server/node.key tls-auth-clients no \
                 >/server/kvcored.conf
             shared="$$shared
@@ -82,6 +84,25 @@ services:
   kvfs-3:
     <<: *node
     volumes: ["kvfs-client:/client:ro", "kvfs-server:/server:ro", "kvfs-3:/data"]
+
+  # Redis clients connect to kvfs-redis:6379. The proxy has the nodes' password, and with TLS their certificate.
+  kvfs-redis:
+    <<: *common
+    user: "7400:7400"
+    volumes: ["kvfs-client:/client:ro", "kvfs-server:/server:ro"]
+    command:
+      - sh
+      - -euc
+      - |
+        store=$$(sed -n 's/^store = "\(.*\)"/\1/p' /client/client.conf)
+        exec kvproxy --config /server/kvcored.conf --listen 0.0.0.0:6379 "$$store"
+    depends_on:
+      kvfs-1: {condition: service_healthy}
+      kvfs-2: {condition: service_healthy}
+      kvfs-3: {condition: service_healthy}
+    healthcheck:
+      <<: *probe
+      test: kv -s kv://127.0.0.1:6379 --password-file /client/password ready
 
   # Holds the mount while kvfs-mount restarts, and unmounts when it stops. Its image has a separate tag, so that an
   # upgrade does not replace it. The link `store` resolves only while the store is mounted.

@@ -21,6 +21,16 @@ server:
   nodeSelector: {}
   tolerations: []
 
+# Two proxies behind the Service RELEASE-redis, at which Redis clients use port 6379 and the store's password.
+redis:
+  enabled: true
+  # Further options of kvproxy(8), such as --timeout=5s.
+  args: []
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  nodeSelector: {}
+  tolerations: []
+
 mount:
   enabled: true
   # Options of kvfs(8). With umask=000, every user can write every file.

@@ -34,7 +34,7 @@ fails_with() {
 count_writes() { writer_log | grep -c "^$1" || true; }
 has_more_writes_than() { [ "$(count_writes acknowledged)" -gt "$1" ]; }
 is_unmounted() { ! grep fuse.kvfs /proc/mounts; }
-has_no_process() { ! pgrep -a '^(kvfs|kvcored|writer)$'; }
+has_no_process() { ! pgrep -a '^(kvfs|kvcored|kvproxy|writer)$'; }
 daemon_pid() { pgrep -f '^kvfs -f'; }
 
 # `kv cluster check` only warns of a member that is down, and `kv sentinel check` always fails on a single machine.
@@ -60,4 +60,12 @@ expect_protected() {
     local reason=password
     [ "$tls" = no ] || reason=TLS
     fails_with $reason in_writer kv -s "kv://$1" get appended
+}
+
+# expect_proxy HOST OPTION...: the proxy for Redis clients is protected like a node, and serves `kv` with these options.
+expect_proxy() {
+    local scheme=kv
+    [ "$tls" = no ] || scheme=kvs
+    eventually in_node kv -s "$scheme://$1:6379" "${@:2}" get appended
+    expect_protected "$1:6379"
 }

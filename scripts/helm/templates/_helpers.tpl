@@ -19,6 +19,10 @@
 {{- end }}
 {{- end }}
 
+{{- define "kvfs.redisHost" -}}
+{{ .Release.Name }}-redis.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
 {{- define "kvfs.url" -}}
 {{ ternary "kvs" "kv" .Values.tls }}://{{ include "kvfs.members" . }}
 {{- end }}

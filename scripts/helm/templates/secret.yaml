@@ -11,7 +11,8 @@ data:
   {{- pick $old "ca.crt" "tls.crt" "tls.key" | toYaml | nindent 2 }}
   {{- else if .Values.tls }}
   {{- $ca := genCA "kvfs CA" 3650 }}
-  {{- $node := genSignedCert "kvfs" nil (include "kvfs.members" . | splitList "," | toJson | fromJsonArray) 3650 $ca }}
+  {{- $names := append (include "kvfs.members" . | splitList ",") (include "kvfs.redisHost" .) }}
+  {{- $node := genSignedCert "kvfs" nil $names 3650 $ca }}
   ca.crt: {{ b64enc $ca.Cert }}
   tls.crt: {{ b64enc $node.Cert }}
   tls.key: {{ b64enc $node.Key }}
