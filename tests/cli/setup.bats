@@ -76,6 +76,7 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
     exits 2 'with commas' kv setup init a b c
     exits 2 'cache size' kv setup init --cache 8 a
     exits 2 'does not accept --cache' kv setup renew --cache 1gb
+    exits 2 'only with --redis' kv setup client --no-start mnt
     exits 4 'use --dir' kv setup renew
     [ ! -e kvfs-setup ]
 }

@@ -5,6 +5,8 @@
 load ../lib/common
 load ../lib/expect
 load ../lib/network
+load ../lib/redis
+load ../redis/counters
 
 setup() {
     is_long
@@ -22,6 +24,18 @@ setup() {
 #!/bin/sh
 echo "$*" >>/etc/systemctl.log
 [ ! -e "/etc/fail-$1" ] || exit 1
+case $1-$2 in
+start-kvproxy | restart-kvproxy)
+    if [ -s /etc/kvproxy.pid ]; then
+        [ "$1" = restart ] || exit 0
+        kill "$(cat /etc/kvproxy.pid)"
+    fi
+    flock /etc/kvproxy.lock rm -f /etc/kvproxy.pid /run/ready
+    mkfifo /run/ready
+    flock -F /etc/kvproxy.lock kvproxy --config /etc/kvfs/kvproxy.conf >/run/ready 2>/etc/kvproxy.log 3>&- &
+    read -r _ </run/ready && echo $! >/etc/kvproxy.pid
+    exit ;;
+esac
 case $1 in
 restart)
     kvcored --config /etc/kvfs/kvcored.conf >/etc/kvcored.log 2>&1 3>&- &
@@ -35,8 +49,9 @@ END
 
 teardown() {
     local pid
+    kill_libraries
     for pid in "${HOST_PIDS[@]}"; do nsenter --mount --target "$pid" umount /run/kv '/run/a b' 2>/dev/null || true; done
-    for pid in "${HOST_PIDS[@]}" $(cat "$T"/*/kvcored.pid 2>/dev/null); do
+    for pid in "${HOST_PIDS[@]}" $(cat "$T"/*/{kvcored,kvproxy}.pid 2>/dev/null); do
         kill "$pid" || true
         wait_until process_ended "$pid"
     done
@@ -251,4 +266,73 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
         fails as_user $host 1000 'cat /etc/kvfs/password'
         fails as_user $host 1000 'touch /run/kv/key'
     done
+}
+
+@test "--redis starts a proxy that admits only the users who can read the password, and follows client.conf" {
+    local with_password='REDISCLI_AUTH=$(cat /etc/kvfs/password) redis-cli -e -n 1'
+    kv setup init a
+    start_server_host a
+    cp "$KV_TOP/scripts/kvproxy.conf" a/kvfs
+    sed -i 's/kvs:..a/&,b/' a/kvfs/client.conf
+    installs 0 'redis://:PASSWORD@127.0.0.1:6379/1' a client setup client --redis --group team /run/kv
+    grep -x 'store = "kvs://a,b"' a/kvfs/kvproxy.conf
+    grep 'enable kvproxy' a/systemctl.log
+    as_user a 2000 "$with_password set key value"
+    is value on-a cat /run/kv/@db1/key
+    exits 0 NOAUTH on-a redis-cli get key
+    fails as_user a 1000 "$with_password get key"
+    fails grep -f a/kvfs/password a/kvfs/kvproxy.conf
+
+    pid=$(<a/kvproxy.pid)
+    installs 0 'kept /etc/kvfs/kvproxy.conf' a client setup client --redis --group team /run/kv
+    is "$pid" cat a/kvproxy.pid
+    sed -i 's/a,b/&,c/' a/kvfs/client.conf
+    installs 0 'wrote /etc/kvfs/kvproxy.conf' a client setup client --redis --group team /run/kv
+    wait_until process_ended "$pid"
+    as_user a 2000 "$with_password get key" | grep -x value
+}
+
+@test "--redis keeps another proxy's configuration, and enables no service whose port is taken" {
+    kv setup init a:6379
+    start_server_host a
+    echo 'store = "kv://b"' >a/kvfs/kvproxy.conf
+    installs 4 'kvproxy.conf has contents' a client setup client --redis /run/kv
+    is 600 stat -c %a a/kvfs/password
+    rm a/kvfs/kvproxy.conf
+    installs 4 'change listen in /etc/kvfs/kvproxy.conf' a client setup client --redis /run/kv
+    fails grep 'enable kvproxy' a/systemctl.log
+    sed -i s/127.0.0.1:6379/127.0.0.1:6380/ a/kvfs/kvproxy.conf
+    installs 0 'the address in /etc/kvfs/kvproxy.conf' a client setup client --redis /run/kv
+    exits 0 NOAUTH on-a redis-cli -p 6380 get key
+    on-a rm -r /run/systemd
+    installs 4 'add --no-start' a client setup client --redis /run/kv
+    installs 0 'Next, run: kvproxy' a client setup client --redis --no-start /run/kv
+}
+
+has_three_members_and_sentinels() {
+    [ "$(on-x kv cluster status | grep -cE ' (serving|following) +yes *$|:2740. +up *$')" = 6 ]
+}
+
+@test "five Redis libraries stay exact at the address of --redis when the primary is killed" {
+    needs_libraries
+    kv setup init a,b:7401,c:7402
+    for host in a b c; do start_server_host $host; done
+    start_host x
+    on-x kv setup client --redis /run/kv <kvfs-setup/client
+    PROXY_PASSWORD=$(<x/kvfs/password) start_libraries proxy 127.0.0.1:6379 inside
+    counters_advance
+    wait_until has_three_members_and_sentinels
+    primary=$(on-x kv cluster status --json | jq -r '.shards[0].primary')
+    kill -KILL "$(<"${primary%:*}/kvcored.pid")"
+    counters_advance
+    stop_libraries_and_check
+}
+
+@test "a repeated command recognizes its mount after all servers have been replaced" {
+    kv setup init a
+    start_server_host a
+    installs 0 '^mounted' a client setup client /run/kv
+    sed -i 's,^kvs://a ,kvs://old ,' a/fstab
+    installs 0 'fstab keeps kvs://old instead of kvs://a' a client setup client /run/kv
+    is 1 grep -c ' kvfs ' a/fstab
 }

@@ -7,11 +7,15 @@
 
 enum { DAYS_DEFAULT = 730, DAYS_MAX = 3650 };
 
-static const struct option options[] = {
-    {"dir", required_argument, NULL, 'D'},       {"days", required_argument, NULL, 'd'},
-    {"cache", required_argument, NULL, 'c'},     {"group", required_argument, NULL, 'g'},
-    {"root-only", no_argument, NULL, 'r'},       {"no-start", no_argument, NULL, 'n'},
-    {"skip-host-check", no_argument, NULL, 's'}, ARGS_COMMON};
+static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
+                                        {"days", required_argument, NULL, 'd'},
+                                        {"cache", required_argument, NULL, 'c'},
+                                        {"group", required_argument, NULL, 'g'},
+                                        {"root-only", no_argument, NULL, 'r'},
+                                        {"no-start", no_argument, NULL, 'n'},
+                                        {"skip-host-check", no_argument, NULL, 's'},
+                                        {"redis", no_argument, NULL, 'R'},
+                                        ARGS_COMMON};
 
 static const struct subcommand {
     const char *name;
@@ -23,7 +27,7 @@ static const struct subcommand {
     {"add", 1, "Dd", setup_add},
     {"renew", 0, "Dd", setup_renew},
     {"server", 0, "ns", setup_install_server},
-    {"client", 1, "gr", setup_install_client},
+    {"client", 1, "grRn", setup_install_client},
 };
 
 static const struct subcommand *find_subcommand(const struct args *args)
@@ -54,12 +58,15 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     }
     if (given['g'] && given['r'])
         args_fail(&args, "--group conflicts with --root-only");
+    if (subcommand->run == setup_install_client && given['n'] && !given['R'])
+        args_fail(&args, "client accepts --no-start only with --redis");
     setup->operand = args.operands[args.count - 1];
     setup->dir = given['D'] ? given['D'] : "kvfs-setup";
     setup->days = given['d'] ? (int)args_integer(&args, "--days", given['d'], 1, DAYS_MAX) : DAYS_DEFAULT;
     setup->cache = given['c'];
     setup->group = given['g'];
     setup->root_only = given['r'];
+    setup->redis = given['R'];
     setup->no_start = given['n'];
     setup->skip_host_check = given['s'];
     return subcommand;

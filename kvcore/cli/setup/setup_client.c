@@ -18,6 +18,8 @@ struct client_mount {
     gid_t gid;
     mode_t password_mode;
     bool is_mounted, is_in_fstab;
+    bool was_installed;       /* the host already had this store's password */
+    const char *fstab_store;  /* if is_in_fstab: the address there, which may list other servers */
     bool fstab_has_store;     /* at any mount point */
     bool is_repeated;         /* fstab has this mount, with the same `access` */
     const char *conflict_dir; /* a mount point of the store in fstab with another `access` */
@@ -45,13 +47,17 @@ static const char *find_option(struct setup *setup, const struct mntent *entry, 
     return option ? setup_format(setup, ",%.*s", (int)strcspn(option, ","), option) : "";
 }
 
-/* Servers may have been added or removed since the entry was written, so one common server is sufficient. */
-static bool is_same_store(struct setup *setup, const struct mntent *entry)
+/* Servers may have been replaced since the entry was written, so this store's password or one common server is
+ * sufficient. The kernel's table does not show the password's file. */
+static bool is_same_store(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
 {
     const size_t scheme_len = strlen("kvs://");
     if ((strcmp(entry->mnt_type, "kvfs") != 0 && strcmp(entry->mnt_type, "fuse.kvfs") != 0) ||
         strncmp(entry->mnt_fsname, "kvs://", scheme_len) != 0 || strchr(entry->mnt_fsname + scheme_len, '/'))
         return false;
+    if ((mount->was_installed && hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE)) ||
+        (mount->fstab_store && strcmp(entry->mnt_fsname, mount->fstab_store) == 0))
+        return true;
     const char *servers = setup_format(setup, ",%s,", setup->bundle.servers);
     for (const char *at = entry->mnt_fsname + scheme_len; *at; at += *at == ',') {
         int len = (int)strcspn(at, ",");
@@ -97,8 +103,10 @@ static int search_table(struct setup *setup, struct client_mount *mount, const c
     int rc = 0;
     for (const struct mntent *entry; rc == 0 && (entry = getmntent(table));) {
         bool is_here = is_same_dir(mount->dir, entry->mnt_dir) || is_same_dir(setup->operand, entry->mnt_dir);
-        bool is_same = is_same_store(setup, entry);
+        bool is_same = is_same_store(setup, mount, entry);
         *ret_found |= is_here && is_same;
+        if (is_fstab && is_here && is_same)
+            mount->fstab_store = setup_format(setup, "%s", entry->mnt_fsname);
         if (is_here && !is_same && strcmp(entry->mnt_type, "autofs") != 0) {
             rc = errmsg_set(&setup->errmsg, -EEXIST, "%s already has %s at %s; choose another mount point", path,
                             entry->mnt_fsname, mount->dir);
@@ -186,7 +194,11 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
                           "then repeat this command",
                           setup->errmsg.text);
     cli_disconnect(setup->cli);
-    if (mount->is_in_fstab)
+    const char *store = mount->is_in_fstab ? mount->fstab_store : mount->store;
+    if (strcmp(store, mount->store) != 0)
+        setup_report(setup, FSTAB " keeps %s instead of %s; edit it if servers have been replaced.", store,
+                     mount->store);
+    else if (mount->is_in_fstab)
         setup_report(setup, "kept " FSTAB);
     else
         rc = add_fstab_entry(setup, mount);
@@ -194,7 +206,7 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
         rc = start_mount(setup, mount);
     if (rc < 0)
         return rc;
-    setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted", mount->store, mount->dir);
+    setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted", store, mount->dir);
     if (setup->bundle.cache && !mount->is_in_fstab)
         setup_report(setup,
                      "To write large files faster, add the option writeback in " FSTAB ", and mount again. Other "
@@ -205,11 +217,15 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
 int setup_install_client(struct setup *setup)
 {
     struct client_mount mount = {0};
-    if (setup_receive_bundle(setup, false) < 0 || choose_access(setup, &mount) < 0)
+    if (setup_receive_bundle(setup, false) < 0 || choose_access(setup, &mount) < 0 ||
+        (setup->redis && setup_check_proxy(setup) < 0))
         return -EINVAL;
     mount.store = setup_format(setup, "kvs://%s", setup->bundle.servers);
     struct setup_file *password = setup_plan_credentials(setup);
-    if (!password || prepare_mount_point(setup, &mount) < 0)
+    struct setup_file proxy_config = {0};
+    mount.was_installed = password && password->old_text;
+    if (!password || (setup->redis && setup_plan_proxy(setup, &proxy_config) < 0) ||
+        prepare_mount_point(setup, &mount) < 0)
         return -EINVAL;
     if (!mount.fstab_has_store || !password->old_text) { /* a later command keeps a mode that the user has set */
         password->mode = mount.password_mode;
@@ -222,5 +238,6 @@ int setup_install_client(struct setup *setup)
         setup_report(setup, "Every user of this host has full access to the store; see --group in kv(1).");
     else if (setup->group)
         setup_report(setup, "The group %s has full access to the store.", setup->group);
-    return mount_store(setup, &mount);
+    int rc = mount_store(setup, &mount);
+    return rc == 0 && setup->redis ? setup_start_proxy(setup, &proxy_config) : rc;
 }

@@ -46,6 +46,19 @@ static bool is_installed(const struct setup *setup)
     return true;
 }
 
+/* Returns the position after the opening quote, or NULL. */
+static const char *find_value(struct setup *setup, const char *text, const char *name)
+{
+    const char *prefix = setup_format(setup, "\n%s = \"", name), *line = strstr(text, prefix);
+    return line ? line + strlen(prefix) : NULL;
+}
+
+const char *setup_find_setting(struct setup *setup, const char *text, const char *name)
+{
+    const char *value = find_value(setup, text, name);
+    return value ? setup_take(setup, strndup(value, strcspn(value, "\""))) : "";
+}
+
 int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
                       const char *list)
 {
@@ -53,12 +66,10 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
         file->text = setup_format(setup, CONFIG_HEADER "\n%s", settings);
     if (!strstr(file->text, CONFIG_HEADER))
         return setup_fail_conflict(setup, file->path);
-    const char *prefix = setup_format(setup, "\n%s = \"", name), *line = strstr(file->text, prefix);
-    const char *value = line ? line + strlen(prefix) : "";
-    const char *old_list = setup_take(setup, strndup(value, strcspn(value, "\"")));
+    const char *value = find_value(setup, file->text, name), *old_list = setup_find_setting(setup, file->text, name);
     if (setup_list_extends(old_list, list))
         return 0;
-    if (line && setup_list_extends(list, old_list))
+    if (value && setup_list_extends(list, old_list))
         file->text =
             setup_format(setup, "%.*s%s%s", (int)(value - file->text), file->text, list, value + strlen(old_list));
     else if (is_installed(setup)) /* the removal of a member must not prevent a renewal */
@@ -79,7 +90,7 @@ struct setup_file *setup_plan_credentials(struct setup *setup)
         return NULL;
     struct setup_file *password =
         setup_plan_exact(setup, SETUP_PASSWORD_FILE, 0600, setup_format(setup, "%s\n", setup->bundle.password));
-    struct setup_file *config = password ? setup_plan(setup, SETUP_CONFIG_DIR "/client.conf", 0644) : NULL;
+    struct setup_file *config = password ? setup_plan(setup, SETUP_CLIENT_FILE, 0644) : NULL;
     return config && setup_plan_config(setup, config, settings, "store", store) == 0 ? password : NULL;
 }
 

@@ -17,6 +17,7 @@
 
 #define SETUP_CONFIG_DIR      "/etc/kvfs"
 #define SETUP_PASSWORD_FILE   SETUP_CONFIG_DIR "/password"
+#define SETUP_CLIENT_FILE     SETUP_CONFIG_DIR "/client.conf"
 #define SETUP_CA_FILE         SETUP_CONFIG_DIR "/ca.pem"
 #define SETUP_ACCESS_SETTINGS "password-file = \"" SETUP_PASSWORD_FILE "\"\ntls-ca-cert-file = \"" SETUP_CA_FILE "\"\n"
 
@@ -45,7 +46,7 @@ struct setup {
     struct cli *cli;
     const char *operand, *dir, *cache, *group;
     int days;
-    bool root_only, no_start, skip_host_check;
+    bool root_only, redis, no_start, skip_host_check;
 
     struct bundle bundle;
     struct setup_file files[SETUP_FILES_MAX];
@@ -103,6 +104,8 @@ struct setup_file *setup_plan_credentials(struct setup *setup);
  * setting `name` to `list`, so that the user's edits remain. Any other file is a conflict. */
 int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
                       const char *list);
+/* Returns the quoted value of a setting in the text of a file that kv setup has written, or "". */
+const char *setup_find_setting(struct setup *setup, const char *text, const char *name);
 bool setup_has_systemd(void);
 /* Runs a program from $PATH, and discards its standard output. */
 int setup_run(struct setup *setup, const char *const *argv);
@@ -111,6 +114,15 @@ int setup_run(struct setup *setup, const char *const *argv);
  * the timeout. The reply is borrowed until the next call. */
 int setup_call(struct setup *setup, const char *store, const struct kv_request *request, bool waits,
                const struct kv_reply **ret_reply);
+
+/* --- setup_redis.c --- */
+
+/* Checks that this host can run kvproxy. */
+int setup_check_proxy(struct setup *setup);
+/* Plans kvproxy.conf, from the planned client.conf. *ret_config is a copy of that entry of the plan. */
+int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config);
+/* Starts the service, after `config` has been committed. */
+int setup_start_proxy(struct setup *setup, const struct setup_file *config);
 
 /* --- the subcommands --- */
 

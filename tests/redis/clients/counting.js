@@ -21,7 +21,8 @@ const addresses = addressList.split(',').map(address => address.split(':'))
 // After it has reconnected, ioredis resends the command that had no reply.
 function connect() {
     if (route === 'proxy')
-        return new Redis({...addresses[0], retryStrategy: () => assert.fail('kvproxy has closed the connection')});
+        return new Redis({...addresses[0], password: process.env.PROXY_PASSWORD,
+            retryStrategy: () => assert.fail('kvproxy has closed the connection')});
     const client = new Redis({sentinels: addresses, name: 'cache', maxRetriesPerRequest: null});
     client.connections = 0;
     return client.on('error', () => {}).on('ready', () => client.connections++);

@@ -9,7 +9,7 @@ set_error_handler(function ($number, $message) {
     exit(1);
 });
 ini_set('session.save_handler', 'redis');
-ini_set('session.save_path', "tcp://$argv[3]");
+ini_set('session.save_path', "tcp://$argv[3]" . (getenv('PROXY_PASSWORD') ? '?auth=' . getenv('PROXY_PASSWORD') : ''));
 ini_set('redis.session.locking_enabled', '1');
 // By default, a request continues without the lock after 20 ms.
 ini_set('redis.session.lock_retries', '-1');

@@ -19,6 +19,7 @@ LOCK_TIMEOUT_S = 600  # no lock expires during the test
 library, route, addresses, stop_file = sys.argv[1:]
 name = f"{library}-{route}"
 sentinels = [(host, int(port)) for host, port in (address.split(":") for address in addresses.split(","))]
+proxy_url = f"redis://:{os.environ.get('PROXY_PASSWORD', '')}@{addresses}"
 tolerated = (redis.ConnectionError,) if route == "sentinel" else ()
 
 
@@ -37,7 +38,7 @@ def retry(function, *args):
 def lock_counter():
     """redis-py's Lock guards a GET and a SET. Both are idempotent, so the count is exact on either route."""
     # The constructor of redis-py 6 would hide errors by retrying.
-    client = redis.Sentinel(sentinels).master_for("cache") if tolerated else redis.Redis.from_url(f"redis://{addresses}")
+    client = redis.Sentinel(sentinels).master_for("cache") if tolerated else redis.Redis.from_url(proxy_url)
 
     def release_if_held(lock, token):
         with contextlib.suppress(redis.exceptions.LockNotOwnedError):
@@ -66,7 +67,7 @@ def django_counter():
     from django.conf import settings
     from django.core.cache import cache
 
-    backend = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": f"redis://{addresses}"}
+    backend = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": proxy_url}
     if route == "sentinel":
         backend.update(LOCATION="redis://cache", OPTIONS={
             "CONNECTION_FACTORY": "django_redis.pool.SentinelConnectionFactory", "SENTINELS": sentinels})

@@ -1,0 +1,81 @@
+/* kv setup client --redis: runs kvproxy on the application's host, so that Redis clients need only one address.
+ *
+ * Every local user can connect to a loopback port, so the proxy requires the store's password. The mode of the password
+ * file then decides who has access, as it does for kv. Rejected: a proxy on a server, which fails with that server.
+ */
+#include "kvcore/cli/setup/setup_internal.h"
+
+#define CONFIG_FILE    SETUP_CONFIG_DIR "/kvproxy.conf"
+#define ADDRESS        "127.0.0.1:6379"
+#define LISTEN_SETTING "listen = {\"" ADDRESS "\"}"
+
+int setup_check_proxy(struct setup *setup)
+{
+    struct errmsg *errmsg = &setup->errmsg;
+    if (SETUP_RUN(setup, "kvproxy", "--version") < 0)
+        return errmsg_set(errmsg, -ENOENT, "%s; install the package kvproxy, or run `make install`", errmsg->text);
+    if (!setup->no_start && !setup_has_systemd())
+        return errmsg_set(errmsg, -ENOENT, "this host does not run systemd; add --no-start to start kvproxy yourself");
+    return 0;
+}
+
+static bool has_only_comments(const char *text)
+{
+    for (; *(text += strspn(text, " \t\r\n")); text += strcspn(text, "\n"))
+        if (*text != '#')
+            return false;
+    return true;
+}
+
+/* The operator may have changed the servers in client.conf since the bundle was made. */
+static const char *find_store(struct setup *setup)
+{
+    for (int i = 0; i < setup->file_count; i++)
+        if (strcmp(setup->files[i].path, SETUP_CLIENT_FILE) == 0)
+            return setup_find_setting(setup, setup->files[i].text, "store");
+    return "";
+}
+
+int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config)
+{
+    const char *store = find_store(setup), *comments = "";
+    if (!*store)
+        return errmsg_set(&setup->errmsg, -EINVAL, "--redis needs a line store = \"ADDRESS\" in " SETUP_CLIENT_FILE);
+    struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
+    if (!file)
+        return -EINVAL;
+    if (file->text && has_only_comments(file->text)) { /* as in the package's file */
+        comments = setup_format(setup, "\n%s", file->text);
+        file->text = NULL;
+    }
+    const char *settings =
+        setup_format(setup, "store = \"%s\"\n" LISTEN_SETTING "\n" SETUP_ACCESS_SETTINGS "%s", store, comments);
+    int rc = setup_plan_config(setup, file, settings, "store", store);
+    if (rc == 0)
+        *ret_config = *file;
+    return rc;
+}
+
+/* A restart disconnects the applications, so it needs a reason. The service is enabled only after it has started: at
+ * the next boot, it could otherwise take the port from a Redis that uses it now. */
+int setup_start_proxy(struct setup *setup, const struct setup_file *config)
+{
+    bool has_changed = !config->old_text || strcmp(config->old_text, config->text) != 0;
+    if (SETUP_RUN(setup, "kvproxy", "--config", CONFIG_FILE, "--check-config") < 0)
+        return -EINVAL;
+    if (setup->no_start) {
+        setup_report(setup, "Next, run: kvproxy --config " CONFIG_FILE);
+    } else if (SETUP_RUN(setup, "systemctl", has_changed ? "restart" : "start", "kvproxy") < 0 ||
+               SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvproxy") < 0) {
+        return errmsg_set(&setup->errmsg, -EIO,
+                          "%s; see `journalctl -u kvproxy`. If another program has the port, change listen in %s. "
+                          "Then repeat this command",
+                          setup->errmsg.text, CONFIG_FILE);
+    } else {
+        setup_report(setup, "kvproxy is running");
+    }
+    setup_report(setup, "Redis clients use %s, with the password in " SETUP_PASSWORD_FILE ".",
+                 strstr(config->text, "\n" LISTEN_SETTING) ? "redis://:PASSWORD@" ADDRESS "/1"
+                                                           : "the address in " CONFIG_FILE);
+    return 0;
+}
