@@ -288,12 +288,12 @@ def check_undeclared_keys(client):
 
 
 def check_order_of_undeclared_keys(client):
-    """Each script declares the same key, and appends to another."""
+    """A new proxy sends one command at a time for each slot of a spread directory, so the second script waits."""
     client.keys('spread/*')
     pipeline = client.pipeline(transaction=False)
-    for _ in range(50):
-        pipeline.eval(CALL, 1, 'spread/declared', 'append', 'spread/log', 's').append('spread/log', 'c')
-    assert pipeline.execute() == list(range(1, 101))
+    for _ in range(2):
+        pipeline.eval(CALL, 1, 'spread/declared', 'append', 'spread/log', 's')
+    assert pipeline.append('spread/log', 'c').execute() == [1, 2, 3]
 
 
 def check_only_declared_keys(client):

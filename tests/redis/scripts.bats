@@ -125,7 +125,8 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check p undeclared_keys
     kv mkdir spread
     kv cluster spread spread
-    check p order_of_undeclared_keys
+    start_proxy q "$KV_STORE" # has the new slot map at once
+    check q order_of_undeclared_keys
     start_shard 2
     kv cluster add --quiet "$(members_of 2)"
     check p only_declared_keys
