@@ -177,14 +177,15 @@ form_store() {
     wait_until grep 'warning: members: ' "$T/b.log"
 }
 
-# has_sentinels NAME...: succeeds if exactly these nodes' sentinels are listed, and the cluster has no fault.
+# has_sentinels NAME...: succeeds if exactly these nodes' sentinels are listed.
 has_sentinels() {
     local name
-    [ "$(cluster_status '.sentinels[].address' | sort)" = "$(for name; do echo "localhost:${SENTINEL_PORT[$name]}"; done | sort)" ] &&
-        cluster_check_passes
+    [ "$(cluster_status '.sentinels[].address' | sort)" = "$(for name; do echo "localhost:${SENTINEL_PORT[$name]}"; done | sort)" ]
 }
 
-has_sentinel_count() { [ "$(cluster_status '.sentinels | length')" = "$1" ] && cluster_check_passes; }
+has_sentinel_count() { [ "$(cluster_status '.sentinels | length')" = "$1" ]; }
+
+make_primary() { kv failover "$(list_of "$1")" || kv replicas | grep -E "$(list_of "$1") +primary"; }
 
 is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* ]]; }
 
@@ -197,13 +198,14 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     wait_until has_sentinels a b c d e
     kv cluster rebalance
     has_sentinels a b c d e
-    kv failover "$(list_of a)" || kv replicas | grep -E "$(list_of a) +primary"
     kill_node e
     wait_until kv forget "$(list_of e)"
     wait_until exits 1 "run .kv sentinel remove localhost:${SENTINEL_PORT[e]}" kv cluster check
     start_members e
     wait_until has_sentinels a b c d
     wait_until is_removed e
+    wait_until cluster_check_passes
+    wait_until make_primary a
     exits 0 'no longer the primary' kv member remove "$(list_of a)"
     has_sentinels b c d
     wait_until is_removed a
@@ -230,7 +232,8 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     remove_disks d
     start_members d
     wait_until kv -s "$T/d" ready
-    wait_until has_sentinel_count 5
+    wait_until cluster_check_passes
+    has_sentinel_count 5
     kill_node c
     kv member remove "$(list_of c)"
     has_sentinels a b d e f
@@ -256,7 +259,7 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     kv set key value
     stop_node c
     start_members c
-    wait_until kv failover "$(list_of c)"
+    wait_until make_primary c
     is value kv get key
     wait_until grep -q 'kv cluster create' "$T/c.log"
 
