@@ -6,12 +6,6 @@
 
 #define NEVER_MS INT64_MIN
 
-/* Commits wait for a member that is close to the end of the log and about to be readmitted. Otherwise, under a steady
- * load, the member might never catch up. The wait delays writers, so "close" starts at CLOSE_RECORDS. Long pipelines
- * keep a member further behind, so once it has been within NEAR_RECORDS, the distance doubles every WIDEN_MS, up to
- * NEAR_RECORDS. */
-enum { CLOSE_RECORDS = 128, NEAR_RECORDS = 4096, WIDEN_MS = 100 };
-
 /* Epochs grow in small steps, so a message with an epoch this far ahead is corrupt. Promising it would be permanent. */
 static const uint64_t epochs_ahead_max = 1ull << 32;
 
@@ -85,22 +79,23 @@ static bool may_be_alone(const struct shard *shard)
  * like a standalone node. */
 bool shard_commits_synced(const struct shard *shard) { return may_be_alone(shard) && shard->config.count > 1; }
 
-static uint64_t close_records(const struct shard_peer *peer, int64_t now_ms)
+/* Call this before the log grows. */
+static void record_tail(struct shard *shard, int64_t now_ms)
 {
-    uint64_t records = CLOSE_RECORDS;
-    for (int64_t ms = peer->near_ms; ms && ms + WIDEN_MS <= now_ms && records < NEAR_RECORDS; ms += WIDEN_MS)
-        records *= 2;
-    return records;
+    struct tail_history *history = &shard->history;
+    int64_t tick = now_ms / SHARD_TICK_MS;
+    for (int64_t i = longer(history->tick, tick - SHARD_HISTORY_TICKS) + 1; i <= tick; i++)
+        history->indexes[i % SHARD_HISTORY_TICKS] = shard->tail.index;
+    history->tick = tick;
 }
 
-/* Records that the peer has advanced or is caught up. near_ms restarts if the peer is in the set or had timed out. */
-static void record_progress(const struct shard *shard, struct shard_peer *peer, uint64_t matched, int64_t now_ms)
+/* Returns the last record that is too old for a write to keep waiting for this joining member. A distant member gets
+ * more time, because it could otherwise never join while writes continue. */
+static uint64_t overdue_index(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
-    if (required_incarnation(shard, peer) || now_ms - peer->progress_ms >= shard->times.timeout_ms)
-        peer->near_ms = 0;
-    if (!required_incarnation(shard, peer) && !peer->near_ms && matched + NEAR_RECORDS >= shard->tail.index)
-        peer->near_ms = now_ms;
-    peer->progress_ms = now_ms;
+    int64_t wait_ms = longer(SHARD_JOIN_WAIT_MS, peer->fastest_ms + SHARD_HEARTBEAT_MS);
+    int64_t tick = longer((now_ms - wait_ms) / SHARD_TICK_MS, longer(shard->history.tick - SHARD_HISTORY_TICKS, 0) + 1);
+    return tick > shard->history.tick ? shard->tail.index : shard->history.indexes[tick % SHARD_HISTORY_TICKS];
 }
 
 /* Returns the lease that one acknowledged heartbeat of this member grants. */
@@ -129,6 +124,8 @@ static int64_t round_trip_max_ms(const struct shard *shard, const struct shard_p
 static void measure_round_trip(const struct shard *shard, struct shard_peer *peer, int64_t now_ms)
 {
     int64_t round_trip_ms = now_ms - peer->heartbeat_ms;
+    if (!peer->fastest_ms || round_trip_ms < peer->fastest_ms)
+        peer->fastest_ms = longer(round_trip_ms, 1);
     if (round_trip_ms <= round_trip_max_ms(shard, peer)) {
         peer->late_ms = 0;
         return;
@@ -166,8 +163,7 @@ static bool is_joining(const struct shard *shard, const struct shard_peer *peer,
 {
     return shard->first_index && peer->incarnation && now_ms - peer->progress_ms < timeout_of(shard, peer) &&
            !peer->is_saving && !is_unfit(shard, peer) && !peer->late_ms && !is_on_hold(peer, now_ms) &&
-           !is_in_record(peer, timeout_of(shard, peer), now_ms) && peer->matched >= shard->first_index &&
-           peer->matched + close_records(peer, now_ms) >= shard->tail.index;
+           peer->matched >= higher(shard->first_index, overdue_index(shard, peer, now_ms));
 }
 
 static void commit(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
@@ -284,6 +280,7 @@ void shard_set_first_index(struct shard *shard, uint64_t index, int64_t now_ms, 
     CHECK(shard->role == ROLE_PRIMARY && !shard->first_index && index > shard->tail.index);
     shard->tail = (struct log_position){shard->epoch, index};
     shard->first_index = index;
+    shard->history.tick = 0;
     for (uint32_t i = 0; i < shard->peer_count; i++)
         shard->peers[i].progress_ms = now_ms;
     if (shard->config.cause == CAUSE_FAILOVER) /* the old primary has already timed out */
@@ -295,6 +292,7 @@ void shard_advance_log(struct shard *shard, uint64_t index, uint64_t synced, int
                        struct shard_actions *actions)
 {
     CHECK(shard->role != ROLE_PRIMARY || index >= shard->tail.index);
+    record_tail(shard, now_ms);
     shard->tail.index = index;
     shard->synced = synced;
     commit(shard, now_ms, actions);
@@ -348,7 +346,7 @@ void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_pe
     peer->has_closed = false;
     bool is_stuck = ack->disk_health == DISK_HUNG && shard->disk_health != DISK_HUNG;
     if (ack->is_saving ? !is_stuck : has_more || ack->matched == shard->tail.index)
-        record_progress(shard, peer, ack->matched, now_ms);
+        peer->progress_ms = now_ms;
     if (ack->matched > peer->matched || ack->matched == shard->tail.index || !peer->record_ms)
         peer->record_ms = now_ms;
     if (has_more) {
@@ -593,11 +591,14 @@ static bool set_member(struct shard_config *config, uint64_t node, uint64_t inca
     return true;
 }
 
-/* Returns whether writes have waited too long for one large record, and may continue without this member. */
+/* Returns whether writes have waited too long for this member, and may continue without it: either for one large
+ * record, or for the records that it still lacked when it was admitted. */
 static bool delays_writes(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
+    bool has_joined_early =
+        !peer->is_saving && peer->matched < lower(peer->admitted_index, overdue_index(shard, peer, now_ms));
     return shard_config_count_in_sync(&shard->config) > shard->min_in_sync &&
-           is_in_record(peer, shard_scale_ms(&shard->times, SHARD_RECORD_MS), now_ms);
+           (has_joined_early || is_in_record(peer, shard_scale_ms(&shard->times, SHARD_RECORD_MS), now_ms));
 }
 
 /* Proposes to remove the peer from the in-sync set or to readmit it, if either is due. Returns true if it did. */
@@ -623,8 +624,10 @@ static bool update_in_sync(struct shard *shard, struct shard_peer *peer, int64_t
                !set_member(&config, peer->node, peer->incarnation, true)) {
         return false;
     }
-    if (!member)
+    if (!member) {
         peer->is_slow = false;
+        peer->admitted_index = shard->tail.index;
+    }
     propose(shard, &config, now_ms, actions);
     return true;
 }

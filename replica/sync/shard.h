@@ -24,7 +24,9 @@
  *
  * Leaving and rejoining the set: a member that is unresponsive for timeout_ms, or whose process has exited, is removed
  * from the set before any write is acknowledged without it. It is readmitted when it has all committed records and the
- * first record of this epoch.
+ * first record of this epoch. Under a steady load it would always lack the latest of them, so commits wait for it once
+ * it has every record older than SHARD_JOIN_WAIT_MS. The lag is measured in time, because the number of records says
+ * nothing about their size or the link. A record that reaches that age is committed without the member.
  *
  * Large records: a member that receives or processes more bytes of a large record is making progress, although its log
  * does not grow. Writes wait for it up to SHARD_RECORD_MS per record, and longer only if min_in_sync requires that
@@ -71,7 +73,9 @@ enum {
     SHARD_STALL_MS = 100,    /* a longer gap between two ticks means that this process did not run */
     SHARD_HOLD_MS = 1000,    /* the first hold time of a late member */
     SHARD_HOLD_MS_MAX = 32000,
-    SHARD_RECORD_MS = 5000, /* at the default settings; see shard_scale_ms */
+    SHARD_RECORD_MS = 5000,   /* at the default settings; see shard_scale_ms */
+    SHARD_JOIN_WAIT_MS = 300, /* the longest wait of a write for a joining member, unless its round trip is longer */
+    SHARD_HISTORY_TICKS = 128,
     SHARD_RECONNECT_MS = 50,
     SHARD_STUCK_MS = 1000, /* at the default settings; see shard_scale_ms */
     SHARD_DRIFT = 8,       /* one clock may run up to 1/8 faster than another */
@@ -92,20 +96,21 @@ struct shard_peer {
     uint64_t matched;           /* the peer has written the primary's log up to this index */
     int64_t heartbeat_ms;       /* when the primary sent the last heartbeat that the peer acknowledged */
     int64_t progress_ms;        /* when the peer last made progress or was caught up */
-    int64_t near_ms;            /* out of sync: when the peer first came near the end of the log; 0 if it has not */
     int64_t lease_ms;           /* the lease that the peer promises; 0 for the same as the primary's */
     uint64_t partial_bytes;     /* bytes that the peer has received or processed since `matched` last advanced */
     enum disk_health disk_health;
     bool is_saving; /* see struct ack */
     /* The fields below are not part of an acknowledgement. */
-    int64_t record_ms;     /* when `matched` last advanced or was at the end of the log */
-    int64_t round_trip_ms; /* the last round trip that was too long */
-    int64_t late_ms;       /* since when every round trip has been too long; 0 if the last one was not */
-    int64_t slow_ms;       /* when the peer was last found too slow; 0 if never */
-    int64_t hold_ms;       /* the peer is admitted no sooner than this long after slow_ms */
-    bool is_slow;          /* the peer was found too slow, and has not been admitted since */
-    int64_t ack_ms;        /* when the last acknowledgement arrived; 0 if none has */
-    bool has_closed;       /* its connection has closed since then, before the peer had timed out */
+    int64_t record_ms;       /* when `matched` last advanced or was at the end of the log */
+    uint64_t admitted_index; /* the end of the log when the peer was last admitted to the set */
+    int64_t fastest_ms;      /* the shortest round trip; 0 if none was measured */
+    int64_t round_trip_ms;   /* the last round trip that was too long */
+    int64_t late_ms;         /* since when every round trip has been too long; 0 if the last one was not */
+    int64_t slow_ms;         /* when the peer was last found too slow; 0 if never */
+    int64_t hold_ms;         /* the peer is admitted no sooner than this long after slow_ms */
+    bool is_slow;            /* the peer was found too slow, and has not been admitted since */
+    int64_t ack_ms;          /* when the last acknowledgement arrived; 0 if none has */
+    bool has_closed;         /* its connection has closed since then, before the peer had timed out */
     /* The caller sets these before each shard_tick (replica/member/member_links.c): */
     bool is_lossy;  /* keep the peer out of the set, unless min_in_sync requires it */
     bool must_stay; /* keep the peer in the set, because the fault may be the primary's */
@@ -113,6 +118,12 @@ struct shard_peer {
 
 /* Returns since when the peer has made no progress, or has been too slow. */
 int64_t shard_peer_failed_ms(const struct shard_peer *peer);
+
+/* A ring with the end of the primary's log at the start of each recent interval of SHARD_TICK_MS. */
+struct tail_history {
+    uint64_t indexes[SHARD_HISTORY_TICKS];
+    int64_t tick; /* the number of the last interval; the log has not grown in a later one */
+};
 
 struct shard {
     struct shard_times times;
@@ -145,6 +156,7 @@ struct shard {
     int64_t yields_until_ms;   /* set by the caller: until then, a deposed primary does not compete with a failover */
     struct shard_peer peers[SHARD_MEMBERS_MAX];
     uint32_t peer_count;
+    struct tail_history history;
 };
 
 /* The actions that the caller must perform, in this order. Zeroed means none. */

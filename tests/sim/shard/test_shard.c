@@ -393,37 +393,6 @@ static void a_member_without_the_epochs_first_record_is_not_admitted(void **stat
     assert_true(actions.propose);
 }
 
-/* Returns whether writes wait for the other member, which is outside the in-sync set and lacks `behind` records of a
- * log that has just grown. */
-static bool is_waited_for(struct shard *shard, uint64_t behind, int64_t now_ms)
-{
-    struct shard_actions actions = {0};
-    uint64_t end = shard->tail.index + 100000;
-    shard_advance_log(shard, end - 1, end - 1, now_ms, &actions);
-    shard_handle_ack(shard, 1, &(struct shard_peer){.node = OTHER, .incarnation = 1, .matched = end - behind}, now_ms,
-                     &actions);
-    shard_advance_log(shard, end, end, now_ms, &actions);
-    return shard->committed < end;
-}
-
-static void writes_wait_for_a_lagging_member_only_if_its_lag_stops_shrinking(void **state)
-{
-    struct shard shard;
-    int64_t now_ms = START_MS;
-    (void)state;
-    begin_epoch(&shard);
-    shard.config.members[1].in_sync = false;
-    for (; now_ms < START_MS + 1000; now_ms += SHARD_TICK_MS)
-        assert_false(is_waited_for(&shard, 5000, now_ms));
-    assert_false(is_waited_for(&shard, 4000, now_ms));
-    assert_true(is_waited_for(&shard, 100, now_ms));
-    for (; now_ms < START_MS + 1500; now_ms += SHARD_TICK_MS)
-        assert_false(is_waited_for(&shard, 5000, now_ms));
-    assert_true(is_waited_for(&shard, 4000, now_ms));
-    /* the member has timed out, and starts over */
-    assert_false(is_waited_for(&shard, 4000, now_ms + SHARD_TIMEOUT_MS));
-}
-
 /* A primary and its link to member 2. The register accepts every change immediately. */
 struct link {
     struct shard shard;
@@ -655,6 +624,66 @@ static void writes_wait_for_one_large_record_only_for_a_limited_time(void **stat
     assert_true(link_is_in_sync(&link));
 }
 
+/* The member replies to every heartbeat, but acknowledges each record only after `lag_ms`. The primary appends
+ * `records` in each tick. Returns the longest time for which a record stayed uncommitted. */
+static int64_t link_run_load(struct link *link, uint64_t records, int64_t lag_ms, int64_t round_trip_ms)
+{
+    uint64_t start = link->shard.tail.index, longest = 0;
+    for (int64_t tick = 1; tick <= 200; tick++, link_tick(link)) {
+        struct shard_actions actions = {0};
+        int64_t acknowledged = tick - lag_ms / SHARD_TICK_MS;
+        uint64_t end = start + (uint64_t)tick * records;
+        struct shard_peer ack =
+            *ACK(OTHER, acknowledged > 0 ? start + (uint64_t)acknowledged * records : 1, link->now_ms - round_trip_ms);
+        ack.partial_bytes = (uint64_t)tick;
+        link_ack(link, &ack);
+        shard_advance_log(&link->shard, end, end, link->now_ms, &actions);
+        if (end - link->shard.committed > longest)
+            longest = end - link->shard.committed;
+    }
+    return (int64_t)(longest / records) * SHARD_TICK_MS;
+}
+
+static void a_member_joins_under_load_once_its_lag_is_short_in_time(void **state)
+{
+    const struct {
+        uint64_t records;
+        int64_t lag_ms, round_trip_ms, timeout_ms;
+        bool joins;
+    } cases[] = {
+        {1, 2000, 10, 300, false}, {1, 2000, 10, 5000, false}, {100000, 200, 10, 300, true}, {1, 420, 400, 500, true}};
+    struct link link;
+    (void)state;
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        link_init(&link);
+        link.shard.config.members[1].in_sync = false;
+        link.shard.times = (struct shard_times){cases[i].timeout_ms, cases[i].timeout_ms};
+        assert_in_range(link_run_load(&link, cases[i].records, cases[i].lag_ms, cases[i].round_trip_ms), 0,
+                        cases[i].joins ? cases[i].lag_ms : 0);
+        assert_int_equal(link.changes, cases[i].joins);
+    }
+}
+
+/* The member returns with every committed record, just after the primary has appended a large one. */
+static void a_large_record_does_not_wait_for_a_member_that_joins_meanwhile(void **state)
+{
+    struct link link;
+    (void)state;
+    link_init(&link);
+    link.shard.config.members[1].in_sync = false;
+    link_write(&link);
+    struct shard_peer ack = *ACK(OTHER, link.shard.tail.index, link.now_ms);
+    link_ack(&link, &ack);
+    link_write(&link);
+    for (; link.now_ms < START_MS + 400; link_tick(&link)) {
+        ack.heartbeat_ms = link.now_ms;
+        ack.partial_bytes += 1000;
+        link_ack(&link, &ack);
+    }
+    assert_int_equal(link.shard.committed, link.shard.tail.index);
+    assert_int_equal(link.changes, 2);
+}
+
 static void a_busy_replica_extends_its_promise_by_the_slowest_clock(void **state)
 {
     struct shard shard;
@@ -733,7 +762,8 @@ int main(void)
         cmocka_unit_test(a_primary_stops_serving_during_a_switchover),
         cmocka_unit_test(a_primary_that_never_had_a_replica_commits_without_syncing),
         cmocka_unit_test(a_member_without_the_epochs_first_record_is_not_admitted),
-        cmocka_unit_test(writes_wait_for_a_lagging_member_only_if_its_lag_stops_shrinking),
+        cmocka_unit_test(a_member_joins_under_load_once_its_lag_is_short_in_time),
+        cmocka_unit_test(a_large_record_does_not_wait_for_a_member_that_joins_meanwhile),
         cmocka_unit_test(a_high_latency_member_is_removed_and_delays_no_write),
         cmocka_unit_test(a_high_latency_member_is_admitted_only_if_all_timeouts_allow_it),
         cmocka_unit_test(a_round_trip_near_the_limit_does_not_flap),
