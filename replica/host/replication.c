@@ -346,7 +346,8 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     const struct member_options member_options = {.announce = options->announce,
                                                   .min_in_sync = options->min_in_sync,
                                                   .priority = options->priority,
-                                                  .times = options->times};
+                                                  .times = options->times,
+                                                  .keeps_min_in_sync = options->awaits_cluster};
     int rc = peers_open(&replication->peers, loop, "kvcored", &options->login);
     if (rc < 0)
         return rc;

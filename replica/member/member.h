@@ -112,7 +112,8 @@ struct member_options {
     uint32_t min_in_sync;
     uint32_t priority; /* see struct member_status */
     struct shard_times times;
-    bool syncs_writes; /* the durability is `synced` */
+    bool syncs_writes;      /* the durability is `synced` */
+    bool keeps_min_in_sync; /* see struct shard; applies only while sentinels monitor the shard */
 };
 
 /* The state of the log on disk. */

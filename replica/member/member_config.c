@@ -157,6 +157,7 @@ void member_publish(struct member *member, const struct membership *before, stru
 {
     const struct membership *membership = &member->file.membership;
     member->shard.proposes_first = member->file.next_incarnation && membership->group.registers_id;
+    member->shard.keeps_min_in_sync = member->options.keeps_min_in_sync && membership->group.registers_id;
     member->host->membership_changed(member->host);
     if (membership->group.registers_id != before->group.registers_id ||
         membership->group.since != before->group.since) {
@@ -372,6 +373,7 @@ static void init_shard(struct member *member, struct log_position tail, uint64_t
     shard_init(&member->shard, &member->options.times, file->node, file->incarnation, file->promised, tail, synced,
                member->now_ms);
     member->shard.min_in_sync = member->options.min_in_sync;
+    member->shard.keeps_min_in_sync = member->options.keeps_min_in_sync && file->membership.group.registers_id;
     shard_restore_promise(&member->shard, file->promised_lease_ms, member->now_ms);
     member->shard.proposes_first = file->next_incarnation && file->membership.group.registers_id;
 }

@@ -324,13 +324,15 @@ const char *member_check_replica(struct member *member, const struct sync_reques
 }
 
 /* A replica rejoins with its new incarnation. That takes a configuration change, so the replica keeps the old one while
- * the primary still counts it as in sync, and has not shown that it can reach the register. */
+ * the primary still counts it as in sync, and has not shown that it can reach the register. It also keeps the old one
+ * while the set is at its minimum, because only the primary could be elected until that change. */
 static void renew_as_replica(struct member *member)
 {
     const struct membership *membership = &member->file.membership;
     const struct shard_member *listed = own_entry(member, membership);
     if (!member->file.next_incarnation || membership->config.primary == member->file.node ||
-        (listed && listed->in_sync && membership->config.epoch == member->identity.start_epoch))
+        (listed && listed->in_sync &&
+         (membership->config.epoch == member->identity.start_epoch || shard_is_at_minimum(&member->shard))))
         return;
     set_incarnation(member, member->file.next_incarnation);
     member_save(member);

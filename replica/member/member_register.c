@@ -44,8 +44,15 @@ void member_tick_register(struct member *member)
     char text[ERROR_TEXT_BYTES] = "";
     bool is_active =
         member_is_primary(member) ? member_is_serving(member, member->now_ms) : member->host->has_primary(member->host);
+    uint64_t awaited = shard_awaited_member(&member->shard, member->now_ms);
     if (member_is_register_unreachable(member) && !is_active)
         member_explain_register(member, text);
+    else if (awaited && !is_active)
+        snprintf(text, sizeof text,
+                 "min-in-sync is %u, so the primary waits until %.100s returns or another member has caught up. To "
+                 "continue with fewer copies, run `kv config set min-in-sync %u`",
+                 member->options.min_in_sync, membership_address(&member->file.membership, awaited),
+                 shard_config_count_in_sync(&member->shard.config) - 1);
     else if (member->file.state == DISK_OUTDATED && !is_active)
         snprintf(text, sizeof text,
                  "this node's data directory is outdated, and it waits for a member with newer data. If there is none, "

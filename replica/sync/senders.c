@@ -232,7 +232,7 @@ static void on_opened(uv_work_t *work, int status)
         if (link->state != REPLICA_LINK_WAIT_SNAPSHOT)
             link->senders->on_snapshot_needed(link->senders->user);
         link->state = REPLICA_LINK_WAIT_SNAPSHOT;
-        link->snapshot_poll_ms = link->senders->header.heartbeat_ms;
+        link->snapshot_poll_ms = (int64_t)uv_now(link->senders->loop);
     } else if (link->rc < 0) {
         conn_close(link->conn, link->rc);
     } else {
@@ -383,7 +383,7 @@ void senders_push(struct senders *senders, const struct append *header, bool wit
     for (struct replica_link *link = senders->first, *next; link; link = next) {
         next = link->next;
         if (link->conn && link->state == REPLICA_LINK_WAIT_SNAPSHOT && !link->is_working &&
-            header->heartbeat_ms - link->snapshot_poll_ms >= SNAPSHOT_POLL_MS)
+            (int64_t)uv_now(senders->loop) - link->snapshot_poll_ms >= SNAPSHOT_POLL_MS)
             queue_work(link, work_open, on_opened);
         else if (link->conn && (link->state == REPLICA_LINK_FULL_SYNC || link->state == REPLICA_LINK_STREAMING))
             push(link, with_heartbeat);

@@ -60,12 +60,13 @@ static struct shard_peer *find_peer(struct shard *shard, uint64_t node)
     return NULL;
 }
 
-/* Returns the incarnation that must acknowledge under the proposed or the current configuration, or 0 if the peer is in
- * sync in neither. */
+/* Returns the incarnation that must acknowledge under the current or else the proposed configuration, or 0 if the peer
+ * is in sync in neither. An incarnation that a proposal replaces can still be elected, so it is still required. */
 static uint64_t required_incarnation(const struct shard *shard, const struct shard_peer *peer)
 {
-    const struct shard_member *proposed = shard->proposed.version ? in_sync(&shard->proposed, peer->node) : NULL;
-    const struct shard_member *member = proposed ? proposed : in_sync(&shard->config, peer->node);
+    const struct shard_member *member = in_sync(&shard->config, peer->node);
+    if (!member && shard->proposed.version)
+        member = in_sync(&shard->proposed, peer->node);
     return member ? member->incarnation : 0;
 }
 
@@ -152,17 +153,47 @@ static bool is_in_record(const struct shard_peer *peer, int64_t duration_ms, int
     return peer->partial_bytes && now_ms - peer->record_ms >= duration_ms;
 }
 
-static bool is_unfit(const struct shard *shard, const struct shard_peer *peer)
+/* Returns whether the peer is in the set, but commits or the lease cannot continue with it. */
+static bool has_failed(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
-    return (peer->disk_health > shard->disk_health || peer->is_lossy) &&
-           shard_config_count_in_sync(&shard->config) - (in_sync(&shard->config, peer->node) != NULL) >=
-               shard->min_in_sync;
+    const struct shard_member *member = in_sync(&shard->config, peer->node);
+    return member && (now_ms - peer->progress_ms >= timeout_of(shard, peer) || peer->is_slow ||
+                      (peer->incarnation && peer->incarnation != member->incarnation));
+}
+
+/* Returns whether min_in_sync is met without this peer. A failed member does not count if it may have to stay. */
+static bool is_dispensable(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
+{
+    uint32_t count = shard_config_count_in_sync(&shard->config) - (in_sync(&shard->config, peer->node) != NULL);
+    for (uint32_t i = 0; shard->keeps_min_in_sync && i < shard->peer_count; i++)
+        count -= &shard->peers[i] != peer && has_failed(shard, &shard->peers[i], now_ms);
+    return count >= shard->min_in_sync;
+}
+
+bool shard_is_at_minimum(const struct shard *shard)
+{
+    return shard->keeps_min_in_sync && shard_config_count_in_sync(&shard->config) <= shard->min_in_sync;
+}
+
+uint64_t shard_awaited_member(const struct shard *shard, int64_t now_ms)
+{
+    if (shard->role != ROLE_PRIMARY || !shard->first_index || shard->proposed.version || !shard_is_at_minimum(shard))
+        return 0;
+    for (const struct shard_peer *peer = shard->peers; peer < shard->peers + shard->peer_count; peer++)
+        if (has_failed(shard, peer, now_ms) && !peer->must_stay)
+            return peer->node;
+    return 0;
+}
+
+static bool is_unfit(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
+{
+    return (peer->disk_health > shard->disk_health || peer->is_lossy) && is_dispensable(shard, peer, now_ms);
 }
 
 static bool is_joining(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
     return shard->first_index && peer->incarnation && now_ms - peer->progress_ms < timeout_of(shard, peer) &&
-           !peer->is_saving && !is_unfit(shard, peer) && !peer->late_ms && !is_on_hold(peer, now_ms) &&
+           !peer->is_saving && !is_unfit(shard, peer, now_ms) && !peer->late_ms && !is_on_hold(peer, now_ms) &&
            peer->matched >= higher(shard->first_index, overdue_index(shard, peer, now_ms));
 }
 
@@ -392,10 +423,21 @@ int64_t shard_peer_failed_ms(const struct shard_peer *peer)
     return peer->is_slow && peer->late_ms ? shorter(peer->late_ms, peer->progress_ms) : peer->progress_ms;
 }
 
+/* A member that receives a snapshot counts too, although its log does not grow. */
+static bool has_timely_peer(const struct shard *shard, int64_t now_ms)
+{
+    for (const struct shard_peer *peer = shard->peers; peer < shard->peers + shard->peer_count; peer++)
+        if (peer->ack_ms && now_ms - peer->ack_ms < shard->times.timeout_ms && !(peer->is_slow && peer->late_ms))
+            return true;
+    return false;
+}
+
 int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms)
 {
     int64_t stuck_ms = shard_scale_ms(&shard->times, SHARD_STUCK_MS);
     bool needs_any = false, any_responds = false;
+    if (shard_awaited_member(shard, now_ms) && !shard->resigns && has_timely_peer(shard, now_ms))
+        return now_ms;
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = required_incarnation(shard, peer);
@@ -557,6 +599,8 @@ bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct s
     if (shard->role == ROLE_PRIMARY ? shard_can_read(shard, now_ms) || now_ms < shard->busy_until_ms
                                     : now_ms < shard->lease_until_ms)
         return false;
+    if (shard_awaited_member(shard, now_ms))
+        return false;
     promise(shard, epoch, actions);
     if (shard->role == ROLE_PRIMARY)
         step_down(shard, actions);
@@ -597,39 +641,48 @@ static bool delays_writes(const struct shard *shard, const struct shard_peer *pe
 {
     bool has_joined_early =
         !peer->is_saving && peer->matched < lower(peer->admitted_index, overdue_index(shard, peer, now_ms));
-    return shard_config_count_in_sync(&shard->config) > shard->min_in_sync &&
+    return is_dispensable(shard, peer, now_ms) &&
            (has_joined_early || is_in_record(peer, shard_scale_ms(&shard->times, SHARD_RECORD_MS), now_ms));
+}
+
+static bool remove_if_due(struct shard *shard, const struct shard_peer *peer, int64_t now_ms,
+                          struct shard_actions *actions)
+{
+    struct shard_config config = shard->config;
+    if (!has_failed(shard, peer, now_ms) && !delays_writes(shard, peer, now_ms) && !is_unfit(shard, peer, now_ms))
+        return false;
+    set_member(&config, peer->node, required_incarnation(shard, peer), false);
+    /* Afterwards only this node has the committed records, so it syncs them first. */
+    shard->drops_last_replica = is_alone(&config, shard->node);
+    if (shard->drops_last_replica && await_sync(shard, higher(shard->committed, shard->first_index), actions))
+        return false;
+    propose(shard, &config, now_ms, actions);
+    return true;
+}
+
+static bool admit_if_due(struct shard *shard, struct shard_peer *peer, int64_t now_ms, struct shard_actions *actions)
+{
+    struct shard_config config = shard->config;
+    if (!is_joining(shard, peer, now_ms) || peer->matched < shard->committed ||
+        !set_member(&config, peer->node, peer->incarnation, true))
+        return false;
+    peer->is_slow = false;
+    peer->admitted_index = shard->tail.index;
+    propose(shard, &config, now_ms, actions);
+    return true;
 }
 
 /* Proposes to remove the peer from the in-sync set or to readmit it, if either is due. Returns true if it did. */
 static bool update_in_sync(struct shard *shard, struct shard_peer *peer, int64_t now_ms, struct shard_actions *actions)
 {
     const struct shard_member *member = in_sync(&shard->config, peer->node);
-    struct shard_config config = shard->config;
-    bool is_timed_out = now_ms - peer->progress_ms >= timeout_of(shard, peer);
-    if (member && !peer->late_ms)
-        peer->is_slow = false; /* the member recovered before it could be removed */
-    if (member && peer->must_stay)
-        return false;
-    if (member && !is_timed_out && !peer->is_slow && !delays_writes(shard, peer, now_ms) && !is_unfit(shard, peer) &&
-        (!peer->incarnation || peer->incarnation == member->incarnation))
-        return false;
-    if (member) {
-        set_member(&config, peer->node, member->incarnation, false);
-        /* Afterwards only this node has the committed records, so it syncs them first. */
-        shard->drops_last_replica = is_alone(&config, shard->node);
-        if (shard->drops_last_replica && await_sync(shard, higher(shard->committed, shard->first_index), actions))
-            return false;
-    } else if (!is_joining(shard, peer, now_ms) || peer->matched < shard->committed ||
-               !set_member(&config, peer->node, peer->incarnation, true)) {
-        return false;
-    }
-    if (!member) {
-        peer->is_slow = false;
-        peer->admitted_index = shard->tail.index;
-    }
-    propose(shard, &config, now_ms, actions);
-    return true;
+    if (!member)
+        return admit_if_due(shard, peer, now_ms, actions);
+    if (!peer->late_ms)
+        peer->is_slow = false;      /* the member recovered before it could be removed */
+    if (shard_is_at_minimum(shard)) /* a member that has rebooted replaces its old incarnation in one step */
+        return peer->incarnation != member->incarnation && admit_if_due(shard, peer, now_ms, actions);
+    return !peer->must_stay && remove_if_due(shard, peer, now_ms, actions);
 }
 
 /* While this process did not run, it neither sent heartbeats nor read acknowledgements. Leases are not extended. One

@@ -28,6 +28,11 @@
  * it has every record older than SHARD_JOIN_WAIT_MS. The lag is measured in time, because the number of records says
  * nothing about their size or the link. A record that reaches that age is committed without the member.
  *
+ * The minimum: with keeps_min_in_sync, a failed member stays in the set while the set has only min_in_sync members, so
+ * that it can be elected when it returns. The primary serves nothing until then, or until another member has caught up.
+ * An election of the same primary would only interrupt that member's transfer. So the primary promises no other epoch
+ * meanwhile, and keeps requesting leases while any member replies in time.
+ *
  * Large records: a member that receives or processes more bytes of a large record is making progress, although its log
  * does not grow. Writes wait for it up to SHARD_RECORD_MS per record, and longer only if min_in_sync requires that
  * member. While it cannot read heartbeats, it extends its promise by its own clock (shard_extend_promise), but only if
@@ -129,6 +134,7 @@ struct shard {
     struct shard_times times;
     int64_t no_lease_until_ms;    /* until then, or until its next epoch, the primary requests no lease */
     uint32_t min_in_sync;         /* the setting min-in-sync; the caller sets it after shard_init */
+    bool keeps_min_in_sync;       /* set by the caller: the in-sync set never shrinks below min_in_sync */
     enum disk_health disk_health; /* of this member; the caller sets it before each shard_tick */
     uint64_t awaited_sync;        /* the next step waits until the log is synced up to this index */
     uint64_t node, incarnation;
@@ -204,6 +210,11 @@ void shard_handle_rejection(struct shard *shard, uint64_t epoch, uint64_t promis
 /* Proposes a new version of the same configuration, so that the caller can publish other data with it, such as an
  * address. Does nothing while another change is in progress. */
 void shard_renew(struct shard *shard, int64_t now_ms, struct shard_actions *actions);
+
+/* Returns whether no member may leave the in-sync set. */
+bool shard_is_at_minimum(const struct shard *shard);
+/* Returns a failed member that this primary cannot remove for that reason, or 0 if there is none. */
+uint64_t shard_awaited_member(const struct shard *shard, int64_t now_ms);
 
 /* Returns the time to put into a heartbeat, or 0 if the heartbeat should not request a lease. */
 int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms);

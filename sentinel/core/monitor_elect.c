@@ -111,13 +111,14 @@ bool monitor_has_all_promises(const struct monitor *monitor, uint32_t candidate)
 }
 
 /* A candidate that would be alone in the in-sync set must have synced its log. It must also be able to serve, because
- * no other member could replace it. */
+ * no other member could replace it. Only a primary decides whether the set may shrink below min-in-sync. */
 static bool drops_old_primary(const struct monitor *monitor, uint32_t candidate)
 {
     const struct monitor_node *node = &monitor->nodes[candidate];
-    if (monitor->nodes[monitor_primary_index(monitor)].promise.is_given)
+    uint32_t in_sync = shard_config_count_in_sync(&monitor->membership.config);
+    if (monitor->nodes[monitor_primary_index(monitor)].promise.is_given || in_sync <= node->last.min_in_sync)
         return false;
-    return shard_config_count_in_sync(&monitor->membership.config) > 2 ||
+    return in_sync > 2 ||
            (node->promise.is_synced && node->last.disk_health == DISK_HEALTHY && !node->last.register_unreachable);
 }
 
