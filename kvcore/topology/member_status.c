@@ -121,7 +121,9 @@ int member_status_encode(struct buf *out, const struct member_status *status)
                             status->synced_version);
     if (rc == 0)
         rc = link_reply_encode(out, &status->link);
-    return rc < 0 ? rc : membership_encode_quorums(out, &status->membership);
+    if (rc == 0)
+        rc = membership_encode_quorums(out, &status->membership);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, status->committed.epoch, status->committed.index, status->diverged_node);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -169,5 +171,9 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
     ret_status->synced_version = decode_varint(&decode);
     link_reply_decode(&decode, &ret_status->link);
     membership_decode_quorums(&decode, &ret_status->membership);
+    if (!peer_codec_has_more(&decode))
+        return peer_codec_end(&decode);
+    ret_status->committed = log_position_decode(&decode);
+    ret_status->diverged_node = decode_varint(&decode);
     return peer_codec_end(&decode);
 }

@@ -98,6 +98,9 @@ struct member_status {
     enum empty_node_state empty_state;
     uint64_t synced_version; /* see struct shard_file */
     struct link_reply link;
+    /* For detecting a member that was rolled back; all 0 from a release that does not send them: */
+    struct log_position committed; /* see struct shard_file */
+    uint64_t diverged_node;        /* see struct member_identity */
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

@@ -193,6 +193,7 @@ struct member_identity {
     bool has_taken_over;           /* this node has been the primary for one or more consecutive epochs, up to now */
     struct log_position inherited; /* the end of its log before those epochs */
     bool committed_is_unsaved;
+    uint64_t diverged_node; /* a replica, maybe this node, that has committed records which its primary lacks; or 0 */
 };
 
 enum save_stage { STAGED_NONE, STAGED_DUE, STAGED_SAVING, STAGED_SAVED };

@@ -247,6 +247,7 @@ static const char *cause_of(const struct shard_config *config)
 static void step_down(struct member *member)
 {
     member->identity.has_taken_over = false;
+    member->identity.diverged_node = 0;
     memset(member->forgotten, 0, sizeof member->forgotten);
     member->host->step_down(member->host);
 }

@@ -280,6 +280,7 @@ void identity_record_takeover(struct member *member)
     if (member->identity.has_taken_over)
         return;
     member->identity.inherited = member->shard.tail;
+    member->identity.diverged_node = 0;
     lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch});
     if (lineage_equal(&before, &member->file.lineage))
         return;
@@ -301,6 +302,12 @@ static uint64_t find_fork(const struct member *member, struct log_position recor
     return record.epoch == member->shard.epoch && record.index > member->shard.tail.index ? record.epoch : 0;
 }
 
+static const char *reject_diverged(struct member *member, uint64_t node)
+{
+    member->identity.diverged_node = node;
+    return MEMBER_DIVERGED_TEXT;
+}
+
 const char *member_check_replica(struct member *member, const struct sync_request *replica, int64_t now_ms)
 {
     struct member_replica present;
@@ -309,11 +316,13 @@ const char *member_check_replica(struct member *member, const struct sync_reques
         strcmp(present.address, replica->address) != 0 && now_ms - present.ack_ms < member->options.times.timeout_ms)
         return "a node with the same id is connected already; one of the two runs on a copy of the other's disk";
     member_cancel_forget(member, replica->node);
+    if (member->identity.diverged_node == replica->node)
+        member->identity.diverged_node = 0;
     uint64_t fork_epoch = find_fork(member, replica->committed);
     if (!fork_epoch)
         return NULL;
     if (member->file.committed.epoch >= fork_epoch)
-        return MEMBER_DIVERGED_TEXT;
+        return reject_diverged(member, replica->node);
     member_log(member, LOG_LEVEL_WARNING,
                "%s has committed records that this node lacks, up to index %llu: this data directory is outdated, and "
                "another member must become the primary",
@@ -350,7 +359,8 @@ const char *member_accept_primary(struct member *member, const struct sync_reply
     bool loses = sync_reply->mode == SYNC_TRUNCATE &&
                  (sync_reply->common.epoch < file->committed.epoch || sync_reply->common.index < file->committed.index);
     if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
-        return MEMBER_DIVERGED_TEXT;
+        return reject_diverged(member, file->node);
+    member->identity.diverged_node = 0;
     const struct shard_member *listed = own_entry(member, &file->membership);
     bool has_new_lineage = !lineage_equal(&file->lineage, &sync_reply->lineage);
     file->lineage = sync_reply->lineage;

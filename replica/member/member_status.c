@@ -155,5 +155,7 @@ struct member_status member_get_status(const struct member *member)
                                   .disk_health = member_disk_health(member),
                                   .is_busy = is_busy(member),
                                   .synced_version = member->file.synced_version,
+                                  .committed = member->file.committed,
+                                  .diverged_node = member->identity.diverged_node,
                                   .is_synced = member->shard.synced >= member->shard.tail.index};
 }

@@ -302,6 +302,12 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
     else if (!monitor_is_responsive(monitor, i, now_ms))
         add_unreachable(report, "replica", node->address, node->last_error[0] ? node->last_error : "timed out",
                         node->last_cause, report->has_members ? "kv member remove" : "kv forget");
+    else if (monitor_is_diverged(monitor, i))
+        add_finding(report, LEVEL_FAULT,
+                    "%s has acknowledged writes that the primary lacks; a member may have been rolled back to a "
+                    "snapshot. To keep them, stop the primary and run `kv -s kv://%s promote --force`. To discard "
+                    "them, run `kv -s kv://%s replicaof --force %s`",
+                    node->address, node->address, node->address, primary->address);
     else if (!monitor->membership.config.members[i].in_sync)
         add_finding(report, LEVEL_WARNING,
                     "the replica %s is not in sync, %llu records behind; `kv replicas` shows its progress",
@@ -399,7 +405,7 @@ bool health_check_shard(const struct monitor *monitor, const struct sentinel_pee
 {
     struct health_report report = {fields, monitor->settings->name, true, peers->has_members};
     if (monitor->blocked_reason[0])
-        add_finding(&report, LEVEL_DANGER, "%s", monitor->blocked_reason);
+        add_finding(&report, monitor->is_behind ? LEVEL_FAULT : LEVEL_DANGER, "%s", monitor->blocked_reason);
     else if (!monitor_primary(monitor)[0])
         add_finding(&report, LEVEL_DANGER, "no primary is serving; see `kv sentinel events`");
     if (monitor_primary(monitor)[0])

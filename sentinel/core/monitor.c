@@ -138,6 +138,7 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
     return (struct node_status){.node = status->node,
                                 .shard = status->membership.shard,
                                 .epoch = status->membership.config.epoch,
+                                .process = status->process,
                                 .role = status->role,
                                 .is_serving = status->is_serving,
                                 .is_busy = status->is_busy,
@@ -152,6 +153,8 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .shard_number = status->shard_number,
                                 .promised = status->promised,
                                 .tail = status->tail,
+                                .committed = status->committed,
+                                .diverged_node = status->diverged_node,
                                 .priority = status->priority,
                                 .min_in_sync = status->min_in_sync,
                                 .host = status->host,
@@ -227,6 +230,7 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
         node->promise.is_given = false; /* the member has left this address, and `last` no longer describes it */
         return node;
     }
+    monitor_check_return(monitor, at, status);
     monitor_rate_link(monitor, node, status, has_successor(monitor, now_ms), now_ms);
     if (status->is_serving && status->node == config->primary && node->last.epoch == config->epoch)
         record_serving(monitor, now_ms);
@@ -331,7 +335,7 @@ static void step_idle(struct monitor *monitor, int64_t now_ms, struct monitor_ac
 static void step_sdown(struct monitor *monitor, int64_t now_ms)
 {
     uint32_t votes = count_votes(monitor, now_ms);
-    if (votes < monitor_quorum(monitor))
+    if (votes < monitor_quorum(monitor) || monitor->suspects_rollback)
         return;
     if (!monitor->quorum_logged)
         monitor_emit(monitor, "quorum",
@@ -493,6 +497,7 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
         monitor->served_ms = earlier(monitor->served_ms + now_ms - monitor->wake_ms, now_ms);
     if (monitor_is_inactive(monitor)) /* the search for the shard has not started yet */
         monitor->phase_ms = now_ms;
+    monitor_check_rollback(monitor, now_ms);
     if (monitor->phase == MONITOR_IDLE && monitor_has_membership(monitor))
         step_idle(monitor, now_ms, ret_actions);
     if (monitor->phase == MONITOR_PREPARE)

@@ -26,6 +26,9 @@
  * this way. If some in-sync members do not reply, the shard waits for them or for the operator, unless enough
  * of the others had synced every acknowledged write (replica/member/member_synced.c).
  *
+ * Rollbacks: a machine that returns to a snapshot breaks the argument above, and only some cases leave evidence
+ * (monitor_rollback.c).
+ *
  * Enrollment: while the register is empty, the monitor probes the configured nodes and invites their primary. The
  * primary creates a single membership that names this sentinel group, and the monitor stores it in the register
  * (replica/member/member.h). A tombstone (kvcore/topology/membership.h) counts as empty, but prevents any older
@@ -50,7 +53,7 @@ enum monitor_phase { MONITOR_IDLE, MONITOR_SDOWN, MONITOR_READ_CONFIG, MONITOR_P
 
 /* A summary of a node's last status reply (struct member_status). */
 struct node_status {
-    uint64_t node, shard, epoch;
+    uint64_t node, shard, epoch, process;
     enum shard_role role;
     bool is_serving, register_unreachable, is_busy;
     enum disk_health disk_health;
@@ -60,7 +63,8 @@ struct node_status {
     uint64_t cluster;
     uint32_t shard_number;
     uint64_t promised;
-    struct log_position tail;
+    struct log_position tail, committed;
+    uint64_t diverged_node;
     uint32_t priority, min_in_sync;
     uint64_t host;
     uint64_t used_bytes, max_bytes;
@@ -102,7 +106,8 @@ struct monitor_node {
     int64_t clock_ahead_ms; /* offset of the node's wall clock from this sentinel's; set by the caller */
     struct epoch_promise promise;
     struct link_meter link;
-    int64_t same_since_ms; /* since when the node in `last` has been replying at this address */
+    uint64_t cut_off_process; /* the member's process when this sentinel was cut off from it; 0 if it was not */
+    int64_t same_since_ms;    /* since when the node in `last` has been replying at this address */
     /* when this candidate address (monitor_locate.c) was last reported; 0 if it is not a candidate */
     int64_t reported_ms;
     bool is_seed; /* the candidate comes only from the settings, where it may be an alias for any member */
@@ -147,6 +152,8 @@ struct monitor {
     bool has_served;             /* the primary has served in this epoch */
     int64_t suspected_ms;        /* when the monitor left IDLE */
     bool quorum_logged;
+    bool suspects_rollback; /* this sentinel takes no part in a failover */
+    int64_t cut_off_ms;     /* the last step in which the register was unreachable */
     struct monitor_vote votes[SENTINELS_MAX];
     int64_t polled_ms;
     int64_t moved_ms;    /* when new member addresses were last proposed */
@@ -201,6 +208,8 @@ void monitor_build_request(const struct monitor *monitor, uint32_t node, struct 
 struct monitor_node *monitor_on_status(struct monitor *monitor, const char *address, uint64_t epoch,
                                        const struct member_status *status, int64_t now_ms);
 void monitor_on_node_error(struct monitor *monitor, const char *address, enum error_cause cause, const char *reason);
+/* Call this in addition if the error is a timeout. */
+void monitor_on_node_timeout(struct monitor *monitor, const char *address);
 /* Reports that the member with this node id may be at `address`. */
 void monitor_on_address(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
 /* Reports that the sentinel with this id considers the primary of `epoch` down. */
@@ -215,7 +224,7 @@ static inline void monitor_on_register_hint(struct monitor *monitor) { monitor->
 /* Returns this sentinel's vote on the primary of `epoch`. */
 static inline bool monitor_considers_down(const struct monitor *monitor, uint64_t epoch)
 {
-    return monitor->phase != MONITOR_IDLE && monitor->membership.config.epoch == epoch;
+    return monitor->phase != MONITOR_IDLE && monitor->membership.config.epoch == epoch && !monitor->suspects_rollback;
 }
 
 /* Returns the primary's address if it is serving, or else "". */
@@ -234,5 +243,7 @@ bool monitor_is_missing(const struct monitor *monitor);
 uint32_t monitor_quorum(const struct monitor *monitor);
 /* Returns whether config.members[i] has recently replied at its address with its own node id. */
 bool monitor_is_responsive(const struct monitor *monitor, uint32_t i, int64_t now_ms);
+/* Returns whether config.members[i] stays out of the shard because it has committed records that the primary lacks. */
+bool monitor_is_diverged(const struct monitor *monitor, uint32_t i);
 
 #endif

@@ -8,7 +8,8 @@ bool monitor_has_all_writes(const struct monitor *monitor, uint32_t i)
 {
     const struct shard_member *member = &monitor->membership.config.members[i];
     const struct epoch_promise *promise = &monitor->nodes[i].promise;
-    return member->in_sync && promise->is_given && promise->incarnation == member->incarnation;
+    return member->in_sync && promise->is_given && promise->incarnation == member->incarnation &&
+           !monitor_lacks_committed(monitor, i);
 }
 
 /* Priority 0 excludes a replica, but the old primary may always continue. */

@@ -44,7 +44,7 @@ static void emit_epoch(const struct monitor *monitor)
                      former);
         break;
     case CAUSE_FAILOVER:
-        monitor_emit(monitor, "failover", "%s is the primary, in epoch %llu: %s did not serve; nothing is lost",
+        monitor_emit(monitor, "failover", "%s is the primary, in epoch %llu: it was in sync, and %s did not serve",
                      primary, epoch, former);
         break;
     case CAUSE_UNCLEAN_FAILOVER:
@@ -183,6 +183,7 @@ static void describe_replaced(const struct monitor *monitor, const char *address
 static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms, struct errmsg *reason)
 {
     const char *replaced = find_replaced(monitor, now_ms);
+    const struct monitor_node *restarted = monitor_find_restarted(monitor);
     if (monitor->register_error[0])
         errmsg_append(reason, "%s", monitor->register_error);
     else if (monitor->is_behind)
@@ -194,6 +195,9 @@ static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, 
         return;
     else if (replaced)
         describe_replaced(monitor, replaced, reason);
+    else if (monitor->suspects_rollback && restarted)
+        errmsg_append(reason, "%s may have been rolled back: start the primary, or run `kv -s kv://NODE promote`",
+                      restarted->address);
     else if (votes < monitor_quorum(monitor))
         errmsg_append(reason,
                       "%u of %u sentinels consider the primary down, and the quorum is %u; see `kv sentinel status`",

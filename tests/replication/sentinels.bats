@@ -32,7 +32,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 3 s1 s2 s3
     [ "$(member_field a a ROLE)" = replica ]
     wait_until node_has a count 21
-    for name in s1 s2 s3; do sentinel_reports $name events '"failover".*nothing is lost'; done
+    for name in s1 s2 s3; do sentinel_reports $name events '"failover".*it was in sync'; done
 }
 
 @test "a replica that joins a monitored shard logs its sentinels" {

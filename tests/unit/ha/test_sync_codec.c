@@ -137,7 +137,9 @@ static void status_request_and_member_status_round_trip(void **state)
                                    .disk_health = DISK_FULL,
                                    .is_busy = true,
                                    .cluster = 17,
-                                   .shard_number = 18},
+                                   .shard_number = 18,
+                                   .committed = {19, 20},
+                                   .diverged_node = 21},
                          status_to;
     struct buf buf = {0};
     assert_int_equal(status_request_encode(&buf, &request), 0);
@@ -163,7 +165,8 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_true(status_to.disk_health == DISK_FULL && status_to.is_busy && !status_to.is_synced);
     assert_true(status_to.reports_store && status_to.cluster == 17 && status_to.shard_number == 18);
     assert_int_equal(status_to.membership.quorum.voters, 3);
-    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 7);
+    assert_true(status_to.committed.epoch == 19 && status_to.committed.index == 20 && status_to.diverged_node == 21);
+    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 8);
 }
 
 static void invalid_membership_is_rejected(void **state)
