@@ -273,12 +273,14 @@ static void begin_epoch(struct shard *shard, int64_t now_ms, struct shard_action
 
 /* Called when the configuration lists this member as the primary and it is not one yet. If the log has records of that
  * epoch, an earlier process was its primary, and that process's configuration changes may still be in flight. A new
- * epoch invalidates them. */
+ * epoch invalidates them. The same applies to an epoch that may have begun before this process started, because the disk
+ * may be a snapshot from before that epoch's records. */
 static void become_primary(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
     if (shard->proposed.version || (shard->config.epoch < shard->promised && now_ms < shard->yields_until_ms))
         return;
-    if (shard->config.epoch < shard->promised || shard->tail.epoch >= shard->config.epoch)
+    bool may_have_begun = shard->proposes_first && !shard->epoch && shard->promised < shard->config.epoch;
+    if (shard->config.epoch < shard->promised || shard->tail.epoch >= shard->config.epoch || may_have_begun)
         propose_epoch(shard, 0, now_ms, actions);
     else if (shard->proposes_first)
         propose(shard, &shard->config, now_ms, actions);

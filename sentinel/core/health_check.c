@@ -305,9 +305,9 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
     else if (monitor_is_diverged(monitor, i))
         add_finding(report, LEVEL_FAULT,
                     "%s has acknowledged writes that the primary lacks; a member may have been rolled back to a "
-                    "snapshot. To keep them, stop the primary and run `kv -s kv://%s promote --force`. To discard "
-                    "them, run `kv -s kv://%s replicaof --force %s`",
-                    node->address, node->address, node->address, primary->address);
+                    "snapshot. Copy its data directory to keep them. Then run `kv -s kv://%s replicaof --force %s`, "
+                    "which discards them",
+                    node->address, node->address, primary->address);
     else if (!monitor->membership.config.members[i].in_sync)
         add_finding(report, LEVEL_WARNING,
                     "the replica %s is not in sync, %llu records behind; `kv replicas` shows its progress",

@@ -289,6 +289,8 @@ void monitor_on_register_value(struct monitor *monitor, const struct membership 
     monitor->stored_version = membership->config.version;
     monitor->is_behind = monitor->stored_version < monitor->known_version;
     monitor_learn(monitor, membership, now_ms);
+    if (monitor->is_behind)
+        monitor_restore_register(monitor, membership, now_ms);
     if (!call_ends_phase || monitor->phase == MONITOR_IDLE)
         return;
     if (phase == MONITOR_READ_CONFIG && !monitor->is_behind)

@@ -9,6 +9,9 @@
  *
  * The commit position: an in-sync member has every record that was committed in this epoch, unless it was rolled back.
  *
+ * The register: such a majority can also overwrite the newest membership with the old one. A sentinel writes the newest
+ * back once every member has replied, provided that no later epoch has begun from the old one.
+ *
  * A rollback with a reboot looks like a power failure, and one that includes the memory looks like a pause. Neither
  * leaves evidence until a newer member returns. If both sides have acknowledged writes by then, that member has
  * diverged (replica/member/member_identity.c).
@@ -51,6 +54,19 @@ void monitor_check_rollback(struct monitor *monitor, int64_t now_ms)
         monitor->cut_off_ms = now_ms;
     monitor->suspects_rollback =
         cut_off > count / 2 && (now_ms - monitor->cut_off_ms < RETURN_MS || monitor_find_restarted(monitor));
+}
+
+void monitor_restore_register(struct monitor *monitor, const struct membership *stored, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    if (!stored->shard || stored->shard != monitor->membership.shard || stored->config.epoch > config->epoch)
+        return;
+    for (uint32_t i = 0; i < config->count; i++)
+        if (!monitor_is_responsive(monitor, i, now_ms) || !monitor_is_ours(monitor, &monitor->nodes[i].last) ||
+            monitor->nodes[i].last.epoch > config->epoch)
+            return;
+    monitor->proposed = monitor->membership;
+    monitor->expected = stored->config.version;
 }
 
 bool monitor_lacks_committed(const struct monitor *monitor, uint32_t i)

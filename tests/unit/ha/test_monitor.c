@@ -655,6 +655,24 @@ static void an_in_sync_member_that_lacks_committed_records_is_not_promoted(void 
     assert_promotes(A, CAUSE_FAILOVER);
 }
 
+static void an_old_register_value_is_replaced_once_every_member_has_replied(void **state)
+{
+    struct membership old = f.membership;
+    (void)state;
+    old.config.version--;
+    monitor_on_node_error(&f.monitor, "c:1", ERROR_CAUSE_NONE, "connection refused");
+    for (int has_replied = 0; has_replied <= 1; has_replied++) {
+        assert_null(f.actions.swap);
+        monitor_on_register_hint(&f.monitor);
+        advance(200);
+        monitor_on_register_value(&f.monitor, &old, f.now_ms);
+        receive_status(C, 0);
+    }
+    assert_non_null(f.actions.swap);
+    assert_int_equal(f.actions.swap->config.version, VERSION);
+    assert_int_equal(f.actions.expected, VERSION - 1);
+}
+
 static void a_diverged_member_is_critical_whichever_side_reports_it(void **state)
 {
     (void)state;
@@ -834,6 +852,7 @@ int main(void)
         TEST(a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies),
         TEST(a_crash_a_partition_or_a_power_failure_alone_is_no_rollback),
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
+        TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
         TEST(a_diverged_member_is_critical_whichever_side_reports_it),
         TEST(a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it),
         TEST(three_machines_survive_a_failure),
