@@ -37,6 +37,10 @@ void sim_bugs_on_status(struct member_status *status)
         status->link.stalled_ms = 0;
     if (sim_has_bug(SHARD_AWAITS_EVERY_MEMBER))
         status->synced_version = 0;
+    if (sim_has_bug(SHARD_HIDES_DIVERGENCE))
+        status->diverged_node = 0;
+    if (sim_has_bug(SHARD_DISCARDS_COMMITTED) || sim_has_bug(SHARD_OUTDATED_PRIMARY_STAYS))
+        status->committed = (struct log_position){0};
 }
 
 bool __wrap_switchover_to_better_link(struct member *member)
@@ -60,6 +64,8 @@ void __wrap_shard_handle_ack(struct shard *shard, uint64_t epoch, const struct s
         shard->committed = altered.matched;
     if (sim_has_bug(SHARD_READMITS_EARLY) && member && !member->in_sync && altered.matched < shard->committed)
         altered.matched = shard->committed;
+    if (sim_has_bug(SHARD_WAITS_FOR_BACKLOG))
+        memset(shard->history.indexes, 0, sizeof shard->history.indexes);
     __real_shard_handle_ack(shard, epoch, &altered, now_ms, actions);
     for (uint32_t i = 0; sim_has_bug(SHARD_ADMITS_FAR_MEMBER) && i < shard->peer_count; i++)
         shard->peers[i].late_ms = shard->peers[i].slow_ms = shard->peers[i].is_slow = 0;
@@ -86,6 +92,8 @@ void __wrap_shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions
         shard->peers[i].must_stay &= !sim_has_bug(SHARD_EXPELS_CANDIDATES);
         shard->peers[i].is_lossy &= !sim_has_bug(SHARD_KEEPS_LOSSY_REPLICA);
     }
+    if (sim_has_bug(SHARD_WAITS_FOR_BACKLOG))
+        memset(shard->history.indexes, 0, sizeof shard->history.indexes);
     __real_shard_tick(shard, now_ms, actions);
 }
 

@@ -204,6 +204,7 @@ void sim_check_membership(const struct membership *membership, bool is_stored)
     if (sim.traces)
         trace_membership(&membership->config);
     check_epoch(before, &membership->config, is_stored);
+    sim_members_check(sim.membership, membership);
     sim.membership = membership;
     sim_check_in_sync_set();
 }

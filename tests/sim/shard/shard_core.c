@@ -59,7 +59,7 @@ void sim_trace(const char *format, ...)
 void sim_fail(const char *format, ...)
 {
     va_list args;
-    if (sim.result->violation[0])
+    if (sim.result->violation[0] || sim.is_forked)
         return;
     va_start(args, format);
     vsnprintf(sim.result->violation, sizeof sim.result->violation, format, args);
@@ -248,6 +248,7 @@ uint32_t sim_add_record(struct record record)
     uint32_t added = record_count++, before = added - 1;
     record.index = records[record.parent].index + 1;
     record.last_write = record.client ? added : records[record.parent].last_write;
+    record.written_ms = sim.now_ms;
     records[added] = record;
     while (before && records[before].epoch != record.epoch)
         before--;

@@ -250,7 +250,9 @@ void sim_run_failover_check(unsigned profile)
     sim_await_clean_links();
     pass(sim_below(100));
     sim.result->counts.faults++;
-    if (profile == SHARD_PROFILE_SLOW_DISKS)
+    if (sim.has_members && sim_maybe(600))
+        sim_run_members_check();
+    else if (profile == SHARD_PROFILE_SLOW_DISKS)
         check_bad_disks();
     else if (sim.sentinel_count && (uint32_t)sim.node_count > sim.min_in_sync &&
              (profile == SHARD_PROFILE_NETWORK || sim.nodes[0].member.options.syncs_writes))

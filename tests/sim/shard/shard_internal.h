@@ -3,6 +3,7 @@
 #define KV_TESTS_SIM_SHARD_SHARD_INTERNAL_H
 
 #include "replica/member/member.h"
+#include "replica/member/removal.h"
 #include "sentinel/core/monitor.h"
 #include "sentinel/paxos/paxos.h"
 #include "tests/sim/shard/shard_sim.h"
@@ -49,6 +50,8 @@ struct record {
     int author;          /* the node that wrote the record */
     uint32_t client, op; /* identify a write; client is 0 for other records */
     unsigned sessions;   /* one bit for each mount that has a session */
+    unsigned bytes;      /* only of a large record; others take no time on a link */
+    int64_t written_ms;
 };
 
 enum kind {
@@ -115,6 +118,8 @@ struct message {
     struct link_reply link;  /* STATUS_REPLY. A STATUS_REQUEST sets only sample_ms, and has its report in `bytes` */
     uint64_t synced_version; /* STATUS_REPLY, APPEND */
     uint64_t acknowledged;   /* APPEND */
+    struct log_position committed; /* STATUS_REPLY */
+    uint64_t diverged_node;        /* STATUS_REPLY */
     enum shard_role role;
     const struct membership *membership; /* from sim_intern; NULL in VALUE or STATUS_REPLY means failure */
     const struct membership *invitation; /* STATUS_REQUEST: `group` is the sender's sentinel group */
@@ -186,6 +191,9 @@ struct primary_link_model {
     uint64_t incarnation, primary; /* the replica's incarnation and the primary's id when they connected */
     int64_t last_attempt_ms, last_recv_ms;
     struct ack ack, sent_ack; /* see struct primary_link */
+    /* On a limited link: */
+    uint64_t partial_bytes; /* of the next record */
+    int64_t transfer_ms;    /* when those were counted; 0 if the link is idle */
 };
 
 struct disk_image {
@@ -229,6 +237,8 @@ struct node {
     struct waiter waiters[WAITS_MAX];
     int waiting;
     struct lease leases[MOUNTS];
+    struct removals removals, next_removals; /* the last read of the register `store`, and the one in flight */
+    bool reads_removals;
 };
 
 struct client {
@@ -251,6 +261,10 @@ extern struct sim {
     bool traces, faults_ended;
     int node_count, sentinel_count;
     bool has_clone;
+    bool has_members;                   /* the setting `members`; sentinel i then runs on the machine of node i */
+    unsigned generations[NODES];        /* how often an empty node has replaced the one at this endpoint */
+    unsigned link_bytes_per_ms[NODES];  /* the rate at which a replica receives records; 0 for no limit */
+    unsigned large_writes, large_bytes; /* the share of large records per mille, and their maximum size */
     uint32_t min_in_sync;
     struct process processes[FIRST_CLIENT];
     struct disk_faults disks[FIRST_CLIENT];
@@ -272,6 +286,8 @@ extern struct sim {
     uint64_t stored;                     /* the newest version that the register has returned */
     uint64_t unclean_epoch;              /* the last epoch that started with an unclean failover */
     bool may_lose;                       /* set by an unclean failover, until the new primary commits */
+    bool has_lost_votes;                 /* a sentinel was rolled back, so the register may return old values */
+    bool is_forked;                      /* a rollback has left no evidence, so no invariant holds */
     bool was_promoted, is_forced;        /* the operator has run `kv promote`, and `kv promote --force` */
     uint32_t top;                        /* the last record that was committed or returned to a client */
     uint32_t seen, written;              /* the last write that any client has seen, and the last acknowledged write */
@@ -306,8 +322,8 @@ struct bytes sim_copy_bytes(struct bytes bytes);
 /* Returns the status that contains an interned membership. The caller sets the other fields. */
 struct member_status *sim_status_of(const struct membership *kept);
 
-static inline uint64_t sim_id_of(int node) { return (uint64_t)node + 1; }
-static inline int sim_node_of(uint64_t id) { return (int)id - 1; }
+static inline uint64_t sim_id_of(int node) { return (uint64_t)node + 1 + NODES * sim.generations[node]; }
+static inline int sim_node_of(uint64_t id) { return ((int)id - 1) % NODES; }
 /* Returns the endpoint of the node that has this member's incarnation: the original or its clone. */
 int sim_holder_of(const struct shard_member *member);
 int sim_primary(void);
@@ -418,8 +434,26 @@ void sim_links_close_stale(int at);
 void sim_links_send(int at);
 bool sim_links_find(int at, uint64_t node, struct member_replica *ret_replica);
 void sim_links_leave_primary(int at);
+/* Closes the primary's connection to the replica at the endpoint `to`. */
+void sim_links_close_replica(int at, int to);
 /* Closes all connections, as the kernel does when the process exits. */
 void sim_links_close(int at);
+
+/* --- shard_members.c --- */
+
+void sim_members_begin(void);
+/* Call every millisecond of the fault phase and the recovery phase. */
+void sim_members_tick(void);
+/* Call in each tick of the node. Reads the removed ids, and applies them. */
+void sim_members_on_tick(int at);
+bool sim_members_are_changing(void);
+void sim_members_check(const struct membership *before, const struct membership *membership);
+/* Starts an empty node, which has a new id, in place of the node at this endpoint. */
+void sim_members_replace(int at);
+
+/* --- shard_members_checks.c --- */
+
+void sim_run_members_check(void);
 
 /* --- shard_bugs.c --- */
 
@@ -431,6 +465,8 @@ void sim_bugs_on_status(struct member_status *status);
 void sim_operator_begin(void);
 /* Only one image exists at a time. */
 void sim_take_image(int at);
+/* Discards the image if it is one of this node. */
+void sim_discard_image(int at);
 void sim_restore_image(enum image_kind kind, int64_t start_ms);
 void sim_start_clone(enum image_kind kind);
 /* Restores or clones the image, as soon as the member has restarted since the image was taken. */
@@ -440,6 +476,8 @@ void sim_use_image(bool clones);
 bool sim_has_copies(void);
 void sim_switch_over(int at, int to);
 void sim_promote(int at, bool forced);
+/* Gives the endpoint `added` the disk of a new node that `at` has accepted, and starts it. */
+void sim_start_empty(int added, int at);
 /* Starts a new node as a replica of `at`. Returns its endpoint, or NOWHERE. */
 int sim_add_member(int at);
 /* Runs `kv forget` at this node for each member that it allows. */
@@ -482,6 +520,11 @@ bool sim_sentinels_are_complete(void);
 void sim_sentinel_lose_disk(int endpoint);
 /* Runs `kv sentinel add` for a sentinel that has lost its disk. Call periodically until that succeeds. */
 void sim_sentinels_replace(void);
+/* Only one snapshot exists at a time. The sentinel must not be running when it is rolled back. */
+void sim_sentinel_take_snapshot(int endpoint);
+void sim_sentinel_roll_back(int endpoint);
+/* Returns the endpoint of the primary if this sentinel's health check finds no fault, and otherwise NOWHERE. */
+int sim_sentinel_approved_primary(int endpoint);
 /* Returns whether every sentinel reports the current primary. */
 bool sim_sentinels_agree(void);
 

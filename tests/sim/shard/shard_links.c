@@ -57,7 +57,8 @@ static void on_sync_request(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
     struct link *link = &node->links[message->from];
-    struct sync_request request = {.node = message->node,
+    struct sync_request request = {.shard = node->member.file.membership.shard,
+                                   .node = message->node,
                                    .incarnation = message->incarnation,
                                    .priority = sim.nodes[message->from].priority,
                                    .committed = message->position};
@@ -68,6 +69,9 @@ static void on_sync_request(int at, const struct message *message)
         (link->run == message->reply_run && message->op < link->id))
         return;
     if (link->run != message->reply_run || link->id != message->op) {
+        if (sim.has_members && !sim_has_bug(SHARD_ACCEPTS_REMOVED) &&
+            removal_check_replica(&node->member, &node->removals, &request))
+            return;
         const char *reason = member_check_replica(&node->member, &request, sim_clock_ms(at));
         if (reason) {
             sim_operator_on_rejection(message->from, reason);
@@ -181,6 +185,26 @@ static void on_sync_reply(int at, const struct message *message)
     }
 }
 
+/* Returns the last record up to `end` that has crossed the replica's limited link. */
+static uint32_t transfer_records(int at, uint32_t end)
+{
+    struct primary_link_model *link = &sim.nodes[at].primary_link;
+    uint32_t last = sim.nodes[at].disk.tail;
+    if (link->transfer_ms)
+        link->partial_bytes += (uint64_t)(sim.now_ms - link->transfer_ms) * sim.link_bytes_per_ms[at];
+    link->transfer_ms = sim.now_ms;
+    while (last != end) {
+        uint32_t next = sim_up_to(end, sim_record_at(last)->index + 1);
+        if (sim_record_at(next)->bytes > link->partial_bytes)
+            return last;
+        link->partial_bytes -= sim_record_at(next)->bytes;
+        last = next;
+    }
+    link->partial_bytes = 0;
+    link->transfer_ms = 0;
+    return end;
+}
+
 /* Returns the last record that the replica's log shares with the primary's log, which ends with `end`. */
 static uint32_t receive_records(int at, uint32_t end)
 {
@@ -188,7 +212,9 @@ static uint32_t receive_records(int at, uint32_t end)
     uint32_t shared = sim_common(disk->tail, end);
     if (sim_is_full(at) || sim.transfer_until_ms[at] > sim.now_ms)
         return shared;
-    if (shared != end && sim_maybe(200)) { /* the missing records arrive in pieces */
+    if (shared != end && shared == disk->tail && sim.link_bytes_per_ms[at]) {
+        end = transfer_records(at, end);
+    } else if (shared != end && sim_maybe(200)) { /* the missing records arrive in pieces */
         uint64_t from = sim_record_at(shared)->index;
         end = sim_up_to(end, from + 1 + sim_below((unsigned)(sim_record_at(end)->index - from)));
     }
@@ -242,7 +268,8 @@ static void on_append(int at, const struct message *message)
         node->wants_sync |= sim.is_durability_synced && sim_record_at(matched)->last_write > node->disk.synced;
         ack.matched = sim_record_at(matched)->index;
         ack.heartbeat_ms = message->sent_ms;
-        ack.partial_bytes = sim.transfer_until_ms[at] > sim.now_ms ? (uint64_t)sim.now_ms : 0; /* bytes so far */
+        ack.partial_bytes =
+            sim.transfer_until_ms[at] > sim.now_ms ? (uint64_t)sim.now_ms : node->primary_link.partial_bytes;
         shard_set_tail(&member->shard, sim_position_of(node->disk.tail), sim_synced_index(at));
         member_adopt(member, message->membership, sim_clock_ms(at));
         if (node->primary_link.is_accepted)
@@ -271,16 +298,19 @@ static void on_disconnect(int at, const struct message *message)
         shard_handle_disconnect(&node->member.shard, link->request.node, sim_clock_ms(at));
 }
 
+void sim_links_close_replica(int at, int to)
+{
+    struct message message = message_on(at, to, DISCONNECT);
+    message.flag = true;
+    sim_send(message);
+    sim.nodes[at].links[to].id = 0;
+}
+
 static void close_replicas(int at)
 {
-    for (int to = 0; to < NODES; to++) {
-        if (!sim.nodes[at].links[to].id)
-            continue;
-        struct message message = message_on(at, to, DISCONNECT);
-        message.flag = true;
-        sim_send(message);
-        sim.nodes[at].links[to].id = 0;
-    }
+    for (int to = 0; to < NODES; to++)
+        if (sim.nodes[at].links[to].id)
+            sim_links_close_replica(at, to);
 }
 
 void sim_links_close(int at)

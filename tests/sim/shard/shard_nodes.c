@@ -41,12 +41,14 @@ static void start_sync(struct member_host *host) { ((struct node *)host)->wants_
 static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
 {
     struct node *node = &sim.nodes[at];
-    node->disk.tail = sim_add_record((struct record){.parent = node->disk.tail,
-                                                     .epoch = node->member.shard.epoch,
-                                                     .author = at,
-                                                     .client = client,
-                                                     .op = op,
-                                                     .sessions = sessions});
+    node->disk.tail = sim_add_record(
+        (struct record){.parent = node->disk.tail,
+                        .epoch = node->member.shard.epoch,
+                        .author = at,
+                        .client = client,
+                        .op = op,
+                        .sessions = sessions,
+                        .bytes = client && sim_maybe(sim.large_writes) ? sim_below(sim.large_bytes) : 0});
     node->wants_sync |= client && sim.is_durability_synced;
     if (client)
         node->last_write = sim_record_at(node->disk.tail)->index;
@@ -258,6 +260,8 @@ static void on_status_request(int at, const struct message *message)
                               .role = status.role,
                               .link = status.link,
                               .synced_version = status.synced_version,
+                              .committed = status.committed,
+                              .diverged_node = status.diverged_node,
                               .promised = status.promised,
                               .incarnation = status.incarnation,
                               .position = sim_has_bug(SHARD_OUTDATED_SHOWS_LOG) ? node->member.shard.tail : status.tail,
@@ -279,6 +283,9 @@ const struct member_status *sim_status_in(const struct message *message)
     status->is_synced = message->is_synced;
     status->link = message->link;
     status->synced_version = message->synced_version;
+    status->committed = message->committed;
+    status->diverged_node = message->diverged_node;
+    status->min_in_sync = sim.has_members ? sim.min_in_sync : 0;
     status->granted = message->flag;
     status->promised = message->promised;
     status->tail = message->position;
@@ -323,6 +330,7 @@ static void on_tick(int at)
     report_log(at);
     member_tick(&node->member, sim_is_full(at), sim_clock_ms(at));
     search_for_members(at);
+    sim_members_on_tick(at);
     sim_links_tick(at);
     if (sim_node_has_started_epoch(at))
         sim_leases_tick(at);
@@ -372,7 +380,9 @@ void sim_node_start(int at)
     const struct member_options options = {.announce = sim_address_of(at),
                                            .min_in_sync = node->min_in_sync ? node->min_in_sync : sim.min_in_sync,
                                            .priority = node->priority,
-                                           .times = sim.times};
+                                           .times = sim.times,
+                                           .keeps_min_in_sync =
+                                               sim.has_members && !sim_has_bug(SHARD_SHRINKS_BELOW_MINIMUM)};
     node->host = host;
     memset(&node->membership, 0, sizeof *node - offsetof(struct node, membership));
     node->knows_committed = sim_common(disk->knows_committed, disk->tail);

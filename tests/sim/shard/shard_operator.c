@@ -33,6 +33,12 @@ void sim_take_image(int at)
     image.was_primary_since = false;
 }
 
+void sim_discard_image(int at)
+{
+    if (image.of == at)
+        image.of = -1;
+}
+
 bool sim_has_copies(void)
 {
     for (int i = 0; i < sim.node_count; i++)
@@ -154,6 +160,12 @@ int sim_add_member(int at)
     if (sim.node_count == CLONE || !is_running(at) || !sim_node_has_started_epoch(at))
         return NOWHERE;
     int added = sim.node_count++;
+    sim_start_empty(added, at);
+    return added;
+}
+
+void sim_start_empty(int added, int at)
+{
     uint32_t first = sim_up_to(sim.nodes[at].disk.tail, 1);
     sim_trace("* kv replicaof n%d at the new node n%d", at, added);
     sim.nodes[added].priority = SHARD_PRIORITY_DEFAULT;
@@ -162,7 +174,6 @@ int sim_add_member(int at)
         .synced = first,
         .file = {.node = sim_id_of(added), .incarnation = 1, .membership = *sim.nodes[at].membership}};
     sim_schedule(sim.now_ms, &(struct message){.kind = START, .to = added});
-    return added;
 }
 
 void sim_forget_members(int at)

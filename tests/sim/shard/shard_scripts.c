@@ -199,17 +199,65 @@ static void promote_beside_unverified_clone(void)
     sim_end_process(CLONE, true, HORIZON_MS);
 }
 
+/* Both replicas stop, and the primary fails before they are back. */
+static void lose_replicas_then_primary(void)
+{
+    await_writes();
+    kill_node(2); /* first, because its priority may be 0 */
+    AWAIT(!is_in_sync(2));
+    kill_node(1);
+    pass(3000);
+    sim_end_process(0, false, FAULT_PHASE_MS);
+    start_node(1);
+    start_node(2);
+    await_writes();
+}
+
+/* The only in-sync replica reboots, so the primary must replace its incarnation. */
+static void reboot_last_replica(void)
+{
+    await_writes();
+    kill_node(2);
+    AWAIT(!is_in_sync(2));
+    sim_end_process(1, false, sim.now_ms + 2000);
+    pass(2000);
+    await_writes();
+}
+
+/* The only in-sync replica loses its disk, and the empty node needs seconds to catch up. An election would abort a full
+ * sync. */
+static void replace_last_replica(void)
+{
+    sim.large_writes = 1000;
+    sim.large_bytes = 1 << 20;
+    await_writes();
+    kill_node(2);
+    AWAIT(!is_in_sync(2));
+    uint64_t epoch = sim.membership->config.epoch, bytes = 0;
+    sim.large_writes = 0;
+    for (uint32_t record = sim.nodes[0].disk.tail; record; record = sim_record_at(record)->parent)
+        bytes += sim_record_at(record)->bytes;
+    sim.link_bytes_per_ms[1] = 1 + (unsigned)(bytes / 4000);
+    sim_members_replace(1);
+    await_writes();
+    if (sim.membership->config.epoch != epoch)
+        sim_fail("an election has interrupted the transfer to the new member");
+}
+
 const struct shard_script shard_scripts[] = {
-    {"a new member disconnects before its admission", 0, disconnect_before_admission, SHARD_NO_BUG},
-    {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion, SHARD_NO_BUG},
-    {"all members are outdated, but a former member is not", 3, outdate_all_members, SHARD_NO_BUG},
-    {"the in-sync members lose power in turn", 0, cut_power_in_turn, SHARD_NO_BUG},
-    {"a promoted member restarts in isolation", 0, restart_isolated_winner, SHARD_NO_BUG},
+    {"a new member disconnects before its admission", 0, disconnect_before_admission, SHARD_NO_BUG, false},
+    {"the primary reboots after a failed promotion", 0, restart_after_failed_promotion, SHARD_NO_BUG, false},
+    {"all members are outdated, but a former member is not", 3, outdate_all_members, SHARD_NO_BUG, false},
+    {"the in-sync members lose power in turn", 0, cut_power_in_turn, SHARD_NO_BUG, false},
+    {"a promoted member restarts in isolation", 0, restart_isolated_winner, SHARD_NO_BUG, false},
     {"a replica is promoted while the restarted primary waits for a member", 0, promote_beside_waiting_primary,
-     SHARD_NO_BUG},
+     SHARD_NO_BUG, false},
     {"a replica is promoted by the old voters of a joint change", 0, promote_during_joint_change,
-     SHARD_ELECTS_BY_OLD_QUORUM},
+     SHARD_ELECTS_BY_OLD_QUORUM, false},
     {"a replica is promoted beside an unverified clone of the primary", 0, promote_beside_unverified_clone,
-     SHARD_VOTES_UNVERIFIED},
+     SHARD_VOTES_UNVERIFIED, false},
+    {"both replicas stop, and then the primary fails", 3, lose_replicas_then_primary, SHARD_NO_BUG, true},
+    {"the last in-sync replica reboots", 3, reboot_last_replica, SHARD_NO_BUG, true},
+    {"an empty node replaces the last in-sync replica", 3, replace_last_replica, SHARD_NO_BUG, true},
     {0},
 };

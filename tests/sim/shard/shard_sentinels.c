@@ -2,6 +2,7 @@
  * sentinel/paxos/paxos_uv.c does, on a simulated disk.
  */
 #include "kvcore/base/check.h"
+#include "sentinel/core/health_check.h"
 #include "sentinel/paxos/paxos_internal.h"
 #include "tests/sim/shard/shard_internal.h"
 #include "tests/support/disk_sim.h"
@@ -43,6 +44,7 @@ struct pending {
 static struct sentinel sentinels[SENTINELS];
 static struct sentinel_list configured;
 static struct buf scratch;
+static struct disk *snapshot;
 static const struct membership *last_stored; /* the membership of version sim.stored */
 static struct {
     int endpoint; /* 0 if no disk is lost */
@@ -133,9 +135,9 @@ static const struct membership *check_value(const struct pending *pending, const
     struct membership decoded;
     CHECK(membership_from_value(value, &decoded) == 0);
     const struct membership *membership = sim_intern(&decoded);
-    if (value->version < pending->floor)
+    if (value->version < pending->floor && !sim.has_lost_votes)
         sim_fail("the register returns version %" PRIu64 " after version %" PRIu64, value->version, pending->floor);
-    if (value->version > sim.membership->config.version && value->request > NODES &&
+    if (value->version > sim.membership->config.version && value->request > UINT32_MAX &&
         membership->config.epoch > sim.membership->config.epoch) {
         sim.result->counts.failovers++;
         sim.result->counts.unclean_failovers += membership->config.cause == CAUSE_UNCLEAN_FAILOVER;
@@ -298,6 +300,8 @@ static void expire_probes(struct sentinel *sentinel, int64_t now_ms)
     for (int i = 0; i < MONITOR_NODES_MAX; i++) {
         if (sentinel->pending_probes[i].address &&
             now_ms - sentinel->pending_probes[i].since_ms >= MONITOR_TIMEOUT_MS) {
+            if (!sim_has_bug(SHARD_TRUSTS_RESTART))
+                monitor_on_node_timeout(monitor, sentinel->pending_probes[i].address);
             monitor_on_node_error(monitor, sentinel->pending_probes[i].address, ERROR_CAUSE_NONE, "timed out");
             sentinel->pending_probes[i].address = NULL;
         }
@@ -461,6 +465,8 @@ void sim_sentinels_close(void)
         disk_free(sentinels[i].synced);
         sentinels[i].synced = NULL;
     }
+    disk_free(snapshot);
+    snapshot = NULL;
     buf_close(&scratch);
 }
 
@@ -478,6 +484,39 @@ bool sim_sentinels_agree(void)
         if (!sentinels[i].paxos || strcmp(monitor_primary(&sentinels[i].monitor), primary) != 0)
             return false;
     return sim.membership->group.sentinels.count == configured.count;
+}
+
+int sim_sentinel_approved_primary(int endpoint)
+{
+    static const struct sentinel_peers peers = {0};
+    const struct monitor *monitor = &sentinel_at(endpoint)->monitor;
+    struct buf rows = {0}, text = {0};
+    struct kv_fields fields = {.rows = &rows, .text = &text};
+    struct kv_reply reply = {0};
+    bool has_fault = !monitor_primary(monitor)[0];
+    (void)health_check_shard(monitor, &peers, true, sim_clock_ms(endpoint), &fields);
+    CHECK(fields_finish_rows(&fields, &reply) == 0);
+    for (size_t i = 0; i < reply.count; i++)
+        has_fault |= strcmp(reply.fields[i].name, "fault") == 0;
+    buf_close(&rows);
+    buf_close(&text);
+    return has_fault ? NOWHERE : sim_endpoint_at(monitor_primary(monitor));
+}
+
+/* --- snapshots --- */
+
+void sim_sentinel_take_snapshot(int endpoint)
+{
+    disk_free(snapshot);
+    snapshot = disk_sim_clone(sentinel_at(endpoint)->disk);
+}
+
+void sim_sentinel_roll_back(int endpoint)
+{
+    disk_free(sentinel_at(endpoint)->disk);
+    sentinel_at(endpoint)->disk = snapshot;
+    snapshot = NULL;
+    sim.has_lost_votes = true;
 }
 
 /* --- lost disks --- */

@@ -137,6 +137,16 @@ static void choose_settings(unsigned profile, bool are_default)
     }
 }
 
+static void use_members(void)
+{
+    sim.has_members = true;
+    sim.node_count = sim.node_count < 3 ? 3 : sim.node_count;
+    sim.sentinel_count = sim.node_count < 5 ? 3 : 5;
+    sim.min_in_sync = sim.node_count == 5 && sim_maybe(300) ? 3 : 2;
+    if (sim.settings.quorum > (uint32_t)sim.sentinel_count)
+        sim.settings.quorum = 0;
+}
+
 static void choose_network(void)
 {
     sim.loss = sim_maybe(500) ? 0 : sim_below(60);
@@ -188,9 +198,11 @@ static void start_all(void)
 static void run_fault_phase(unsigned profile)
 {
     sim_faults_begin(profile);
+    sim_members_begin();
     sim_operator_begin();
     while (!has_failed() && sim.now_ms < FAULT_PHASE_MS) {
         sim_faults_tick();
+        sim_members_tick();
         sim_advance_1ms();
     }
 }
@@ -211,6 +223,8 @@ static const char *find_problem(void)
         if (strcmp(membership_address(sim.nodes[sim_primary()].membership, member->node), sim_address_of(i)) != 0)
             return "the membership has an old address";
     }
+    if (sim.has_members && (config->count > (uint32_t)sim.node_count || sim_members_are_changing()))
+        return "a member has not been removed";
     for (int i = 0; i < CLIENTS; i++)
         if (sim.clients[i].completed_ms < sim.now_ms - 500)
             return "a client gets no replies";
@@ -233,6 +247,8 @@ static void run_recovery_phase(void)
         if (sim.nodes[i].min_in_sync)
             sim_set_min_in_sync(i, sim.min_in_sync);
     memset(sim.latency_ms, 0, sizeof sim.latency_ms);
+    memset(sim.link_bytes_per_ms, 0, sizeof sim.link_bytes_per_ms);
+    sim.large_writes = 0;
     for (struct node *node = sim.nodes; node < sim.nodes + NODES; node++)
         node->member.options.priority = node->priority = node->priority ? node->priority : 200;
     while (!has_failed() && (sim.now_ms < FAULT_PHASE_MS + STEADY_MS || sim.now_ms % POLL_MS || find_problem())) {
@@ -240,6 +256,7 @@ static void run_recovery_phase(void)
             sim_fail("the shard does not recover: %s", find_problem());
         if (sim.now_ms % POLL_MS == 0)
             sim_operator_repair();
+        sim_members_tick();
         sim_advance_1ms();
     }
 }
@@ -254,6 +271,8 @@ void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_
     unsigned profile = (unsigned)(seed % SHARD_PROFILES);
     bool are_default = sim_maybe(profile < SHARD_PROFILE_DISKS ? 400 : 700);
     choose_settings(profile, are_default);
+    if (seed >= SHARD_MEMBERS_SEED && seed / SHARD_PROFILES % 2 && sim.sentinel_count)
+        use_members();
     choose_network();
     sim_trace("%d nodes, %d sentinels, quorum %u, down-after %u ms, lease %" PRId64 " ms, timeout %" PRId64
               " ms; per mille %u lost, %u delayed by up to %u ms",
@@ -283,11 +302,14 @@ void shard_sim_run_script(const struct shard_script *script, uint64_t seed, enum
     sim.node_count = 3;
     sim.sentinel_count = script->sentinel_count;
     sim.min_in_sync = sim.sentinel_count ? 1 : 2;
+    if (script->has_members)
+        use_members();
     choose_network();
     sim.loss = sim.repeats = sim.slow = 0;
     bootstrap_shard();
     start_all();
     sim_faults_begin(0);
+    sim_members_begin();
     sim_operator_begin();
     script->run();
     run_recovery_phase();

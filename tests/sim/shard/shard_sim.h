@@ -12,6 +12,9 @@
  * 3. Failover check: with default settings, one more fault and a time limit (shard_failover_checks.c,
  *    shard_progress_checks.c).
  *
+ * Half of the seeds from SHARD_MEMBERS_SEED on simulate a store with the setting `members`. They add large records on
+ * limited links, the removal and replacement of members (shard_members.c), and rollbacks (shard_members_checks.c).
+ *
  * Invariants, checked after each step (shard_checks.c):
  *
  * - An epoch has one primary, which starts only when no other primary has a lease.
@@ -21,6 +24,7 @@
  * - Committed writes may be lost only under a membership with CAUSE_UNCLEAN_FAILOVER. That cause is allowed only if
  *   every machine of the in-sync set has rebooted or been restored, or if no acknowledged write is lost.
  * - No node truncates a record that it has seen committed, and no old disk image is elected.
+ * - With `members`, only an unclean failover shrinks the in-sync set below min-in-sync, and no removed member returns.
  */
 #ifndef KV_TESTS_SIM_SHARD_SHARD_SIM_H
 #define KV_TESTS_SIM_SHARD_SHARD_SIM_H
@@ -94,6 +98,11 @@
     X(OVERTAKES_CANDIDATE, "quorums", 10138, "a primary passes a candidate's epoch without votes")                     \
     X(ELECTS_BY_OLD_QUORUM, "quorums", 0, "an election ignores the new voters during a joint change")                  \
     X(VOTES_UNVERIFIED, "copies", 0, "a node votes before it has checked for its original")                            \
+    X(WAITS_FOR_BACKLOG, "members", 100044, "writes wait for a joining replica, however old its backlog is")           \
+    X(SHRINKS_BELOW_MINIMUM, "members", 100020, "a primary shrinks the in-sync set below min-in-sync")                 \
+    X(ACCEPTS_REMOVED, "members", 100068, "a primary accepts a member that was removed")                               \
+    X(TRUSTS_RESTART, "rollbacks", 101076, "a sentinel that was cut off votes together with a restarted one")          \
+    X(HIDES_DIVERGENCE, "rollbacks", 100164, "the health check passes beside a diverged member")                       \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \
@@ -123,12 +132,15 @@ enum {
     SHARD_PROFILES
 };
 
+enum { SHARD_MEMBERS_SEED = 100000 };
+
 struct shard_counts {
     uint64_t virtual_ms, faults;
     uint64_t failovers, unclean_failovers; /* failovers by sentinels, and the unclean ones among them */
     uint64_t primaries;                    /* changes of primary, by failover or switchover */
     uint64_t replacements;                 /* sentinels replaced after losing their disk */
     uint64_t images, divergences; /* disks restored or cloned; replicas that diverged and needed the operator */
+    uint64_t removals, new_members, joins, rollbacks; /* with `members`; joins are those over a limited link */
     uint64_t writes, reads, cached_reads;
     uint64_t single_failures, slowest_recovery_ms;
 };
@@ -147,6 +159,7 @@ struct shard_script {
     int sentinel_count;
     void (*run)(void);
     enum shard_bug detected_bug; /* the bug with the seed 0 that the script detects, if any */
+    bool has_members;
 };
 
 extern const struct shard_script shard_scripts[]; /* ends with a zeroed entry */

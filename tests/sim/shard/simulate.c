@@ -35,6 +35,10 @@ static void add(struct shard_counts *sums, const struct shard_counts *counts)
     sums->replacements += counts->replacements;
     sums->images += counts->images;
     sums->divergences += counts->divergences;
+    sums->removals += counts->removals;
+    sums->new_members += counts->new_members;
+    sums->joins += counts->joins;
+    sums->rollbacks += counts->rollbacks;
     sums->writes += counts->writes;
     sums->reads += counts->reads;
     sums->cached_reads += counts->cached_reads;
@@ -81,6 +85,9 @@ static void report(const struct sums *sums)
            all->failovers, all->unclean_failovers, all->primaries, all->replacements);
     printf("%" PRIu64 " disks restored or cloned; %" PRIu64 " replicas kept committed records that a primary lacked\n",
            all->images, all->divergences);
+    printf("%" PRIu64 " members removed, %" PRIu64 " started empty, %" PRIu64 " joins over limited links, %" PRIu64
+           " machines rolled back\n",
+           all->removals, all->new_members, all->joins, all->rollbacks);
     printf("%" PRIu64 " writes, %" PRIu64 " reads and %" PRIu64 " cached reads checked\n", all->writes, all->reads,
            all->cached_reads);
     printf("%" PRIu64 " single failures with default settings, the slowest recovered in %" PRIu64 " ms\n",
@@ -117,7 +124,8 @@ static bool find_seed(enum shard_bug bug, uint64_t seeds)
 {
     uint64_t finds[SHARD_PROFILES] = {0}, firsts[SHARD_PROFILES] = {0}, best = 0;
     struct shard_result result;
-    for (uint64_t seed = 1; seed <= seeds; seed++) {
+    uint64_t first = shard_bug_info(bug)->seed < SHARD_MEMBERS_SEED ? 1 : SHARD_MEMBERS_SEED;
+    for (uint64_t seed = first; seed < first + seeds; seed++) {
         uint64_t profile = seed % SHARD_PROFILES;
         shard_sim_run(seed, bug, false, &result);
         if (result.violation[0] && !finds[profile]++)
