@@ -601,8 +601,6 @@ bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct s
     if (shard->role == ROLE_PRIMARY ? shard_can_read(shard, now_ms) || now_ms < shard->busy_until_ms
                                     : now_ms < shard->lease_until_ms)
         return false;
-    if (shard_awaited_member(shard, now_ms))
-        return false;
     promise(shard, epoch, actions);
     if (shard->role == ROLE_PRIMARY)
         step_down(shard, actions);
@@ -705,6 +703,8 @@ void shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actio
 {
     discount_stall(shard, now_ms);
     shard->drops_last_replica = false;
+    if (shard_awaited_member(shard, now_ms)) /* the timeout also covers the changes that replace the member */
+        shard->busy_until_ms = now_ms + shard->times.timeout_ms;
     if (shard->proposed.version) {
         if (now_ms - shard->proposed_ms >= SHARD_RETRY_MS) {
             shard->proposed_ms = now_ms;
