@@ -273,8 +273,8 @@ static void begin_epoch(struct shard *shard, int64_t now_ms, struct shard_action
 
 /* Called when the configuration lists this member as the primary and it is not one yet. If the log has records of that
  * epoch, an earlier process was its primary, and that process's configuration changes may still be in flight. A new
- * epoch invalidates them. The same applies to an epoch that may have begun before this process started, because the disk
- * may be a snapshot from before that epoch's records. */
+ * epoch invalidates them. The same applies to an epoch that may have begun before this process started, because the
+ * disk may be a snapshot from before that epoch's records. */
 static void become_primary(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
     if (shard->proposed.version || (shard->config.epoch < shard->promised && now_ms < shard->yields_until_ms))

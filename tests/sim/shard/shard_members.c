@@ -1,8 +1,8 @@
 /* The further faults, admin commands and invariants of a store with the setting `members`.
  *
- * The operator removes one member at a time, alive or dead, with the real replica/member/removal.h. A removed node keeps
- * running and restarting for a while, and is then replaced by an empty one. The register `store` is a model: it is
- * linearizable, and a node's read takes a random time.
+ * The operator removes one member at a time, alive or dead, with the real replica/member/removal.h. A removed node
+ * keeps running and restarting for a while, and is then replaced by an empty one. The register `store` is a model: it
+ * is linearizable, and a node's read takes a random time.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/topology/store_register.h"

@@ -106,8 +106,8 @@ static void one_machine_is_rolled_back(void)
     pass(BACKLOG_MS);
 }
 
-/* The primary and one replica continue without the third machine. Then one of the two goes down for SETTLE_MS, the other
- * is rolled back, and the third is reachable again. Returns the last write that was acknowledged before. */
+/* The primary and one replica continue without the third machine. Then one of the two goes down for SETTLE_MS, the
+ * other is rolled back, and the third is reachable again. Returns the last write that was acknowledged before. */
 static uint32_t roll_back_beside_partition(bool is_primary, bool reboots)
 {
     int primary = sim_primary(), replica = next_node(primary), third = next_node(replica);

@@ -72,12 +72,12 @@
     X(ACCEPTS_DUPLICATE, "copies", 1088, "a primary accepts a second replica with the same id")                        \
     X(KEEPS_INCARNATION_AT_START, "copies", 20, "a restart keeps the incarnation")                                     \
     X(OUTDATED_SHOWS_LOG, "copies", 404, "an outdated node offers its log in an election")                             \
-    X(OUTDATED_PRIMARY_STAYS, "copies", 44, "a primary that lacks committed records stays primary")                    \
-    X(DISCARDS_COMMITTED, "copies", 44, "a replica truncates committed records")                                       \
+    X(OUTDATED_PRIMARY_STAYS, "copies", 68, "a primary that lacks committed records stays primary")                    \
+    X(DISCARDS_COMMITTED, "copies", 68, "a replica truncates committed records")                                       \
     X(ADMITS_FAR_MEMBER, "links", 9718, "a replica too slow for the lease stays in the in-sync set")                   \
-    X(COUNTS_ONLY_RECORDS, "links", 45, "only a whole record counts as progress")                                      \
+    X(COUNTS_ONLY_RECORDS, "links", 57, "only a whole record counts as progress")                                      \
     X(EXPELS_CANDIDATES, "links", 66, "a primary removes its last replicas although its own network has failed")       \
-    X(KEEPS_LOSSY_PRIMARY, "links", 270, "a primary with a lossy link does not switch over")                           \
+    X(KEEPS_LOSSY_PRIMARY, "links", 474, "a primary with a lossy link does not switch over")                           \
     X(KEEPS_LOSSY_REPLICA, "links", 438, "a replica with a lossy link stays in the in-sync set")                       \
     X(LOAD_COUNTS_AS_LOSS, "links", 162, "the late replies of a busy primary count as packet loss")                    \
     X(AWAITS_EVERY_MEMBER, "power failure", 74, "members with synced logs wait for a machine that stays off")          \
@@ -92,7 +92,7 @@
     X(ELECTS_FULL_DISK, "disks", 191, "an election ignores the health of the disks")                                   \
     X(ELECTS_UNSYNCED, "disks", 5615, "an election leaves a replica with an unsynced log alone in the set")            \
     X(PREEMPTS_SLOW_ROUND, "disks", 71, "a proposer does not wait for votes that are being saved")                     \
-    X(CHANGES_QUORUM_AT_ONCE, "quorums", 1798, "a primary changes the voters or min-in-sync by itself")                \
+    X(CHANGES_QUORUM_AT_ONCE, "quorums", 2182, "a primary changes the voters or min-in-sync by itself")                \
     X(CHANGES_QUORUM_UNSAVED, "quorums", 3766, "the old quorum is dropped before it has saved the change")             \
     X(PROMOTES_BY_SETTING, "quorums", 8170, "a candidate relies on its own min-in-sync")                               \
     X(OVERTAKES_CANDIDATE, "quorums", 10138, "a primary passes a candidate's epoch without votes")                     \
@@ -102,7 +102,7 @@
     X(SHRINKS_BELOW_MINIMUM, "members", 100020, "a primary shrinks the in-sync set below min-in-sync")                 \
     X(ACCEPTS_REMOVED, "members", 100068, "a primary accepts a member that was removed")                               \
     X(TRUSTS_RESTART, "rollbacks", 101076, "a sentinel that was cut off votes together with a restarted one")          \
-    X(HIDES_DIVERGENCE, "rollbacks", 100164, "the health check passes beside a diverged member")                       \
+    X(HIDES_DIVERGENCE, "rollbacks", 101004, "the health check passes beside a diverged member")                       \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \
