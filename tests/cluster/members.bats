@@ -237,8 +237,8 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     kill_node c
     kv member remove "$(list_of c)"
     has_sentinels a b d e f
-    kill_node "$(kv cluster status --json | jq -r '.shards[1].primary | sub("localhost"; "127.0.0.1")' |
-        grep -lxFf - "$T"/*.address | xargs basename -s .address)"
+    primary=$(cluster_status '.shards[1].primary')
+    kill_node "$(basename "$(grep -l ":${primary#*:}\$" "$T"/*.address)" .address)"
     wait_until kv set key other
 }
 
