@@ -268,8 +268,9 @@ static void on_append(int at, const struct message *message)
         node->wants_sync |= sim.is_durability_synced && sim_record_at(matched)->last_write > node->disk.synced;
         ack.matched = sim_record_at(matched)->index;
         ack.heartbeat_ms = message->sent_ms;
-        ack.partial_bytes =
-            sim.transfer_until_ms[at] > sim.now_ms ? (uint64_t)sim.now_ms : node->primary_link.partial_bytes;
+        ack.partial_bytes = sim.link_bytes_per_ms[at] ? node->primary_link.partial_bytes : 0;
+        if (sim.transfer_until_ms[at] > sim.now_ms)
+            ack.partial_bytes = (uint64_t)sim.now_ms; /* bytes so far */
         shard_set_tail(&member->shard, sim_position_of(node->disk.tail), sim_synced_index(at));
         member_adopt(member, message->membership, sim_clock_ms(at));
         if (node->primary_link.is_accepted)
