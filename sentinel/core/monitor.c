@@ -253,6 +253,13 @@ void monitor_on_node_error(struct monitor *monitor, const char *address, enum er
         }
 }
 
+void monitor_on_node_timeout(struct monitor *monitor, const char *address)
+{
+    struct monitor_node *node = monitor_find_node(monitor, address);
+    if (node && !node->cut_off_process && monitor->register_error[0] && monitor->phase != MONITOR_IDLE)
+        node->cut_off_process = node->last.process;
+}
+
 void monitor_on_vote(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms)
 {
     struct monitor_vote *entry = &monitor->votes[0]; /* this sentinel's previous vote, or else the oldest entry */

@@ -54,6 +54,8 @@ void monitor_locate_members(struct monitor *monitor, int64_t now_ms);
 
 /* Adopts a membership that the register has held, if it is newer than the current one. */
 void monitor_learn(struct monitor *monitor, const struct membership *membership, int64_t now_ms);
+/* Call this if the register has returned an old value. Proposes the current membership again if that is safe. */
+void monitor_restore_register(struct monitor *monitor, const struct membership *stored, int64_t now_ms);
 /* Handles the membership in a node's status reply, which may be newer or ready for enrollment. */
 void monitor_check_membership(struct monitor *monitor, const struct node_status *status,
                               const struct membership *membership, int64_t now_ms);
@@ -85,8 +87,6 @@ void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct mem
 void monitor_check_return(struct monitor *monitor, uint32_t i, const struct member_status *status);
 /* Call this in each step. Updates suspects_rollback. */
 void monitor_check_rollback(struct monitor *monitor, int64_t now_ms);
-/* Call this if the register has returned an old value. Proposes the current membership again if that is safe. */
-void monitor_restore_register(struct monitor *monitor, const struct membership *stored, int64_t now_ms);
 /* Returns a member that was restarted while this sentinel was cut off from it, or NULL. */
 const struct monitor_node *monitor_find_restarted(const struct monitor *monitor);
 /* Returns whether a member knows of a committed record beyond the log with which config.members[i] has promised. */

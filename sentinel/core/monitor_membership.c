@@ -81,6 +81,19 @@ void monitor_learn(struct monitor *monitor, const struct membership *membership,
     }
 }
 
+void monitor_restore_register(struct monitor *monitor, const struct membership *stored, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    if (!stored->shard || stored->shard != monitor->membership.shard || stored->config.epoch > config->epoch)
+        return;
+    for (uint32_t i = 0; i < config->count; i++)
+        if (!monitor_is_responsive(monitor, i, now_ms) || !monitor_is_ours(monitor, &monitor->nodes[i].last) ||
+            monitor->nodes[i].last.epoch > config->epoch)
+            return;
+    monitor->proposed = monitor->membership;
+    monitor->expected = stored->config.version;
+}
+
 bool monitor_matches_map(const struct monitor *monitor, const struct node_status *status)
 {
     const struct monitor_map_entry *entry = &monitor->map_entry;

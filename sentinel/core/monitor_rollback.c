@@ -10,7 +10,8 @@
  * The commit position: an in-sync member has every record that was committed in this epoch, unless it was rolled back.
  *
  * The register: such a majority can also overwrite the newest membership with the old one. A sentinel writes the newest
- * back once every member has replied, provided that no later epoch has begun from the old one.
+ * back once every member has replied, provided that no later epoch has begun from the old one
+ * (monitor_restore_register).
  *
  * A rollback with a reboot looks like a power failure, and one that includes the memory looks like a pause. Neither
  * leaves evidence until a newer member returns. If both sides have acknowledged writes by then, that member has
@@ -19,13 +20,6 @@
 #include "sentinel/core/monitor_internal.h"
 
 enum { RETURN_MS = 2 * MONITOR_TIMEOUT_MS }; /* after a partition, every running member has replied within this time */
-
-void monitor_on_node_timeout(struct monitor *monitor, const char *address)
-{
-    struct monitor_node *node = monitor_find_node(monitor, address);
-    if (node && !node->cut_off_process && monitor->register_error[0] && monitor->phase != MONITOR_IDLE)
-        node->cut_off_process = node->last.process;
-}
 
 void monitor_check_return(struct monitor *monitor, uint32_t i, const struct member_status *status)
 {
@@ -56,24 +50,11 @@ void monitor_check_rollback(struct monitor *monitor, int64_t now_ms)
         cut_off > count / 2 && (now_ms - monitor->cut_off_ms < RETURN_MS || monitor_find_restarted(monitor));
 }
 
-void monitor_restore_register(struct monitor *monitor, const struct membership *stored, int64_t now_ms)
-{
-    const struct shard_config *config = &monitor->membership.config;
-    if (!stored->shard || stored->shard != monitor->membership.shard || stored->config.epoch > config->epoch)
-        return;
-    for (uint32_t i = 0; i < config->count; i++)
-        if (!monitor_is_responsive(monitor, i, now_ms) || !monitor_is_ours(monitor, &monitor->nodes[i].last) ||
-            monitor->nodes[i].last.epoch > config->epoch)
-            return;
-    monitor->proposed = monitor->membership;
-    monitor->expected = stored->config.version;
-}
-
 bool monitor_lacks_committed(const struct monitor *monitor, uint32_t i)
 {
     const struct shard_config *config = &monitor->membership.config;
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + config->count; node++)
-        if (monitor_is_ours(monitor, &node->last) && node->last.committed.epoch == config->epoch &&
+        if (node->last.shard == monitor->membership.shard && node->last.committed.epoch == config->epoch &&
             log_position_is_after(node->last.committed, monitor->nodes[i].promise.tail))
             return true;
     return false;

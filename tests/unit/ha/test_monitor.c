@@ -2,7 +2,7 @@
  * tests/sim simulates whole shards with their sentinels.
  */
 #include "sentinel/core/event_log.h"
-#include "sentinel/core/health_check.h"
+#include "tests/unit/ha/monitor_fixture.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -10,94 +10,6 @@
 #include <stdlib.h>
 
 #include <cmocka.h>
-
-enum { A, B, C, NODES };
-enum { REGISTERS = 31, SHARD = 77, EPOCH = 5, VERSION = 50, START_MS = 10000, OTHER_SENTINEL = 9 };
-
-static const struct monitor_settings settings = {
-    .name = "cache", .nodes = {"a:1"}, .node_count = 1, .quorum = 2, .down_after_ms = 500};
-static const struct sentinel_list sentinels = {3, {"s:1", "t:1", "u:1"}};
-
-static struct {
-    struct monitor monitor;
-    struct monitor_actions actions;
-    struct membership membership;
-    struct member_status nodes[NODES];
-    struct sentinel_peers peers;
-    int64_t now_ms;
-} f;
-
-static void step(void) { monitor_step(&f.monitor, REGISTERS, &sentinels, f.now_ms, &f.actions); }
-
-static void receive_status(int node, uint64_t epoch)
-{
-    f.nodes[node].granted = epoch;
-    monitor_on_status(&f.monitor, f.membership.addresses[node], epoch, &f.nodes[node], f.now_ms);
-    step();
-}
-
-/* Advances time without any replies. Stops early if the monitor requests a compare-and-swap. */
-static void advance(int64_t ms)
-{
-    for (int64_t end_ms = f.now_ms + ms; f.now_ms < end_ms && !f.actions.swap; step())
-        f.now_ms = f.actions.wake_ms < end_ms ? f.actions.wake_ms : end_ms;
-}
-
-/* A is the primary and all members are in sync. The nodes run on three machines, and so do the sentinels. */
-static int set_up(void **state)
-{
-    (void)state;
-    memset(&f, 0, sizeof f);
-    f.now_ms = START_MS;
-    f.membership = (struct membership){.shard = SHARD,
-                                       .config = {.version = VERSION, .epoch = EPOCH, .primary = A + 1, .count = NODES},
-                                       .addresses = {"a:1", "b:1", "c:1"},
-                                       .group = {REGISTERS, 1, "cache", sentinels}};
-    f.peers = (struct sentinel_peers){.count = NODES, .are_acceptors = true};
-    for (int i = 0; i < NODES; i++) {
-        f.membership.config.members[i] = (struct shard_member){(uint64_t)i + 1, 1, true};
-        strcpy(f.peers.entries[i].address, sentinels.addresses[i]);
-        f.peers.entries[i].reply.host = (uint64_t)i + 1;
-        vote_reply_add_name(&f.peers.entries[i].reply, "cache");
-    }
-    monitor_init(&f.monitor, &settings, NULL, NULL, f.now_ms);
-    step();
-    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
-    for (int i = 0; i < NODES; i++) {
-        f.nodes[i] = (struct member_status){.node = (uint64_t)i + 1,
-                                            .incarnation = 1,
-                                            .is_serving = i == A,
-                                            .promised = EPOCH,
-                                            .tail = {EPOCH, 100},
-                                            .membership = f.membership,
-                                            .priority = SHARD_PRIORITY_DEFAULT,
-                                            .min_in_sync = 1,
-                                            .host = (uint64_t)i + 1};
-        receive_status(i, 0);
-    }
-    return 0;
-}
-
-/* Makes the primary unresponsive, and runs the failover up to the prepare phase. */
-static void fail_primary(void)
-{
-    f.nodes[A].is_serving = false;
-    advance(settings.down_after_ms);
-    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
-    step();
-    assert_true(f.actions.get);
-    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
-    step();
-    assert_int_equal(f.monitor.phase, MONITOR_PREPARE);
-}
-
-static void assert_promotes(int node, enum epoch_cause cause)
-{
-    assert_non_null(f.actions.swap);
-    assert_int_equal(f.actions.expected, VERSION);
-    assert_int_equal(f.actions.swap->config.primary, node + 1);
-    assert_int_equal(f.actions.swap->config.cause, cause);
-}
 
 /* --- shards of a cluster ------------------------------------------------------------------------------------------ */
 
@@ -581,124 +493,6 @@ static void an_election_is_discarded_if_the_membership_changes_before_its_swap(v
 
 /* --- health checks and events --- */
 
-/* Returns whether the health check has a row of this level that contains `substring`. */
-static bool health_check_reports(const char *level, const char *substring)
-{
-    struct buf rows = {0}, text = {0};
-    struct kv_fields fields = {.rows = &rows, .text = &text};
-    struct kv_reply reply = {0};
-    bool found = false;
-    health_check_shard(&f.monitor, &f.peers, health_check_sentinels(&f.peers, NULL, &fields), f.now_ms, &fields);
-    assert_int_equal(fields_finish_rows(&fields, &reply), 0);
-    for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row++)
-        found |= strcmp(row->name, "name") == 0 && bytes_equal(row[1].text, bytes_of(level)) &&
-                 memmem(row[2].text.data, row[2].text.len, substring, strlen(substring));
-    buf_close(&rows);
-    buf_close(&text);
-    return found;
-}
-
-/* This sentinel reaches neither the register nor A and B. Then B replies again, and the register is back. */
-static void lose_majority(bool times_out, uint64_t process, uint64_t incarnation)
-{
-    set_up(NULL);
-    for (int i = 0; i < NODES; i++) {
-        f.nodes[i].process = 7;
-        receive_status(i, 0);
-    }
-    advance(MONITOR_TIMEOUT_MS);
-    monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
-    for (int i = A; i <= B && times_out; i++)
-        monitor_on_node_timeout(&f.monitor, f.membership.addresses[i]);
-    step();
-    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
-    f.nodes[B].process = process;
-    f.nodes[B].incarnation = incarnation;
-    receive_status(B, 0);
-    advance(10000);
-    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
-    step();
-}
-
-static void a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies(void **state)
-{
-    (void)state;
-    lose_majority(true, 8, 1);
-    assert_false(monitor_considers_down(&f.monitor, EPOCH));
-    assert_int_equal(f.monitor.phase, MONITOR_SDOWN);
-    assert_non_null(strstr(f.monitor.blocked_reason, "b:1 may have been rolled back"));
-    f.nodes[A].is_serving = false;
-    receive_status(A, 0);
-    assert_true(monitor_considers_down(&f.monitor, EPOCH));
-}
-
-static void a_crash_a_partition_or_a_power_failure_alone_is_no_rollback(void **state)
-{
-    (void)state;
-    lose_majority(false, 8, 1);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-    lose_majority(true, 7, 1);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-    lose_majority(true, 8, 2);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-}
-
-static void an_in_sync_member_that_lacks_committed_records_is_not_promoted(void **state)
-{
-    (void)state;
-    fail_primary();
-    f.nodes[A].committed = f.nodes[A].tail;
-    f.nodes[B].tail.index--;
-    receive_status(A, EPOCH + 1);
-    receive_status(B, EPOCH + 1);
-    advance(1000);
-    assert_promotes(A, CAUSE_FAILOVER);
-}
-
-static void an_old_register_value_is_replaced_once_every_member_has_replied(void **state)
-{
-    struct membership old = f.membership;
-    (void)state;
-    old.config.version--;
-    monitor_on_node_error(&f.monitor, "c:1", ERROR_CAUSE_NONE, "connection refused");
-    for (int has_replied = 0; has_replied <= 1; has_replied++) {
-        assert_null(f.actions.swap);
-        monitor_on_register_hint(&f.monitor);
-        advance(200);
-        monitor_on_register_value(&f.monitor, &old, f.now_ms);
-        receive_status(C, 0);
-    }
-    assert_non_null(f.actions.swap);
-    assert_int_equal(f.actions.swap->config.version, VERSION);
-    assert_int_equal(f.actions.expected, VERSION - 1);
-}
-
-static void a_diverged_member_is_critical_whichever_side_reports_it(void **state)
-{
-    (void)state;
-    for (int reporter = A; reporter <= B; reporter++) {
-        set_up(NULL);
-        f.membership.config.version++;
-        f.membership.config.members[B].in_sync = false;
-        monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
-        assert_false(health_check_reports("danger", ""));
-        f.nodes[reporter].diverged_node = B + 1;
-        receive_status(reporter, 0);
-        assert_true(health_check_reports("danger", "b:1 has acknowledged writes that the primary lacks"));
-    }
-}
-
-static void a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it(void **state)
-{
-    (void)state;
-    fail_primary();
-    f.nodes[B].min_in_sync = f.nodes[C].min_in_sync = NODES;
-    receive_status(B, EPOCH + 1);
-    receive_status(C, EPOCH + 1);
-    assert_promotes(B, CAUSE_FAILOVER);
-    assert_true(f.actions.swap->config.members[A].in_sync);
-}
-
 static void three_machines_survive_a_failure(void **state)
 {
     (void)state;
@@ -849,12 +643,6 @@ int main(void)
         TEST(empty_log_is_never_promoted),
         TEST(membership_from_other_sentinels_is_ignored),
         TEST(register_that_lost_the_membership_is_not_written),
-        TEST(a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies),
-        TEST(a_crash_a_partition_or_a_power_failure_alone_is_no_rollback),
-        TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
-        TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
-        TEST(a_diverged_member_is_critical_whichever_side_reports_it),
-        TEST(a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it),
         TEST(three_machines_survive_a_failure),
         TEST(two_of_three_sentinels_on_one_machine_is_critical),
         TEST(a_missing_sentinel_leaves_none_to_spare),

@@ -1,0 +1,118 @@
+/* Tests how a monitor treats members that were rolled back, and the minimum of the in-sync set. */
+#include "tests/unit/ha/monitor_fixture.h"
+
+/* This sentinel reaches neither the register nor A and B. Then B replies again, and the register is back. */
+static void lose_majority(bool times_out, uint64_t process, uint64_t incarnation)
+{
+    set_up(NULL);
+    for (int i = 0; i < NODES; i++) {
+        f.nodes[i].process = 7;
+        receive_status(i, 0);
+    }
+    advance(MONITOR_TIMEOUT_MS);
+    monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
+    for (int i = A; i <= B && times_out; i++)
+        monitor_on_node_timeout(&f.monitor, f.membership.addresses[i]);
+    step();
+    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+    f.nodes[B].process = process;
+    f.nodes[B].incarnation = incarnation;
+    receive_status(B, 0);
+    advance(10000);
+    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
+    step();
+}
+
+static void a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies(void **state)
+{
+    (void)state;
+    lose_majority(true, 8, 1);
+    assert_false(monitor_considers_down(&f.monitor, EPOCH));
+    assert_int_equal(f.monitor.phase, MONITOR_SDOWN);
+    assert_non_null(strstr(f.monitor.blocked_reason, "b:1 may have been rolled back"));
+    f.nodes[A].is_serving = false;
+    receive_status(A, 0);
+    assert_true(monitor_considers_down(&f.monitor, EPOCH));
+}
+
+static void a_crash_a_partition_or_a_power_failure_alone_is_no_rollback(void **state)
+{
+    (void)state;
+    lose_majority(false, 8, 1);
+    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
+    lose_majority(true, 7, 1);
+    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
+    lose_majority(true, 8, 2);
+    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
+}
+
+static void an_in_sync_member_that_lacks_committed_records_is_not_promoted(void **state)
+{
+    (void)state;
+    fail_primary();
+    f.nodes[A].committed = f.nodes[A].tail;
+    f.nodes[B].tail.index--;
+    receive_status(A, EPOCH + 1);
+    receive_status(B, EPOCH + 1);
+    advance(1000);
+    assert_promotes(A, CAUSE_FAILOVER);
+}
+
+static void an_old_register_value_is_replaced_once_every_member_has_replied(void **state)
+{
+    struct membership old = f.membership;
+    (void)state;
+    old.config.version--;
+    monitor_on_node_error(&f.monitor, "c:1", ERROR_CAUSE_NONE, "connection refused");
+    for (int has_replied = 0; has_replied <= 1; has_replied++) {
+        assert_null(f.actions.swap);
+        monitor_on_register_hint(&f.monitor);
+        advance(200);
+        monitor_on_register_value(&f.monitor, &old, f.now_ms);
+        receive_status(C, 0);
+    }
+    assert_non_null(f.actions.swap);
+    assert_int_equal(f.actions.swap->config.version, VERSION);
+    assert_int_equal(f.actions.expected, VERSION - 1);
+}
+
+static void a_diverged_member_is_critical_whichever_side_reports_it(void **state)
+{
+    (void)state;
+    for (int reporter = A; reporter <= B; reporter++) {
+        set_up(NULL);
+        f.membership.config.version++;
+        f.membership.config.members[B].in_sync = false;
+        monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+        assert_false(health_check_reports("danger", ""));
+        f.nodes[reporter].diverged_node = B + 1;
+        receive_status(reporter, 0);
+        assert_true(health_check_reports("danger", "b:1 has acknowledged writes that the primary lacks"));
+    }
+}
+
+static void a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it(void **state)
+{
+    (void)state;
+    fail_primary();
+    f.nodes[B].min_in_sync = f.nodes[C].min_in_sync = NODES;
+    receive_status(B, EPOCH + 1);
+    receive_status(C, EPOCH + 1);
+    assert_promotes(B, CAUSE_FAILOVER);
+    assert_true(f.actions.swap->config.members[A].in_sync);
+}
+
+#define TEST(name) cmocka_unit_test_setup(name, set_up)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies),
+        TEST(a_crash_a_partition_or_a_power_failure_alone_is_no_rollback),
+        TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
+        TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
+        TEST(a_diverged_member_is_critical_whichever_side_reports_it),
+        TEST(a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
