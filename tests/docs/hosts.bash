@@ -5,17 +5,22 @@
 # Only systemctl, scp and sudo are stand-ins, and the packages' files are put in place directly (tests/packages tests
 # the packages themselves).
 
-load transcript
+# shellcheck source=tests/docs/transcript.bash
+. "${BASH_SOURCE[0]%/*}/transcript.bash"
 
 declare -gA HOST_PID=() HOST_FD=() HOST_T=()
 
-setup() {
+needs_hosts() {
     setup_kvfs
     is_long
     needs_mount
     needs_root 'to simulate hosts'
     unshare --net --mount --pid --fork true 2>/dev/null || skip "cannot create namespaces here"
     grep -qw overlay /proc/filesystems || skip "the kernel has no overlayfs"
+}
+
+setup() {
+    needs_hosts
     start_host server
     start_host client
     ip link add eth0 netns "${HOST_PID[server]}" type veth peer name eth0 netns "${HOST_PID[client]}"
@@ -24,8 +29,13 @@ setup() {
     run_on server 'cp "$KV_TOP/scripts/kvcored.conf" /etc/kvfs && systemctl restart kvcored'
 }
 
-# Killing the init process of a PID namespace kills all its processes, which also removes the host's mounts.
 teardown() {
+    [ ! -s "$T/server/kvcored.log" ] || tail -n 50 "$T/server/kvcored.log"
+    stop_hosts
+}
+
+# Killing the init process of a PID namespace kills all its processes, which also removes the host's mounts.
+stop_hosts() {
     local host
     for host in "${!HOST_PID[@]}"; do
         kill -KILL "${HOST_PID[$host]}"
@@ -38,12 +48,12 @@ start_host() {
     local host=$1 fd
     mkdir -p "$T/$host"/{home,layers,etc/kvfs}
     mkfifo "$T/$host/input"
-    env -u KV_PASSWORD HOME="$T/$host/home" T="$T" KV_TOP="$KV_TOP" \
+    env -u KV_PASSWORD HOME="$T/$host/home" T="$T" KV_TOP="$KV_TOP" KV_BIN="$KV_BIN" HOST_DIR="$T/$host" \
         unshare --net --mount --pid --kill-child --mount-proc bash <"$T/$host/input" >"$T/$host/log" 2>&1 3>&- &
     HOST_PID[$host]=$!
     exec {fd}>"$T/$host/input"
     HOST_FD[$host]=$fd
-    declare -f prepare_host systemctl scp sudo wait_until process_ended >&"$fd"
+    declare -f prepare_host scp sudo wait_until process_ended >&"$fd"
     run_on "$host" "prepare_host $T/$host"
 }
 
@@ -61,34 +71,20 @@ prepare_host() {
     for dir in /mnt /run /var/lib/kvfs; do mount -t tmpfs tmpfs $dir || exit; done
     printf '%s\n' '127.0.0.1 localhost' '192.0.2.1 server' '192.0.2.2 client' >/etc/hosts
     : >/etc/fstab
-    ln -sf "$KV_BIN/kvfs" /sbin/mount.kvfs
+    # An upgrade changes the link /run/programs.
+    mkdir /run/bin && ln -s "$KV_BIN" /run/programs || exit
+    ln -sf /run/programs/kvfs /sbin/mount.kvfs
+    ln -s "$KV_TOP/tests/docs/systemctl" /run/bin/systemctl
+    ln -s systemctl /run/bin/systemd-run
+    PATH=/run/bin:/run/programs:$PATH
     ip link set lo up && cd
-}
-
-# Stand-in: restarts the unit's own command line, and returns when the server is ready.
-systemctl() {
-    case $* in
-    daemon-reload) return 0 ;;
-    'start /mnt/kv') mount /mnt/kv; return ;;
-    'restart /mnt/kv') umount /mnt/kv && mount /mnt/kv; return ;;
-    'restart kvcored') ;;
-    *) echo "no stand-in for: systemctl $*" && return 1 ;;
-    esac
-    if [ -n "${SERVICE_PID:-}" ]; then
-        kill "$SERVICE_PID" && wait "$SERVICE_PID" || return
-    fi
-    local command
-    read -ra command < <(sed -n 's,^ExecStart=/usr/local/bin/,,p' "$KV_TOP/scripts/systemd/kvcored.service")
-    : >"$T/server.out"
-    env -u KV_PASSWORD "${command[@]}" >"$T/server.out" 2>>"$T/server.log" &
-    SERVICE_PID=$!
-    wait_until grep -q ' ready: ' "$T/server.out"
 }
 
 # Stand-in for `scp -pq HOST:/etc/kvfs/FILE TARGET`.
 scp() { cp -p "$T/${2/:/}" "$3"; }
 
-sudo() { "$@"; }
+# Keeps the files of /root inside the test.
+sudo() { "${@/#\/root\//$HOME/}"; }
 
 # add_users: creates the users in USER_ID on both hosts, each with the home directory /mnt/NAME.
 add_users() {

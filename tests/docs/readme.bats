@@ -29,7 +29,7 @@ compile() {
 @test "two ordinary users with different IDs fill and use the shared cache" {
     command -v ccache >/dev/null || skip "ccache is not installed"
     add_users
-    run_on server 'kill $SERVICE_PID && wait $SERVICE_PID'
+    run_on server 'systemctl stop kvcored'
     as_user server "scp() { :; }; exec >server.out 2>&1; $(commands_of server)"
     run_on server 'wait_until grep -q " ready: " /mnt/server/server.out && cp /mnt/server/pw "$T/pw"'
     for name in a b; do

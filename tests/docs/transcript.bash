@@ -7,9 +7,11 @@
 # The host for each prompt that is not a host's name.
 declare -gA HOST_OF_PROMPT=()
 
-# section PAGE [HEADING]: prints that section of docs/PAGE, or the whole page.
+# section PAGE [HEADING]: prints that section of docs/PAGE with its subsections, or that subsection, or the whole page.
 section() {
-    awk -v heading="${2:-}" '/^## / { inside = $0 == "## " heading } inside || !heading' "$KV_TOP/docs/$1"
+    awk -v heading="${2:-}" '/^## / { outer = $0 == "## " heading }
+        /^###? / { inner = $0 == "### " heading }
+        outer || inner || !heading' "$KV_TOP/docs/$1"
 }
 
 # blocks LANGUAGE: prints the contents of the fenced blocks in that language on standard input.

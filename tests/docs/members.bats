@@ -1,0 +1,91 @@
+#!/usr/bin/env bats
+# Runs the procedures of docs/operating/members.md as they are written, on the tutorial's store under load. After each
+# one the primary is killed: writes must resume, and no acknowledged write may be lost.
+
+load ../lib/common
+load store_hosts
+
+follow_procedure() { follow operating/members.md "$1"; }
+
+# has_counts MEMBERS SENTINELS
+has_counts() {
+    store_status ".sentinels | length == $2" &&
+        run_on admin "[ \$(kv replicas | grep -cE ' (serving|following) +yes ') = $1 ]"
+}
+
+# lose_disk HOST: the node starts again with an empty directory.
+lose_disk() {
+    run_on "$1" 'systemctl kill -s KILL kvcored && rm -r /var/lib/private/kvfs && systemctl start kvcored'
+    run_on "$1" 'kv ready --wait 30s'
+}
+
+@test "every procedure with commands has a test" {
+    local heading headings
+    headings=$(awk '/^#+ / { sub(/^#+ /, ""); heading = $0 } /^```console/ { print heading }' \
+        "$KV_TOP/docs/operating/members.md")
+    [ -n "$headings" ]
+    while read -r heading; do
+        grep -qF "follow_procedure '$heading'" "$BATS_TEST_FILENAME"
+    done <<<"$headings"
+}
+
+@test "members are added, removed, replaced and renamed, and clients then find the store at none of their addresses" {
+    start_store d e f
+    start_load data
+    follow_procedure 'Add members'
+    wait_until has_counts 5 5
+    survives_primary_kill
+    follow_procedure 'Remove a member'
+    wait_until has_counts 4 3
+    survives_primary_kill
+    follow_procedure 'Replace a host'
+    wait_until has_counts 4 3
+    survives_primary_kill
+    follow_procedure 'Rename a member'
+    wait_until store_status '.shards[0] | tostring | contains("b2:7400")'
+    wait_until has_counts 4 3
+    survives_primary_kill
+
+    # A lost host is removed. The address b has a certificate for another name now.
+    run_on a 'systemctl kill -s KILL kvcored'
+    run_on c 'systemctl stop kvcored'
+    load_continues
+    run_on admin 'kv member remove a'
+    wait_until has_counts 3 3
+    survives_primary_kill
+    stop_load
+    run_on admin 'grep "^kvs://a,b,c " /etc/fstab && systemctl restart /mnt/kv && cmp /mnt/kv/data/0 <(kv get data/0)'
+    run_on admin 'kv top -n 1'
+    run_on admin 'mkdir /run/user && cp -r /run/programs/ /run/user/bin && cp -r /run/programs/../libexec /run/user'
+    run_on admin 'setpriv --reuid 52000 --regid 52000 --clear-groups env -C / HOME=/nonexistent /run/user/bin/kv get data/0'
+}
+
+@test "a shard is added, and loses a disk" {
+    start_store d e f
+    start_load one two three four
+    follow_procedure 'Add a shard'
+    wait_until store_status '(.sentinels | length == 5) and (.shards | length == 2 and all(.slot_count > 0))'
+    wait_until store_is_healthy
+    lose_disk e
+    survives_primary_kill
+    stop_load
+}
+
+@test "a lost disk is replaced, and the store is recovered from its last disk" {
+    start_store
+    follow tutorial.md '4. Mount the store'
+    start_load before
+    lose_disk b
+    survives_primary_kill
+    stop_load
+    run_on admin 'cp -r /mnt/kv/before saved'
+    wait_until run_on c 'for i in 0 1 2; do kv -s kvs://c --replica get before/$i; done | cmp - <(cat $T/admin/home/saved/*)'
+    run_on a 'systemctl kill -s KILL kvcored && rm -r /var/lib/private/kvfs/*'
+    run_on b 'systemctl kill -s KILL kvcored && rm -r /var/lib/private/kvfs/*'
+    follow_procedure 'Recover from a single disk'
+    run_on admin 'systemctl restart /mnt/kv'
+    start_load after
+    survives_primary_kill
+    stop_load
+    run_on admin 'diff -r saved /mnt/kv/before'
+}
