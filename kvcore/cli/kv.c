@@ -331,7 +331,7 @@ static const struct command commands[] = {
      "member's sentinel.\n",
      run_forget},
     {"member", "remove NODE", "Remove a member from a store with the setting members",
-     "NODE is the member's address or id, as shown by kv replicas. It may be running, even as the primary, or lost.\n"
+     "NODE is the member's address, as shown by kv replicas. It may be running, even as the primary, or lost.\n"
      "Another member takes over its sentinel. The node stays out until it starts with an empty directory.\n"
      "To resume an interrupted command, run it again.\n",
      run_member},

@@ -205,8 +205,7 @@ int cluster_stop_sentinels(struct cluster_admin *admin, const char *addresses);
 
 /* --- cluster_members.c --- */
 
-/* Removes the member with this address, or with the id `node` if that is not 0. */
-int cluster_remove_member(struct cluster_admin *admin, const char *address, uint64_t node);
+int cluster_remove_member(struct cluster_admin *admin, const char *address);
 
 /* --- cluster_fence.c --- */
 

@@ -20,9 +20,8 @@ static bool match_member(const struct cluster_admin *admin, const struct members
 {
     for (uint32_t i = 0; i < membership->config.count; i++) {
         const char *address = membership->addresses[i];
-        if (member->node ? member->node != membership->config.members[i].node
-            : resolves   ? !address[0] || !address_match(admin->cli->loop, address, member->address)
-                         : !member_address_equal(address, member->address))
+        if (resolves ? !address[0] || !address_match(admin->cli->loop, address, member->address)
+                     : !member_address_equal(address, member->address))
             continue;
         member->node = membership->config.members[i].node;
         memcpy(member->address, address, sizeof member->address);
@@ -63,7 +62,7 @@ static int find_member(struct cluster_admin *admin, struct leaving_member *membe
     int rc = find_in_shards(admin, false, member, ret_primary);
     if (rc < 0 || member->shard || (rc = read_register(admin, &value)) < 0)
         return rc;
-    if (!member->node && (member->node = store_register_find_removed(value.bytes, member->address)))
+    if ((member->node = store_register_find_removed(value.bytes, member->address)))
         return 0;
     if ((rc = find_in_shards(admin, true, member, ret_primary)) < 0 || member->shard)
         return rc;
@@ -149,9 +148,9 @@ static int leave_shard(struct cluster_admin *admin, const struct leaving_member 
     return rc < 0 ? rc : await_departure(admin, member);
 }
 
-int cluster_remove_member(struct cluster_admin *admin, const char *address, uint64_t node)
+int cluster_remove_member(struct cluster_admin *admin, const char *address)
 {
-    struct leaving_member member = {.node = node};
+    struct leaving_member member = {0};
     struct node_view view;
     snprintf(member.address, sizeof member.address, "%s", address);
     int rc = find_member(admin, &member, &view);
@@ -161,7 +160,7 @@ int cluster_remove_member(struct cluster_admin *admin, const char *address, uint
         return rc;
     cluster_push_map_to_all(admin); /* the members derive the number of sentinels from the map */
     bool is_running = cluster_query_node(admin, member.address, &view) == 0 && view.node_id == member.node;
-    if (strchr(member.address, ':') && (rc = cluster_replace_sentinel(admin, member.address, is_running)) < 0)
+    if ((rc = cluster_replace_sentinel(admin, member.address, is_running)) < 0)
         return cluster_fail(admin, rc, "%s; %s has left its shard, so repeat this command to replace its sentinel",
                             admin->last_error, member.address);
     cluster_report(admin, "%s is removed, and may be stopped; its host still has the store's password and data",

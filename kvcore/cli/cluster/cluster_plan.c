@@ -394,9 +394,12 @@ void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others, uint
     const struct plan_node *chosen[SENTINELS_MANY];
     size_t hosts = members ? members : count_machines(nodes, count) + others;
     size_t wanted = hosts >= SENTINELS_MANY ? SENTINELS_MANY : SENTINELS_FEW;
-    for (size_t i = 0; i < count; i++)
+    size_t kept = 0;
+    for (size_t i = 0; i < count; i++) {
         nodes[i].is_chosen = false;
-    for (size_t taken = 0; taken + others < wanted && taken < count; taken++) {
+        kept += members && nodes[i].is_sentinel && kept < wanted;
+    }
+    for (size_t taken = 0; (taken + others < wanted || taken < kept) && taken < count; taken++) {
         struct plan_node *best = NULL;
         for (struct plan_node *node = nodes; node < nodes + count; node++)
             if (!node->is_chosen &&

@@ -63,8 +63,9 @@ struct plan_node {
 
 /* Sets is_chosen on the nodes that should host a sentinel. The target is 3 sentinels, or 5 if there are that many
  * machines, including the `others` that run elsewhere. If nodes have the setting `members`, the number of `members`
- * counts instead; otherwise that is 0. In order of priority, the choice spreads sentinels over machines, spreads them
- * over hosts, keeps existing sentinels, and spreads them over shards. */
+ * counts instead; otherwise that is 0. With `members`, the `others` never displace a node's sentinel, because they may
+ * be down. In order of priority, the choice spreads sentinels over machines, spreads them over hosts, keeps existing
+ * sentinels, and spreads them over shards. */
 void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others, uint32_t members);
 
 /* Parses a comma-separated list of slots and ranges, such as "7,10-99", and adds them to `slots`. Returns false if the

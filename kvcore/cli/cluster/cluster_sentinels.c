@@ -305,7 +305,8 @@ static int apply_placement(struct cluster_admin *admin, struct sentinel_candidat
             rc = start_hosted(admin, &candidates->hosted[i]);
     if (rc == 0)
         rc = publish_list(admin);
-    for (size_t i = 0; rc == 0 && i < candidates->count; i++) {
+    /* Lost sentinels come last among the candidates. They are removed first, which preserves the majority. */
+    for (size_t i = candidates->count; rc == 0 && i-- > 0;) {
         struct hosted_view *hosted = &candidates->hosted[i];
         if (!hosted->sentinel[0] || (i < candidates->eligible_count && candidates->nodes[i].is_chosen))
             continue;

@@ -535,16 +535,12 @@ int run_member(struct cli *cli, int argc, char **argv)
                   "unknown subcommand '%s'; `kv cluster status` lists the members, and an empty node adds itself",
                   args.operands[0]);
     args_expect(&args, 2, 2);
-    const char *name = args.operands[1];
-    bool is_id = strlen(name) == 2 * sizeof(uint64_t) && !name[strspn(name, "0123456789abcdef")];
-    if (is_id)
-        snprintf(address, sizeof address, "%s", name);
-    else if (member_address_parse(name, address, &errmsg) < 0)
+    if (member_address_parse(args.operands[1], address, &errmsg) < 0)
         args_fail(&args, "%s: %s", address_without_login(args.operands[1]), errmsg.text);
     cluster_init(&admin, cli);
     int rc = open_cluster(&admin);
     if (rc == 0)
-        rc = cluster_remove_member(&admin, address, is_id ? strtoull(name, NULL, 16) : 0);
+        rc = cluster_remove_member(&admin, address);
     if (rc < 0)
         cli_error(cli, "remove: %s", admin.last_error);
     else

@@ -401,6 +401,8 @@ static void members_count_instead_of_machines(void **state)
 {
     (void)state;
     assert_string_equal(choose_for_members("A1 A1 A1 A1 A1", 0, 5), "A1 A1 A1 A1 A1");
+    assert_string_equal(choose_for_members("A1 B1 C1", 1, 4), "A1 B1 C1"); /* the fourth member is down */
+    assert_string_equal(choose_for_members("A1 B1 d1", 1, 4), "A1 B1");
     assert_string_equal(choose_for_members("A1 B1 C1 d1", 0, 5), "A1 B1 C1 d1");
     assert_string_equal(choose_for_members("A1 B1 C1 D1", 0, 4), "A1 B1 C1");
 }
