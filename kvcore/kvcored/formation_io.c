@@ -7,7 +7,6 @@
 #include <stdio.h>
 
 #define REPORT_ARGUMENT "members"
-#define NO_SETTING_TEXT "the node runs without the setting `members`"
 
 enum {
     CALL_TIMEOUT_MS = 3000,
@@ -17,7 +16,7 @@ enum {
     FIRST_POLL_MS = 1200, /* a shard polls a missing member at least once a second */
     WARNING_MS = 1500,    /* shorter waits and failures are normal, and are not logged */
     WARNING_REPEAT_MS = 60000,
-    DISMISS_MS = 10000, /* how long a removed node leaves its sentinel to `kv member remove` */
+    REMOVAL_MS = 10000, /* how long a removed node leaves its sentinel to `kv member remove` */
     YIELD_MS = 10000,   /* how long other members wait for one that fails to add its sentinel */
 };
 
@@ -41,6 +40,16 @@ static void list_members(const struct formation_io *io, char ret_list[FORMATION_
                             membership->addresses[i]);
     if (!len)
         snprintf(ret_list, FORMATION_LIST_BYTES, "%s", io->config->members);
+}
+
+static void list_other_shards(const struct formation_io *io, char ret_list[FORMATION_LIST_BYTES])
+{
+    const struct slot_map *map = ownership_of(io)->map;
+    size_t len = 0;
+    ret_list[0] = '\0';
+    for (uint32_t i = 0; map && i < map->shard_count && len < FORMATION_LIST_BYTES; i++)
+        if (map->shards[i].number != ownership_of(io)->number && map->shards[i].addresses[0])
+            len += (size_t)snprintf(ret_list + len, FORMATION_LIST_BYTES - len, "%s ", map->shards[i].addresses);
 }
 
 /* The sentinel has saved the address of its first start, but follows the node when that is renamed. */
@@ -76,6 +85,8 @@ static void build_report(struct formation_io *io, struct formation_report *repor
         return;
     }
     list_members(io, report->list);
+    list_other_shards(io, report->others);
+    snprintf(report->setting, sizeof report->setting, "%s", io->config->members);
     report->process = member->process;
     if (member->in_shard) {
         report->shard = membership->shard;
@@ -103,6 +114,8 @@ static void send_report(struct formation_io *io, struct conn *conn, uint32_t id)
     build_report(io, &report);
     fields_bytes(&fields, "error", bytes_of(report.error));
     fields_bytes(&fields, "list", bytes_of(report.list));
+    fields_bytes(&fields, "setting", bytes_of(report.setting));
+    fields_bytes(&fields, "others", bytes_of(report.others));
     fields_bytes(&fields, "member", bytes_of(report.address));
     fields_bytes(&fields, "primary", bytes_of(report.primary));
     fields_bytes(&fields, "sentinel", bytes_of(report.sentinel));
@@ -145,6 +158,8 @@ static void parse_report(const struct kv_reply *reply, struct formation_report *
     }
     copy_field(reply, "error", report->error, sizeof report->error);
     copy_field(reply, "list", report->list, sizeof report->list);
+    copy_field(reply, "setting", report->setting, sizeof report->setting);
+    copy_field(reply, "others", report->others, sizeof report->others);
     copy_field(reply, "member", report->address, sizeof report->address);
     copy_field(reply, "primary", report->primary, sizeof report->primary);
     copy_field(reply, "sentinel", report->sentinel, sizeof report->sentinel);
@@ -157,8 +172,9 @@ static void parse_report(const struct kv_reply *reply, struct formation_report *
     report->can_vote = kv_reply_number(reply, "can_vote");
     report->can_host = kv_reply_number(reply, "can_host");
     report->awaits_add = kv_reply_number(reply, "awaits_add");
-    if (!report->error[0] && !report->list[0])
-        snprintf(report->error, sizeof report->error, NO_SETTING_TEXT);
+    report->lacks_setting = !report->error[0] && !report->list[0];
+    if (report->lacks_setting)
+        snprintf(report->error, sizeof report->error, "the node runs without the setting `members`");
 }
 
 static void on_message(struct service *service, struct conn *conn, const struct message *message)
@@ -322,11 +338,7 @@ static void assign_slots(struct formation_io *io)
 /* A cluster's sentinels may monitor a new shard before that has the slot map, but only under a name like "shard-1". */
 static bool has_unmanaged_shard(const struct formation_io *io)
 {
-    const struct formation *formation = &io->formation;
     const struct membership *membership = &io->replication->member.file.membership;
-    for (uint32_t i = 0; i < formation->count; i++)
-        if (strcmp(formation->reports[i].error, NO_SETTING_TEXT) == 0)
-            return true;
     return membership->group.registers_id && strncmp(membership->group.name, "shard-", strlen("shard-")) != 0;
 }
 
@@ -342,8 +354,9 @@ static void observe_self(struct formation_io *io)
     if (formation->has_primary)
         io->primary_ms = clock_now_ms();
     formation->is_removed = removal_io_is_removed(&io->removal);
-    formation->may_dismiss = !io->primary_ms || clock_now_ms() - io->primary_ms > DISMISS_MS;
+    formation->may_remove_sentinel = !io->primary_ms || clock_now_ms() - io->primary_ms > REMOVAL_MS;
     formation->has_unmanaged_shard = has_unmanaged_shard(io);
+    formation->polling_primary = suspension_polling_primary(&io->replication->suspension);
     formation->sentinels = map ? map->group.sentinels : (struct sentinel_list){0};
     formation->voters = io->group.sentinels;
     if (map ? !slot_map_shard(map, ownership_of(io)->number) : io->was_in_cluster)
@@ -352,8 +365,24 @@ static void observe_self(struct formation_io *io)
     io->was_in_cluster |= map && member_is_monitored(member);
 }
 
+void formation_io_apply_min_in_sync(struct formation_io *io)
+{
+    if (!io->config)
+        return;
+    bool has_default = io->is_unmanaged && !io->config->has_min_in_sync;
+    replication_set_min_in_sync(io->replication, has_default ? 1 : io->config->min_in_sync);
+    member_keep_min_in_sync(&io->replication->member, !io->is_unmanaged);
+}
+
+static void set_unmanaged(struct formation_io *io, bool is_unmanaged)
+{
+    io->is_unmanaged = is_unmanaged;
+    formation_io_apply_min_in_sync(io);
+}
+
 static void serve_unmanaged(struct formation_io *io)
 {
+    set_unmanaged(io, true);
     io->replication->unready_reason = NULL;
     suspension_stop_awaiting_cluster(&io->replication->suspension);
 }
@@ -373,6 +402,8 @@ static void run_step(struct formation_io *io)
 {
     observe_self(io);
     formation_plan(&io->formation, &io->step);
+    if (io->is_unmanaged && io->formation.own.cluster)
+        set_unmanaged(io, false);
     if (io->step.action == FORMATION_DONE || io->formation.own.can_vote)
         io->replication->unready_reason = NULL;
     if (io->formation.is_removed)
@@ -392,7 +423,7 @@ static void run_step(struct formation_io *io)
     case FORMATION_ENROLL:
         change_sentinels(io, KV_OP_ENROLL);
         break;
-    case FORMATION_DISMISS:
+    case FORMATION_REMOVE_SENTINEL:
         change_sentinels(io, KV_OP_DISMISS);
         break;
     case FORMATION_SERVE:
@@ -415,7 +446,7 @@ static void on_report(void *user, const struct kv_reply *reply)
         run_step(query->io);
 }
 
-/* A node whose address is not in its setting may have been renamed, so it looks for itself among the listed names. */
+/* A node whose address is not in its setting may have been renamed, so it queries the listed names to find its own. */
 static void select_nodes(struct formation_io *io)
 {
     const struct config *config = io->config;

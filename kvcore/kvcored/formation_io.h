@@ -33,12 +33,16 @@ struct formation_io {
     int64_t start_ms, step_ms; /* when the data was loaded, and when last_step or was_blocked changed */
     int64_t log_due_ms;
     int64_t primary_ms; /* when this node last had a primary; 0 if never */
+    bool is_unmanaged;  /* FORMATION_SERVE was planned, and the node has not joined a cluster since */
     bool was_blocked, was_in_cluster;
 };
 
 /* Borrows all arguments. Afterwards io->service can be given to the server. */
 void formation_io_open(struct formation_io *io, const struct config *config, struct replication *replication,
                        struct hosted_sentinel *sentinel);
+
+/* Applies min-in-sync, which `members` does not affect in a shard that was set up without it. Accepts a zeroed `io`. */
+void formation_io_apply_min_in_sync(struct formation_io *io);
 
 /* Both functions accept a zeroed `io`. Start after replication_start, and close before replication_close. */
 void formation_io_start(struct formation_io *io);

@@ -355,6 +355,7 @@ static void apply_config(void *user)
     passwords_set(&daemon->passwords, config->auth.password, config->auth.second_password);
     engine_configure(&daemon->engine, &config->store);
     replication_set_min_in_sync(&daemon->replication, config->min_in_sync);
+    formation_io_apply_min_in_sync(&daemon->formation);
     server_set_connections_max(daemon->server, config->connections_max);
     auth_warn_file_limit(config->connections_max);
 }

@@ -441,10 +441,10 @@ static void forget(struct replication *replication, struct conn *conn, const str
         replication_reject(conn, message->id, -ENOENT, "forget: there is no such member; `kv replicas` lists them");
     else if (membership->config.members[i].in_sync ||
              senders_find_node(&replication->senders, membership->config.members[i].node))
-        replication_reject(
-            conn, message->id, -EBUSY,
-            "forget: that member is still connected or in sync; run `kv replicaof none` there to make it leave, "
-            "or stop it");
+        replication_reject(conn, message->id, -EBUSY, "forget: that member is still connected or in sync; %s",
+                           replication->options.awaits_cluster
+                               ? "run `kv member remove` instead"
+                               : "run `kv replicaof none` there to make it leave, or stop it");
     else if (!member_has_quorum(&replication->member))
         replication_reject(conn, message->id, -EBUSY, "forget: %s", MEMBER_NO_QUORUM_TEXT);
     else if (replication->remove_member && member_is_monitored(&replication->member))

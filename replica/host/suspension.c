@@ -154,8 +154,11 @@ void suspension_handle_poll(struct suspension *suspension, const struct status_r
     const struct store *store = &suspension->engine->store;
     const struct membership *membership = &poll->membership;
     bool is_young = clock_now_ms() - suspension->empty_since_ms < FIRST_POLL_MS;
-    if (suspension->awaits_cluster && empty_node_is_expected(poll, 0))
+    if (suspension->awaits_cluster && empty_node_is_expected(poll, 0)) {
         suspension->expected_ms = clock_now_ms();
+        snprintf(suspension->polling_primary, sizeof suspension->polling_primary, "%s",
+                 membership_address(membership, membership->config.primary));
+    }
     if (!suspension->empty_since_ms || !empty_node_is_expected(poll, suspension->member->file.membership.shard) ||
         store->state.ownership.map || (store->last_write && !is_young && !store->role.suspended_reason))
         return;
@@ -193,6 +196,11 @@ bool suspension_rejects_replicas(const struct suspension *suspension)
 bool suspension_is_expected(const struct suspension *suspension)
 {
     return suspension->expected_ms && clock_now_ms() - suspension->expected_ms < FIRST_POLL_MS;
+}
+
+const char *suspension_polling_primary(const struct suspension *suspension)
+{
+    return suspension_is_expected(suspension) && suspension->polling_primary[0] ? suspension->polling_primary : NULL;
 }
 
 void suspension_admit_replicas(struct suspension *suspension, bool admits) { suspension->admits_replicas = admits; }

@@ -119,7 +119,8 @@ static bool reject_two_stores(const struct formation *formation, struct formatio
     const struct formation_report *reports = formation->reports;
     for (uint32_t i = 0; i < formation->count; i++)
         for (uint32_t other = 0; reports[i].shard && other < i; other++)
-            if (reports[other].shard && reports[other].shard != reports[i].shard)
+            if (reports[other].shard && reports[other].shard != reports[i].shard &&
+                (!reports[i].cluster || reports[i].cluster != reports[other].cluster))
                 return decide(step, FORMATION_WAIT,
                               "%s and %s belong to different stores, and both keep their data; restart the wrong one "
                               "with its own data directory, or with an empty one",
@@ -138,18 +139,47 @@ static bool lists_majority_of(const char *list, const char *other)
     return balance > 0;
 }
 
+/* Returns a listed node that is in another shard than the sender of `report`, or NULL. That node may be down. */
+static const char *find_other_shard(const struct formation *formation, const struct formation_report *report)
+{
+    for (uint32_t i = 0; report->cluster && i < formation->count; i++)
+        if (formation_list_contains(report->others, formation->names[i]) ||
+            (formation->reports[i].shard && formation->reports[i].shard != report->shard))
+            return formation->names[i];
+    return NULL;
+}
+
+static bool may_join(const struct formation *formation, const struct formation_report *report, const char *name)
+{
+    if (report->cluster && formation_list_contains(report->list, name))
+        return true;
+    return !has_foreign_keys(report) && !find_other_shard(formation, report) &&
+           (lists_majority_of(formation->own.list, report->list) ||
+            lists_majority_of(formation->own.list, report->setting));
+}
+
+/* Returns whether a listed node shows that the shard was set up without the setting. */
+static bool has_unmanaged_member(const struct formation *formation)
+{
+    for (const struct formation_report *at = formation->reports; at < formation->reports + formation->count; at++)
+        if (at->lacks_setting ||
+            (at->shard && has_foreign_keys(at) && (!formation->own.shard || formation->own.shard == at->shard)))
+            return true;
+    return false;
+}
+
 /* Prefers a primary's own report, because a replica may not have learned of a failover. */
 static bool join_existing(const struct formation *formation, struct formation_step *step)
 {
     for (uint32_t i = 0; i < formation->count; i++) {
         const struct formation_report *report = &formation->reports[i];
-        bool is_member = report->cluster && formation_list_contains(report->list, step->name);
-        if (strcmp(report->address, formation->names[i]) != 0 || has_foreign_keys(report) ||
-            !(is_member || lists_majority_of(formation->own.list, report->list)))
+        if (strcmp(report->address, formation->names[i]) != 0 || !may_join(formation, report, step->name))
             continue;
         if (!step->primary || strcmp(step->primary, step->name) == 0 || strcmp(report->primary, report->address) == 0)
             step->primary = report->primary;
     }
+    if (!step->primary && has_unmanaged_member(formation))
+        step->primary = formation->polling_primary;
     if (!step->primary)
         return false;
     if (strcmp(step->primary, step->name) == 0)
@@ -170,6 +200,19 @@ static bool create_shard(const struct formation *formation, uint32_t self, struc
 {
     for (uint32_t i = 0; i < formation->count; i++) {
         const struct formation_report *report = &formation->reports[i];
+        const char *other = find_other_shard(formation, report);
+        if (other)
+            return decide(step, FORMATION_WAIT,
+                          "`members` must list only one shard, but %s and %s are in different ones; list this node "
+                          "and the shard that it should join",
+                          formation->names[i], other);
+        if (report->shard && has_foreign_keys(report))
+            return decide(step, FORMATION_WAIT,
+                          "%s is in a shard that was set up without `members`; to join it, set replica-of instead",
+                          formation->names[i]);
+        if (report->cluster && strcmp(report->list, formation->own.list) != 0)
+            return decide(step, FORMATION_WAIT, "to join the store of %s, `members` must list this node and \"%s\"",
+                          formation->names[i], report->list);
         if (!report->error[0] && strcmp(report->list, formation->own.list) != 0)
             return decide(step, FORMATION_WAIT, "`members` must be the same on all nodes, but %s has \"%s\"",
                           formation->names[i], report->list);
@@ -299,8 +342,10 @@ static bool restore_sentinel(const struct formation *formation, uint32_t self, s
 static bool stay_removed(const struct formation *formation, struct formation_step *step)
 {
     add_other_sentinels(step, &formation->voters, formation->own.sentinel);
-    if (formation->own.can_vote && formation->may_dismiss && step->sentinels.count && find_own_report(formation) >= 0)
-        return decide(step, FORMATION_DISMISS, "this node was removed from its store, and is removing its sentinel");
+    if (formation->own.can_vote && formation->may_remove_sentinel && step->sentinels.count &&
+        find_own_report(formation) >= 0)
+        return decide(step, FORMATION_REMOVE_SENTINEL,
+                      "this node was removed from its store, and is removing its sentinel");
     return decide(step, FORMATION_WAIT, REMOVAL_TEXT);
 }
 
@@ -308,7 +353,8 @@ static bool stay_removed(const struct formation *formation, struct formation_ste
 bool formation_is_unmanaged(const struct formation *formation)
 {
     const struct formation_report *own = &formation->own;
-    return own->shard && !own->cluster && (own->has_keys || formation->has_unmanaged_shard);
+    return own->shard && !own->cluster &&
+           (own->has_keys || formation->has_unmanaged_shard || has_unmanaged_member(formation));
 }
 
 static bool plan(const struct formation *formation, struct formation_step *step)

@@ -15,7 +15,7 @@
  *
  * Once a node is in a cluster, the setting is only a seed: the node polls and reports its shard's membership. While the
  * cluster has too few sentinels (kvcore/topology/sentinel_count.h), the in-sync members without one take the right
- * column, in the order of their addresses. A removed member dismisses its own sentinel. No node dismisses another's,
+ * column, in the order of their addresses. A removed member removes its own sentinel. No node removes another's,
  * because `kv cluster` adds a sentinel before it removes the one that it replaces.
  *
  * A plan depends only on the current reports, so a crash needs no recovery. No step discards keys or votes, and no
@@ -35,11 +35,14 @@ enum {
 struct formation_report {
     char error[ERROR_TEXT_BYTES];        /* why there is no report; the other fields are then zero */
     char list[FORMATION_LIST_BYTES];     /* its shard's members if it is in a cluster; otherwise its setting */
+    char setting[FORMATION_LIST_BYTES];  /* its setting `members` */
+    char others[FORMATION_LIST_BYTES];   /* the nodes of its cluster's other shards, as far as they fit */
     uint64_t process;                    /* random for each start */
     uint64_t shard, cluster;             /* ids; 0 for none */
     char address[MEMBER_ADDRESS_BYTES];  /* its own address in the shard's membership, or "" */
     char primary[MEMBER_ADDRESS_BYTES];  /* likewise, the primary's */
     char sentinel[MEMBER_ADDRESS_BYTES]; /* "" if it hosts none */
+    bool lacks_setting;                  /* it runs without `members`; `error` is set too */
     bool has_keys;
     bool is_expected; /* it is empty, and a shard polls it as a member, or has not had the time to */
     bool admits;      /* its last step was FORMATION_ADMIT */
@@ -56,11 +59,12 @@ struct formation {
     uint32_t wanted_sentinels;                            /* 0 unless one was missing when the round began */
     /* This node: */
     struct formation_report own;
-    int sentinel_port; /* as announced */
+    int sentinel_port;           /* as announced */
+    const char *polling_primary; /* of a shard that polls this empty node as its member, or NULL */
     bool has_primary;
     bool is_removed;
-    bool may_dismiss;               /* `kv member remove` has had the time to replace this node's sentinel */
-    bool has_unmanaged_shard;       /* its shard has other sentinels, or a member without the setting */
+    bool may_remove_sentinel;       /* `kv member remove` has had the time to replace this node's sentinel */
+    bool has_unmanaged_shard;       /* its shard has sentinels that belong to no cluster */
     struct sentinel_list sentinels; /* as in the slot map */
     struct sentinel_list voters;    /* as this node's sentinel lists them, at the time of own.can_vote */
 };
@@ -68,14 +72,14 @@ struct formation {
 enum formation_action {
     FORMATION_WAIT,
     FORMATION_DONE,
-    FORMATION_ADMIT,          /* accept replicas, the first of which creates the shard */
-    FORMATION_FOLLOW,         /* join the shard of `primary` */
-    FORMATION_BOOTSTRAP,      /* start a sentinel with new registers */
-    FORMATION_START_SENTINEL, /* start a sentinel for the registers of `sentinels` */
-    FORMATION_ENROLL,         /* request from one of `sentinels` that this node's sentinel becomes an acceptor */
-    FORMATION_DISMISS,        /* request from one of `sentinels` that it stops being one */
-    FORMATION_SERVE,          /* the shard was set up without the setting, so serve it as before */
-    FORMATION_ASSIGN,         /* store the first slot map unless there is one, and send the stored map to `primary` */
+    FORMATION_ADMIT,           /* accept replicas, the first of which creates the shard */
+    FORMATION_FOLLOW,          /* join the shard of `primary` */
+    FORMATION_BOOTSTRAP,       /* start a sentinel with new registers */
+    FORMATION_START_SENTINEL,  /* start a sentinel for the registers of `sentinels` */
+    FORMATION_ENROLL,          /* request from one of `sentinels` that this node's sentinel becomes an acceptor */
+    FORMATION_REMOVE_SENTINEL, /* request from one of `sentinels` that it stops being one */
+    FORMATION_SERVE,           /* the shard was set up without the setting, so serve it as before */
+    FORMATION_ASSIGN,          /* store the first slot map unless there is one, and send the stored map to `primary` */
 };
 
 struct formation_step {

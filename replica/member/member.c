@@ -129,6 +129,12 @@ void member_set_min_in_sync(struct member *member, uint32_t count)
     member->options.min_in_sync = member->shard.min_in_sync = count;
 }
 
+void member_keep_min_in_sync(struct member *member, bool keeps)
+{
+    member->options.keeps_min_in_sync = keeps;
+    member->shard.keeps_min_in_sync = keeps && member->file.membership.group.registers_id;
+}
+
 /* Without a register, the configuration has changed once the primary has saved it. */
 static void apply_staged(struct member *member)
 {

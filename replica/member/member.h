@@ -416,5 +416,6 @@ uint64_t member_acknowledged_index(const struct member *member);
 
 /* Changes options.min_in_sync. The next member_tick updates rejects_writes. */
 void member_set_min_in_sync(struct member *member, uint32_t count);
+void member_keep_min_in_sync(struct member *member, bool keeps);
 
 #endif

@@ -181,7 +181,8 @@ static void check_placement(struct health_report *report, const struct sentinel_
     for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
         if (peer->last_error[0] && lacks_member(peers, map, peer->address))
             add_finding(report, LEVEL_FAULT,
-                        "the sentinel %s does not reply, and belongs to no member: run `kv sentinel remove %s`",
+                        "the sentinel %s does not reply, and belongs to no member: start it, or if it is permanently "
+                        "gone, run `kv sentinel remove %s`",
                         peer->address, peer->address);
     if (peers->count < wanted)
         add_finding(report, LEVEL_FAULT,
@@ -294,7 +295,14 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
 {
     const struct monitor_node *node = &monitor->nodes[i];
     uint64_t end = primary->last.tail.index, index = node->last.tail.index;
-    if (node->last_recv_ms && !node->last_error[0] && node->last.node != monitor->membership.config.members[i].node)
+    bool is_replaced =
+        node->last_recv_ms && !node->last_error[0] && node->last.node != monitor->membership.config.members[i].node;
+    if (is_replaced && report->has_members)
+        add_finding(report, LEVEL_WARNING,
+                    "a different or empty store replies at %s instead of the replica: an empty member rejoins by "
+                    "itself, and `kv ready` on its host shows what it waits for",
+                    node->address);
+    else if (is_replaced)
         add_finding(report, LEVEL_WARNING,
                     "a different or empty store replies at %s instead of the replica: start it with `replica-of = "
                     "\"%s\"`, or run `kv forget` if the replica is permanently gone",

@@ -52,14 +52,15 @@ restore_disk() {
 
 rejects_with() { [[ $(on "$1" --timeout 1 get key 2>&1) == *"$2"* ]]; }
 
+has_in_sync() { [ "$(kv replicas | grep -Ec ' localhost:.* (serving|following) +yes ')" = "$1" ]; }
+
 # is_healthy [COUNT]: succeeds if COUNT members are in sync under their names, and three sentinels work.
 is_healthy() {
     local name
     for name in a b c; do
         kv -s "$T/$name" --replica info sentinel | grep -Eq 'ready\W+1' || return 1
     done
-    cluster_check_passes && [ "$(cluster_status '.sentinels | length')" = 3 ] &&
-        [ "$(kv replicas | grep -Ec ' localhost:.* (serving|following) +yes ')" = "${1:-3}" ]
+    cluster_check_passes && [ "$(cluster_status '.sentinels | length')" = 3 ] && has_in_sync "${1:-3}"
 }
 
 form_store() {
@@ -230,7 +231,7 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     move_key key 2
     has_sentinel_count 5
     remove_disks d
-    start_members d
+    MEMBERS=$(list_of a b c d e f) start_members d
     wait_until kv -s "$T/d" ready
     wait_until cluster_check_passes
     has_sentinel_count 5
@@ -262,10 +263,20 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     wait_until make_primary c
     is value kv get key
     wait_until grep -q 'kv cluster create' "$T/c.log"
+    stop_node a
+    stop_node b
+    wait_until kv set alone value
+    for name in a b; do start_node $name --sentinel-port "${SENTINEL_PORT[$name]}"; done
+    wait_until in_sync c a b
+    remove_disks c
+    start_members c
+    wait_until is value on c --replica get alone
+    wait_until make_primary c
 
     for port in ${list//,/ }; do stop_node "s${port#*:}"; done
     wait_until on c sentinel release
     kv cluster create "$MEMBERS"
+    wait_until exits 0 'min_in_sync\W+2' on c info replication
     for name in a b; do
         stop_node $name
         start_members $name
@@ -275,4 +286,81 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     kill_node c
     wait_until kv set other value
     is value kv get key
+}
+
+# configure_sentinel NAME LINE: writes $T/NAME.conf for a sentinel at that member's port.
+configure_sentinel() {
+    local name list=
+    for name in a b c; do list+=${list:+, }\"localhost:${SENTINEL_PORT[$name]}\"; done
+    printf 'listen = {"127.0.0.1:%s"}\nsentinels = {%s}\n%s\n' "${SENTINEL_PORT[$1]}" "$list" "$2" >"$T/$1.conf"
+}
+
+# move_to_members: the last step of the move in members.md, followed by a failure.
+move_to_members() {
+    local name
+    for name in a b c; do
+        stop_node $name
+        start_members $name
+        if [ -n "${NODE_PID[s$name]:-}" ]; then stop_node s$name; fi
+        wait_until kv -s "$T/$name" ready
+        wait_until cluster_check_passes
+    done
+    wait_until is_healthy
+    kill_node a
+    wait_until kv set other value
+    is value kv get key
+}
+
+@test "a shard with sentinels inside its nodes moves to members" {
+    is_long
+    local name
+    for name in a b c; do
+        configure_sentinel $name "monitor cache { nodes = {\"$(list_of a)\"} }"
+        start_node $name --sentinel "$T/$name.conf" --announce "$(list_of $name)" --replica-of "$MEMBERS"
+    done
+    wait_until exits 0 'cache +ok' kv -s "kv+sentinel://localhost:${SENTINEL_PORT[a]}" sentinel status
+    wait_until has_in_sync 3
+    kv set key value
+    for name in c b a; do
+        stop_node $name
+        rm -r "$T/$name/sentinel"
+        start_node $name --announce "$(list_of $name)" --sentinel-port "${SENTINEL_PORT[$name]}"
+    done
+    wait_until on a sentinel release
+    kv cluster create "$MEMBERS"
+    move_to_members
+}
+
+@test "the members of a cluster replace the separate sentinels on their hosts" {
+    is_long
+    local name
+    for name in a b c; do
+        configure_sentinel $name "dir = \"$T/s$name\""
+        kvsentinel --config "$T/$name.conf" >>"$T/sentinels.log" 2>&1 3>&- &
+        NODE_PID[s$name]=$!
+        start_node $name --announce "$(list_of $name)" --replica-of "$MEMBERS"
+    done
+    wait_until has_in_sync 3
+    kv cluster create --sentinels "localhost:${SENTINEL_PORT[a]}" "$MEMBERS"
+    kv set key value
+    move_to_members
+}
+
+@test "a removal keeps the sentinels that reply while another member is down, and the host can return" {
+    is_long
+    # On one host, the sentinels of all lost members would be removed together.
+    local other=127.0.0.2:${NODE_PORT[d]}
+    form_store
+    start_node d --listen "$other" --members "$MEMBERS,$other" --sentinel-port "${SENTINEL_PORT[d]}"
+    MEMBERS=$(list_of a b c e) start_members e
+    wait_until has_sentinel_count 5
+    wait_until cluster_check_passes
+    kill_node d
+    remove_disks c
+    kv member remove "$(list_of c)"
+    has_sentinel_count 4
+    kv member remove "$other"
+    has_sentinels a b e
+    MEMBERS=$(list_of a c) start_members c
+    wait_until is value on c --replica get key
 }

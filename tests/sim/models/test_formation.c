@@ -29,7 +29,7 @@ enum rule {
     RULE_RESUME_REPLACEMENT,
     RULE_STORED_MEMBERS, /* from here on, only run_changes detects the omission */
     RULE_STAY_REMOVED,
-    RULE_DISMISS_OWN,
+    RULE_REMOVE_OWN,
     RULE_COUNT,
 };
 
@@ -196,7 +196,7 @@ static void override_step(const struct sim_node *node, struct formation_step *st
         step->sentinels.count = 0;
     if (run.omitted == RULE_RESUME_REPLACEMENT && node->volume.cluster && run.sentinels.count < count_wanted())
         step->action = FORMATION_DONE;
-    if (run.omitted == RULE_DISMISS_OWN && step->action == FORMATION_DISMISS)
+    if (run.omitted == RULE_REMOVE_OWN && step->action == FORMATION_REMOVE_SENTINEL)
         step->action = FORMATION_WAIT;
 }
 
@@ -270,7 +270,7 @@ static void run_plan(struct sim_node *node)
     query(node, node, &formation->own);
     formation->has_primary = has_primary(node);
     formation->is_removed = is_excluded(node);
-    formation->may_dismiss = true;
+    formation->may_remove_sentinel = true;
     if (node->volume.cluster)
         formation->sentinels = run.sentinels;
     if (node->machine->registers)
@@ -284,7 +284,7 @@ static void run_plan(struct sim_node *node)
         create_sentinel(node, &step.sentinels);
     else if (step.action == FORMATION_ENROLL)
         enroll(node, &step.sentinels);
-    else if (step.action == FORMATION_DISMISS)
+    else if (step.action == FORMATION_REMOVE_SENTINEL)
         dismiss(node, node_at(step.sentinels.addresses[random_below(step.sentinels.count)]));
     else if (step.action == FORMATION_ASSIGN)
         assign_slots(node);
@@ -444,7 +444,7 @@ static void remove_member(struct sim_node *node)
         run.primary = random_below(run.count);
 }
 
-/* A lost host cannot dismiss its own sentinel, so the operator does. */
+/* A lost host cannot remove its own sentinel, so the operator does. */
 static void remove_lost_member(struct sim_node *node)
 {
     crash(node);
@@ -561,7 +561,7 @@ static void a_list_with_one_node_of_another_store_does_not_join_it(void **state)
         .list = "a:2,b:2,c:2", .process = 2, .shard = 1, .cluster = 1, .address = "a:2", .primary = "a:2"};
     formation_plan(&formation, &step);
     assert_int_equal(step.action, FORMATION_WAIT);
-    assert_non_null(strstr(step.text, "must be the same"));
+    assert_non_null(strstr(step.text, "must list this node and \"a:2,b:2,c:2\""));
 }
 
 static void a_node_joins_only_if_it_lists_more_than_half_of_the_members(void **state)
@@ -661,6 +661,56 @@ static void a_member_with_an_outdated_list_replaces_its_disk(void **state)
     assert_int_equal(plan_at(1), FORMATION_FOLLOW);
 }
 
+static void a_removed_host_joins_again_with_its_first_list(void **state)
+{
+    (void)state;
+    init_cluster("a:2,c:2", "");
+    strcpy(cluster.reports[0].list, "a:2,d:2,e:2");
+    strcpy(cluster.reports[0].primary, "d:2");
+    cluster.reports[1] = (struct formation_report){.list = "a:2,c:2", .process = 2};
+    assert_int_equal(plan_at(1), FORMATION_WAIT);
+    strcpy(cluster.reports[0].setting, "a:2,b:2,c:2");
+    assert_int_equal(plan_at(1), FORMATION_FOLLOW);
+}
+
+static void a_node_that_lists_two_shards_joins_only_its_own(void **state)
+{
+    struct formation_step step;
+    (void)state;
+    init_cluster("a:2,b:2,d:2", "");
+    cluster.own = cluster.reports[1] = (struct formation_report){.list = "a:2,b:2,d:2", .process = 2};
+    strcpy(cluster.reports[0].list, "a:2,b:2");
+    strcpy(cluster.reports[0].primary, "a:2");
+    strcpy(cluster.reports[2].list, "d:2");
+    strcpy(cluster.reports[2].primary, "d:2");
+    cluster.reports[2].shard = 2;
+    formation_plan(&cluster, &step);
+    assert_int_equal(step.action, FORMATION_FOLLOW);
+    assert_string_equal(step.primary, "a:2");
+
+    strcpy(cluster.reports[0].list, "a:2");
+    formation_plan(&cluster, &step);
+    assert_non_null(strstr(step.text, "only one shard"));
+
+    cluster.reports[0] = (struct formation_report){.error = "no reply"};
+    strcpy(cluster.reports[2].others, "a:2 b:2 ");
+    assert_int_equal(plan_at(1), FORMATION_WAIT);
+}
+
+static void an_empty_node_rejoins_a_shard_outside_a_cluster_that_polls_it(void **state)
+{
+    (void)state;
+    init_cluster("c:2,d:2", "");
+    cluster.reports[0] = (struct formation_report){.list = "c:2,d:2", .process = 1};
+    cluster.reports[1].cluster = 0;
+    cluster.reports[1].has_keys = true;
+    assert_int_equal(plan_at(0), FORMATION_WAIT);
+    cluster.polling_primary = "d:2";
+    assert_int_equal(plan_at(0), FORMATION_FOLLOW);
+    cluster.reports[0].shard = 1; /* it has no keys yet */
+    assert_int_equal(plan_at(0), FORMATION_SERVE);
+}
+
 static void a_shard_outside_a_cluster_is_served_or_waits_to_be_added(void **state)
 {
     (void)state;
@@ -686,6 +736,9 @@ int main(void)
         cmocka_unit_test(a_sentinel_follows_its_renamed_member),
         cmocka_unit_test(a_member_with_an_outdated_list_replaces_its_disk),
         cmocka_unit_test(a_shard_outside_a_cluster_is_served_or_waits_to_be_added),
+        cmocka_unit_test(a_removed_host_joins_again_with_its_first_list),
+        cmocka_unit_test(a_node_that_lists_two_shards_joins_only_its_own),
+        cmocka_unit_test(an_empty_node_rejoins_a_shard_outside_a_cluster_that_polls_it),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(an_outdated_dns_record_does_not_rename_a_member),
         cmocka_unit_test(a_list_with_one_node_of_another_store_does_not_join_it),
