@@ -209,6 +209,10 @@ static bool can_promote_monitored(const struct membership *latest, const struct 
                                   bool forced, struct election_result *result)
 {
     const struct member_status *complete = most_up_to_date(&latest->config, members, count, true, true);
+    for (size_t i = 0; complete && i < count; i++) /* a member that lacks committed records was rolled back */
+        if (members[i].committed.epoch == latest->config.epoch &&
+            log_position_is_after(members[i].committed, complete->tail))
+            complete = NULL;
     result->may_lose_writes = !complete;
     if (complete && complete != &members[0])
         errmsg_append(&result->errmsg, "%s is in sync, and this node is not; promote that one",

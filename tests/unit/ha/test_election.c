@@ -191,6 +191,21 @@ static void assert_elected(const struct election_result *result, uint64_t node, 
     assert_int_equal(shard_config_count_in_sync(&result->membership.config), in_sync);
 }
 
+static void an_in_sync_member_that_was_rolled_back_does_not_block_a_forced_promotion(void **state)
+{
+    (void)state;
+    struct election_result result;
+    struct member_status members[3];
+    poll_from_b(true, members);
+    members[0].membership.config.members[B - 1].in_sync = false;
+    members[0].committed = members[0].tail;
+    members[1].tail.index--;
+    election_promote(members, 2, 2, false, 0, &result);
+    assert_blocked(&result, "--force accepts that");
+    election_promote(members, 2, 2, true, 0, &result);
+    assert_elected(&result, B, CAUSE_UNCLEAN_FAILOVER, 1);
+}
+
 static void a_bad_disk_is_not_promoted_in_place_of_a_healthy_one(void **state)
 {
     (void)state;
@@ -421,6 +436,7 @@ int main(void)
         cmocka_unit_test(promotion_is_rejected_if_it_may_lose_writes),
         cmocka_unit_test(promotion_is_rejected_if_another_member_has_a_longer_log),
         cmocka_unit_test(promotion_is_rejected_if_another_member_was_just_promoted),
+        cmocka_unit_test(an_in_sync_member_that_was_rolled_back_does_not_block_a_forced_promotion),
         cmocka_unit_test(a_bad_disk_is_not_promoted_in_place_of_a_healthy_one),
         cmocka_unit_test(a_bad_disk_is_promoted_if_no_healthy_member_has_its_writes),
         cmocka_unit_test(disk_and_priority_only_break_ties_between_replicas),
