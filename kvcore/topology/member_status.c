@@ -123,7 +123,9 @@ int member_status_encode(struct buf *out, const struct member_status *status)
         rc = link_reply_encode(out, &status->link);
     if (rc == 0)
         rc = membership_encode_quorums(out, &status->membership);
-    return rc < 0 ? rc : PEER_CODEC_PUT(out, status->committed.epoch, status->committed.index, status->diverged_node);
+    return rc < 0 ? rc
+                  : PEER_CODEC_PUT(out, status->committed.epoch, status->committed.index, status->diverged_node,
+                                   status->was_killed, status->awaits_catch_up);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -175,5 +177,7 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
         return peer_codec_end(&decode);
     ret_status->committed = log_position_decode(&decode);
     ret_status->diverged_node = decode_varint(&decode);
+    ret_status->was_killed = decode_varint_to(&decode, 1);
+    ret_status->awaits_catch_up = decode_varint_to(&decode, 1);
     return peer_codec_end(&decode);
 }

@@ -44,7 +44,7 @@ static void fill_sync_request(struct primary_link *link, struct sync_request *re
     replication_announced_address(replication, primary_conn_socket(&link->primary), ret_request->address);
 }
 
-static const char *on_sync_reply(struct primary_link *link, const struct sync_reply *sync_reply)
+static const char *on_sync_reply(struct primary_link *link, struct sync_reply *sync_reply)
 {
     struct replication *replication = link->owner;
     if (!replication->member.in_shard) {

@@ -193,6 +193,7 @@ struct member_identity {
     bool has_taken_over;           /* this node has been the primary for one or more consecutive epochs, up to now */
     struct log_position inherited; /* the end of its log before those epochs */
     bool committed_is_unsaved;
+    bool was_killed;        /* see struct member_status; set by the host */
     uint64_t diverged_node; /* a replica, maybe this node, that has committed records which its primary lacks; or 0 */
 };
 
@@ -330,8 +331,9 @@ void member_adopt(struct member *member, const struct membership *membership, in
 /* Checks the sync request of a node of this shard. Returns the reason for rejecting it, or NULL. */
 const char *member_check_replica(struct member *member, const struct sync_request *replica, int64_t now_ms);
 /* Checks the primary's reply to this member's sync request. Returns the reason for rejecting that primary, or NULL. If
- * the call changes member->file.incarnation, the caller must send a new sync request. */
-const char *member_accept_primary(struct member *member, const struct sync_reply *sync_reply, int64_t now_ms);
+ * the call changes member->file.incarnation, the caller must send a new sync request. If both logs have different
+ * records of one epoch, the call turns the reply into a truncation. */
+const char *member_accept_primary(struct member *member, struct sync_reply *sync_reply, int64_t now_ms);
 /* Checks a message from a primary, and sets the epoch and the promise in *ret_ack. Returns false if the rest of the
  * message must be ignored. */
 bool member_accept_append(struct member *member, const struct append *append, int64_t now_ms, struct ack *ret_ack);

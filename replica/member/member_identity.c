@@ -273,7 +273,8 @@ void identity_record_commit(struct member *member)
 }
 
 /* A failover that loses no writes does not wait for this save: the records that its takeover excludes were never
- * committed. */
+ * committed. A takeover does wait if an earlier process has saved one for the same epoch, because the old entry would
+ * look like a conflict after a crash. */
 void identity_record_takeover(struct member *member)
 {
     const struct lineage before = member->file.lineage;
@@ -281,10 +282,10 @@ void identity_record_takeover(struct member *member)
         return;
     member->identity.inherited = member->shard.tail;
     member->identity.diverged_node = 0;
-    lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch});
+    lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch, member->process});
     if (lineage_equal(&before, &member->file.lineage))
         return;
-    if (member->unsaved || member->may_lose_writes)
+    if (member->unsaved || member->may_lose_writes || lineage_find_conflict(&before, &member->file.lineage))
         member_save(member);
     else
         member_save_soon(member);
@@ -347,7 +348,7 @@ static void renew_as_replica(struct member *member)
     member_save(member);
 }
 
-const char *member_accept_primary(struct member *member, const struct sync_reply *sync_reply, int64_t now_ms)
+const char *member_accept_primary(struct member *member, struct sync_reply *sync_reply, int64_t now_ms)
 {
     struct shard_file *file = &member->file;
     member->now_ms = now_ms;
@@ -358,9 +359,18 @@ const char *member_accept_primary(struct member *member, const struct sync_reply
     file->forced_epoch = has_changed ? sync_reply->forced_epoch : file->forced_epoch;
     bool loses = sync_reply->mode == SYNC_TRUNCATE &&
                  (sync_reply->common.epoch < file->committed.epoch || sync_reply->common.index < file->committed.index);
+    const struct takeover *conflict = lineage_find_conflict(&file->lineage, &sync_reply->lineage);
+    loses |= conflict && file->committed.epoch >= conflict->epoch;
     if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return reject_diverged(member, file->node);
     member->identity.diverged_node = 0;
+    /* The primary has compared only positions. The old lineage stays until the conflicting records are gone. */
+    if (conflict && member->shard.tail.epoch >= conflict->epoch && sync_reply->mode != SYNC_FULL) {
+        if (sync_reply->mode == SYNC_CONTINUE || log_position_is_after(sync_reply->common, conflict->last))
+            sync_reply->common = conflict->last;
+        sync_reply->mode = SYNC_TRUNCATE;
+        sync_reply->lineage = file->lineage;
+    }
     const struct shard_member *listed = own_entry(member, &file->membership);
     bool has_new_lineage = !lineage_equal(&file->lineage, &sync_reply->lineage);
     file->lineage = sync_reply->lineage;

@@ -7,12 +7,13 @@
 
 #include "kvcore/topology/membership.h"
 
-enum { LINEAGE_MAX = 12 };
+enum { LINEAGE_MAX = 12, LINEAGE_PROCESS_BITS = 28 /* shard.conf has no room for more */ };
 
 /* A change of primary: in this log, the record after `last` is the first record of `epoch`. */
 struct takeover {
     struct log_position last;
     uint64_t epoch;
+    uint64_t process; /* the low bits of the primary's random process id; 0 from an earlier release */
 };
 
 struct lineage {
@@ -24,10 +25,16 @@ struct lineage {
 void lineage_add(struct lineage *lineage, struct takeover takeover);
 /* Returns the takeover that excluded this record from the log, or NULL if none is known. */
 const struct takeover *lineage_find_gap(const struct lineage *lineage, struct log_position record);
+/* Returns the first takeover of `own` whose epoch another process has begun in `other`, or NULL. After a rollback of
+ * the register, two such logs can have different records at the same positions. */
+const struct takeover *lineage_find_conflict(const struct lineage *own, const struct lineage *other);
 bool lineage_equal(const struct lineage *a, const struct lineage *b);
 
 /* Appends to `out`. Returns -ENOMEM on failure. */
 int lineage_encode(struct buf *out, const struct lineage *lineage);
 void lineage_decode(struct decode *decode, struct lineage *ret_lineage);
+/* The process ids are stored after the fields of earlier releases, and may be absent. */
+int lineage_encode_processes(struct buf *out, const struct lineage *lineage);
+void lineage_decode_processes(struct decode *decode, struct lineage *lineage);
 
 #endif

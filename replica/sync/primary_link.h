@@ -22,8 +22,8 @@ struct primary_link_events {
     /* Fills in this node's current identity and log position. */
     void (*fill_sync_request)(struct primary_link *link, struct sync_request *ret_request);
     /* The primary has accepted this node. Returns the reason for rejecting that primary, or NULL to proceed. The
-     * callback may also close the link. */
-    const char *(*on_sync_reply)(struct primary_link *link, const struct sync_reply *sync_reply);
+     * callback may also close the link, or turn the reply into a truncation. */
+    const char *(*on_sync_reply)(struct primary_link *link, struct sync_reply *sync_reply);
     /* Records, a new membership or a heartbeat have arrived. Fills in the acknowledgement, except for the byte
      * counts. */
     void (*on_append)(struct primary_link *link, const struct append *append, struct ack *ret_ack);

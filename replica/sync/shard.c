@@ -399,6 +399,8 @@ void shard_handle_disconnect(struct shard *shard, uint64_t node, int64_t now_ms)
 {
     struct shard_peer *peer = find_peer(shard, node);
     int64_t progress_ms = now_ms + SHARD_RECONNECT_MS - shard->times.timeout_ms;
+    if (peer)
+        peer->fastest_ms = 0;
     if (peer && progress_ms < peer->progress_ms) {
         peer->progress_ms = progress_ms;
         peer->has_closed = true;
@@ -426,10 +428,15 @@ int64_t shard_peer_failed_ms(const struct shard_peer *peer)
 }
 
 /* A member that receives a snapshot counts too, although its log does not grow. */
+static bool is_timely(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
+{
+    return peer->ack_ms && now_ms - peer->ack_ms < shard->times.timeout_ms && !(peer->is_slow && peer->late_ms);
+}
+
 static bool has_timely_peer(const struct shard *shard, int64_t now_ms)
 {
     for (const struct shard_peer *peer = shard->peers; peer < shard->peers + shard->peer_count; peer++)
-        if (peer->ack_ms && now_ms - peer->ack_ms < shard->times.timeout_ms && !(peer->is_slow && peer->late_ms))
+        if (is_timely(shard, peer, now_ms))
             return true;
     return false;
 }
@@ -645,8 +652,7 @@ static bool delays_writes(const struct shard *shard, const struct shard_peer *pe
            (has_joined_early || is_in_record(peer, shard_scale_ms(&shard->times, SHARD_RECORD_MS), now_ms));
 }
 
-static bool remove_if_due(struct shard *shard, const struct shard_peer *peer, int64_t now_ms,
-                          struct shard_actions *actions)
+static bool remove_if_due(struct shard *shard, struct shard_peer *peer, int64_t now_ms, struct shard_actions *actions)
 {
     struct shard_config config = shard->config;
     if (!has_failed(shard, peer, now_ms) && !delays_writes(shard, peer, now_ms) && !is_unfit(shard, peer, now_ms))
@@ -656,6 +662,7 @@ static bool remove_if_due(struct shard *shard, const struct shard_peer *peer, in
     shard->drops_last_replica = is_alone(&config, shard->node);
     if (shard->drops_last_replica && await_sync(shard, higher(shard->committed, shard->first_index), actions))
         return false;
+    peer->fastest_ms = 0;
     propose(shard, &config, now_ms, actions);
     return true;
 }
@@ -699,12 +706,21 @@ static void discount_stall(struct shard *shard, int64_t now_ms)
     }
 }
 
+/* The timeout also covers the configuration changes that replace the failed member. */
+static void keep_epoch(struct shard *shard, int64_t now_ms)
+{
+    shard->busy_until_ms = now_ms + shard->times.timeout_ms;
+    for (const struct shard_peer *peer = shard->peers; peer < shard->peers + shard->peer_count; peer++)
+        if (!required_incarnation(shard, peer) && is_timely(shard, peer, now_ms) && peer->disk_health == DISK_HEALTHY)
+            shard->catch_up_until_ms = shard->busy_until_ms;
+}
+
 void shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
     discount_stall(shard, now_ms);
     shard->drops_last_replica = false;
-    if (shard_awaited_member(shard, now_ms)) /* the timeout also covers the changes that replace the member */
-        shard->busy_until_ms = now_ms + shard->times.timeout_ms;
+    if (shard_awaited_member(shard, now_ms))
+        keep_epoch(shard, now_ms);
     if (shard->proposed.version) {
         if (now_ms - shard->proposed_ms >= SHARD_RETRY_MS) {
             shard->proposed_ms = now_ms;

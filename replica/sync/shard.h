@@ -108,7 +108,7 @@ struct shard_peer {
     /* The fields below are not part of an acknowledgement. */
     int64_t record_ms;       /* when `matched` last advanced or was at the end of the log */
     uint64_t admitted_index; /* the end of the log when the peer was last admitted to the set */
-    int64_t fastest_ms;      /* the shortest round trip; 0 if none was measured */
+    int64_t fastest_ms;      /* the shortest round trip since the last disconnection or removal; 0 for none */
     int64_t round_trip_ms;   /* the last round trip that was too long */
     int64_t late_ms;         /* since when every round trip has been too long; 0 if the last one was not */
     int64_t slow_ms;         /* when the peer was last found too slow; 0 if never */
@@ -159,6 +159,7 @@ struct shard {
     int64_t lease_request_ms;  /* when a heartbeat that requested a lease last arrived */
     int64_t tick_ms;           /* when shard_tick was last called; 0 if never */
     int64_t busy_until_ms;     /* on a primary: no other epoch is promised before this time (shard_mark_busy) */
+    int64_t catch_up_until_ms; /* see shard_awaits_catch_up */
     int64_t yields_until_ms;   /* set by the caller: until then, a deposed primary does not compete with a failover */
     struct shard_peer peers[SHARD_MEMBERS_MAX];
     uint32_t peer_count;
@@ -215,6 +216,11 @@ void shard_renew(struct shard *shard, int64_t now_ms, struct shard_actions *acti
 bool shard_is_at_minimum(const struct shard *shard);
 /* Returns a failed member that this primary cannot remove for that reason, or 0 if there is none. */
 uint64_t shard_awaited_member(const struct shard *shard, int64_t now_ms);
+/* Returns whether this primary waits for such a member, while another one is catching up to replace it. */
+static inline bool shard_awaits_catch_up(const struct shard *shard, int64_t now_ms)
+{
+    return shard->role == ROLE_PRIMARY && now_ms < shard->catch_up_until_ms;
+}
 
 /* Returns the time to put into a heartbeat, or 0 if the heartbeat should not request a lease. */
 int64_t shard_heartbeat_ms(const struct shard *shard, int64_t now_ms);

@@ -51,7 +51,9 @@ int sync_reply_encode(struct buf *out, const struct sync_reply *sync_reply)
         rc = PEER_CODEC_PUT(out, sync_reply->forced_epoch);
     if (rc == 0)
         rc = lineage_encode(out, &sync_reply->lineage);
-    return rc < 0 ? rc : membership_encode_quorums(out, &sync_reply->membership);
+    if (rc == 0)
+        rc = membership_encode_quorums(out, &sync_reply->membership);
+    return rc < 0 ? rc : lineage_encode_processes(out, &sync_reply->lineage);
 }
 
 int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
@@ -68,6 +70,7 @@ int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
     if (ret_reply->has_forced_epoch)
         lineage_decode(&decode, &ret_reply->lineage);
     membership_decode_quorums(&decode, &ret_reply->membership);
+    lineage_decode_processes(&decode, &ret_reply->lineage);
     return peer_codec_end(&decode);
 }
 

@@ -90,6 +90,14 @@ bool monitor_is_responsive(const struct monitor *monitor, uint32_t i, int64_t no
     return monitor_has_replied(node, now_ms) && node->last.node == monitor->membership.config.members[i].node;
 }
 
+bool monitor_awaits_catch_up(const struct monitor *monitor, int64_t now_ms)
+{
+    uint32_t primary = monitor_primary_index(monitor);
+    const struct node_status *last = &monitor->nodes[primary].last;
+    return last->awaits_catch_up && last->epoch == monitor->membership.config.epoch && !last->register_unreachable &&
+           last->disk_health == DISK_HEALTHY && monitor_is_responsive(monitor, primary, now_ms);
+}
+
 static int64_t probe_ms(const struct monitor *monitor)
 {
     return earlier(monitor->settings->down_after_ms / PROBES, SLOW_MS);
@@ -142,6 +150,7 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .role = status->role,
                                 .is_serving = status->is_serving,
                                 .is_busy = status->is_busy,
+                                .awaits_catch_up = status->awaits_catch_up,
                                 .disk_health = status->disk_health,
                                 .register_unreachable = status->register_unreachable,
                                 .is_unmonitored = !group->registers_id,
@@ -256,7 +265,8 @@ void monitor_on_node_error(struct monitor *monitor, const char *address, enum er
 void monitor_on_node_timeout(struct monitor *monitor, const char *address)
 {
     struct monitor_node *node = monitor_find_node(monitor, address);
-    if (node && !node->cut_off_process && monitor->register_error[0] && monitor->phase != MONITOR_IDLE)
+    if (node && !node->cut_off_process && monitor->register_error[0] && monitor->phase != MONITOR_IDLE &&
+        monitor->served_ms - node->last_recv_ms < SLOW_MS + MONITOR_TIMEOUT_MS)
         node->cut_off_process = node->last.process;
 }
 
@@ -344,7 +354,7 @@ static void step_idle(struct monitor *monitor, int64_t now_ms, struct monitor_ac
 static void step_sdown(struct monitor *monitor, int64_t now_ms)
 {
     uint32_t votes = count_votes(monitor, now_ms);
-    if (votes < monitor_quorum(monitor) || monitor->suspects_rollback)
+    if (votes < monitor_quorum(monitor) || monitor->suspects_rollback || monitor_awaits_catch_up(monitor, now_ms))
         return;
     if (!monitor->quorum_logged)
         monitor_emit(monitor, "quorum",

@@ -55,7 +55,7 @@ enum monitor_phase { MONITOR_IDLE, MONITOR_SDOWN, MONITOR_READ_CONFIG, MONITOR_P
 struct node_status {
     uint64_t node, shard, epoch, process;
     enum shard_role role;
-    bool is_serving, register_unreachable, is_busy;
+    bool is_serving, register_unreachable, is_busy, awaits_catch_up;
     enum disk_health disk_health;
     bool is_unmonitored; /* no sentinels monitor the node's shard */
     bool is_foreign;     /* other sentinels monitor it, or these do under another name */
@@ -243,6 +243,8 @@ bool monitor_is_missing(const struct monitor *monitor);
 uint32_t monitor_quorum(const struct monitor *monitor);
 /* Returns whether config.members[i] has recently replied at its address with its own node id. */
 bool monitor_is_responsive(const struct monitor *monitor, uint32_t i, int64_t now_ms);
+/* Returns whether the primary will serve once a replica has caught up. A failover would restart that transfer. */
+bool monitor_awaits_catch_up(const struct monitor *monitor, int64_t now_ms);
 /* Returns whether config.members[i] stays out of the shard because it has committed records that the primary lacks. */
 bool monitor_is_diverged(const struct monitor *monitor, uint32_t i);
 

@@ -153,7 +153,11 @@ static void describe_stall(const struct monitor *monitor, struct errmsg *reason,
     for (uint32_t i = 0; i < config->count; i++)
         if (config->members[i].in_sync && !monitor_is_responsive(monitor, i, now_ms))
             errmsg_append(reason, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
-    errmsg_append(reason, "%s`kv -s kv://NODE promote`", missing ? ", or " : "");
+    const struct node_status *last = &monitor->nodes[primary].last;
+    bool is_at_minimum = monitor_is_responsive(monitor, primary, now_ms) && last->role == ROLE_PRIMARY &&
+                         shard_config_count_in_sync(config) <= last->min_in_sync;
+    errmsg_append(reason, "%s%s", missing ? ", or " : "",
+                  missing && is_at_minimum ? "lower min-in-sync" : "`kv -s kv://NODE promote`");
 }
 
 /* Returns a member's address at which another store replies. Returns NULL if there is none, or if a member replies. */
@@ -196,8 +200,12 @@ static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, 
     else if (replaced)
         describe_replaced(monitor, replaced, reason);
     else if (monitor->suspects_rollback && restarted)
-        errmsg_append(reason, "%s may have been rolled back: start the primary, or run `kv -s kv://NODE promote`",
-                      restarted->address);
+        errmsg_append(
+            reason,
+            "%s may have been rolled back: start the primary, or risk losing writes with `kv -s kv://NODE promote`",
+            restarted->address);
+    else if (monitor_awaits_catch_up(monitor, now_ms))
+        errmsg_append(reason, "too few members are in sync, and a replica is catching up: wait, or lower min-in-sync");
     else if (votes < monitor_quorum(monitor))
         errmsg_append(reason,
                       "%u of %u sentinels consider the primary down, and the quorum is %u; see `kv sentinel status`",

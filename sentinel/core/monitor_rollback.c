@@ -6,6 +6,8 @@
  * new incarnation. So if most members time out, and one returns as a new process with its old incarnation, their
  * machines were running while this sentinel was cut off. They may have continued without it, and only the restarted
  * member's disk says that they have not. This sentinel then takes no part in a failover until the primary replies.
+ * Two kinds of members do not count. One that was shut down or has rebooted times out too, and may keep its
+ * incarnation. One that stopped replying while the primary still served had a failure of its own.
  *
  * The commit position: an in-sync member has every record that was committed in this epoch, unless it was rolled back.
  *
@@ -24,7 +26,8 @@ enum { RETURN_MS = 2 * MONITOR_TIMEOUT_MS }; /* after a partition, every running
 void monitor_check_return(struct monitor *monitor, uint32_t i, const struct member_status *status)
 {
     const struct shard_config *config = &monitor->membership.config;
-    if (status->process == monitor->nodes[i].cut_off_process || status->incarnation != config->members[i].incarnation)
+    if (status->process == monitor->nodes[i].cut_off_process || status->incarnation != config->members[i].incarnation ||
+        !status->was_killed)
         monitor->nodes[i].cut_off_process = 0;
     for (uint32_t other = 0; status->node == config->primary && other < config->count; other++)
         monitor->nodes[other].cut_off_process = 0;

@@ -55,8 +55,10 @@ check_reports() { ! cluster_check_passes && grep -q "$1" "$T/check.out"; }
     has_in_sync 2
 }
 
-@test "the check fails once a member returns with writes that a rollback has lost, and its advice works" {
-    wait_until make_primary a
+# diverge_and_repair PRIMARY: takes a snapshot of b while PRIMARY is the primary, and rolls b back after a write at a.
+diverge_and_repair() {
+    local i
+    wait_until make_primary "$1"
     wait_until has_in_sync 3
     kill -STOP "${NODE_PID[a]}" "${NODE_PID[b]}" "${NODE_PID[c]}"
     cp -a "$T/b" "$T/image"
@@ -72,10 +74,20 @@ check_reports() { ! cluster_check_passes && grep -q "$1" "$T/check.out"; }
     mv "$T/image" "$T/b"
     start_members b c
     wait_until kv set other value
+    for i in {1..30}; do kv set other "$i"; done # the new log becomes the longer one
     is old kv get key
     start_members a
     wait_until check_reports "127.0.0.1:${NODE_PORT[a]} has acknowledged writes that the primary lacks"
     eval "$(grep -o 'kv -s [^`]* replicaof --force [^`]*' "$T/check.out" | head -1)"
     wait_until has_in_sync 3
     wait_until cluster_check_passes
+    is old on a --replica get key
+}
+
+@test "the check fails once a member returns with writes that a rollback has lost, and its advice works" {
+    diverge_and_repair a
+}
+
+@test "the check also fails if both sides of a rollback have used the same epoch" {
+    diverge_and_repair b
 }

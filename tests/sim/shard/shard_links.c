@@ -151,10 +151,22 @@ static void truncate_log(int at, uint32_t common)
     sim_check_in_sync_set();
 }
 
+/* Like log_reader_open, compares only epochs and indexes. Returns a record of the log that ends with `own`. */
+static uint32_t last_equal_position(uint32_t own, uint32_t other)
+{
+    other = sim_up_to(other, sim_record_at(own)->index);
+    own = sim_up_to(own, sim_record_at(other)->index);
+    while (sim_record_at(own)->epoch != sim_record_at(other)->epoch) {
+        own = sim_record_at(own)->parent;
+        other = sim_record_at(other)->parent;
+    }
+    return own;
+}
+
 static void on_sync_reply(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
-    uint32_t common = sim_common(node->disk.tail, message->record);
+    uint32_t common = last_equal_position(node->disk.tail, message->record);
     bool truncates = common != node->disk.tail;
     if (node->primary_link.id != message->op || node->primary_link.is_accepted || (truncates && sim_is_full(at)) ||
         (truncates && sim_record_at(node->disk.tail)->epoch >= message->epoch)) /* log_reader_open: -ESTALE */
@@ -177,11 +189,15 @@ static void on_sync_reply(int at, const struct message *message)
     if (reason) {
         sim_operator_on_rejection(at, reason);
         sim_links_leave_primary(at);
-    } else if (truncates && !member_is_primary(&node->member)) {
+    } else if (reply.mode != SYNC_CONTINUE && !member_is_primary(&node->member)) {
+        common = sim_up_to(common, reply.common.index);
         truncate_log(at, common);
         sim_links_leave_primary(at);
         member_reload_log(&node->member, &(struct member_log){sim_position_of(common), sim_synced_index(at), true},
                           sim_clock_ms(at));
+    } else if (!truncates && !sim_holds(message->record, common)) {
+        sim.is_forked = false;
+        sim_fail("n%d continues a log whose records differ from the primary's", at);
     }
 }
 

@@ -108,14 +108,17 @@ static void one_machine_is_rolled_back(void)
 
 /* The primary and one replica continue without the third machine. Then one of the two goes down for SETTLE_MS, the
  * other is rolled back, and the third is reachable again. Returns the last write that was acknowledged before. */
-static uint32_t roll_back_beside_partition(bool is_primary, bool reboots)
+static uint32_t roll_back_beside_partition(bool is_primary, bool reboots, bool starts_epoch)
 {
     int primary = sim_primary(), replica = next_node(primary), third = next_node(replica);
     take_snapshot(is_primary ? primary : replica);
     pass(sim_below(500));
     for (int endpoint = third; endpoint < FIRST_CLIENT; endpoint += FIRST_SENTINEL)
         sim_cut_off(endpoint, 0, ENDPOINTS, sim.now_ms + PARTITION_MS);
-    pass(PARTITION_MS);
+    pass(PARTITION_MS / 2);
+    if (starts_epoch) /* the sentinels will use the same epoch after the rollback */
+        sim_switch_over(primary, replica);
+    pass(PARTITION_MS / 2);
     stop_machine(is_primary ? replica : primary, sim_maybe(500), sim.now_ms + SETTLE_MS);
     roll_back(is_primary ? primary : replica, reboots);
     return sim.written;
@@ -123,7 +126,7 @@ static uint32_t roll_back_beside_partition(bool is_primary, bool reboots)
 
 static void rollback_is_detected(void)
 {
-    (void)roll_back_beside_partition(false, false);
+    (void)roll_back_beside_partition(false, false, false);
     pass(SETTLE_MS);
     expect_write("the primary had returned to a replica that was rolled back");
     pass(BACKLOG_MS);
@@ -132,7 +135,7 @@ static void rollback_is_detected(void)
 static void rollback_is_reported_later(void)
 {
     bool is_primary = sim_maybe(300);
-    uint32_t written = roll_back_beside_partition(is_primary, !is_primary || sim_maybe(500));
+    uint32_t written = roll_back_beside_partition(is_primary, !is_primary || sim_maybe(500), sim_maybe(500));
     sim.is_forked = true;
     pass(2 * SETTLE_MS);
     sim.is_forked = false;

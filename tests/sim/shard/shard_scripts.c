@@ -224,24 +224,62 @@ static void reboot_last_replica(void)
     await_writes();
 }
 
-/* The only in-sync replica loses its disk, and the empty node needs seconds to catch up. An election would abort a full
- * sync. */
-static void replace_last_replica(void)
+/* Stops n2 and creates a log that takes seconds on the link of node `at`. */
+static void prepare_slow_transfer(int at)
 {
     sim.large_writes = 1000;
     sim.large_bytes = 1 << 20;
     await_writes();
     kill_node(2);
     AWAIT(!is_in_sync(2));
-    uint64_t epoch = sim.membership->config.epoch, bytes = 0;
+    uint64_t bytes = 0;
     sim.large_writes = 0;
     for (uint32_t record = sim.nodes[0].disk.tail; record; record = sim_record_at(record)->parent)
         bytes += sim_record_at(record)->bytes;
-    sim.link_bytes_per_ms[1] = 1 + (unsigned)(bytes / 4000);
-    sim_members_replace(1);
+    sim.link_bytes_per_ms[at] = 1 + (unsigned)(bytes / 4000);
+}
+
+/* An election would abort a full sync. */
+static void await_writes_in_same_epoch(void)
+{
+    uint64_t epoch = sim.membership->config.epoch;
     await_writes();
     if (sim.membership->config.epoch != epoch)
         sim_fail("an election has interrupted the transfer to the new member");
+}
+
+/* The only in-sync replica loses its disk, and the empty node needs seconds to catch up. */
+static void replace_last_replica(void)
+{
+    prepare_slow_transfer(1);
+    sim_members_replace(1);
+    await_writes_in_same_epoch();
+}
+
+/* The two in-sync members lose only their link to each other, while the third needs seconds to catch up. */
+static void cut_link_at_minimum(void)
+{
+    prepare_slow_transfer(2);
+    sim_members_replace(2);
+    AWAIT(sim.nodes[2].primary_link.is_accepted);
+    sim_cut_off(0, 1, 2, FAULT_PHASE_MS);
+    await_writes_in_same_epoch();
+}
+
+/* The primary's machine dies while that of n2 reboots cleanly. Both time out, and n2 keeps its incarnation. */
+static void lose_primary_during_reboot(void)
+{
+    await_writes();
+    int64_t boot_ms = sim.now_ms + 5000;
+    for (int endpoint = 2; endpoint < FIRST_CLIENT; endpoint += FIRST_SENTINEL) {
+        sim_end_process(endpoint, true, boot_ms);
+        sim_cut_off(endpoint, 0, ENDPOINTS, boot_ms);
+    }
+    sim.nodes[2].disk.was_shut_down = true;
+    AWAIT(!is_in_sync(2));
+    for (int endpoint = 0; endpoint < FIRST_CLIENT; endpoint += FIRST_SENTINEL)
+        sim_end_process(endpoint, false, FAULT_PHASE_MS);
+    AWAIT(sim.written_ms > boot_ms);
 }
 
 const struct shard_script shard_scripts[] = {
@@ -259,5 +297,7 @@ const struct shard_script shard_scripts[] = {
     {"both replicas stop, and then the primary fails", 3, lose_replicas_then_primary, SHARD_NO_BUG, true},
     {"the last in-sync replica reboots", 3, reboot_last_replica, SHARD_NO_BUG, true},
     {"an empty node replaces the last in-sync replica", 3, replace_last_replica, SHARD_NO_BUG, true},
+    {"the link between the two in-sync members breaks", 3, cut_link_at_minimum, SHARD_NO_BUG, true},
+    {"the primary's machine dies while another reboots", 3, lose_primary_during_reboot, SHARD_NO_BUG, true},
     {0},
 };

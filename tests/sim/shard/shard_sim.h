@@ -65,7 +65,7 @@
     X(SERVES_IN_SWITCHOVER, "switchover", 53, "a primary serves until its switchover is confirmed")                    \
     X(UNCLEAN_TOO_EARLY, "unclean failover", 3, "a truncated log is elected before all in-sync members are back")      \
     X(UNCLEAN_UNMARKED, "unclean failover", 20, "a truncated log is elected, and the failover is marked clean")        \
-    X(ALONE_TOO_EARLY, "in-sync set", 1699,                                                                            \
+    X(ALONE_TOO_EARLY, "in-sync set", 6343,                                                                            \
       "a primary drops its last replica without reaching a majority of sentinels")                                     \
     X(SKIPS_ADDRESS_CHECK, "copies", 20, "a clone does not check for its original")                                    \
     X(TRUSTS_FILE_COPY, "copies", 56, "a file copy replaces the member at any address")                                \

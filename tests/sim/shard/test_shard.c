@@ -664,6 +664,20 @@ static void a_member_joins_under_load_once_its_lag_is_short_in_time(void **state
     }
 }
 
+static void a_member_rejoins_under_load_after_its_round_trip_has_grown(void **state)
+{
+    struct link link;
+    (void)state;
+    link_init(&link);
+    link.shard.times = (struct shard_times){500, 500};
+    link_run(&link, 10, 100);
+    while (link_is_in_sync(&link))
+        link_tick(&link);
+    link_write(&link);
+    (void)link_run_load(&link, 1, 420, 400);
+    assert_true(link_is_in_sync(&link));
+}
+
 /* The member returns with every committed record, just after the primary has appended a large one. */
 static void a_large_record_does_not_wait_for_a_member_that_joins_meanwhile(void **state)
 {
@@ -763,6 +777,7 @@ int main(void)
         cmocka_unit_test(a_primary_that_never_had_a_replica_commits_without_syncing),
         cmocka_unit_test(a_member_without_the_epochs_first_record_is_not_admitted),
         cmocka_unit_test(a_member_joins_under_load_once_its_lag_is_short_in_time),
+        cmocka_unit_test(a_member_rejoins_under_load_after_its_round_trip_has_grown),
         cmocka_unit_test(a_large_record_does_not_wait_for_a_member_that_joins_meanwhile),
         cmocka_unit_test(a_high_latency_member_is_removed_and_delays_no_write),
         cmocka_unit_test(a_high_latency_member_is_admitted_only_if_all_timeouts_allow_it),

@@ -1,21 +1,28 @@
 /* Tests how a monitor treats members that were rolled back, and the minimum of the in-sync set. */
 #include "tests/unit/ha/monitor_fixture.h"
 
+enum fault { CUT_OFF, REFUSED, B_SHUT_DOWN, B_FAILED_EARLIER };
+
 /* This sentinel reaches neither the register nor A and B. Then B replies again, and the register is back. */
-static void lose_majority(bool times_out, uint64_t process, uint64_t incarnation)
+static void lose_majority(enum fault fault, uint64_t process, uint64_t incarnation)
 {
     set_up(NULL);
     for (int i = 0; i < NODES; i++) {
         f.nodes[i].process = 7;
         receive_status(i, 0);
     }
+    for (int i = 0; fault == B_FAILED_EARLIER && i < 10; i++) {
+        advance(300);
+        receive_status(A, 0);
+    }
     advance(MONITOR_TIMEOUT_MS);
     monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
-    for (int i = A; i <= B && times_out; i++)
+    for (int i = A; i <= B && fault != REFUSED; i++)
         monitor_on_node_timeout(&f.monitor, f.membership.addresses[i]);
     step();
     monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
     f.nodes[B].process = process;
+    f.nodes[B].was_killed = fault != B_SHUT_DOWN;
     f.nodes[B].incarnation = incarnation;
     receive_status(B, 0);
     advance(10000);
@@ -26,7 +33,7 @@ static void lose_majority(bool times_out, uint64_t process, uint64_t incarnation
 static void a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies(void **state)
 {
     (void)state;
-    lose_majority(true, 8, 1);
+    lose_majority(CUT_OFF, 8, 1);
     assert_false(monitor_considers_down(&f.monitor, EPOCH));
     assert_int_equal(f.monitor.phase, MONITOR_SDOWN);
     assert_non_null(strstr(f.monitor.blocked_reason, "b:1 may have been rolled back"));
@@ -38,12 +45,42 @@ static void a_restart_behind_a_partition_delays_the_failover_until_the_primary_r
 static void a_crash_a_partition_or_a_power_failure_alone_is_no_rollback(void **state)
 {
     (void)state;
-    lose_majority(false, 8, 1);
+    lose_majority(REFUSED, 8, 1);
     assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-    lose_majority(true, 7, 1);
+    lose_majority(CUT_OFF, 7, 1);
     assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-    lose_majority(true, 8, 2);
+    lose_majority(CUT_OFF, 8, 2);
     assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
+}
+
+static void a_shutdown_or_an_earlier_failure_is_no_rollback(void **state)
+{
+    (void)state;
+    lose_majority(B_SHUT_DOWN, 8, 1);
+    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
+    lose_majority(B_FAILED_EARLIER, 8, 1);
+    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
+}
+
+static void a_primary_at_the_minimum_is_not_to_be_replaced_by_a_promotion(void **state)
+{
+    (void)state;
+    for (int catches_up = 0; catches_up <= 1; catches_up++) {
+        set_up(NULL);
+        f.membership.config.version++;
+        f.membership.config.members[C].in_sync = false;
+        monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+        monitor_on_node_error(&f.monitor, "b:1", ERROR_CAUSE_NONE, "connection refused");
+        fail_primary();
+        f.nodes[A].role = ROLE_PRIMARY;
+        f.nodes[A].min_in_sync = 2;
+        f.nodes[A].awaits_catch_up = catches_up;
+        advance(1100);
+        monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
+        receive_status(A, 0);
+        assert_non_null(strstr(f.monitor.blocked_reason,
+                               catches_up ? "wait, or lower min-in-sync" : "start b:1, or lower min-in-sync"));
+    }
 }
 
 static void an_in_sync_member_that_lacks_committed_records_is_not_promoted(void **state)
@@ -109,6 +146,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies),
         TEST(a_crash_a_partition_or_a_power_failure_alone_is_no_rollback),
+        TEST(a_shutdown_or_an_earlier_failure_is_no_rollback),
+        TEST(a_primary_at_the_minimum_is_not_to_be_replaced_by_a_promotion),
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
         TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
         TEST(a_diverged_member_is_critical_whichever_side_reports_it),

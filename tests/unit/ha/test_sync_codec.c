@@ -52,7 +52,7 @@ static void sync_request_round_trips(void **state)
 static void sync_reply_round_trips_with_its_membership(void **state)
 {
     (void)state;
-    struct sync_reply from = {SYNC_TRUNCATE, {4, 5}, 6, 7, sample_membership(), 3, true, {1, {{{1, 2}, 3}}}}, to;
+    struct sync_reply from = {SYNC_TRUNCATE, {4, 5}, 6, 7, sample_membership(), 3, true, {1, {{{1, 2}, 3, 8}}}}, to;
     struct buf buf = {0};
     assert_int_equal(sync_reply_encode(&buf, &from), 0);
     assert_int_equal(sync_reply_decode(buf_bytes(&buf), &to), 0);
@@ -61,9 +61,10 @@ static void sync_reply_round_trips_with_its_membership(void **state)
     assert_string_equal(membership_address(&to.membership, UINT64_MAX), "[::1]:7401");
     assert_memory_equal(&to.membership.config, &from.membership.config, sizeof to.membership.config);
     assert_true(to.has_forced_epoch && to.forced_epoch == 3);
-    assert_true(to.lineage.count == 1 && to.lineage.takeovers[0].last.index == 2);
+    assert_true(to.lineage.count == 1 && to.lineage.takeovers[0].last.index == 2 &&
+                to.lineage.takeovers[0].process == 8);
     assert_true(to.membership.quorum.voters == 3 && to.membership.next_quorum.voters == 1);
-    ASSERT_REJECTS_TRUNCATION(sync_reply_decode, buf, to, 3);
+    ASSERT_REJECTS_TRUNCATION(sync_reply_decode, buf, to, 4);
 }
 
 static void append_and_ack_round_trip(void **state)
@@ -139,7 +140,8 @@ static void status_request_and_member_status_round_trip(void **state)
                                    .cluster = 17,
                                    .shard_number = 18,
                                    .committed = {19, 20},
-                                   .diverged_node = 21},
+                                   .diverged_node = 21,
+                                   .awaits_catch_up = true},
                          status_to;
     struct buf buf = {0};
     assert_int_equal(status_request_encode(&buf, &request), 0);
@@ -166,6 +168,7 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_true(status_to.reports_store && status_to.cluster == 17 && status_to.shard_number == 18);
     assert_int_equal(status_to.membership.quorum.voters, 3);
     assert_true(status_to.committed.epoch == 19 && status_to.committed.index == 20 && status_to.diverged_node == 21);
+    assert_true(status_to.awaits_catch_up && !status_to.was_killed);
     ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 8);
 }
 
