@@ -16,6 +16,7 @@
 #include "kvcore/cli/setup/cmd_setup.h"
 #include "kvcore/cli/tls_init.h"
 #include "kvcore/cli/top/cmd_top.h"
+#include "kvcore/client/address_cache.h"
 #include "kvcore/config/long_options.h"
 #include "kvcore/os/crash.h"
 #include "kvcore/os/stdio_fds.h"
@@ -620,6 +621,8 @@ static int command_start(struct cli *cli, const char *store, struct connect_opti
     warn_of_ignored_options(cli);
     int exit_code = cli->command->run(cli, argc, argv);
     cli_close(cli);
+    if (cli->address_cache)
+        address_cache_flush(cli->address_cache);
     tls_free(cli->address.login.tls);
     return exit_code;
 }

@@ -1,22 +1,34 @@
 #include "kvcore/client/address_cache.h"
 
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
 
 #include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <poll.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 #include <xxhash.h>
 
 #define SYSTEM_DIR "/var/cache/kvfs"
 
 enum { HEX_BYTES = 16, NAME_BYTES = 2 * HEX_BYTES + 2, LINE_BYTES = sizeof(struct cached_store) + 64 };
+enum { WORKER_TIMEOUT_MS = 2000, BACKOFF_FIRST_MS = 1000, BACKOFF_LAST_MS = 600000 };
+
+struct worker_result {
+    int error, system_error; /* for `dir` and `system_dir` */
+    struct cached_store store;
+};
 
 /* An ordinary user's directory is not below $XDG_CACHE_HOME, which is often on the store itself. */
 void address_cache_init(struct address_cache *cache, bool logs_errors)
@@ -85,6 +97,8 @@ static int open_trusted(int dir_fd, const char *path, int flags, struct stat *re
 
 static const char *explain(int error)
 {
+    if (error == -ETIME)
+        return "its file system does not respond";
     return error == -EPERM ? "another user can write to it" : error == -EBADMSG ? "it is corrupt" : strerror(-error);
 }
 
@@ -109,52 +123,42 @@ static int read_store(int fd, uint64_t key, struct cached_store *store)
     return strcmp(line, expected) == 0 ? 0 : -EBADMSG;
 }
 
-/* Takes the directory's file if it was written after *newest_ns. */
-static void load_from(struct address_cache *cache, const char *dir, int64_t *newest_ns)
+/* Takes the directory's file if it was written after *newest_ns. A missing file is not an error. */
+static int load_from(const char *dir, uint64_t key, int64_t *newest_ns, struct cached_store *newest)
 {
     char name[NAME_BYTES];
     struct stat status = {0};
     struct cached_store store;
-    snprintf(name, sizeof name, "%016" PRIx64, cache->key);
+    snprintf(name, sizeof name, "%016" PRIx64, key);
     int dir_fd = open_trusted(AT_FDCWD, dir, O_DIRECTORY, &status);
     int fd = dir_fd < 0 ? dir_fd : open_trusted(dir_fd, name, O_NOFOLLOW, &status);
-    int rc = fd < 0 ? fd : read_store(fd, cache->key, &store);
+    int rc = fd < 0 ? fd : read_store(fd, key, &store);
     int64_t written_ns = (int64_t)status.st_mtim.tv_sec * 1000000000 + status.st_mtim.tv_nsec;
     if (rc == 0 && written_ns > *newest_ns) {
-        cache->store = store;
+        *newest = store;
         *newest_ns = written_ns;
-    } else if (rc < 0 && rc != -ENOENT && cache->logs_errors) {
-        log_warning("ignoring the cached addresses in %s/%s: %s", dir, dir_fd < 0 ? "" : name, explain(rc));
     }
-    if (fd >= 0)
-        close(fd);
-    if (dir_fd >= 0)
-        close(dir_fd);
+    return rc == -ENOENT ? 0 : rc;
 }
 
-void address_cache_load(struct address_cache *cache, const struct address *address)
+/* Runs in the worker, whose exit closes the descriptors. */
+static void load(struct address_cache *cache, struct worker_result *result)
 {
     int64_t newest_ns = INT64_MIN;
-    if (address->kind != ADDRESS_TCP || address->by_hash || (!cache->dir[0] && !cache->system_dir))
-        return;
-    cache->seed = hash_machine_id();
-    cache->key = hash_address(address, cache->seed);
     if (cache->dir[0])
-        load_from(cache, cache->dir, &newest_ns);
+        result->error = load_from(cache->dir, cache->key, &newest_ns, &result->store);
     if (cache->system_dir)
-        load_from(cache, cache->system_dir, &newest_ns);
+        result->system_error = load_from(cache->system_dir, cache->key, &newest_ns, &result->store);
 }
 
-/* Every user reads root's files, whatever root's umask is. open_trusted reports a directory that is still missing. */
+/* open_trusted reports a directory that is still missing. */
 static void create_dirs(char *path)
 {
-    mode_t mode = geteuid() == 0 ? 0755 : 0700;
     for (char *end = path; *end;) {
         end = strchrnul(end + 1, '/');
         char separator = *end;
         *end = '\0';
-        if (mkdir(path, mode) == 0)
-            (void)chmod(path, mode);
+        (void)mkdir(path, geteuid() == 0 ? 0755 : 0700);
         *end = separator;
     }
 }
@@ -165,30 +169,125 @@ static int replace_file(int dir_fd, const struct address_cache *cache)
     size_t len = encode(&cache->store, cache->key, line);
     snprintf(name, sizeof name, "%016" PRIx64, cache->key);
     snprintf(temporary, sizeof temporary, "%016" PRIx64 ".%016" PRIx64, cache->key, random_nonzero());
-    int fd = openat(dir_fd, temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int fd = openat(dir_fd, temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0644);
     if (fd < 0)
         return -errno;
     errno = ENOSPC; /* for a short write */
-    bool is_written = write(fd, line, len) == (ssize_t)len && fchmod(fd, 0644) == 0;
+    bool is_written = write(fd, line, len) == (ssize_t)len && fsync(fd) == 0;
     int rc = close(fd) == 0 && is_written && renameat(dir_fd, temporary, dir_fd, name) == 0 ? 0 : -errno;
     if (rc < 0)
         unlinkat(dir_fd, temporary, 0);
+    return rc == 0 && fsync(dir_fd) < 0 ? -errno : rc;
+}
+
+/* Runs in the worker. */
+static void save(struct address_cache *cache, struct worker_result *result)
+{
+    struct stat status;
+    umask(0); /* every user reads root's files */
+    create_dirs(cache->dir);
+    int dir_fd = open_trusted(AT_FDCWD, cache->dir, O_DIRECTORY, &status);
+    result->error = dir_fd < 0 ? dir_fd : replace_file(dir_fd, cache);
+}
+
+/* The worker keeps none of the parent's descriptors, such as /dev/fuse, and runs none of its signal handlers. */
+static int start_worker(struct address_cache *cache, void (*work)(struct address_cache *, struct worker_result *))
+{
+    int fds[2];
+    sigset_t blocked, previous;
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, fds) < 0)
+        return -errno;
+    sigfillset(&blocked);
+    pthread_sigmask(SIG_SETMASK, &blocked, &previous);
+    pid_t pid = fork();
+    if (pid == 0) {
+        struct worker_result result = {0};
+        signal(SIGTERM, SIG_DFL);
+        sigdelset(&blocked, SIGTERM);
+        pthread_sigmask(SIG_SETMASK, &blocked, NULL);
+        dup2(fds[1], STDIN_FILENO);
+        closefrom(STDIN_FILENO + 1);
+        work(cache, &result);
+        _exit(write(STDIN_FILENO, &result, sizeof result) < 0);
+    }
+    int rc = pid < 0 ? -errno : 0;
+    pthread_sigmask(SIG_SETMASK, &previous, NULL);
+    close(fds[1]);
+    if (rc < 0)
+        close(fds[0]);
+    else
+        cache->worker = (struct cache_worker){pid, fds[0], clock_now_ms() + WORKER_TIMEOUT_MS, work == save};
     return rc;
 }
 
-static void save(struct address_cache *cache)
+/* Returns false if the worker is still running at `deadline_ms`. */
+static bool reap_worker(struct cache_worker *worker, int64_t deadline_ms, struct worker_result *ret_result)
 {
-    struct stat status;
-    create_dirs(cache->dir);
-    int dir_fd = open_trusted(AT_FDCWD, cache->dir, O_DIRECTORY, &status);
-    int rc = dir_fd < 0 ? dir_fd : replace_file(dir_fd, cache);
-    if (dir_fd >= 0)
-        close(dir_fd);
-    if (rc < 0 && rc != cache->save_error && cache->logs_errors)
+    int ready;
+    do {
+        int64_t left_ms = deadline_ms - clock_now_ms();
+        ready = poll(&(struct pollfd){.fd = worker->fd, .events = POLLIN}, 1, left_ms > 0 ? (int)left_ms : 0);
+    } while (ready < 0 && errno == EINTR);
+    if (ready <= 0)
+        return false;
+    if (read(worker->fd, ret_result, sizeof *ret_result) != sizeof *ret_result)
+        *ret_result = (struct worker_result){.error = -EINTR};
+    close(worker->fd);
+    TEMP_FAILURE_RETRY(waitpid(worker->pid, NULL, 0));
+    worker->pid = 0;
+    return true;
+}
+
+static void log_load_error(const struct address_cache *cache, const char *dir, int error)
+{
+    if (error && cache->logs_errors)
+        log_warning("ignoring the cached addresses in %s/%016" PRIx64 ": %s", dir, cache->key, explain(error));
+}
+
+void address_cache_load(struct address_cache *cache, const struct address *address)
+{
+    if (address->kind != ADDRESS_TCP || address->by_hash || (!cache->dir[0] && !cache->system_dir))
+        return;
+    cache->seed = hash_machine_id();
+    cache->key = hash_address(address, cache->seed);
+    struct worker_result result = {.error = start_worker(cache, load)};
+    if (!result.error && !reap_worker(&cache->worker, cache->worker.deadline_ms, &result))
+        result.error = -ETIME;
+    cache->store = result.store;
+    log_load_error(cache, cache->dir[0] ? cache->dir : cache->system_dir, result.error);
+    log_load_error(cache, cache->system_dir, result.system_error);
+}
+
+static void finish_save(struct address_cache *cache, int error)
+{
+    if (error && error != cache->save_error && cache->logs_errors)
         log_warning("cannot cache the addresses of further nodes in %s: %s; set $KV_ADDRESS_CACHE to another "
                     "directory, or add these nodes to the store's address: %s",
-                    cache->dir, rc == -ENOENT ? "it cannot be created" : explain(rc), cache->store.nodes);
-    cache->save_error = rc;
+                    cache->dir, error == -ENOENT ? "it cannot be created" : explain(error), cache->store.nodes);
+    cache->save_error = error;
+    cache->is_dirty |= error != 0;
+    cache->backoff_ms = error ? MIN(MAX(2 * cache->backoff_ms, BACKOFF_FIRST_MS), BACKOFF_LAST_MS) : 0;
+    cache->retry_ms = clock_now_ms() + cache->backoff_ms;
+}
+
+/* Collects the result of the last worker, and starts a save if one is due. */
+static void step(struct address_cache *cache, int64_t deadline_ms)
+{
+    struct worker_result result;
+    if (cache->worker.pid && reap_worker(&cache->worker, deadline_ms, &result) && cache->worker.is_saving)
+        finish_save(cache, result.error);
+    if (cache->worker.pid || !cache->is_dirty || !cache->dir[0] || clock_now_ms() < cache->retry_ms)
+        return;
+    cache->is_dirty = false;
+    int rc = start_worker(cache, save);
+    if (rc < 0)
+        finish_save(cache, rc);
+}
+
+void address_cache_flush(struct address_cache *cache)
+{
+    step(cache, cache->worker.deadline_ms);
+    step(cache, cache->worker.deadline_ms); /* the first step may have started another save */
 }
 
 /* The order of the nodes changes with each failover, so it must not matter. */
@@ -202,13 +301,19 @@ static uint64_t hash_nodes(const char *nodes)
     return sum;
 }
 
+bool address_cache_is_other_store(const struct address_cache *cache, const struct cached_store *store)
+{
+    const struct cached_store *old = &cache->store;
+    return old->nodes[0] && (store->cluster != old->cluster || (!store->cluster && store->shard != old->shard));
+}
+
 void address_cache_update(struct address_cache *cache, const struct cached_store *store)
 {
     const struct cached_store *old = &cache->store;
-    bool is_same_store = store->cluster == old->cluster && store->shard == old->shard;
-    if (hash_nodes(store->nodes) == hash_nodes(old->nodes) && (is_same_store || !store->nodes[0]) && !cache->save_error)
-        return;
+    bool has_same_ids = store->cluster == old->cluster && store->shard == old->shard;
+    if (cache->logs_errors && address_cache_is_other_store(cache, store))
+        log_warning("the store at this address has a new id; discarding the cached addresses %s", old->nodes);
+    cache->is_dirty |= hash_nodes(store->nodes) != hash_nodes(old->nodes) || (!has_same_ids && store->nodes[0]);
     cache->store = *store;
-    if (cache->dir[0])
-        save(cache);
+    step(cache, 0);
 }

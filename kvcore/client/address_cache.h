@@ -7,8 +7,12 @@
  *    CHECKSUM CLUSTER_ID SHARD_ID HOST:PORT HOST:PORT...
  *
  * A client sends its password before it knows a node's store. It therefore reads a file only if no other user except
- * root can write to the file or its directory. The checksum detects corruption. A file is replaced by a rename and is
- * not synced, because the next connection repairs it.
+ * root can write to the file or its directory. The checksum detects corruption. A file is synced before it replaces the
+ * old one, because it may be the only record of the store's addresses after a power failure.
+ *
+ * The directory may be on an unresponsive file system, or on the mount that this process serves. A worker therefore
+ * does all I/O. The worker is a child process, because a thread that waits for a FUSE reply prevents its process from
+ * exiting, even after SIGKILL (request_wait_answer in the kernel).
  */
 #ifndef KV_CLIENT_ADDRESS_CACHE_H
 #define KV_CLIENT_ADDRESS_CACHE_H
@@ -17,10 +21,18 @@
 #include "kvcore/topology/member_address.h"
 
 #include <limits.h>
+#include <sys/types.h>
 
 struct cached_store {
-    uint64_t cluster, shard;                              /* ids; the shard's is 0 in a cluster */
+    uint64_t cluster, shard;                              /* ids; the shard's is 0 if there are several */
     char nodes[ADDRESS_NODES_MAX * MEMBER_ADDRESS_BYTES]; /* HOST:PORT, separated by spaces */
+};
+
+struct cache_worker {
+    pid_t pid;           /* 0 if no worker is running */
+    int fd;              /* receives the result */
+    int64_t deadline_ms; /* the parent does not wait beyond this time */
+    bool is_saving;
 };
 
 /* A zeroed cache is disabled. */
@@ -30,19 +42,29 @@ struct address_cache {
     bool logs_errors;
     uint64_t seed, key;
     struct cached_store store;
+    struct cache_worker worker;
+    bool is_dirty;  /* `store` needs another save */
     int save_error; /* of the last attempt */
+    int64_t backoff_ms, retry_ms;
 };
 
 /* Chooses the directories from $KV_ADDRESS_CACHE or the user. Does no I/O. */
 void address_cache_init(struct address_cache *cache, bool logs_errors);
 
-/* Reads the newest valid file for this address. Without one, the cache has no nodes. */
+/* Reads the newest valid file for this address. Without one, or after a timeout, the cache has no nodes. */
 void address_cache_load(struct address_cache *cache, const struct address *address);
 
 /* Returns whether the cache is enabled, and was loaded for this address. Accepts NULL. */
 bool address_cache_applies(const struct address_cache *cache, const struct address *address);
 
-/* Replaces the cached store. Writes the file if that changes anything, or if the last write has failed. */
+/* Returns whether the cache has nodes of another store than this one. */
+bool address_cache_is_other_store(const struct address_cache *cache, const struct cached_store *store);
+
+/* Replaces the cached store, and starts to save a change. Never waits. If a worker is running, or during the backoff
+ * after a failure, a later call starts the save. */
 void address_cache_update(struct address_cache *cache, const struct cached_store *store);
+
+/* Waits for the outstanding saves, with a timeout. */
+void address_cache_flush(struct address_cache *cache);
 
 #endif

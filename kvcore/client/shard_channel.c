@@ -46,27 +46,33 @@ static void format_members(const struct nodes *nodes, struct cached_store *store
     }
 }
 
+/* Any node but a serving primary may have an outdated list, so it only adds addresses. */
 static void update_address_cache(struct client *client)
 {
-    const struct primary_conn *link = client->options.address_cache ? client_link(client, 0) : NULL;
+    struct address_cache *cache = client->options.address_cache;
+    const struct primary_conn *link = cache ? client_link(client, 0) : NULL;
     if (!link || !primary_conn_is_up(link) || client->options.parent || client->options.this_node)
         return;
     const struct identity *server = &link->machine.server;
     const struct slot_map *map = client_map(client);
     bool has_id = !server->is_proxy && !client->by_proxy && (server->cluster || server->shard);
-    if (has_id && server->cluster && (!map || !map->version)) /* the slot map follows */
+    if (!has_id || (server->cluster && (!map || !map->version))) /* the slot map follows */
         return;
-    struct cached_store store = {.cluster = server->cluster, .shard = server->cluster ? 0 : server->shard};
+    bool is_only_shard = !server->cluster || (map->shard_count == 1 && map->shards[0].number == server->number);
+    bool only_adds = server->is_replica || server->lacks_lease;
+    struct cached_store store = {.cluster = server->cluster, .shard = is_only_shard ? server->shard : 0};
     struct nodes nodes;
-    int rc = nodes_init(&nodes, &client->address);
-    if (rc == 0 && has_id) {
+    if (only_adds && address_cache_is_other_store(cache, &store))
+        return;
+    if (nodes_init(&nodes, &client->address) == 0) {
+        if (only_adds)
+            nodes_add_members(&nodes, bytes_of(cache->store.nodes));
         nodes_copy_members(&nodes, &link->machine.nodes);
         for (uint32_t i = 0; map && i < map->shard_count && i < CACHED_SHARDS_MAX; i++)
             nodes_add_members(&nodes, bytes_of(map->shards[i].addresses));
         format_members(&nodes, &store);
+        address_cache_update(cache, &store);
     }
-    if (rc == 0)
-        address_cache_update(client->options.address_cache, &store);
     nodes_close(&nodes);
 }
 

@@ -122,6 +122,21 @@ static bool resumes_at_any_node(const struct command *command)
            strcmp(name, "setrange") == 0;
 }
 
+/* A request about one node or shard must not reach another shard of the cluster. It gets a read-only copy of the cache
+ * without the cluster's id, so a cached node must report the shard's id. `info` also serves to find the whole store. */
+static struct address_cache *select_address_cache(const struct cli *cli, enum kv_op op)
+{
+    static struct address_cache copy;
+    const struct address_cache *cache = cli->address_cache;
+    if (!cache || (is_node_op(op) && !cli->address.other_count))
+        return NULL;
+    if (op == KV_OP_INFO || !(is_node_op(op) || kv_op_info(op)->flags & KV_OP_M))
+        return cli->address_cache;
+    copy = (struct address_cache){.seed = cache->seed, .key = cache->key, .store = cache->store};
+    copy.store.cluster = 0;
+    return &copy;
+}
+
 struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
 {
     return (struct client_options){
@@ -134,7 +149,7 @@ struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
         .resumable_at_node = !cli->replica && resumes_at_any_node(cli->command),
         .from_replica = cli->replica,
         .this_node = is_node_op(op),
-        .address_cache = is_node_op(op) && !cli->address.other_count ? NULL : cli->address_cache,
+        .address_cache = select_address_cache(cli, op),
     };
 }
 

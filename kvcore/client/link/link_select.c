@@ -8,6 +8,8 @@ enum {
     FALLBACK_MS = 250,        /* how long to wait for a shard member before accepting a standalone node */
 };
 
+static const char deferred_text[] = "a cached address, which is not used while a listed node is loading or replying";
+
 static enum identity_result check_identity(const struct link_machine *machine, const struct link_socket *sock)
 {
     if (machine->options.mode == CONNECT_ANY_NODE)
@@ -30,10 +32,27 @@ static bool is_cached_store(const struct link_machine *machine, const struct ide
                                    : candidate->shard == machine->cached_shard;
 }
 
+/* Returns whether a given node is running, but has not reported its store yet. A retry delays nothing. */
+static bool awaits_given_node(const struct link_machine *machine)
+{
+    const struct client_node *node;
+    const struct link_socket *sock;
+    TAILQ_FOREACH(node, &machine->nodes.list, list)
+        if (node->given_bit && node->code == KV_LOADING)
+            return true;
+    TAILQ_FOREACH(sock, &machine->sockets, list)
+        if (sock->node->given_bit && !sock->node->code &&
+            (sock->state == SOCKET_HELLO_SENT || sock->state == SOCKET_IDENTIFYING))
+            return true;
+    return false;
+}
+
 const char *link_select_rejection(const struct link_machine *machine, const struct link_socket *sock)
 {
     if (sock->node->origin == NODE_CACHED && !is_cached_store(machine, &sock->reply.identity))
         return "a cached address that belongs to another store now";
+    if (sock->node->origin == NODE_CACHED && awaits_given_node(machine))
+        return deferred_text;
     const char *reason = identity_check_error(check_identity(machine, sock));
     if (!reason && link_select_uses_votes(machine) && !store_vote_allows(&machine->nodes, &sock->reply.identity))
         reason = "belongs to another store than the other nodes; its address may have been reused";
@@ -82,7 +101,7 @@ static void reject_candidates(struct link_machine *machine)
             continue;
         const char *reason = link_select_rejection(machine, sock);
         if (reason)
-            attempts_fail(machine, sock, -EXDEV, false, reason);
+            attempts_fail(machine, sock, reason == deferred_text ? KV_MOVED : -EXDEV, false, reason);
         else if (link_machine_is_up(machine) && !can_replace(machine, sock))
             attempts_fail(machine, sock, KV_MOVED, false, "not a newer primary");
     }

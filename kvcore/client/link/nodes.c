@@ -187,6 +187,18 @@ bool nodes_all_failed(const struct nodes *nodes, enum node_origin last)
     return true;
 }
 
+const struct client_node *nodes_find_login_error(const struct nodes *nodes)
+{
+    const struct client_node *node, *found = NULL;
+    TAILQ_FOREACH(node, &nodes->list, list) {
+        if (node->state != NODE_UNKNOWN)
+            return NULL;
+        if (!found && node->rejected && (node->code == KV_NOAUTH || node->code == KV_TLS))
+            found = node;
+    }
+    return found;
+}
+
 /* Ranks a node's error by how much it reveals about the state of the store. */
 static int error_rank(const struct client_node *node, bool was_up)
 {
@@ -194,7 +206,7 @@ static int error_rank(const struct client_node *node, bool was_up)
         return 4; /* the store exists and will serve soon */
     if (node->code == -ENXIO)
         return -1; /* another sentinel may monitor the shard */
-    if (node->rejected && node->origin == NODE_CACHED)
+    if (node->rejected && node->origin == NODE_CACHED && was_up)
         return -1; /* another store may have reused the address */
     if (node->rejected)
         return was_up ? 1 : 3;

@@ -139,6 +139,9 @@ void nodes_record_error(struct client_node *node, int code, bool rejected, const
 /* Returns whether every node with this origin or an earlier one has failed in the current round. */
 bool nodes_all_failed(const struct nodes *nodes, enum node_origin last);
 
+/* Returns a node at which the login or the TLS handshake has failed, or NULL if a member has accepted the login. */
+const struct client_node *nodes_find_login_error(const struct nodes *nodes);
+
 /* Combines the errors of all nodes, and picks the most informative code. If the client has been connected before
  * (`was_up`), a timeout outranks a rejection, because the unresponsive node may well be the primary. */
 void nodes_summarize_failure(const struct nodes *nodes, bool was_up, struct connect_failure *ret_failure);

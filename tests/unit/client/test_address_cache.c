@@ -36,6 +36,7 @@ static void update(uint64_t cluster, const char *nodes)
     struct cached_store store = {.cluster = cluster};
     snprintf(store.nodes, sizeof store.nodes, "%s", nodes);
     address_cache_update(&cache, &store);
+    address_cache_flush(&cache);
 }
 
 static int setup(void **state)
@@ -156,14 +157,22 @@ static void a_symlink_or_a_fifo_is_ignored(void **state)
     assert_string_equal(load(STORE), "");
 }
 
-static void a_failed_write_is_repeated(void **state)
+static void a_failed_write_is_repeated_after_a_backoff(void **state)
 {
     (void)state;
     assert_int_equal(unlink(file), 0);
     assert_int_equal(mkdir(file, 0755), 0);
     update(7, "e:7400");
     assert_true(cache.save_error < 0);
+    int64_t first_ms = cache.backoff_ms;
+    cache.retry_ms = 0;
+    update(7, "e:7400");
+    assert_true(cache.backoff_ms > first_ms);
     assert_int_equal(rmdir(file), 0);
+    cache.retry_ms += 3600000;
+    update(7, "e:7400");
+    assert_int_equal(access(file, F_OK), -1);
+    cache.retry_ms = 0;
     update(7, "e:7400");
     assert_string_equal(load(STORE), "e:7400");
 }
@@ -200,7 +209,7 @@ int main(void)
         TEST(a_file_that_others_can_replace_is_ignored),
         TEST(a_file_or_directory_of_another_user_is_ignored),
         TEST(a_symlink_or_a_fifo_is_ignored),
-        TEST(a_failed_write_is_repeated),
+        TEST(a_failed_write_is_repeated_after_a_backoff),
         TEST(the_newer_of_a_users_file_and_roots_is_used),
         TEST(an_empty_variable_disables_the_cache),
     };

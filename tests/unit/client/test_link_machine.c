@@ -283,7 +283,7 @@ static void a_cached_node_is_used_once_the_given_nodes_have_failed(void **state)
     assert_ptr_equal(machine.current, socket_to[2]);
 }
 
-static void a_cached_node_is_tried_while_the_given_nodes_are_unresponsive(void **state)
+static void a_cached_node_waits_for_the_first_reply_of_a_given_node(void **state)
 {
     int64_t start_ms = now_ms;
     (void)state;
@@ -292,7 +292,36 @@ static void a_cached_node_is_tried_while_the_given_nodes_are_unresponsive(void *
     run_timer();
     assert_in_range(now_ms - start_ms, 100, CLIENT_CONNECT_MS - 1);
     accept_in_cluster(2, CLUSTER);
+    assert_null(machine.current);
+    refuse(0);
+    refuse(1);
+    step((struct link_event){.kind = LINK_CONTINUE});
+    run_timer();
+    accept_in_cluster(2, CLUSTER);
     assert_ptr_equal(machine.current, socket_to[2]);
+}
+
+static void a_cached_node_is_not_used_while_a_given_node_is_loading(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_LOADING});
+    refuse(1);
+    run_timer();
+    accept_in_cluster(2, CLUSTER);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_int_equal(actions.code, KV_LOADING);
+}
+
+static void a_cached_node_of_another_shard_is_rejected(void **state)
+{
+    (void)state;
+    link_machine_add_cached(&machine, 0, 7, bytes_of("c:1"), now_ms);
+    refuse(0);
+    refuse(1);
+    run_timer();
+    accept_in_cluster(2, CLUSTER);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
 }
 
 static void a_cached_node_of_another_store_is_rejected(void **state)
@@ -314,13 +343,13 @@ static void the_redirect_of_a_cached_node_leads_to_no_other_store(void **state)
     assert_int_equal(actions.report, LINK_REPORT_FAILED);
 }
 
-static void a_failed_login_at_a_cached_node_is_not_permanent(void **state)
+static void a_failed_login_at_a_cached_node_is_reported(void **state)
 {
     (void)state;
     fail_given_nodes();
     reply_from(2, (struct hello_reply){.error = KV_NOAUTH, .rejected = true});
     assert_int_equal(actions.report, LINK_REPORT_FAILED);
-    assert_false(actions.rejected);
+    assert_true(actions.rejected);
 }
 
 static void a_given_node_may_redirect_to_a_new_store_at_a_cached_address(void **state)
@@ -361,10 +390,12 @@ int main(void)
         TEST(a_client_with_leases_does_not_wait_for_a_socket_that_cannot_connect),
         TEST(a_new_session_under_the_same_key_does_not_count_as_resumed),
         TEST(a_cached_node_is_used_once_the_given_nodes_have_failed),
-        TEST(a_cached_node_is_tried_while_the_given_nodes_are_unresponsive),
+        TEST(a_cached_node_waits_for_the_first_reply_of_a_given_node),
+        TEST(a_cached_node_is_not_used_while_a_given_node_is_loading),
+        TEST(a_cached_node_of_another_shard_is_rejected),
         TEST(a_cached_node_of_another_store_is_rejected),
         TEST(the_redirect_of_a_cached_node_leads_to_no_other_store),
-        TEST(a_failed_login_at_a_cached_node_is_not_permanent),
+        TEST(a_failed_login_at_a_cached_node_is_reported),
         TEST(a_given_node_may_redirect_to_a_new_store_at_a_cached_address),
         TEST(a_given_replica_of_another_store_overrules_a_cached_node),
     };
