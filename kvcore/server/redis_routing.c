@@ -37,6 +37,7 @@ bool redis_routing_admit(struct client_conn *client, const struct kv_request *re
 {
     const struct store *store = client->server->store;
     bool expects_primary = kv_op_is_resp(request->op) && !client->redis.accepts_replica;
+    client->session->expects_primary = expects_primary;
     client->session->reads_replica = !(expects_primary && store->state.ownership.map && request->inode_count);
     /* A write gets READONLY, but nothing would tell a reader that a sentinel has sent it to the old primary. Redis
      * Sentinel disconnects such clients, too. */

@@ -134,6 +134,18 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     wait_until is 1 rcli eval "return redis.call('exists', 'k')" 0
 }
 
+@test "a script uses undeclared keys through a proxy that has connected before the cluster was created" {
+    is_long
+    start_shard 1
+    start_proxy p "kv://$(members_of 1)"
+    use_redis_at "$(address_of p)"
+    is 0 rcli exists k
+    kv cluster create --quiet "$(members_of 1)"
+    is 0 rcli eval "return redis.call('exists', 'k')" 0
+    on p cluster status
+    check p undeclared_keys
+}
+
 # That proxy would repeat a slow script without keys at another shard.
 @test "a script writes no undeclared key through a proxy that has the slot map of a dissolved cluster" {
     is_long

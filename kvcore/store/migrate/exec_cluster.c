@@ -272,6 +272,8 @@ int exec_SLOT_MAP(struct exec *exec)
     struct buf *bytes = &exec->store->scratch[1];
     int rc = check_loaded(exec);
     bytes->len = 0;
+    if (exec->session->knows_cluster) /* otherwise a proxy only forwards the request of a client */
+        exec->session->predates_map = false;
     if (rc == 0 && map)
         rc = slot_map_encode(bytes, map);
     return rc < 0 ? rc : exec_reply_bytes(exec, map ? buf_bytes(bytes) : bytes_of(""));

@@ -33,14 +33,21 @@ struct eval {
     size_t next_key; /* where the search for a key starts, because scripts mostly use their keys in order */
 };
 
-/* The nodes of kv+hash:// have no slot map, so their client sends the option `map`. The file of an unfinished
- * cross-shard rename is protected only by the slot check, which sees the declared keys. */
+/* A replica redirects only the scripts that declare a key. Any other script could read stale data there. */
+static bool is_misdirected(const struct exec *exec)
+{
+    return exec->store->role.is_replica && exec->store->state.ownership.map && exec->session->expects_primary;
+}
+
+/* The nodes of kv+hash:// have no slot map, so their client sends the option `map`. A client that does not know of the
+ * cluster still keeps the order of all commands. The file of an unfinished cross-shard rename is protected only by the
+ * slot check, which sees the declared keys. */
 static bool has_all_keys(const struct exec *exec)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
-    if (any_key_is_allowed(exec->request))
-        return !ownership->map || (ownership->is_only_shard && !ownership->intent_count);
-    return !ownership->map && !(exec->request->options & KV_OPT_MAP);
+    bool is_unrouted = !(exec->request->options & KV_OPT_MAP) && (!ownership->map || exec->session->predates_map);
+    return (is_unrouted || any_key_is_allowed(exec->request)) &&
+           (!ownership->map || (ownership->is_only_shard && !ownership->intent_count));
 }
 
 static struct bytes key_at(const struct redis_call *call, size_t index)
@@ -193,6 +200,8 @@ static int on_command(void *user, const struct bytes *argv, size_t argc, struct 
         write_time(call->exec, &nested.out);
     else if (!is_allowed(spec))
         resp_write_error(&nested.out, "ERR This Redis command is not allowed from script: %s", spec->name);
+    else if (is_misdirected(call->exec))
+        resp_write_error(&nested.out, "ERR this node is a replica; connect to kvproxy, or send READONLY to read here");
     else if (needs_all_keys(spec) && !has_all_keys(call->exec))
         resp_write_error(&nested.out, "ERR a script cannot use '%s' in a sharded store; send it from the client",
                          spec->name);

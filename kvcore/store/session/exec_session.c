@@ -441,6 +441,8 @@ int exec_HELLO(struct exec *exec)
     if (resumable)
         sessions_before_change(&store->state.sessions, resumable);
     session->reads_replica = request->options & KV_OPT_REPLICA;
+    session->knows_cluster = store->state.ownership.map;
+    session->predates_map |= !session->knows_cluster;
     bool renamed = request->options & KV_OPT_CLIENT && set_client(session, request->name);
     rc = leases ? coherence_join(coherence, &session->lease_client) : 0;
     if (rc < 0)
