@@ -89,6 +89,7 @@ struct redis_conn {
     uint32_t database;
     char *name;                            /* NULL unless the client has set one */
     bool accepts_replica;                  /* the client has sent READONLY */
+    bool has_listed_nodes;                 /* the client has sent CLUSTER SLOTS, SHARDS or NODES */
     bool is_info_optional;                 /* the current command can do without the reply to its `info` */
     char library[47], library_version[24]; /* from CLIENT SETINFO, truncated */
     /* The fields below are private. */

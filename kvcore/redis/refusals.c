@@ -11,7 +11,8 @@ enum {
     MOVED_SPAN_MS = 1000, /* a Cluster client has read the new slot map by then */
     MOVED_ERRORS_MIN = 3, /* on one connection */
     MOVED_CONNS_MIN = 10,
-    MOVED_CONNS_PAUSE_MS = 60000,
+    MOVED_CONNS_SPAN_MS = 60000, /* after a switchover, each Cluster client gets one error too */
+    MOVED_CONNS_PAUSE_MS = 10000,
 };
 
 #define PATTERNS(...) ((const char *const[]){__VA_ARGS__, NULL})
@@ -53,8 +54,8 @@ static const struct {
                        PATTERNS("NOPERM the key is below", "WRONGTYPE Operation against")},
     [REFUSAL_MOVED] = {"moved", "A client that is not in cluster mode must connect to kvproxy.", PATTERNS("MOVED ")},
     [REFUSAL_MOVED_REPEATEDLY] = {"moved_repeatedly",
-                                  "This node is a replica. Connect the client to kvproxy, which follows failovers; "
-                                  "`kv setup client --redis` starts one.",
+                                  "Unless the client is in cluster mode, connect it to kvproxy, which follows "
+                                  "failovers; `kv setup client --redis` starts one.",
                                   (const char *const[]){NULL}},
     [REFUSAL_UNAVAILABLE] = {"unavailable", "If this continues, check the store with `kv top`.",
                              PATTERNS("TRYAGAIN ", "CLUSTERDOWN ")},
@@ -149,21 +150,22 @@ void refusals_add(struct refusals *table, const struct refusal *refusal, int64_t
              reasons[refusal->reason].name);
 }
 
-/* Returns whether the series has now lasted for MOVED_SPAN_MS, and has `count_min` errors. */
-static bool extend_series(struct moved_series *series, int64_t pause_ms, uint64_t count_min, int64_t now_ms)
+/* Returns whether the series has now lasted for `span_ms`, and has `count_min` errors. */
+static bool extend_series(struct moved_series *series, int64_t pause_ms, int64_t span_ms, uint64_t count_min,
+                          int64_t now_ms)
 {
     if (!series->count || now_ms - series->last_ms >= pause_ms)
         *series = (struct moved_series){.first_ms = now_ms};
     series->last_ms = now_ms;
-    return ++series->count >= count_min && now_ms - series->first_ms >= MOVED_SPAN_MS;
+    return ++series->count >= count_min && now_ms - series->first_ms >= span_ms;
 }
 
 /* Some clients, as in PHP, open a connection for each request, and so get only one error on each. */
 bool refusals_track_moved(struct refusals *table, struct moved_series *of_conn, int64_t now_ms)
 {
-    bool has_many_conns =
-        !of_conn->count && extend_series(&table->first_moved, MOVED_CONNS_PAUSE_MS, MOVED_CONNS_MIN, now_ms);
-    return extend_series(of_conn, INT64_MAX, MOVED_ERRORS_MIN, now_ms) || has_many_conns;
+    bool has_many_conns = !of_conn->count && extend_series(&table->first_moved, MOVED_CONNS_PAUSE_MS,
+                                                           MOVED_CONNS_SPAN_MS, MOVED_CONNS_MIN, now_ms);
+    return extend_series(of_conn, INT64_MAX, MOVED_SPAN_MS, MOVED_ERRORS_MIN, now_ms) || has_many_conns;
 }
 
 void refusals_add_info(const struct refusals *table, int64_t now_ms, struct kv_fields *fields)

@@ -26,11 +26,12 @@ int redis_grow_pending(struct pending_commands *pending)
     return 0;
 }
 
-/* With several shards, MOVED is routine. A connection that is about to be closed may be a Sentinel client's. */
+/* With several shards, MOVED is routine. A client that lists the nodes is a Cluster client. A connection that is about
+ * to be closed may be a Sentinel client's. */
 static bool ignores_moved(struct redis_conn *redis)
 {
     const struct slot_map *map = redis_topology_of(redis).map;
-    return map && map->shard_count == 1 && !redis->state->closes_after_input &&
+    return map && map->shard_count == 1 && !redis->has_listed_nodes && !redis->state->closes_after_input &&
            refusals_track_moved(redis->host->refusals(redis), &redis->state->moved, clock_now_ms());
 }
 

@@ -306,6 +306,7 @@ void admin_cluster(const struct admin_call *call)
     struct redis_topology topology = redis_topology_of(call->redis);
     bool lists_nodes =
         call->id == RESP_CMD_CLUSTER_SLOTS || call->id == RESP_CMD_CLUSTER_SHARDS || call->id == RESP_CMD_CLUSTER_NODES;
+    call->redis->has_listed_nodes |= lists_nodes;
     if (topology.map && lists_nodes)
         call->redis->host->refresh_map(call->redis);
     if (topology.hides_map && lists_nodes)

@@ -33,17 +33,43 @@ form_store() {
     wait_until has_three_members_and_sentinels
 }
 
-is_reported_after_a_get() {
-    rcli get key
+is_reported() {
     kv top --json -n 1 -i 100ms | is_json "any(f['kind'] == 'refused-commands' and 'get from 127' in f['text'] and
         'kv setup client --redis' in f['remedy'] for f in v['findings'])"
 }
 
-@test "an old primary disconnects the clients that a sentinel may have sent, and reports one that stays" {
+# Sends the Redis commands of the test to a replica.
+use_replica() {
+    local name=a
+    [ "$(cluster_status '.shards[0].primary')" != "$(address_of a)" ] || name=b
+    use_redis_at "$(address_of $name)"
+}
+
+@test "a replica reports a client that keeps getting MOVED, but no Cluster client" {
+    form_store
+    use_replica
+    printf '%s\n' 'cluster slots' '3 get key' | rcli -i 0.6 | grep -c MOVED | grep -x 3
+    fails is_reported
+    rcli -r 3 -i 0.6 get key
+    wait_until is_reported
+}
+
+@test "a script reads an undeclared key on a replica only after READONLY" {
+    local script="return redis.call('exists', 'key')"
+    form_store
+    use_replica
+    exits 0 'this node is a replica' rcli eval_ro "$script" 0
+    exits 0 'this node is a replica' rcli eval_ro "return redis.call('dbsize')" 0
+    is 1 rcli eval_ro 'return 1' 0
+    is $'OK\n0' rcli <<<$'readonly\n'"eval_ro \"$script\" 0"
+}
+
+@test "an old primary disconnects the clients that a sentinel may have sent" {
+    local status=0
     form_store
     use_redis_at "$(cluster_status '.shards[0].primary')"
-    /usr/bin/python3 - <<'EOF'
-import os, socket, subprocess, time
+    /usr/bin/python3 - <<'EOF' || status=$?
+import os, socket, subprocess, sys, time
 
 def connect():
     connection = socket.create_connection((os.environ["REDIS_HOST"], os.environ["REDIS_PORT"]), timeout=30)
@@ -60,9 +86,12 @@ pipelines = {b"GET a\r\nSET b 1\r\n": [b"-MOVED"] * 2, b"MULTI\r\nINCR a\r\n": [
 late = [connect() for _ in pipelines]
 is_in_time = time.monotonic() - started < 1.9  # a starved test may miss the node's two seconds
 assert switchover.wait() == 0
-for (connection, replies), (commands, expected) in zip(late if is_in_time else [], pipelines.items()):
+if not is_in_time:
+    sys.exit(77)
+for (connection, replies), (commands, expected) in zip(late, pipelines.items()):
     connection.sendall(commands)
     assert [line.split()[0] for line in replies] == expected
 EOF
-    wait_until is_reported_after_a_get
+    [ "$status" != 77 ] || skip 'the machine was too slow to connect within two seconds of the switchover'
+    [ "$status" = 0 ]
 }

@@ -58,9 +58,19 @@ static void a_client_with_a_connection_for_each_request_is_detected_until_it_sto
 {
     (void)state;
     struct refusals table = {0};
-    for (int i = 1; i <= 12; i++)
-        assert_int_equal(refusals_track_moved(&table, &(struct moved_series){0}, i * 5000), i >= 10);
+    for (int i = 1; i <= 15; i++)
+        assert_int_equal(refusals_track_moved(&table, &(struct moved_series){0}, i * 5000), i >= 13);
     assert_false(refusals_track_moved(&table, &(struct moved_series){0}, 200000));
+}
+
+static void cluster_clients_that_follow_one_redirection_each_are_not_reported(void **state)
+{
+    (void)state;
+    struct refusals table = {0};
+    for (int i = 0; i < 100; i++) /* the processes of an application after a switchover */
+        assert_false(refusals_track_moved(&table, &(struct moved_series){0}, i * 200));
+    for (int i = 1; i < 100; i++) /* a periodic redis-cli -c */
+        assert_false(refusals_track_moved(&table, &(struct moved_series){0}, i * 30000));
 }
 
 int main(void)
@@ -70,6 +80,7 @@ int main(void)
         cmocka_unit_test(a_refusal_is_reported_for_ten_minutes_and_a_redirection_is_not),
         cmocka_unit_test(a_connection_that_keeps_getting_moved_is_detected_but_one_pipeline_is_not),
         cmocka_unit_test(a_client_with_a_connection_for_each_request_is_detected_until_it_stops),
+        cmocka_unit_test(cluster_clients_that_follow_one_redirection_each_are_not_reported),
     };
     return cmocka_run_group_tests_name("refusals", tests, NULL, NULL);
 }
