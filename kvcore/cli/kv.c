@@ -282,7 +282,7 @@ static const struct command commands[] = {
      "  --cache SIZE         init: evict the least recently used files above this size, such as 8gb\n"
      "  --no-start           server, client --redis: do not start the service\n"
      "  --skip-host-check    server: accept a HOST that does not resolve to this host\n"
-     "  --redis              client: also start kvproxy at 127.0.0.1:6379, for Redis clients with the password\n"
+     "  --redis              client: also start kvproxy, for this host's Redis clients with the password\n"
      "  --group GROUP        client: give only this group full access; by default, every local user has it\n"
      "  --root-only          client: only root can read the password, and the mount has ordinary file permissions\n\n"
      "Every command can be repeated. For example:\n"

@@ -12,6 +12,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 enum { FIRST_ATTEMPT_MS = 1000 };
@@ -110,6 +111,8 @@ static int start(struct proxy_daemon *daemon, struct errmsg *errmsg)
     if (rc == 0)
         rc = listeners_add_all(&daemon->proxy.listeners, settings->listen, settings->listen_count, settings->unix_path,
                                auth_config_scheme(&settings->auth), &ready, errmsg);
+    if (rc == 0 && settings->unix_allows_any_user && chmod(settings->unix_path, 0666) < 0)
+        rc = errmsg_set(errmsg, -errno, "cannot change the mode of '%s': %s", settings->unix_path, error_text(-errno));
     if (rc == 0)
         rc = proxy_open_http(&daemon->proxy, errmsg);
     daemon->signals = (struct daemon_signals){

@@ -43,6 +43,8 @@ static const struct setting rows[] = {
      .placeholder = "HOST:PORT",
      .help = "listen on this address; may be repeated; port 0: any free port (default: 127.0.0.1:7500)"},
     {DAEMON_SETTING_UNIX(struct proxy_settings)},
+    {"unix-any-user", SETTING_BOOL, FIELD(unix_allows_any_user), .flags = SETTING_SWITCH,
+     .help = "let every local user connect to the Unix socket; requires a password"},
     {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_proxy_table},
     {"store-password-file", DAEMON_SETTING_PASSWORD_FILE, FIELD(store_password), .parse = daemon_settings_read_password,
@@ -74,6 +76,8 @@ int proxy_settings_check(const struct proxy_settings *settings, struct errmsg *e
         return errmsg_set(errmsg, 2,
                           "--eject is for independent nodes, kv+hash://a,b,c; in %s no node can replace another",
                           settings->store.text);
+    if (settings->unix_allows_any_user && (!settings->unix_path[0] || !settings->auth.password[0]))
+        return errmsg_set(errmsg, 2, "--unix-any-user needs both --unix and --password-file");
     if (auth_config_check(&settings->auth, settings->store.is_secure, errmsg) < 0 ||
         http_settings_check(&settings->http, &settings->auth, errmsg) < 0 ||
         auth_config_check_listen(&settings->auth, settings->listen, settings->listen_count, errmsg) < 0)

@@ -17,7 +17,8 @@ struct proxy_settings {
     char store_password[PASSWORD_BYTES]; /* empty to use the proxy's password */
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
-    char unix_path[4096];    /* empty if none */
+    char unix_path[4096]; /* empty if none */
+    bool unix_allows_any_user;
     struct auth_config auth; /* for clients; the CA and certificate are also used to connect to a kvs:// store */
     struct http_settings http;
     uint32_t connections_max;

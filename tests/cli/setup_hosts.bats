@@ -269,17 +269,20 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
 }
 
 @test "--redis starts a proxy that admits only the users who can read the password, and follows client.conf" {
-    local with_password='REDISCLI_AUTH=$(cat /etc/kvfs/password) redis-cli -e -n 1'
+    local with_password='REDISCLI_AUTH=$(cat /etc/kvfs/password) redis-cli -e -n 1 -s /run/kvproxy/kvproxy.sock'
     kv setup init a
     start_server_host a
     cp "$KV_TOP/scripts/kvproxy.conf" a/kvfs
     sed -i 's/kvs:..a/&,b/' a/kvfs/client.conf
-    installs 0 'redis://:PASSWORD@127.0.0.1:6379/1' a client setup client --redis --group team /run/kv
+    installs 0 'socket /run/kvproxy/kvproxy.sock' a client setup client --redis --group team /run/kv
     grep -x 'store = "kvs://a,b"' a/kvfs/kvproxy.conf
     grep 'enable kvproxy' a/systemctl.log
     as_user a 2000 "$with_password set key value"
     is value on-a cat /run/kv/@db1/key
-    exits 0 NOAUTH on-a redis-cli get key
+    as_user a 1000 'redis-cli -s /run/kvproxy/kvproxy.sock get key' | grep NOAUTH
+    exits 1 refused on-a redis-cli get key
+    fails as_user a 1000 'touch /run/kvproxy/file'
+    exits 2 'needs both' on-a kvproxy --unix /run/socket --unix-any-user kv://a
     fails as_user a 1000 "$with_password get key"
     fails grep -f a/kvfs/password a/kvfs/kvproxy.conf
 
@@ -290,6 +293,8 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     installs 0 'wrote /etc/kvfs/kvproxy.conf' a client setup client --redis --group team /run/kv
     wait_until process_ended "$pid"
     as_user a 2000 "$with_password get key" | grep -x value
+    echo 'listen = {"127.0.0.1:6379"}' >>a/kvfs/kvproxy.conf
+    installs 0 'any local user can take its TCP port' a client setup client --redis --group team /run/kv
 }
 
 @test "--redis keeps another proxy's configuration, and enables no service whose port is taken" {
@@ -318,7 +323,9 @@ has_three_members_and_sentinels() {
     kv setup init a,b:7401,c:7402
     for host in a b c; do start_server_host $host; done
     start_host x
-    on-x kv setup client --redis /run/kv <kvfs-setup/client
+    installs 0 'redis://:PASSWORD@127.0.0.1:6379/1' x client setup client --redis /run/kv
+    on-x sh -c 'printf hello >/run/kv/greeting'
+    is hello on-x redis-cli --no-auth-warning -a "$(<x/kvfs/password)" get greeting # as in the README
     PROXY_PASSWORD=$(<x/kvfs/password) start_libraries proxy 127.0.0.1:6379 inside
     counters_advance
     wait_until has_three_members_and_sentinels
@@ -334,5 +341,10 @@ has_three_members_and_sentinels() {
     installs 0 '^mounted' a client setup client /run/kv
     sed -i 's,^kvs://a ,kvs://old ,' a/fstab
     installs 0 'fstab keeps kvs://old instead of kvs://a' a client setup client /run/kv
+    on-a umount /run/kv
+    sed -i 's,^kvs://old ,kvs://a:7400 ,' a/fstab # stands for the old servers: the bundle lacks this address
+    on-a mount /run/kv 3>&-
+    sed -i 's,^kvs://a:7400 ,kvs://a ,' a/fstab
+    installs 0 'kept the mount of kvs://a:7400 at' a client setup client /run/kv
     is 1 grep -c ' kvfs ' a/fstab
 }

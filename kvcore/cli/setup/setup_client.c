@@ -18,11 +18,12 @@ struct client_mount {
     gid_t gid;
     mode_t password_mode;
     bool is_mounted, is_in_fstab;
-    bool was_installed;       /* the host already had this store's password */
-    const char *fstab_store;  /* if is_in_fstab: the address there, which may list other servers */
-    bool fstab_has_store;     /* at any mount point */
-    bool is_repeated;         /* fstab has this mount, with the same `access` */
-    const char *conflict_dir; /* a mount point of the store in fstab with another `access` */
+    bool was_installed;        /* the host already had this store's password */
+    const char *fstab_store;   /* if is_in_fstab: the address there, which may list other servers */
+    const char *mounted_store; /* if is_mounted: the address that the kernel shows */
+    bool fstab_has_store;      /* at any mount point */
+    bool is_repeated;          /* fstab has this mount, with the same `access` */
+    const char *conflict_dir;  /* a mount point of the store in fstab with another `access` */
 };
 
 static int choose_access(struct setup *setup, struct client_mount *mount)
@@ -48,15 +49,14 @@ static const char *find_option(struct setup *setup, const struct mntent *entry, 
 }
 
 /* Servers may have been replaced since the entry was written, so this store's password or one common server is
- * sufficient. The kernel's table does not show the password's file. */
+ * sufficient. */
 static bool is_same_store(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
 {
     const size_t scheme_len = strlen("kvs://");
     if ((strcmp(entry->mnt_type, "kvfs") != 0 && strcmp(entry->mnt_type, "fuse.kvfs") != 0) ||
         strncmp(entry->mnt_fsname, "kvs://", scheme_len) != 0 || strchr(entry->mnt_fsname + scheme_len, '/'))
         return false;
-    if ((mount->was_installed && hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE)) ||
-        (mount->fstab_store && strcmp(entry->mnt_fsname, mount->fstab_store) == 0))
+    if (mount->was_installed && hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE))
         return true;
     const char *servers = setup_format(setup, ",%s,", setup->bundle.servers);
     for (const char *at = entry->mnt_fsname + scheme_len; *at; at += *at == ',') {
@@ -103,10 +103,12 @@ static int search_table(struct setup *setup, struct client_mount *mount, const c
     int rc = 0;
     for (const struct mntent *entry; rc == 0 && (entry = getmntent(table));) {
         bool is_here = is_same_dir(mount->dir, entry->mnt_dir) || is_same_dir(setup->operand, entry->mnt_dir);
-        bool is_same = is_same_store(setup, mount, entry);
+        /* The kernel shows no password file, and keeps the old servers after an edit of fstab. */
+        bool is_from_fstab = !is_fstab && mount->is_in_fstab && strcmp(entry->mnt_type, "fuse.kvfs") == 0;
+        bool is_same = is_from_fstab || is_same_store(setup, mount, entry);
         *ret_found |= is_here && is_same;
-        if (is_fstab && is_here && is_same)
-            mount->fstab_store = setup_format(setup, "%s", entry->mnt_fsname);
+        if (is_here && is_same)
+            *(is_fstab ? &mount->fstab_store : &mount->mounted_store) = setup_format(setup, "%s", entry->mnt_fsname);
         if (is_here && !is_same && strcmp(entry->mnt_type, "autofs") != 0) {
             rc = errmsg_set(&setup->errmsg, -EEXIST, "%s already has %s at %s; choose another mount point", path,
                             entry->mnt_fsname, mount->dir);
@@ -206,7 +208,8 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
         rc = start_mount(setup, mount);
     if (rc < 0)
         return rc;
-    setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted", store, mount->dir);
+    setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted",
+                 mount->is_mounted ? mount->mounted_store : store, mount->dir);
     if (setup->bundle.cache && !mount->is_in_fstab)
         setup_report(setup,
                      "To write large files faster, add the option writeback in " FSTAB ", and mount again. Other "

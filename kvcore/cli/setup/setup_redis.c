@@ -2,12 +2,20 @@
  *
  * Every local user can connect to a loopback port, so the proxy requires the store's password. The mode of the password
  * file then decides who has access, as it does for kv. Rejected: a proxy on a server, which fails with that server.
+ *
+ * While the proxy is stopped, any local user can listen on its port, and receive the password from an application. If
+ * only some users may read the password, the proxy therefore uses a Unix socket, in a directory that no user can write.
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
 #define CONFIG_FILE    SETUP_CONFIG_DIR "/kvproxy.conf"
 #define ADDRESS        "127.0.0.1:6379"
 #define LISTEN_SETTING "listen = {\"" ADDRESS "\"}"
+#define SOCKET_DIR     "/run/kvproxy"
+#define SOCKET_PATH    SOCKET_DIR "/kvproxy.sock"
+#define UNIX_SETTING   "unix = \"" SOCKET_PATH "\""
+
+static bool has_private_password(const struct setup *setup) { return setup->group || setup->root_only; }
 
 int setup_check_proxy(struct setup *setup)
 {
@@ -48,8 +56,9 @@ int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config)
         comments = setup_format(setup, "\n%s", file->text);
         file->text = NULL;
     }
+    const char *listen = has_private_password(setup) ? UNIX_SETTING "\nunix-any-user = yes" : LISTEN_SETTING;
     const char *settings =
-        setup_format(setup, "store = \"%s\"\n" LISTEN_SETTING "\n" SETUP_ACCESS_SETTINGS "%s", store, comments);
+        setup_format(setup, "store = \"%s\"\n%s\n" SETUP_ACCESS_SETTINGS "%s", store, listen, comments);
     int rc = setup_plan_config(setup, file, settings, "store", store);
     if (rc == 0)
         *ret_config = *file;
@@ -61,7 +70,9 @@ int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config)
 int setup_start_proxy(struct setup *setup, const struct setup_file *config)
 {
     bool has_changed = !config->old_text || strcmp(config->old_text, config->text) != 0;
-    if (SETUP_RUN(setup, "kvproxy", "--config", CONFIG_FILE, "--check-config") < 0)
+    bool has_socket = strstr(config->text, "\n" UNIX_SETTING);
+    if ((has_socket && setup_mkdir(setup, SOCKET_DIR, 0755) < 0) || /* the check runs before systemd creates it */
+        SETUP_RUN(setup, "kvproxy", "--config", CONFIG_FILE, "--check-config") < 0)
         return -EINVAL;
     if (setup->no_start) {
         setup_report(setup, "Next, run: kvproxy --config " CONFIG_FILE);
@@ -75,7 +86,11 @@ int setup_start_proxy(struct setup *setup, const struct setup_file *config)
         setup_report(setup, "kvproxy is running");
     }
     setup_report(setup, "Redis clients use %s, with the password in " SETUP_PASSWORD_FILE ".",
-                 strstr(config->text, "\n" LISTEN_SETTING) ? "redis://:PASSWORD@" ADDRESS "/1"
-                                                           : "the address in " CONFIG_FILE);
+                 has_socket                                  ? "the Unix socket " SOCKET_PATH " and database 1"
+                 : strstr(config->text, "\n" LISTEN_SETTING) ? "redis://:PASSWORD@" ADDRESS "/1"
+                                                             : "the address in " CONFIG_FILE);
+    if (has_private_password(setup) && strstr(config->text, "\nlisten"))
+        setup_report(setup, "Warning: while kvproxy is stopped, any local user can take its TCP port and receive the "
+                            "password. To use only a Unix socket, remove " CONFIG_FILE " and repeat this command.");
     return 0;
 }
