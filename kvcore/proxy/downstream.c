@@ -176,7 +176,7 @@ static bool try_forward_redis(struct reply_target target, const struct kv_reques
     struct kv_request sent = *request;
     if (request->resp_flags & KV_RESP_EXEC && downstream->proxy->settings->splits_transactions)
         sent.options |= KV_OPT_SPLIT;
-    if (redis_order_allows_any_key(map, request))
+    if (redis_order_allows_any_key(map, client && client_in_cluster(client), request))
         any_key_allow(&sent);
     forward_begin_redis(target, &sent, kind);
     return true;

@@ -42,9 +42,11 @@ static bool has_script(const struct kv_request *request)
     return is_found;
 }
 
-bool redis_order_allows_any_key(const struct slot_map *map, const struct kv_request *request)
+bool redis_order_allows_any_key(const struct slot_map *map, bool in_cluster, const struct kv_request *request)
 {
-    return map && map->cluster && map->shard_count == 1 && kv_op_is_resp(request->op) && has_script(request);
+    /* Until the slot map of a cluster has arrived, each command runs alone. */
+    bool keeps_order = map ? map->cluster && map->shard_count == 1 : in_cluster;
+    return keeps_order && kv_op_is_resp(request->op) && has_script(request);
 }
 
 bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard)

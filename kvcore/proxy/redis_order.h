@@ -44,7 +44,7 @@ struct redis_order {
 uint32_t redis_order_shard(const struct slot_map *map, const struct kv_request *request, bool splits_pipelines);
 
 /* Returns whether the request is a script, or a transaction with one, that may use any key of a cluster (any_key.h). */
-bool redis_order_allows_any_key(const struct slot_map *map, const struct kv_request *request);
+bool redis_order_allows_any_key(const struct slot_map *map, bool in_cluster, const struct kv_request *request);
 
 /* Returns whether the request, for the shard from redis_order_shard, may follow the commands in flight. */
 bool redis_order_allows(const struct redis_order *order, const struct kv_request *request, uint32_t shard);
