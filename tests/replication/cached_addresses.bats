@@ -145,3 +145,11 @@ retire_a() {
     kill -CONT "${NODE_PID[a]}"
     wait_until umount_kvfs "$T/mnt"
 }
+
+@test "a command for the shard uses a cached node if the cluster has one shard" {
+    start_cluster 1 1
+    KV_STORE=kv://$(address_of n1a),127.0.0.1:$(reserve_ports 127.0.0.1)
+    kv set key value
+    kill_node n1a
+    kv replicas | grep -F "$(address_of n1b)"
+}
