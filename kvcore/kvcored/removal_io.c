@@ -140,9 +140,13 @@ bool removal_io_reject_replica(struct removal_io *io, struct conn *conn, const s
         sync_request_decode(message->request.value, &replica) < 0)
         return false;
     const char *reason = removal_check_replica(&io->replication->member, &io->removals, &replica);
-    if (reason)
-        send_result(conn, message->id, -EEXIST, "", reason);
-    return reason;
+    if (!reason)
+        return false;
+    send_result(conn, message->id, -EEXIST, "", reason);
+    /* A new primary would wait replica-timeout for an in-sync member, and the sentinels would replace it meanwhile. */
+    if (removal_excludes(&io->replication->member, &io->removals, replica.node))
+        shard_handle_disconnect(&io->replication->member.shard, replica.node, clock_now_ms());
+    return true;
 }
 
 void removal_io_drop_conn(struct removal_io *io, const struct conn *conn)
