@@ -168,6 +168,7 @@ help:
 	@echo '                     KIND=mount: mounts, with a model of the caches of the kernel (SEEDS= or SECONDS=)'
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS), ON="frame script")'
 	@echo 'make check-systemd   run the tutorial, power failures and reboots on hosts that boot systemd'
+	@echo 'make check-members   change the members of a store under load, upgrade it, and kill its primary'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
 	@echo '                     ON="run install container oldest aarch64" selects parts'
 	@echo 'make check-containers  test the Compose file and the Helm chart (ON="compose kubernetes")'
@@ -308,6 +309,10 @@ check-containers: $(PROGRAMS)
 	@tests/containers/run $(BUILD)/bin build/container-host $(ON)
 
 # ON="tutorial readme" selects parts.
+.PHONY: check-members
+check-members:
+	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes TESTS='tests/docs/members.bats tests/released/upgrade_setup.bats' check
+
 .PHONY: check-systemd
 check-systemd: all
 	@scripts/install systemd
