@@ -346,5 +346,11 @@ has_three_members_and_sentinels() {
     on-a mount /run/kv 3>&-
     sed -i 's,^kvs://a:7400 ,kvs://a ,' a/fstab
     installs 0 'kept the mount of kvs://a:7400 at' a client setup client /run/kv
+    on-a mkdir /run/kv/jobs
+    on-a umount /run/kv
+    sed -i 's,^kvs://a ,kvs://a/jobs ,' a/fstab
+    on-a mount /run/kv 3>&-
+    sed -i 's,^kvs://a/jobs ,kvs://a ,' a/fstab
+    installs 4 'already has kvs://a/jobs at' a client setup client /run/kv
     is 1 grep -c ' kvfs ' a/fstab
 }

@@ -50,12 +50,16 @@ static const char *find_option(struct setup *setup, const struct mntent *entry, 
 
 /* Servers may have been replaced since the entry was written, so this store's password or one common server is
  * sufficient. */
-static bool is_same_store(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
+static bool is_same_store(struct setup *setup, const struct client_mount *mount, const struct mntent *entry,
+                          bool is_fstab)
 {
     const size_t scheme_len = strlen("kvs://");
     if ((strcmp(entry->mnt_type, "kvfs") != 0 && strcmp(entry->mnt_type, "fuse.kvfs") != 0) ||
         strncmp(entry->mnt_fsname, "kvs://", scheme_len) != 0 || strchr(entry->mnt_fsname + scheme_len, '/'))
         return false;
+    /* The kernel shows no password file, and keeps the old servers after an edit of fstab. */
+    if (!is_fstab && mount->is_in_fstab)
+        return true;
     if (mount->was_installed && hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE))
         return true;
     const char *servers = setup_format(setup, ",%s,", setup->bundle.servers);
@@ -103,9 +107,7 @@ static int search_table(struct setup *setup, struct client_mount *mount, const c
     int rc = 0;
     for (const struct mntent *entry; rc == 0 && (entry = getmntent(table));) {
         bool is_here = is_same_dir(mount->dir, entry->mnt_dir) || is_same_dir(setup->operand, entry->mnt_dir);
-        /* The kernel shows no password file, and keeps the old servers after an edit of fstab. */
-        bool is_from_fstab = !is_fstab && mount->is_in_fstab && strcmp(entry->mnt_type, "fuse.kvfs") == 0;
-        bool is_same = is_from_fstab || is_same_store(setup, mount, entry);
+        bool is_same = is_same_store(setup, mount, entry, is_fstab);
         *ret_found |= is_here && is_same;
         if (is_here && is_same)
             *(is_fstab ? &mount->fstab_store : &mount->mounted_store) = setup_format(setup, "%s", entry->mnt_fsname);
