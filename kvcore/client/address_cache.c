@@ -23,7 +23,7 @@
 #define SYSTEM_DIR "/var/cache/kvfs"
 
 enum { HEX_BYTES = 16, NAME_BYTES = 2 * HEX_BYTES + 2, LINE_BYTES = sizeof(struct cached_store) + 64 };
-enum { WORKER_TIMEOUT_MS = 2000, BACKOFF_FIRST_MS = 1000, BACKOFF_LAST_MS = 600000 };
+enum { WORKER_TIMEOUT_MS = 2000, BACKOFF_FIRST_MS = 1000, BACKOFF_LAST_MS = 600000, LOAD_BACKOFF_MS = 60000 };
 
 struct worker_result {
     int error, system_error; /* for `dir` and `system_dir` */
@@ -251,8 +251,11 @@ void address_cache_load(struct address_cache *cache, const struct address *addre
     cache->seed = hash_machine_id();
     cache->key = hash_address(address, cache->seed);
     struct worker_result result = {.error = start_worker(cache, load)};
-    if (!result.error && !reap_worker(&cache->worker, cache->worker.deadline_ms, &result))
+    if (!result.error && !reap_worker(&cache->worker, cache->worker.deadline_ms, &result)) {
+        kill(cache->worker.pid, SIGKILL);
+        cache->retry_ms = clock_now_ms() + LOAD_BACKOFF_MS; /* a save would delay the exit of a short command */
         result.error = -ETIME;
+    }
     cache->store = result.store;
     log_load_error(cache, cache->dir[0] ? cache->dir : cache->system_dir, result.error);
     log_load_error(cache, cache->system_dir, result.system_error);
@@ -288,6 +291,8 @@ void address_cache_flush(struct address_cache *cache)
 {
     step(cache, cache->worker.deadline_ms);
     step(cache, cache->worker.deadline_ms); /* the first step may have started another save */
+    if (cache->worker.pid)
+        kill(cache->worker.pid, SIGKILL);
 }
 
 /* The order of the nodes changes with each failover, so it must not matter. */
@@ -304,6 +309,8 @@ static uint64_t hash_nodes(const char *nodes)
 bool address_cache_is_other_store(const struct address_cache *cache, const struct cached_store *store)
 {
     const struct cached_store *old = &cache->store;
+    if (store->shard && store->shard == old->shard) /* the shard may have joined or left a cluster */
+        return false;
     return old->nodes[0] && (store->cluster != old->cluster || (!store->cluster && store->shard != old->shard));
 }
 

@@ -132,12 +132,13 @@ retire_a() {
     done
 }
 
-@test "a mount saves into its own file system, and kv exits while that is unresponsive" {
+@test "a mount warns of a directory inside itself, and kv exits while that is unresponsive" {
     start_pair
     KV_ADDRESS_CACHE=$T/mnt/addresses
     mount_kvfs "$KV_STORE" "$T/mnt"
-    start_node c --replica-of "$(address_of a)"
-    wait_until is_cached c
+    grep "cannot cache .* in $KV_ADDRESS_CACHE, which is inside the mount" "$T/kvfs.log"
+    is value kv get key
+    wait_until is_cached b
     start_node other
     on other set key other
     kill -STOP "${NODE_PID[a]}"

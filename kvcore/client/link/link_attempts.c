@@ -49,7 +49,7 @@ static bool in_fast_retry(const struct link_machine *machine)
 
 static int64_t retry_delay_ms(struct link_machine *machine, struct client_node *node)
 {
-    if (in_fast_retry(machine))
+    if (in_fast_retry(machine) && node->origin != NODE_CACHED) /* each attempt may cost a TLS handshake */
         return FAST_RETRY_MS;
     bool awaits_failover = machine->address->by_sentinels && node->code == KV_MOVED;
     unsigned longest_ms =

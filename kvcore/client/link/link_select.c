@@ -3,6 +3,8 @@
 #include "kvcore/client/link/link_machine_internal.h"
 #include "kvcore/client/link/store_vote.h"
 
+#include <sys/param.h>
+
 enum {
     PREFERENCE_WAIT_MS = 100, /* how long to wait for a node with the preferred role */
     FALLBACK_MS = 250,        /* how long to wait for a shard member before accepting a standalone node */
@@ -32,26 +34,28 @@ static bool is_cached_store(const struct link_machine *machine, const struct ide
                                    : candidate->shard == machine->cached_shard;
 }
 
-/* Returns whether a given node is running, but has not reported its store yet. A retry delays nothing. */
-static bool awaits_given_node(const struct link_machine *machine)
+/* Returns the time until which cached nodes wait for a given node that is running, but has not reported its store yet.
+ * An unresponsive node gets the first half of its first attempt, so that a cached node can connect in the second. */
+static int64_t cached_wait_until_ms(const struct link_machine *machine)
 {
+    int64_t until_ms = 0;
     const struct client_node *node;
     const struct link_socket *sock;
     TAILQ_FOREACH(node, &machine->nodes.list, list)
         if (node->given_bit && node->code == KV_LOADING)
-            return true;
+            return INT64_MAX;
     TAILQ_FOREACH(sock, &machine->sockets, list)
         if (sock->node->given_bit && !sock->node->code &&
             (sock->state == SOCKET_HELLO_SENT || sock->state == SOCKET_IDENTIFYING))
-            return true;
-    return false;
+            until_ms = MAX(until_ms, sock->node->due_ms - CLIENT_CONNECT_MS / 2);
+    return until_ms;
 }
 
 const char *link_select_rejection(const struct link_machine *machine, const struct link_socket *sock)
 {
     if (sock->node->origin == NODE_CACHED && !is_cached_store(machine, &sock->reply.identity))
         return "a cached address that belongs to another store now";
-    if (sock->node->origin == NODE_CACHED && awaits_given_node(machine))
+    if (sock->node->origin == NODE_CACHED && machine->now_ms < cached_wait_until_ms(machine))
         return deferred_text;
     const char *reason = identity_check_error(check_identity(machine, sock));
     if (!reason && link_select_uses_votes(machine) && !store_vote_allows(&machine->nodes, &sock->reply.identity))
@@ -92,6 +96,14 @@ static bool can_replace(const struct link_machine *machine, const struct link_so
            stall_allows_reconnect(&machine->stall, &machine->event->in_flight, machine->now_ms);
 }
 
+static void defer_cached_node(struct link_machine *machine, struct link_socket *sock)
+{
+    struct client_node *node = sock->node;
+    attempts_fail(machine, sock, KV_MOVED, false, deferred_text);
+    if (node->dial == DIAL_IDLE) /* the backoff must not prolong the wait */
+        node->due_ms = MIN(node->due_ms, cached_wait_until_ms(machine));
+}
+
 /* Fails the candidates of another store (which later replies may reveal), and those that can_replace rejects. */
 static void reject_candidates(struct link_machine *machine)
 {
@@ -100,8 +112,10 @@ static void reject_candidates(struct link_machine *machine)
         if (sock->state != SOCKET_CANDIDATE)
             continue;
         const char *reason = link_select_rejection(machine, sock);
-        if (reason)
-            attempts_fail(machine, sock, reason == deferred_text ? KV_MOVED : -EXDEV, false, reason);
+        if (reason == deferred_text)
+            defer_cached_node(machine, sock);
+        else if (reason)
+            attempts_fail(machine, sock, -EXDEV, false, reason);
         else if (link_machine_is_up(machine) && !can_replace(machine, sock))
             attempts_fail(machine, sock, KV_MOVED, false, "not a newer primary");
     }

@@ -187,13 +187,19 @@ bool nodes_all_failed(const struct nodes *nodes, enum node_origin last)
     return true;
 }
 
+/* A cached address may belong to another store now, so its TLS and protocol errors must not stop a client's start. */
+static bool is_relevant_rejection(const struct client_node *node)
+{
+    return node->rejected && (node->origin != NODE_CACHED || node->code == KV_NOAUTH);
+}
+
 const struct client_node *nodes_find_login_error(const struct nodes *nodes)
 {
     const struct client_node *node, *found = NULL;
     TAILQ_FOREACH(node, &nodes->list, list) {
         if (node->state != NODE_UNKNOWN)
             return NULL;
-        if (!found && node->rejected && (node->code == KV_NOAUTH || node->code == KV_TLS))
+        if (!found && is_relevant_rejection(node) && (node->code == KV_NOAUTH || node->code == KV_TLS))
             found = node;
     }
     return found;
@@ -206,7 +212,7 @@ static int error_rank(const struct client_node *node, bool was_up)
         return 4; /* the store exists and will serve soon */
     if (node->code == -ENXIO)
         return -1; /* another sentinel may monitor the shard */
-    if (node->rejected && node->origin == NODE_CACHED && was_up)
+    if (node->rejected && node->origin == NODE_CACHED && (was_up || !is_relevant_rejection(node)))
         return -1; /* another store may have reused the address */
     if (node->rejected)
         return was_up ? 1 : 3;

@@ -4,10 +4,12 @@
 #include <fcntl.h>
 #include <ftw.h>
 #include <inttypes.h>
+#include <pthread.h>
 #include <setjmp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include <cmocka.h>
@@ -198,6 +200,51 @@ static void an_empty_variable_disables_the_cache(void **state)
     assert_null(cache.system_dir);
 }
 
+static void a_shard_that_joins_or_leaves_a_cluster_is_the_same_store(void **state)
+{
+    (void)state;
+    assert_true(address_cache_is_other_store(&cache, &(struct cached_store){.cluster = 8}));
+    cache.store.shard = 3;
+    assert_false(address_cache_is_other_store(&cache, &(struct cached_store){.shard = 3}));
+    cache.store.cluster = 0;
+    assert_false(address_cache_is_other_store(&cache, &(struct cached_store){.cluster = 8, .shard = 3}));
+    assert_true(address_cache_is_other_store(&cache, &(struct cached_store){.shard = 4}));
+}
+
+static bool stalls_workers;
+
+static void stall_worker(void)
+{
+    if (stalls_workers)
+        _exit((int)sleep(30));
+}
+
+static void assert_worker_killed(void)
+{
+    int status;
+    stalls_workers = false;
+    assert_int_equal(waitpid(cache.worker.pid, &status, 0), cache.worker.pid);
+    close(cache.worker.fd);
+    assert_true(WIFSIGNALED(status));
+}
+
+static void a_worker_that_times_out_is_killed(void **state)
+{
+    (void)state;
+    assert_int_equal(pthread_atfork(NULL, NULL, stall_worker), 0);
+    stalls_workers = true;
+    address_cache_update(&cache, &(struct cached_store){.cluster = 7, .nodes = "e:7400"});
+    cache.worker.deadline_ms = 0;
+    address_cache_flush(&cache);
+    assert_worker_killed();
+    stalls_workers = true;
+    assert_string_equal(load(STORE), "");
+    assert_worker_killed();
+    cache.worker.pid = 0;
+    update(7, "e:7400"); /* a command must not wait for the directory a second time */
+    assert_string_equal(load(STORE), NODES);
+}
+
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void)
@@ -212,6 +259,8 @@ int main(void)
         TEST(a_failed_write_is_repeated_after_a_backoff),
         TEST(the_newer_of_a_users_file_and_roots_is_used),
         TEST(an_empty_variable_disables_the_cache),
+        TEST(a_shard_that_joins_or_leaves_a_cluster_is_the_same_store),
+        TEST(a_worker_that_times_out_is_killed),
     };
     return cmocka_run_group_tests_name("address_cache", tests, NULL, NULL);
 }

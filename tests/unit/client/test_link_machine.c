@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { KEY = 42, SOCKETS_MAX = 8 };
+enum { KEY = 42, SOCKETS_MAX = 16 };
 
 static struct address address;
 static struct link_machine machine;
@@ -296,7 +296,9 @@ static void a_cached_node_waits_for_the_first_reply_of_a_given_node(void **state
     refuse(0);
     refuse(1);
     step((struct link_event){.kind = LINK_CONTINUE});
-    run_timer();
+    while (!socket_to[2]->node)
+        run_timer();
+    assert_true(now_ms - start_ms < CLIENT_CONNECT_MS / 2);
     accept_in_cluster(2, CLUSTER);
     assert_ptr_equal(machine.current, socket_to[2]);
 }
@@ -352,6 +354,32 @@ static void a_failed_login_at_a_cached_node_is_reported(void **state)
     assert_true(actions.rejected);
 }
 
+static void a_tls_error_at_a_cached_node_is_no_rejection(void **state)
+{
+    (void)state;
+    fail_given_nodes();
+    reply_from(2, (struct hello_reply){.error = KV_TLS, .rejected = true});
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_false(actions.rejected);
+    assert_null(nodes_find_login_error(&machine.nodes));
+}
+
+static void a_cached_node_is_used_before_an_unresponsive_node_times_out(void **state)
+{
+    int64_t start_ms = now_ms;
+    (void)state;
+    cache_node_c();
+    machine.in_shard = true;
+    machine.fast_retry_until_ms = now_ms + CLIENT_CONNECT_MS;
+    step((struct link_event){.kind = LINK_CONTINUE});
+    for (int attempts = 0; !machine.current; attempts++) {
+        assert_true(attempts < 10);
+        run_timer();
+        accept_in_cluster(2, CLUSTER);
+    }
+    assert_int_equal(now_ms - start_ms, CLIENT_CONNECT_MS / 2);
+}
+
 static void a_given_node_may_redirect_to_a_new_store_at_a_cached_address(void **state)
 {
     (void)state;
@@ -396,6 +424,8 @@ int main(void)
         TEST(a_cached_node_of_another_store_is_rejected),
         TEST(the_redirect_of_a_cached_node_leads_to_no_other_store),
         TEST(a_failed_login_at_a_cached_node_is_reported),
+        TEST(a_tls_error_at_a_cached_node_is_no_rejection),
+        TEST(a_cached_node_is_used_before_an_unresponsive_node_times_out),
         TEST(a_given_node_may_redirect_to_a_new_store_at_a_cached_address),
         TEST(a_given_replica_of_another_store_overrules_a_cached_node),
     };
