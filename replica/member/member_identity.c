@@ -309,6 +309,24 @@ static const char *reject_diverged(struct member *member, uint64_t node)
     return MEMBER_DIVERGED_TEXT;
 }
 
+/* A log that is longer than the primary's in the same epoch cannot be truncated (log_reader_open). It can once the
+ * primary has started a later epoch. */
+static void renew_epoch_if_behind(struct member *member, const struct sync_request *replica)
+{
+    struct shard *shard = &member->shard;
+    struct shard_actions actions = {0};
+    if (!member_is_primary(member) || replica->shard != member->file.membership.shard ||
+        replica->tail.epoch != shard->epoch || replica->tail.index <= shard->tail.index)
+        return;
+    if (member_is_monitored(member)) {
+        shard_handle_rejection(shard, shard->epoch, shard->epoch + 1, member->now_ms, &actions);
+        member_run_actions(member, &actions);
+    } else {
+        member->poll.rejected_for = shard->epoch + 1;
+        poll_start(member, POLL_REMOVAL, 0);
+    }
+}
+
 const char *member_check_replica(struct member *member, const struct sync_request *replica, int64_t now_ms)
 {
     struct member_replica present;
@@ -320,8 +338,10 @@ const char *member_check_replica(struct member *member, const struct sync_reques
     if (member->identity.diverged_node == replica->node)
         member->identity.diverged_node = 0;
     uint64_t fork_epoch = find_fork(member, replica->committed);
-    if (!fork_epoch)
+    if (!fork_epoch) {
+        renew_epoch_if_behind(member, replica);
         return NULL;
+    }
     if (member->file.committed.epoch >= fork_epoch)
         return reject_diverged(member, replica->node);
     member_log(member, LOG_LEVEL_WARNING,
@@ -365,7 +385,11 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
         return reject_diverged(member, file->node);
     member->identity.diverged_node = 0;
     /* The primary has compared only positions. The old lineage stays until the conflicting records are gone. */
-    if (conflict && member->shard.tail.epoch >= conflict->epoch && sync_reply->mode != SYNC_FULL) {
+    bool has_conflicting_records = conflict && member->shard.tail.epoch >= conflict->epoch;
+    if (has_conflicting_records && sync_reply->mode == SYNC_FULL) {
+        file->is_foreign = true; /* replaces the old lineage: an interrupted full sync must start again */
+        identity_lose_log(member);
+    } else if (has_conflicting_records) {
         if (sync_reply->mode == SYNC_CONTINUE || log_position_is_after(sync_reply->common, conflict->last))
             sync_reply->common = conflict->last;
         sync_reply->mode = SYNC_TRUNCATE;

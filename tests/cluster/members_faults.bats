@@ -67,6 +67,7 @@ diverge_and_repair() {
     kill -CONT "${NODE_PID[a]}" "${NODE_PID[b]}"
     wait_until make_primary a
     wait_until kv set key new
+    for i in {1..30}; do kv set lost "$i"; done # the diverged log stays the longer one
     kill -STOP "${NODE_PID[b]}"
     end_node TERM a
     kill_node b
@@ -74,7 +75,6 @@ diverge_and_repair() {
     mv "$T/image" "$T/b"
     start_members b c
     wait_until kv set other value
-    for i in {1..30}; do kv set other "$i"; done # the new log becomes the longer one
     is old kv get key
     start_members a
     wait_until check_reports "127.0.0.1:${NODE_PORT[a]} has acknowledged writes that the primary lacks"

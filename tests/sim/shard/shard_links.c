@@ -193,6 +193,7 @@ static void on_sync_reply(int at, const struct message *message)
         common = sim_up_to(common, reply.common.index);
         truncate_log(at, common);
         sim_links_leave_primary(at);
+        node->member.file.is_foreign = false;
         member_reload_log(&node->member, &(struct member_log){sim_position_of(common), sim_synced_index(at), true},
                           sim_clock_ms(at));
     } else if (!truncates && !sim_holds(message->record, common)) {

@@ -558,6 +558,36 @@ static void a_primary_that_lacks_committed_records_steps_down_unless_it_has_writ
     }
 }
 
+static void a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch(void **state)
+{
+    (void)state;
+    for (int is_monitored = 0; is_monitored <= 1; is_monitored++) {
+        start(A, is_monitored);
+        struct sync_request replica = {
+            .shard = f.stored.shard, .node = B, .address = "b:1", .tail = f.member.shard.tail};
+        assert_null(member_check_replica(&f.member, &replica, f.now_ms));
+        advance(500);
+        assert_int_equal(f.member.shard.epoch, replica.tail.epoch);
+        replica.tail.index++;
+        assert_null(member_check_replica(&f.member, &replica, f.now_ms));
+        ADVANCE_UNTIL(f.member.shard.epoch > replica.tail.epoch && member_is_serving(&f.member, f.now_ms));
+    }
+}
+
+static void conflicting_records_are_saved_as_foreign_before_a_full_sync(void **state)
+{
+    (void)state;
+    for (uint64_t process = 1; process <= 2; process++) {
+        struct shard_file saved;
+        struct sync_reply reply = {.mode = SYNC_FULL};
+        start(B, false);
+        lineage_add(&f.member.file.lineage, (struct takeover){{EPOCH - 1, 50}, EPOCH, 1});
+        lineage_add(&reply.lineage, (struct takeover){{EPOCH - 1, 50}, EPOCH, process});
+        assert_null(member_accept_primary(&f.member, &reply, f.now_ms));
+        assert_int_equal(member_begin_save(&f.member, &saved) && saved.is_foreign, process != 1);
+    }
+}
+
 static void a_replica_gets_another_address_only_after_it_has_timed_out(void **state)
 {
     (void)state;
@@ -614,6 +644,8 @@ int main(void)
         cmocka_unit_test(a_replica_discards_committed_records_only_by_force),
         cmocka_unit_test(a_replica_discards_unacknowledged_records_if_writes_are_synced),
         cmocka_unit_test(a_primary_that_lacks_committed_records_steps_down_unless_it_has_writes),
+        cmocka_unit_test(a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch),
+        cmocka_unit_test(conflicting_records_are_saved_as_foreign_before_a_full_sync),
         cmocka_unit_test(a_replica_gets_another_address_only_after_it_has_timed_out),
         cmocka_unit_test(a_record_is_synced_only_once_every_in_sync_member_has_synced_it),
         cmocka_unit_test(a_primary_steps_down_for_records_of_a_later_epoch),
