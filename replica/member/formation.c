@@ -114,13 +114,30 @@ static bool reject_foreign(const char *name, struct formation_step *step)
                   name);
 }
 
+/* A joining node learns its cluster only from the primary's data, so another member's report counts too. */
+static uint64_t find_cluster(const struct formation *formation, const struct formation_report *report)
+{
+    uint64_t cluster = report->cluster;
+    for (uint32_t i = 0; !cluster && i < formation->count; i++)
+        if (formation->reports[i].shard == report->shard)
+            cluster = formation->reports[i].cluster;
+    return cluster;
+}
+
+static bool share_cluster(const struct formation *formation, const struct formation_report *a,
+                          const struct formation_report *b)
+{
+    uint64_t cluster = find_cluster(formation, a);
+    return cluster && cluster == find_cluster(formation, b);
+}
+
 static bool reject_two_stores(const struct formation *formation, struct formation_step *step)
 {
     const struct formation_report *reports = formation->reports;
     for (uint32_t i = 0; i < formation->count; i++)
         for (uint32_t other = 0; reports[i].shard && other < i; other++)
             if (reports[other].shard && reports[other].shard != reports[i].shard &&
-                (!reports[i].cluster || reports[i].cluster != reports[other].cluster))
+                !share_cluster(formation, &reports[i], &reports[other]))
                 return decide(step, FORMATION_WAIT,
                               "%s and %s belong to different stores, and both keep their data; restart the wrong one "
                               "with its own data directory, or with an empty one",

@@ -726,6 +726,21 @@ static void a_shard_outside_a_cluster_is_served_or_waits_to_be_added(void **stat
     assert_int_equal(plan_at(0), FORMATION_SERVE);
 }
 
+static void a_joining_node_belongs_to_the_cluster_of_its_shard(void **state)
+{
+    static struct formation formation;
+    struct formation_step step;
+    (void)state;
+    for (uint64_t other_cluster = 7; other_cluster <= 8; other_cluster++) {
+        formation_init(&formation, "x:2,a:2,b:2", 1);
+        formation.own = formation.reports[0] = (struct formation_report){.process = 1, .shard = 1, .address = "x:2"};
+        formation.reports[1] = (struct formation_report){.process = 2, .shard = 1, .cluster = 7};
+        formation.reports[2] = (struct formation_report){.process = 3, .shard = 2, .cluster = other_cluster};
+        formation_plan(&formation, &step);
+        assert_non_null(strstr(step.text, other_cluster == 7 ? "the primary's data" : "different stores"));
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -738,6 +753,7 @@ int main(void)
         cmocka_unit_test(a_shard_outside_a_cluster_is_served_or_waits_to_be_added),
         cmocka_unit_test(a_removed_host_joins_again_with_its_first_list),
         cmocka_unit_test(a_node_that_lists_two_shards_joins_only_its_own),
+        cmocka_unit_test(a_joining_node_belongs_to_the_cluster_of_its_shard),
         cmocka_unit_test(an_empty_node_rejoins_a_shard_outside_a_cluster_that_polls_it),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(an_outdated_dns_record_does_not_rename_a_member),
