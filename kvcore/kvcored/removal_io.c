@@ -50,6 +50,7 @@ static void call_register(struct removal_io *io, const struct register_value *ne
         request.value = *next;
     }
     io->call_epoch = primary_epoch(member);
+    io->call_version = member->file.membership.config.version;
     io->call_ms = clock_now_ms();
     io->is_calling =
         register_request_encode(&bytes, &request) == 0 &&
@@ -96,7 +97,7 @@ static void on_value(void *user, const struct kv_reply *reply)
     }
     buf_close(&io->value);
     io->value = copy;
-    io->removals = (struct removals){buf_bytes(&io->value), io->call_epoch};
+    io->removals = (struct removals){buf_bytes(&io->value), io->call_epoch, io->call_version};
     exclude_members(io);
     if (io->forget.conn && store_register_is_removed(stored.bytes, io->forget.node))
         finish_forget(io, 0, "forgotten");
@@ -113,7 +114,9 @@ static void on_tick(uv_timer_t *timer)
         finish_forget(io, KV_UNCERTAIN,
                       "the sentinels have not recorded the removal; see `kv sentinel check`, and try again");
     bool needs_list = member_is_primary(member) || !member_has_primary(member, now_ms);
-    if (io->forget.conn || (needs_list && (now_ms - io->call_ms >= READ_MS || io->call_epoch != primary_epoch(member))))
+    bool has_changed =
+        io->call_epoch != primary_epoch(member) || io->call_version != member->file.membership.config.version;
+    if (io->forget.conn || (needs_list && (now_ms - io->call_ms >= READ_MS || has_changed)))
         call_register(io, NULL);
     exclude_members(io);
 }

@@ -26,7 +26,8 @@ struct removal_io {
     struct pending_forget forget;
     uv_timer_t timer;
     bool is_calling;
-    uint64_t call_epoch; /* becomes removals.epoch if the call succeeds */
+    uint64_t call_epoch;   /* becomes removals.epoch if the call succeeds */
+    uint64_t call_version; /* likewise, removals.version */
     int64_t call_ms;
     unsigned failed_calls; /* selects the sentinel */
 };

@@ -2,6 +2,8 @@
 
 #include "kvcore/topology/store_register.h"
 
+#include <string.h>
+
 bool removal_excludes(const struct member *member, const struct removals *removals, uint64_t node)
 {
     const struct shard_config *config = &member->file.membership.config;
@@ -12,8 +14,24 @@ bool removal_excludes(const struct member *member, const struct removals *remova
     return !entry || !entry->in_sync || shard_config_count_in_sync(config) > member->options.min_in_sync;
 }
 
-/* An earlier primary forgot a member only after its id was recorded. A read in this node's own epoch therefore returns
- * every removed id that the membership no longer lists. */
+/* Returns whether the change in flight may drop this node, because another member is connected from its address. */
+static bool may_be_dropped(const struct member *member, uint64_t node)
+{
+    const struct membership *membership = &member->file.membership;
+    const struct shard_config *proposed = &member->shard.proposed;
+    const struct shard_member *entry = shard_config_find(proposed, node);
+    struct member_replica other;
+    for (uint32_t i = 0; proposed->version && entry && !entry->in_sync && i < proposed->count; i++)
+        if (proposed->members[i].node != node &&
+            member->host->find_replica(member->host, proposed->members[i].node, &other) &&
+            strcmp(other.address, membership_address(membership, node)) == 0)
+            return true;
+    return false;
+}
+
+/* A removal is complete once the id is recorded and the membership no longer lists it. Any change of the membership can
+ * complete it, for example when another node takes the member's address. An unlisted node therefore needs a read that
+ * this primary sent after the last change. */
 const char *removal_check_replica(const struct member *member, const struct removals *removals,
                                   const struct sync_request *replica)
 {
@@ -21,7 +39,11 @@ const char *removal_check_replica(const struct member *member, const struct remo
         return NULL;
     if (removal_excludes(member, removals, replica->node))
         return REMOVAL_TEXT;
-    if (replica->shard == member->file.membership.shard && !replica->is_sub && removals->epoch != member->shard.epoch &&
+    if (may_be_dropped(member, replica->node)) /* its link would outlast the change, and bypass the next check */
+        return "the primary is changing the membership; try again";
+    bool is_current =
+        removals->epoch == member->shard.epoch && removals->version == member->file.membership.config.version;
+    if (replica->shard == member->file.membership.shard && !replica->is_sub && !is_current &&
         !shard_config_find(&member->file.membership.config, replica->node))
         return "the primary has not read the list of removed members from the sentinels yet";
     return NULL;

@@ -18,6 +18,7 @@
 struct removals {
     struct bytes value; /* the register as it was last read; borrowed */
     uint64_t epoch;     /* the node's epoch if it was the primary when it sent that read; otherwise 0 */
+    uint64_t version;   /* of the node's membership when it sent that read */
 };
 
 /* Returns whether the primary must close this replica's connection. An in-sync member stays while min_in_sync needs

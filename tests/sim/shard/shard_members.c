@@ -36,18 +36,20 @@ static bool reaches_register(int at)
     return reached > sim.sentinel_count / 2;
 }
 
-/* A new primary reads at once, and other nodes about once a second. */
+/* A primary reads at once after a change of the membership. Otherwise a node reads about once a second. */
 static void read_removals(int at)
 {
     struct node *node = &sim.nodes[at];
     uint64_t epoch = member_is_primary(&node->member) ? node->member.shard.epoch : 0;
+    uint64_t version = node->member.file.membership.config.version;
+    bool has_changed = epoch != node->removals.epoch || (epoch && version != node->removals.version);
     if (!reaches_register(at))
         return;
     if (node->reads_removals && sim_maybe(700)) {
         node->removals = node->next_removals;
         node->reads_removals = false;
-    } else if (!node->reads_removals && (epoch != node->removals.epoch || sim_maybe(SHARD_TICK_MS))) {
-        node->next_removals = (struct removals){.value = store.value, .epoch = epoch};
+    } else if (!node->reads_removals && (has_changed || sim_maybe(SHARD_TICK_MS))) {
+        node->next_removals = (struct removals){.value = store.value, .epoch = epoch, .version = version};
         node->reads_removals = true;
     }
 }

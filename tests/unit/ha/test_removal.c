@@ -19,7 +19,8 @@ static bool is_connected;
 
 static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
 {
-    (void)host, (void)node, (void)ret_replica;
+    (void)host, (void)node;
+    ret_replica->address = "host:7400";
     return is_connected;
 }
 
@@ -72,7 +73,7 @@ static void the_permission_monitor_does_not_read_the_register(void **state)
 
 static void a_removed_member_stays_only_while_min_in_sync_needs_it(void **state)
 {
-    const struct removals removals = {bytes_of(THIRD_IS_REMOVED), EPOCH};
+    const struct removals removals = {bytes_of(THIRD_IS_REMOVED), EPOCH, 0};
     (void)state;
     init_primary(3, 3);
     assert_true(removal_excludes(&member, &removals, 3));
@@ -87,7 +88,7 @@ static void a_removed_member_stays_only_while_min_in_sync_needs_it(void **state)
 
 static void a_removed_member_is_forgotten_once_it_is_disconnected_and_out_of_sync(void **state)
 {
-    const struct removals removals = {bytes_of(THIRD_IS_REMOVED), EPOCH};
+    const struct removals removals = {bytes_of(THIRD_IS_REMOVED), EPOCH, 0};
     (void)state;
     for (int is_in_sync = 0; is_in_sync < 2; is_in_sync++) {
         for (int connected = 0; connected < 2; connected++) {
@@ -101,7 +102,7 @@ static void a_removed_member_is_forgotten_once_it_is_disconnected_and_out_of_syn
 
 static void a_new_primary_admits_no_former_member_before_it_has_read_the_register(void **state)
 {
-    const struct removals outdated = {bytes_of(""), EPOCH - 1}, current = {bytes_of(THIRD_IS_REMOVED), EPOCH};
+    const struct removals outdated = {bytes_of(""), EPOCH - 1, 0}, current = {bytes_of(THIRD_IS_REMOVED), EPOCH, 0};
     (void)state;
     init_primary(2, 2);
     assert_non_null(removal_check_replica(&member, &outdated, &(struct sync_request){.shard = SHARD, .node = 3}));
@@ -147,9 +148,40 @@ static void the_check_fails_while_a_sentinel_is_missing(void **state)
     slot_map_free(map);
 }
 
+static void a_dropped_member_returns_only_after_a_later_read(void **state)
+{
+    struct removals removals = {.epoch = EPOCH};
+    const struct sync_request dropped = {.shard = SHARD, .node = 3};
+    (void)state;
+    init_primary(2, 2);
+    member.file.membership.config.version++;
+    assert_non_null(removal_check_replica(&member, &removals, &dropped));
+    removals.version++;
+    assert_null(removal_check_replica(&member, &removals, &dropped));
+}
+
+static void a_member_cannot_connect_while_it_is_being_dropped(void **state)
+{
+    const struct removals removals = {.epoch = EPOCH};
+    const struct sync_request replica = {.shard = SHARD, .node = 3};
+    (void)state;
+    init_primary(3, 2);
+    member.shard.proposed = member.shard.config;
+    member.shard.proposed.version = 1;
+    is_connected = false;
+    assert_null(removal_check_replica(&member, &removals, &replica));
+    is_connected = true; /* another member, from the same address */
+    assert_non_null(removal_check_replica(&member, &removals, &replica));
+    member.shard.proposed.version = 0;
+    assert_null(removal_check_replica(&member, &removals, &replica));
+    is_connected = false;
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_member_cannot_connect_while_it_is_being_dropped),
+        cmocka_unit_test(a_dropped_member_returns_only_after_a_later_read),
         cmocka_unit_test(the_register_keeps_unknown_lines),
         cmocka_unit_test(the_permission_monitor_does_not_read_the_register),
         cmocka_unit_test(a_removed_member_stays_only_while_min_in_sync_needs_it),
