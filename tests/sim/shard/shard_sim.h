@@ -98,11 +98,11 @@
     X(OVERTAKES_CANDIDATE, "quorums", 10138, "a primary passes a candidate's epoch without votes")                     \
     X(ELECTS_BY_OLD_QUORUM, "quorums", 0, "an election ignores the new voters during a joint change")                  \
     X(VOTES_UNVERIFIED, "copies", 0, "a node votes before it has checked for its original")                            \
-    X(WAITS_FOR_BACKLOG, "members", 100044, "writes wait for a joining replica, however old its backlog is")           \
-    X(SHRINKS_BELOW_MINIMUM, "members", 100020, "a primary shrinks the in-sync set below min-in-sync")                 \
-    X(ACCEPTS_REMOVED, "members", 100068, "a primary accepts a member that was removed")                               \
-    X(TRUSTS_RESTART, "rollbacks", 101076, "a sentinel that was cut off votes together with a restarted one")          \
-    X(HIDES_DIVERGENCE, "rollbacks", 101004, "the health check passes beside a diverged member")                       \
+    X(WAITS_FOR_BACKLOG, "members", 100692, "writes wait for a joining replica, however old its backlog is")           \
+    X(SHRINKS_BELOW_MINIMUM, "members", 100068, "a primary shrinks the in-sync set below min-in-sync")                 \
+    X(ACCEPTS_REMOVED, "members", 100092, "a primary accepts a member that was removed")                               \
+    X(TRUSTS_RESTART, "rollbacks", 101796, "a sentinel that was cut off votes together with a restarted one")          \
+    X(HIDES_DIVERGENCE, "rollbacks", 102732, "the health check passes beside a diverged member")                       \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 148, "an acceptor replies before its vote is on disk")                               \
