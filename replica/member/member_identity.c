@@ -310,13 +310,15 @@ static const char *reject_diverged(struct member *member, uint64_t node)
 }
 
 /* A log that is longer than the primary's in the same epoch cannot be truncated (log_reader_open). It can once the
- * primary has started a later epoch. */
+ * primary has started a later epoch. A primary without writes of its own keeps its epoch, so that it can still detect a
+ * member with newer writes, and step down. */
 static void renew_epoch_if_behind(struct member *member, const struct sync_request *replica)
 {
     struct shard *shard = &member->shard;
     struct shard_actions actions = {0};
     if (!member_is_primary(member) || replica->shard != member->file.membership.shard ||
-        replica->tail.epoch != shard->epoch || replica->tail.index <= shard->tail.index)
+        replica->tail.epoch != shard->epoch || replica->tail.index <= shard->tail.index ||
+        member->file.committed.epoch < shard->epoch)
         return;
     if (member_is_monitored(member)) {
         shard_handle_rejection(shard, shard->epoch, shard->epoch + 1, member->now_ms, &actions);
@@ -389,6 +391,7 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
     if (has_conflicting_records && sync_reply->mode == SYNC_FULL) {
         file->is_foreign = true; /* replaces the old lineage: an interrupted full sync must start again */
         identity_lose_log(member);
+        shard_set_tail(&member->shard, (struct log_position){0}, member->shard.synced);
     } else if (has_conflicting_records) {
         if (sync_reply->mode == SYNC_CONTINUE || log_position_is_after(sync_reply->common, conflict->last))
             sync_reply->common = conflict->last;

@@ -569,6 +569,11 @@ static void a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch(void 
         advance(500);
         assert_int_equal(f.member.shard.epoch, replica.tail.epoch);
         replica.tail.index++;
+        f.member.file.committed.epoch = replica.tail.epoch - 1;
+        assert_null(member_check_replica(&f.member, &replica, f.now_ms));
+        advance(500);
+        assert_int_equal(f.member.shard.epoch, replica.tail.epoch);
+        f.member.file.committed = f.member.shard.tail;
         assert_null(member_check_replica(&f.member, &replica, f.now_ms));
         ADVANCE_UNTIL(f.member.shard.epoch > replica.tail.epoch && member_is_serving(&f.member, f.now_ms));
     }
@@ -585,6 +590,7 @@ static void conflicting_records_are_saved_as_foreign_before_a_full_sync(void **s
         lineage_add(&reply.lineage, (struct takeover){{EPOCH - 1, 50}, EPOCH, process});
         assert_null(member_accept_primary(&f.member, &reply, f.now_ms));
         assert_int_equal(member_begin_save(&f.member, &saved) && saved.is_foreign, process != 1);
+        assert_int_equal(f.member.shard.tail.index == 0, process != 1);
     }
 }
 
