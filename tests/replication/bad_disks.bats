@@ -118,14 +118,19 @@ slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
     wait_until reports_disk
 }
 
+# A snapshot that fails meanwhile frees the space of its temporary file, so one attempt may not suffice.
+fill_disk_of_b() {
+    cat /dev/zero >>"$T/b/ballast" 2>/dev/null || true
+    grep -q "$(address_of b) is no longer in sync, because its disk is full" "$T/a.log"
+}
+
 @test "an idle replica whose disk has filled up is not elected" {
     mkdir "$T/b"
     mount -t tmpfs -o size=64m tmpfs "$T/b" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
     start_members
     monitor_members
     head -c 12000000 /dev/urandom | store set large
-    cat /dev/zero >"$T/b/ballast" 2>/dev/null || true
-    wait_until grep -q "$(address_of b) is no longer in sync, because its disk is full" "$T/a.log"
+    wait_until fill_disk_of_b
     kill_node a
     wait_until is_primary c
     rm "$T/b/ballast"
