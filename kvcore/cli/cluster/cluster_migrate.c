@@ -205,8 +205,8 @@ static bool affects_plan(const struct migration_run *run, const struct map_migra
 static void track_new_migrations(struct migration_run *run)
 {
     const struct slot_map *map = run->admin->map;
-    for (const struct map_migration *migration = map->migrations; migration < map->migrations + map->migration_count;
-         migration++) {
+    for (size_t i = 0; i < map->migration_count; i++) {
+        const struct map_migration *migration = &map->migrations[i];
         if (run->sources[migration->from].migration || !affects_plan(run, migration))
             continue;
         track_migration(run, migration);

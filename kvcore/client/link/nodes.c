@@ -91,11 +91,13 @@ struct client_node *nodes_duplicate_first(struct nodes *nodes)
 /* Removes the first address from `members`. Returns false if none is left. */
 static bool next_member(struct bytes *members, struct bytes *ret_member)
 {
-    const char *space = members->len ? memchr(members->data, ' ', members->len) : NULL;
+    if (!members->len)
+        return false;
+    const char *space = memchr(members->data, ' ', members->len);
     size_t len = space ? (size_t)(space - members->data) : members->len, taken = space ? len + 1 : len;
     *ret_member = bytes_make(members->data, len);
     *members = bytes_make(members->data + taken, members->len - taken);
-    return taken;
+    return true;
 }
 
 void nodes_add_members(struct nodes *nodes, struct bytes members)
