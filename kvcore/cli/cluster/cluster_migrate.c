@@ -153,10 +153,9 @@ int cluster_cancel(struct cluster_admin *admin, uint32_t shard)
 {
     struct slot_map *before = cluster_next_map(admin);
     int rc = 0;
-    for (const struct map_migration *migration = before->migrations;
-         rc == 0 && migration < before->migrations + before->migration_count; migration++)
-        if (!shard || migration->from == shard || migration->to == shard)
-            rc = cancel_one(admin, *migration);
+    for (uint32_t i = 0; rc == 0 && i < before->migration_count; i++)
+        if (!shard || before->migrations[i].from == shard || before->migrations[i].to == shard)
+            rc = cancel_one(admin, before->migrations[i]);
     slot_map_free(before);
     return rc;
 }

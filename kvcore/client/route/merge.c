@@ -185,7 +185,8 @@ int merge_metrics(struct reply_copy *whole, const struct kv_reply *part)
     struct reply_copy merged = {0};
     for (size_t i = 0; i < reply.count; i++)
         add_merged(&fields, &reply.fields[i], kv_reply_field(part, reply.fields[i].name));
-    for (const struct kv_field *field = part->fields; field < part->fields + part->count; field++) {
+    for (size_t i = 0; i < part->count; i++) {
+        const struct kv_field *field = &part->fields[i];
         bool is_excess = reply.count > LIMITS_FIELDS_MAX && strncmp(field->name, "limits.", strlen("limits.")) == 0;
         if (!is_excess && rule_of(field->name) != KEEP_FIRST && !kv_reply_field(&reply, field->name))
             add_merged(&fields, field, NULL);
