@@ -1,10 +1,9 @@
 #include "fsd/host/open_reporter.h"
 
+#include "fsd/host/proc.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/id.h"
 #include "kvcore/base/log.h"
-
-#include <time.h>
 
 enum { PAUSE_MS_MIN = 100, PAUSE_PER_SCAN = 32 };
 
@@ -24,19 +23,12 @@ void open_reporter_start(struct open_reporter *reporter, uv_loop_t *loop, const 
     send_report(reporter, &root, subdir.len ? 1 : 0);
 }
 
-static uint64_t thread_cpu_ns(void)
-{
-    struct timespec now = {0};
-    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
-    return (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
-}
-
 static void on_work(uv_work_t *work)
 {
     struct open_reporter *reporter = work->data;
-    uint64_t start_ns = thread_cpu_ns();
+    uint64_t start_us = proc_thread_cpu_us();
     open_scan_run(reporter->device, reporter->subdir, &reporter->writers, &reporter->cancelled, &reporter->next);
-    reporter->scan_cpu_ms = (thread_cpu_ns() - start_ns + 999999) / 1000000;
+    reporter->scan_cpu_ms = (proc_thread_cpu_us() - start_us + 999) / 1000;
 }
 
 static void on_pause_end(uv_timer_t *timer)

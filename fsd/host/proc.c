@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
+#include <time.h>
 #include <unistd.h>
 
 enum { SEARCHED_FDS_MAX = 256 };
@@ -27,6 +28,13 @@ ssize_t proc_read(char *text, size_t text_bytes, const char *format, ...)
         close(fd);
     text[len < 0 ? 0 : len] = '\0';
     return len;
+}
+
+uint64_t proc_thread_cpu_us(void)
+{
+    struct timespec time = {0};
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
+    return (uint64_t)time.tv_sec * 1000000 + (uint64_t)time.tv_nsec / 1000;
 }
 
 char proc_stat_read(int thread, uint64_t *ret_ticks)

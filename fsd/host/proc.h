@@ -33,6 +33,9 @@ enum proc_stack_call {
  * and the text is empty. */
 ssize_t proc_read(char *text, size_t text_bytes, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
+/* Returns the calling thread's CPU time, by which a scan of /proc limits its own cost. */
+uint64_t proc_thread_cpu_us(void);
+
 /* Returns the letter of the thread's state and sets its CPU time in clock ticks, or returns 0 if /proc lacks it. */
 char proc_stat_read(int thread, uint64_t *ret_ticks);
 /* Returns whether a signal is ending the thread's process. Call it only for a thread that is exiting. */

@@ -11,7 +11,6 @@
 
 #include <stdlib.h>
 #include <sys/param.h>
-#include <time.h>
 #include <unistd.h>
 
 struct deferred_statfs {
@@ -165,19 +164,12 @@ bool stacked_mounts_inherit(struct stacked_mounts *stacked)
 
 /* --- nested mounts --- */
 
-static uint64_t thread_cpu_us(void)
-{
-    struct timespec time;
-    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
-    return (uint64_t)time.tv_sec * 1000000 + (uint64_t)time.tv_nsec / 1000;
-}
-
 static void run_scan(uv_work_t *work)
 {
     struct mount_scan *scan = (struct mount_scan *)work;
-    uint64_t start_us = thread_cpu_us();
+    uint64_t start_us = proc_thread_cpu_us();
     scan->result = mountinfo_find_nested(scan->device_number, scan->in_all_namespaces);
-    scan->cpu_us = thread_cpu_us() - start_us;
+    scan->cpu_us = proc_thread_cpu_us() - start_us;
 }
 
 static void on_scanned(uv_work_t *work, int status)
