@@ -99,6 +99,8 @@ static const char *explain(int error)
 {
     if (error == -ETIME)
         return "its file system does not respond";
+    if (error == -EDEADLK)
+        return "it is inside the mount";
     return error == -EPERM ? "another user can write to it" : error == -EBADMSG ? "it is corrupt" : strerror(-error);
 }
 
@@ -123,7 +125,13 @@ static int read_store(int fd, uint64_t key, struct cached_store *store)
     return strcmp(line, expected) == 0 ? 0 : -EBADMSG;
 }
 
-/* Takes the directory's file if it was written after *newest_ns. A missing file is not an error. */
+static bool is_in_mount(struct address_cache *cache, const char *dir)
+{
+    return cache->is_in_mount && cache->is_in_mount(cache, dir);
+}
+
+/* Takes the directory's file if it was written after *newest_ns. A missing file is not an error. The files are closed
+ * before a worker sends its result, because a close may block, and the parent then waits for the worker's exit. */
 static int load_from(const char *dir, uint64_t key, int64_t *newest_ns, struct cached_store *newest)
 {
     char name[NAME_BYTES];
@@ -138,16 +146,20 @@ static int load_from(const char *dir, uint64_t key, int64_t *newest_ns, struct c
         *newest = store;
         *newest_ns = written_ns;
     }
+    if (fd >= 0)
+        close(fd);
+    if (dir_fd >= 0)
+        close(dir_fd);
     return rc == -ENOENT ? 0 : rc;
 }
 
-/* Runs in the worker, whose exit closes the descriptors. */
 static void load(struct address_cache *cache, struct worker_result *result)
 {
     int64_t newest_ns = INT64_MIN;
     if (cache->dir[0])
-        result->error = load_from(cache->dir, cache->key, &newest_ns, &result->store);
-    if (cache->system_dir)
+        result->error =
+            is_in_mount(cache, cache->dir) ? -EDEADLK : load_from(cache->dir, cache->key, &newest_ns, &result->store);
+    if (cache->system_dir && !is_in_mount(cache, cache->system_dir))
         result->system_error = load_from(cache->system_dir, cache->key, &newest_ns, &result->store);
 }
 
@@ -180,10 +192,14 @@ static int replace_file(int dir_fd, const struct address_cache *cache)
     return rc == 0 && fsync(dir_fd) < 0 ? -errno : rc;
 }
 
-/* Runs in the worker. */
+/* Runs in the worker. A symlink may have changed since the load. */
 static void save(struct address_cache *cache, struct worker_result *result)
 {
     struct stat status;
+    if (is_in_mount(cache, cache->dir)) {
+        result->error = -EDEADLK;
+        return;
+    }
     umask(0); /* every user reads root's files */
     create_dirs(cache->dir);
     int dir_fd = open_trusted(AT_FDCWD, cache->dir, O_DIRECTORY, &status);
@@ -240,7 +256,11 @@ static bool reap_worker(struct cache_worker *worker, int64_t deadline_ms, struct
 
 static void log_load_error(const struct address_cache *cache, const char *dir, int error)
 {
-    if (error && cache->logs_errors)
+    if (error == -EDEADLK && cache->logs_errors)
+        log_warning("cannot cache the store's addresses in %s, which is inside the mount; set $KV_ADDRESS_CACHE to "
+                    "another directory",
+                    dir);
+    else if (error && cache->logs_errors)
         log_warning("ignoring the cached addresses in %s/%016" PRIx64 ": %s", dir, cache->key, explain(error));
 }
 
@@ -259,6 +279,8 @@ void address_cache_load(struct address_cache *cache, const struct address *addre
     cache->store = result.store;
     log_load_error(cache, cache->dir[0] ? cache->dir : cache->system_dir, result.error);
     log_load_error(cache, cache->system_dir, result.system_error);
+    if (result.error == -EDEADLK)
+        cache->dir[0] = '\0';
 }
 
 static void finish_save(struct address_cache *cache, int error)

@@ -40,6 +40,9 @@ struct address_cache {
     char dir[PATH_MAX];     /* where this process saves */
     const char *system_dir; /* root's directory, which an ordinary user reads too; may be NULL */
     bool logs_errors;
+    /* Returns whether `dir` is in the mount that this process serves. Runs in the worker, so it may block. May be
+     * NULL. */
+    bool (*is_in_mount)(struct address_cache *cache, const char *dir);
     uint64_t seed, key;
     struct cached_store store;
     struct cache_worker worker;

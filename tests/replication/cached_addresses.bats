@@ -26,6 +26,29 @@ start_pair() {
 
 is_cached() { grep -rqwF "$(address_of "$1")" "$KV_ADDRESS_CACHE"; }
 
+# A client abandons the file if the process that reads or writes it is paused for 2 seconds. cache_node, restart_proxy
+# and mount_store then repeat their step, and so does wait_until around a kv that needs the file.
+
+# cache_node NAME KEY: runs kv until it has saved the node.
+cache_node() { wait_until get_and_find "$@"; }
+
+get_and_find() { is value kv get "$2" && is_cached "$1"; }
+
+restart_proxy() { wait_until try_proxy; }
+
+try_proxy() { stop_node p && : >"$T/p.log" && start_proxy p "$KV_STORE" && has_loaded "$T/p.log"; }
+
+mount_store() {
+    needs_mount
+    wait_until try_mount
+}
+
+try_mount() { unmount_store && mount_kvfs "$KV_STORE" "$T/mnt" && has_loaded "$T/kvfs.log"; }
+
+unmount_store() { if is_mounted "$T/mnt"; then umount_kvfs "$T/mnt"; fi; }
+
+has_loaded() { fails grep 'its file system does not respond' "$1"; }
+
 teardown() { teardown_nodes; }
 
 retire_a() {
@@ -37,43 +60,44 @@ retire_a() {
 
 @test "kv, kvproxy and a mount find the store through the addresses that a proxy has cached" {
     start_pair
-    start_proxy p "$KV_STORE"
+    restart_proxy
     is value on p get key
     wait_until is_cached b
     stop_node p
     retire_a
-    is value kv get key
+    wait_until is value kv get key
     exits 3 refused kv ready
     exits 3 refused kv -s "$KV_STORE" get key
-    start_proxy p "$KV_STORE"
+    restart_proxy
     is value on p get key
-    mount_kvfs "$KV_STORE" "$T/mnt"
+    mount_store
     is value cat "$T/mnt/key"
     umount_kvfs "$T/mnt"
 }
 
 @test "another store at a cached address is not used" {
     start_pair
-    is value kv get key
+    cache_node b key
     kill_node a
     kill_node b
     rm -r "$T/b"
     start_node b
-    exits 3 'cached address that belongs to another store' kv set key other
+    wait_until exits 3 'cached address that belongs to another store' kv set key other
     exits 1 '' on b get key
 }
 
 @test "an empty node at the given address leaves the cache, and a new shard replaces it" {
     start_pair
-    is value kv get key
+    cache_node b key
     retire_a
     rm -r "$T/a"
     start_node a
-    exits 1 '' kv get key
+    wait_until exits 1 '' kv get key # kv uses b if a is paused
     is_cached b
+    kill_node b
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a c
-    start_proxy p "$KV_STORE"
+    restart_proxy
     wait_until grep -q "has a new id.*$(address_of b)" "$T/p.log"
     wait_until is_cached c
 }
@@ -85,7 +109,7 @@ retire_a() {
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a c
     KV_STORE=$KV_STORE,$(address_of b)
-    is value kv get key
+    cache_node c key
     kill_node a
     kill_node c
     start_node b
@@ -99,8 +123,9 @@ retire_a() {
     local key
     key=$(key_of 2)
     kv set "$key" value
+    cache_node n2a "$key"
     kill_shard 1
-    is value kv get "$key"
+    wait_until is value kv get "$key"
     exits 3 refused kv failover
     exits 3 refused kv forget "$(address_of n2b)"
     exits 3 refused kv replicas
@@ -112,13 +137,15 @@ retire_a() {
     echo secret >"$T/password"
     export KV_PASSWORD=secret
     start_pair --password-file "$T/password"
-    is value kv get key
+    cache_node b key
     mkdir "$T/mnt"
+    # A mount succeeds if no node replies within a second.
+    is_rejected() { unmount_store && KV_PASSWORD=wrong exits 1 'give the password' kvfs "$KV_STORE" "$T/mnt" 3>&-; }
     kill -STOP "${NODE_PID[b]}"
-    KV_PASSWORD=wrong exits 1 'give the password' kvfs -f "$KV_STORE" "$T/mnt"
+    wait_until is_rejected
     kill_node a
     kill -CONT "${NODE_PID[b]}"
-    KV_PASSWORD=wrong exits 1 'give the password' kvfs -f "$KV_STORE" "$T/mnt"
+    wait_until is_rejected
 }
 
 @test "a proxy warns, and works, if it cannot use the directory" {
@@ -126,19 +153,17 @@ retire_a() {
     touch "$T/file"
     has_warned() { is value on p get key && grep "cannot cache .* in $KV_ADDRESS_CACHE" "$T/p.log"; }
     for KV_ADDRESS_CACHE in "$T/file/addresses" relative; do
-        start_proxy p "$KV_STORE"
+        restart_proxy
         wait_until has_warned
-        stop_node p
     done
 }
 
 @test "a mount warns of a directory inside itself, and kv exits while that is unresponsive" {
     start_pair
     KV_ADDRESS_CACHE=$T/mnt/addresses
-    mount_kvfs "$KV_STORE" "$T/mnt"
+    mount_store
     grep "cannot cache .* in $KV_ADDRESS_CACHE, which is inside the mount" "$T/kvfs.log"
-    is value kv get key
-    wait_until is_cached b
+    cache_node b key
     start_node other
     on other set key other
     kill -STOP "${NODE_PID[a]}"
@@ -147,10 +172,22 @@ retire_a() {
     wait_until umount_kvfs "$T/mnt"
 }
 
+@test "a mount warns of a directory that a symlink puts inside itself, and writes nothing there" {
+    start_pair
+    ln -s mnt "$T/link"
+    KV_ADDRESS_CACHE=$T/link/addresses
+    mount_store
+    grep "cannot cache .* in $KV_ADDRESS_CACHE, which is inside the mount" "$T/kvfs.log"
+    is key ls "$T/mnt"
+    umount_kvfs "$T/mnt"
+    is '' ls "$T/mnt"
+}
+
 @test "a command for the shard uses a cached node if the cluster has one shard" {
     start_cluster 1 1
     KV_STORE=kv://$(address_of n1a),127.0.0.1:$(reserve_ports 127.0.0.1)
     kv set key value
+    cache_node n1b key
     kill_node n1a
-    kv replicas | grep -F "$(address_of n1b)"
+    wait_until exits 0 "$(address_of n1b)" kv replicas
 }

@@ -211,6 +211,21 @@ static void a_shard_that_joins_or_leaves_a_cluster_is_the_same_store(void **stat
     assert_true(address_cache_is_other_store(&cache, &(struct cached_store){.shard = 4}));
 }
 
+static bool is_always_in_mount(struct address_cache *self, const char *path)
+{
+    (void)self, (void)path;
+    return true;
+}
+
+static void a_directory_that_has_moved_into_the_mount_is_not_written(void **state)
+{
+    (void)state;
+    cache.is_in_mount = is_always_in_mount;
+    update(7, "e:7400");
+    assert_true(cache.save_error < 0);
+    assert_string_equal(load(STORE), NODES);
+}
+
 static bool stalls_workers;
 
 static void stall_worker(void)
@@ -260,6 +275,7 @@ int main(void)
         TEST(the_newer_of_a_users_file_and_roots_is_used),
         TEST(an_empty_variable_disables_the_cache),
         TEST(a_shard_that_joins_or_leaves_a_cluster_is_the_same_store),
+        TEST(a_directory_that_has_moved_into_the_mount_is_not_written),
         TEST(a_worker_that_times_out_is_killed),
     };
     return cmocka_run_group_tests_name("address_cache", tests, NULL, NULL);
