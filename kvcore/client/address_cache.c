@@ -313,8 +313,11 @@ void address_cache_flush(struct address_cache *cache)
 {
     step(cache, cache->worker.deadline_ms);
     step(cache, cache->worker.deadline_ms); /* the first step may have started another save */
-    if (cache->worker.pid)
-        kill(cache->worker.pid, SIGKILL);
+    if (!cache->worker.pid)
+        return;
+    kill(cache->worker.pid, SIGKILL);
+    if (cache->worker.is_saving)
+        finish_save(cache, -ETIME);
 }
 
 /* The order of the nodes changes with each failover, so it must not matter. */

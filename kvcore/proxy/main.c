@@ -158,6 +158,7 @@ int main(int argc, char **argv)
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     daemon_signals_close(&daemon.signals);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    address_cache_flush(&daemon.proxy.address_cache);
     tls_free(daemon.settings.store.login.tls);
     int rc = uv_loop_close(&daemon.loop);
     if (started < 0)

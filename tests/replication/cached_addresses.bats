@@ -158,6 +158,16 @@ retire_a() {
     done
 }
 
+@test "a proxy awaits the result of its save before it exits" {
+    start_pair
+    touch "$T/file"
+    KV_ADDRESS_CACHE=$T/file/addresses
+    restart_proxy
+    is value on p get key
+    stop_node p
+    grep "cannot cache the addresses .* in $KV_ADDRESS_CACHE" "$T/p.log"
+}
+
 @test "a mount warns of a directory inside itself, and kv exits while that is unresponsive" {
     start_pair
     KV_ADDRESS_CACHE=$T/mnt/addresses

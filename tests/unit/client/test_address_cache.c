@@ -251,6 +251,7 @@ static void a_worker_that_times_out_is_killed(void **state)
     address_cache_update(&cache, &(struct cached_store){.cluster = 7, .nodes = "e:7400"});
     cache.worker.deadline_ms = 0;
     address_cache_flush(&cache);
+    assert_true(cache.save_error < 0);
     assert_worker_killed();
     stalls_workers = true;
     assert_string_equal(load(STORE), "");
