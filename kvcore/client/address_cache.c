@@ -8,6 +8,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <linux/openat2.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -16,11 +17,16 @@
 #include <sys/param.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 #include <xxhash.h>
 
 #define SYSTEM_DIR "/var/cache/kvfs"
+
+#ifndef RESOLVE_CACHED
+#define RESOLVE_CACHED 0x20 /* since Linux 5.12 */
+#endif
 
 enum { HEX_BYTES = 16, NAME_BYTES = 2 * HEX_BYTES + 2, LINE_BYTES = sizeof(struct cached_store) + 64 };
 enum { WORKER_TIMEOUT_MS = 2000, BACKOFF_FIRST_MS = 1000, BACKOFF_LAST_MS = 600000, LOAD_BACKOFF_MS = 60000 };
@@ -264,14 +270,37 @@ static void log_load_error(const struct address_cache *cache, const char *dir, i
         log_warning("ignoring the cached addresses in %s/%016" PRIx64 ": %s", dir, cache->key, explain(error));
 }
 
+/* Returns whether the dentry cache shows that the file is on the root file system, or is missing from it. Never blocks.
+ * Without RESOLVE_CACHED, the walk could trigger an automount. */
+static bool is_on_root_fs(const char *dir, uint64_t key)
+{
+    const struct open_how how = {.flags = O_PATH | O_CLOEXEC, .resolve = RESOLVE_CACHED | RESOLVE_NO_XDEV};
+    char path[PATH_MAX + NAME_BYTES];
+    snprintf(path, sizeof path, "%s/%016" PRIx64, dir, key);
+    int fd = (int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof how);
+    if (fd < 0)
+        return errno == ENOENT;
+    close(fd);
+    return true;
+}
+
+static bool load_may_block(const struct address_cache *cache)
+{
+    return cache->is_in_mount || (cache->dir[0] && !is_on_root_fs(cache->dir, cache->key)) ||
+           (cache->system_dir && !is_on_root_fs(cache->system_dir, cache->key));
+}
+
 void address_cache_load(struct address_cache *cache, const struct address *address)
 {
+    struct worker_result result = {0};
     if (address->kind != ADDRESS_TCP || address->by_hash || (!cache->dir[0] && !cache->system_dir))
         return;
     cache->seed = hash_machine_id();
     cache->key = hash_address(address, cache->seed);
-    struct worker_result result = {.error = start_worker(cache, load)};
-    if (!result.error && !reap_worker(&cache->worker, cache->worker.deadline_ms, &result)) {
+    if (!load_may_block(cache)) {
+        load(cache, &result);
+    } else if ((result.error = start_worker(cache, load)) == 0 &&
+               !reap_worker(&cache->worker, cache->worker.deadline_ms, &result)) {
         kill(cache->worker.pid, SIGKILL);
         cache->retry_ms = clock_now_ms() + LOAD_BACKOFF_MS; /* a save would delay the exit of a short command */
         result.error = -ETIME;

@@ -11,8 +11,9 @@
  * old one, because it may be the only record of the store's addresses after a power failure.
  *
  * The directory may be on an unresponsive file system, or on the mount that this process serves. A worker therefore
- * does all I/O. The worker is a child process, because a thread that waits for a FUSE reply prevents its process from
- * exiting, even after SIGKILL (request_wait_answer in the kernel).
+ * does the I/O. The worker is a child process, because a thread that waits for a FUSE reply prevents its process from
+ * exiting, even after SIGKILL (request_wait_answer in the kernel). A fork is a large part of a short command's time, so
+ * kv and kvproxy read a file on the root file system themselves. They already depend on that file system for /etc.
  */
 #ifndef KV_CLIENT_ADDRESS_CACHE_H
 #define KV_CLIENT_ADDRESS_CACHE_H

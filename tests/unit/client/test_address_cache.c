@@ -4,11 +4,13 @@
 #include <fcntl.h>
 #include <ftw.h>
 #include <inttypes.h>
+#include <linux/openat2.h>
 #include <pthread.h>
 #include <setjmp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -253,12 +255,34 @@ static void a_worker_that_times_out_is_killed(void **state)
     address_cache_flush(&cache);
     assert_true(cache.save_error < 0);
     assert_worker_killed();
+    char through_proc[sizeof dir + 16];
+    snprintf(through_proc, sizeof through_proc, "/proc/self/root%s", dir); /* leaves the root file system */
+    setenv("KV_ADDRESS_CACHE", through_proc, true);
     stalls_workers = true;
     assert_string_equal(load(STORE), "");
     assert_worker_killed();
     cache.worker.pid = 0;
     update(7, "e:7400"); /* a command must not wait for the directory a second time */
     assert_string_equal(load(STORE), NODES);
+}
+
+static unsigned fork_count;
+
+static void count_fork(void) { fork_count++; }
+
+static void a_load_from_the_root_file_system_needs_no_worker(void **state)
+{
+    const struct open_how how = {.flags = O_PATH, .resolve = RESOLVE_NO_XDEV | 0x20 /* RESOLVE_CACHED */};
+    (void)state;
+    int fd = (int)syscall(SYS_openat2, AT_FDCWD, file, &how, sizeof how);
+    if (fd < 0) {
+        puts("skipped: needs Linux 5.12, and $TMPDIR on the root file system");
+        skip();
+    }
+    assert_int_equal(pthread_atfork(count_fork, NULL, NULL), 0);
+    assert_string_equal(load(STORE), NODES); /* `fd` keeps the path in the dentry cache */
+    assert_int_equal(fork_count, 0);
+    close(fd);
 }
 
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
@@ -278,6 +302,7 @@ int main(void)
         TEST(a_shard_that_joins_or_leaves_a_cluster_is_the_same_store),
         TEST(a_directory_that_has_moved_into_the_mount_is_not_written),
         TEST(a_worker_that_times_out_is_killed),
+        TEST(a_load_from_the_root_file_system_needs_no_worker),
     };
     return cmocka_run_group_tests_name("address_cache", tests, NULL, NULL);
 }
