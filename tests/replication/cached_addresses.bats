@@ -177,6 +177,7 @@ retire_a() {
     start_node other
     on other set key other
     kill -STOP "${NODE_PID[a]}"
+    wait_until grep -qx 'cache.timeout: none' "$T/mnt/.kvfs/stats" # until then, the mount replies from its cache
     KV_STORE=kv://$(address_of other) is other timeout 20 "$KV_BIN/kv" get key
     kill -CONT "${NODE_PID[a]}"
     wait_until umount_kvfs "$T/mnt"
