@@ -225,11 +225,14 @@ void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_d
     buf_close(&text);
 }
 
-static bool has_nested(const char *device, const char *mountinfo, char *unused, size_t unused_bytes)
+static int has_nested(pid_t process, const char *device)
 {
+    struct buf text = read_mountinfo(process);
     bool is_found = false;
-    (void)unused, (void)unused_bytes;
-    visit_dirs(device, mountinfo, false, set_true, &is_found);
+    if (!text.data)
+        return -EIO;
+    visit_dirs(device, text.data, false, set_true, &is_found);
+    buf_close(&text);
     return is_found;
 }
 
@@ -246,43 +249,29 @@ static uint64_t hash_first_mount(pid_t process)
     return len > 0 ? XXH3_64bits(start, (size_t)len) : 0;
 }
 
-/* Runs `find` once on each mount table that differs from that of this process. Returns the first process for which it
- * succeeds, or 0. */
-static pid_t search_other_namespaces(mountinfo_finder *find, const char *query, char *result, size_t result_bytes)
+pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces)
 {
-    DIR *processes = opendir("/proc");
-    if (!processes)
-        return 0;
+    int result = has_nested(0, device);
+    char self[16] = "";
+    if (result > 0 && readlink("/proc/self", self, sizeof self - 1) > 0)
+        result = atoi(self);
+    DIR *processes = result == 0 && in_all_namespaces ? opendir("/proc") : NULL;
     struct hash_set *seen = NULL;
-    uint64_t ours = hash_first_mount(0);
-    pid_t found = 0;
-    for (const struct dirent *entry; !found && (entry = readdir(processes));) {
+    if (!processes)
+        return result;
+    for (const struct dirent *entry; result == 0 && (entry = readdir(processes));) {
         pid_t process = atoi(entry->d_name);
         uint64_t hash = process ? hash_first_mount(process) : 0;
-        if (!hash || hash == ours || hash_set_has(seen, hash))
+        if (!hash || hash_set_has(seen, hash))
             continue;
-        struct buf text = read_mountinfo(process);
-        if (text.data) /* the process may have exited */
+        int found = has_nested(process, device);
+        if (found == 0)
             (void)hash_set_add(&seen, hash);
-        found = find(query, text.data, result, result_bytes) ? process : 0;
-        buf_close(&text);
+        result = found > 0 ? process : 0;
     }
     hash_set_free(&seen);
     closedir(processes);
-    return found;
-}
-
-pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces)
-{
-    char self[16] = "";
-    struct buf text = read_mountinfo(0);
-    if (!text.data)
-        return -EIO;
-    bool is_found = has_nested(device, text.data, NULL, 0);
-    buf_close(&text);
-    if (is_found)
-        return readlink("/proc/self", self, sizeof self - 1) > 0 ? atoi(self) : getpid();
-    return in_all_namespaces ? search_other_namespaces(has_nested, device, NULL, 0) : 0;
+    return result;
 }
 
 bool mountinfo_has_changed(int *fd)
@@ -293,9 +282,35 @@ bool mountinfo_has_changed(int *fd)
     return *fd >= 0;
 }
 
+/* Returns the id of the process's mount namespace, or 0 if it is not accessible. */
+static uint64_t namespace_of(pid_t process)
+{
+    char path[64];
+    struct stat info;
+    snprintf(path, sizeof path, "/proc/%d/ns/mnt", (int)process);
+    return stat(path, &info) == 0 ? info.st_ino : 0;
+}
+
 pid_t mountinfo_find_namespace(const char *store, char *ret_path, size_t path_bytes)
 {
-    return search_other_namespaces(mountinfo_find_store, store, ret_path, path_bytes);
+    DIR *processes = opendir("/proc");
+    const struct dirent *entry;
+    uint64_t ours = namespace_of(getpid()), last = ours; /* a container's pids are mostly consecutive */
+    pid_t found = 0;
+    while (processes && !found && (entry = readdir(processes))) {
+        pid_t process = atoi(entry->d_name);
+        uint64_t theirs = process ? namespace_of(process) : 0;
+        if (!theirs || theirs == ours || theirs == last)
+            continue;
+        last = theirs;
+        struct buf text = read_mountinfo(process);
+        if (text.data && mountinfo_find_store(store, text.data, ret_path, path_bytes))
+            found = process;
+        buf_close(&text);
+    }
+    if (processes)
+        closedir(processes);
+    return found;
 }
 
 bool mountinfo_is_on_device(const char *path, const char *device)
