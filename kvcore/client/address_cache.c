@@ -314,12 +314,14 @@ void address_cache_load(struct address_cache *cache, const struct address *addre
 
 static void finish_save(struct address_cache *cache, int error)
 {
+    cache->is_dirty |= error != 0;
+    if (error == -EINTR) /* systemd stops a service by sending SIGTERM to all its processes, including the worker */
+        return;
     if (error && error != cache->save_error && cache->logs_errors)
         log_warning("cannot cache the addresses of further nodes in %s: %s; set $KV_ADDRESS_CACHE to another "
                     "directory, or add these nodes to the store's address: %s",
                     cache->dir, error == -ENOENT ? "it cannot be created" : explain(error), cache->store.nodes);
     cache->save_error = error;
-    cache->is_dirty |= error != 0;
     cache->backoff_ms = error ? MIN(MAX(2 * cache->backoff_ms, BACKOFF_FIRST_MS), BACKOFF_LAST_MS) : 0;
     cache->retry_ms = clock_now_ms() + cache->backoff_ms;
 }

@@ -7,6 +7,7 @@
 #include <linux/openat2.h>
 #include <pthread.h>
 #include <setjmp.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -19,6 +20,8 @@
 #define STORE "kvs://a,b,c"
 #define NODES "d:7400 [::1]:7401"
 
+enum { ATTEMPTS_MAX = 20 };
+
 static char top[256], dir[300], file[400];
 static struct address_cache cache;
 static bool stalls_workers;
@@ -27,8 +30,10 @@ static const char *load_with(const char *store, const char *system_dir)
 {
     static struct address address;
     struct errmsg errmsg;
+    int attempts = 0;
     assert_int_equal(address_parse(store, &address, &errmsg), 0);
     do { /* a busy machine may pause the worker beyond its timeout */
+        assert_true(attempts++ < ATTEMPTS_MAX);
         address_cache_init(&cache, false);
         cache.system_dir = system_dir;
         address_cache_load(&cache, &address);
@@ -232,6 +237,24 @@ static void a_directory_that_has_moved_into_the_mount_is_not_written(void **stat
     assert_string_equal(load(STORE), NODES);
 }
 
+static bool terminate_worker(struct address_cache *self, const char *path)
+{
+    (void)self, (void)path;
+    return raise(SIGTERM) != 0;
+}
+
+static void a_save_that_a_signal_ends_is_repeated_at_once(void **state)
+{
+    (void)state;
+    cache.is_in_mount = terminate_worker;
+    address_cache_update(&cache, &(struct cached_store){.cluster = 7, .nodes = "e:7400"});
+    cache.is_in_mount = NULL;
+    assert_int_equal(waitid(P_PID, (id_t)cache.worker.pid, &(siginfo_t){0}, WEXITED | WNOWAIT), 0);
+    update(7, "e:7400");
+    assert_int_equal(cache.save_error, 0);
+    assert_string_equal(load(STORE), "e:7400");
+}
+
 static void stall_worker(void)
 {
     if (stalls_workers)
@@ -282,8 +305,12 @@ static void a_load_from_the_root_file_system_needs_no_worker(void **state)
         skip();
     }
     assert_int_equal(pthread_atfork(count_fork, NULL, NULL), 0);
-    assert_string_equal(load(STORE), NODES); /* `fd` keeps the path in the dentry cache */
-    assert_int_equal(fork_count, 0);
+    int attempts = 0;
+    do { /* RESOLVE_CACHED fails if any process mounts or unmounts during the walk */
+        assert_true(attempts++ < ATTEMPTS_MAX);
+        fork_count = 0;
+        assert_string_equal(load(STORE), NODES); /* `fd` keeps the path in the dentry cache */
+    } while (fork_count);
     close(fd);
 }
 
@@ -303,6 +330,7 @@ int main(void)
         TEST(an_empty_variable_disables_the_cache),
         TEST(a_shard_that_joins_or_leaves_a_cluster_is_the_same_store),
         TEST(a_directory_that_has_moved_into_the_mount_is_not_written),
+        TEST(a_save_that_a_signal_ends_is_repeated_at_once),
         TEST(a_worker_that_times_out_is_killed),
         TEST(a_load_from_the_root_file_system_needs_no_worker),
     };
