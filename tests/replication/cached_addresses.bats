@@ -24,7 +24,8 @@ start_pair() {
     export KV_STORE
 }
 
-is_cached() { grep -rqwF "$(address_of "$1")" "$KV_ADDRESS_CACHE"; }
+# The pattern excludes the temporary file of an unfinished save.
+is_cached() { grep -sqwF "$(address_of "$1")" "$KV_ADDRESS_CACHE"/????????????????; }
 
 # A client abandons the file if the process that reads or writes it is paused for 2 seconds. cache_node, restart_proxy
 # and mount_store then repeat their step, and so does wait_until around a kv that needs the file.
@@ -34,16 +35,24 @@ cache_node() { wait_until get_and_find "$@"; }
 
 get_and_find() { is value kv get "$2" && is_cached "$1"; }
 
-restart_proxy() { wait_until try_proxy; }
-
-try_proxy() { stop_node p && : >"$T/p.log" && start_proxy p "$KV_STORE" && has_loaded "$T/p.log"; }
-
-mount_store() {
-    needs_mount
-    wait_until try_mount
+restart_proxy() {
+    for _ in {1..10}; do
+        stop_node p
+        : >"$T/p.log"
+        start_proxy p "$KV_STORE"
+        if has_loaded "$T/p.log"; then return 0; fi
+    done
+    return 1
 }
 
-try_mount() { unmount_store && mount_kvfs "$KV_STORE" "$T/mnt" && has_loaded "$T/kvfs.log"; }
+mount_store() {
+    for _ in {1..10}; do
+        unmount_store
+        mount_kvfs "$KV_STORE" "$T/mnt"
+        if has_loaded "$T/kvfs.log"; then return 0; fi
+    done
+    return 1
+}
 
 unmount_store() { if is_mounted "$T/mnt"; then umount_kvfs "$T/mnt"; fi; }
 
