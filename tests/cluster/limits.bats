@@ -14,6 +14,9 @@ setup() {
 
 teardown() { teardown_nodes; }
 
+# leave_session_open NODE: the node's successor expects this client to reconnect.
+leave_session_open() { hold "$1" '["hello", {"session": 0}]' '["incr", "counter", 1]'; }
+
 @test "a limit and its entries survive a full sync and a failover" {
     tolerate_stalls
     start_node a --maxmemory-policy allkeys-lru
@@ -21,11 +24,12 @@ teardown() { teardown_nodes; }
     export KV_STORE
     limit_directory synced
     publish_packages synced
-    start_node b --maxmemory-policy allkeys-lru --replica-of "$(address_of a)"
+    start_node b --maxmemory-policy allkeys-lru --lease 2s --replica-of "$(address_of a)"
     wait_until in_sync a b
     limit_directory streamed
     evicts_at_limit streamed
     publish_packages streamed
+    leave_session_open a
     kill_node a
     on b promote --force
     KV_STORE=kv://$(address_of b)
@@ -33,6 +37,21 @@ teardown() { teardown_nodes; }
         evicts_whole_packages $dir
         has_keys $dir 10 13
     done
+}
+
+@test "a directory exceeds its limit by a quarter while a session may reconnect, and then shrinks without a write" {
+    start_node a
+    KV_STORE=kv://$(address_of a)
+    export KV_STORE
+    limit_directory app
+    leave_session_open a
+    kill_node a
+    start_node a --maxmemory-policy allkeys-lru --lease 1h
+    set_values app/ 15
+    has_keys app 13 13
+    kill_node a
+    start_node a --maxmemory-policy allkeys-lru --lease 1s
+    wait_until has_keys app 10 10
 }
 
 @test "a limit and its entries move with their slot, and with their directory to another shard" {

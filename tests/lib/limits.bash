@@ -24,9 +24,14 @@ set_values() {
     for ((number = 1; number <= $2; number++)); do kv set "$1$number" "$VALUE" >/dev/null || return; done
 }
 
+# A restart or a failover can lose the end of the last client's session. A cache then grows by a quarter instead of
+# evicting, until that session has timed out.
+awaits_no_session() { env -u KV_USER kv --json info sessions | jq -en 'input | .sessions.expected == 0' >/dev/null; }
+
 # evicts_at_limit DIR: asserts that the directory accepts more than its limit of 1mb, and stays full.
 evicts_at_limit() {
     local prefix=$1/new$((++WRITTEN_VALUES))-
+    wait_until awaits_no_session || return
     set_values "$prefix" 14 && has_keys "$1" 7 10 && is 1 kv exists "${prefix}14"
 }
 
@@ -51,6 +56,7 @@ displace_cold_package() { write_beside_hot_package "$1" && kv ls "$1" >"$T/names
 # Asserts that this keeps all of DIR/hot, and removes all of DIR/cold. A package that was just written is evicted last.
 evicts_whole_packages() {
     local number
+    wait_until awaits_no_session || return
     for ((number = 1; number <= ${2:-15}; number++)); do write_beside_hot_package "$1" || return; done
     wait_until displace_cold_package "$1" && has_keys "$1/hot" 4 4
 }
