@@ -38,7 +38,7 @@ start-kvproxy | restart-kvproxy)
 esac
 case $1 in
 restart)
-    kvcored --config /etc/kvfs/kvcored.conf >/etc/kvcored.log 2>&1 3>&- &
+    kvcored --config /etc/kvfs/kvcored.conf $KVCORED_OPTIONS >/etc/kvcored.log 2>&1 3>&- &
     echo $! >/etc/kvcored.pid ;;
 start) [ "$2" = kvcored ] || mount "$2" ;;
 reload) kill -USR1 "$(cat /etc/kvcored.pid)" ;;
@@ -50,6 +50,7 @@ END
 teardown() {
     local pid
     kill_libraries
+    tail -n 40 "$T"/*/kvcored.log 2>/dev/null || true
     for pid in "${HOST_PIDS[@]}"; do nsenter --mount --target "$pid" umount /run/kv '/run/a b' 2>/dev/null || true; done
     for pid in "${HOST_PIDS[@]}" $(cat "$T"/*/{kvcored,kvproxy}.pid 2>/dev/null); do
         kill "$pid" || true
@@ -318,8 +319,12 @@ has_three_members_and_sentinels() {
     [ "$(on-x kv cluster status | grep -cE ' (serving|following) +yes *$|:2740. +up *$')" = 6 ]
 }
 
+find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].primary') && [[ $primary == *:* ]]; }
+
 @test "five Redis libraries stay exact at the address of --redis when the primary is killed" {
     needs_libraries
+    # The workers load the machine, which must not take the replicas out of sync.
+    export KVCORED_OPTIONS='--replica-timeout 5s --primary-lease 1s' WAIT_S=60
     kv setup init a,b:7401,c:7402
     for host in a b c; do start_server_host $host; done
     start_host x
@@ -329,7 +334,7 @@ has_three_members_and_sentinels() {
     PROXY_PASSWORD=$(<x/kvfs/password) start_libraries proxy 127.0.0.1:6379 inside
     counters_advance
     wait_until has_three_members_and_sentinels
-    primary=$(on-x kv cluster status --json | jq -r '.shards[0].primary')
+    wait_until find_primary
     kill -KILL "$(<"${primary%:*}/kvcored.pid")"
     counters_advance
     stop_libraries_and_check

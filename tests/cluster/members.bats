@@ -16,6 +16,7 @@ setup() {
         SENTINEL_PORT[$name]=$(reserve_ports 127.0.0.1)
         : >"$T/$name.log"
     done
+    WAIT_S=60 # on a busy machine, needless failovers delay the forming of a store
     MEMBERS=$(list_of a b c)
     export KV_STORE=kv://$MEMBERS
 }
@@ -109,8 +110,9 @@ form_store() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -days 365 \
         -addext subjectAltName=DNS:localhost -keyout "$T/key.pem" -out "$T/cert.pem" 2>/dev/null
     echo secret >"$T/password"
+    # On a busy machine, the default timeouts break connections, and the new handshakes add to the load.
     NODE_ARGUMENTS=(--password-file "$T/password" --tls-cert-file "$T/cert.pem" --tls-key-file "$T/key.pem"
-        --tls-ca-cert-file "$T/cert.pem" --tls-auth-clients no)
+        --tls-ca-cert-file "$T/cert.pem" --tls-auth-clients no --replica-timeout 5s --primary-lease 1s)
     export KV_STORE=kvs://$MEMBERS KV_PASSWORD=secret KV_TLS_CA_CERT_FILE=$T/cert.pem
     form_store
     kv info replication | grep -E 'min_in_sync\W+2'
@@ -192,6 +194,7 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
 
 @test "the sentinels follow the members through growth, forget, removal and renaming" {
     is_long
+    NODE_ARGUMENTS=(--replica-timeout 5s) # the primary and the in-sync set must not change on a busy machine
     form_store
     MEMBERS=$(list_of a b c d e)
     export KV_STORE=kv://$MEMBERS
@@ -221,6 +224,8 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     exits 4 'min-in-sync is 2' kv member remove "$(list_of b)"
 }
 
+find_second_primary() { primary=$(cluster_status '.shards[1].primary') && [[ $primary == *:* ]]; }
+
 @test "a further shard forms and heals like the first, and a lost member's sentinel moves" {
     is_long
     form_store
@@ -238,7 +243,7 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     kill_node c
     kv member remove "$(list_of c)"
     has_sentinels a b d e f
-    primary=$(cluster_status '.shards[1].primary')
+    wait_until find_second_primary
     kill_node "$(basename "$(grep -l ":${primary#*:}\$" "$T"/*.address)" .address)"
     wait_until kv set key other
 }

@@ -19,6 +19,8 @@ setup() {
         MEMBERS+=${MEMBERS:+,}127.0.0.1:${NODE_PORT[$name]}
     done
     export KV_STORE=kv://$MEMBERS
+    WAIT_S=60
+    NODE_ARGUMENTS=(--priority 0) # a busy machine must not cause a failover
     start_members a b c
     for name in a b c; do on "$name" ready --wait 1m; done
     wait_until has_in_sync 3
@@ -41,6 +43,8 @@ has_in_sync() { [ "$(kv replicas | grep -c ' yes ')" = "$1" ]; }
 is_primary() { kv replicas | grep -Eq ":${NODE_PORT[$1]} +primary +serving"; }
 is_monitored() { kv info replication | grep -q shard-1; }
 make_primary() { is_primary "$1" || { kv failover "127.0.0.1:${NODE_PORT[$1]}" && is_primary "$1"; }; }
+last_logged_epoch() { grep -ohE 'epoch [0-9]+' "$T"/[abc].log | cut -d' ' -f2 | sort -n | tail -n 1; }
+reaches_epoch() { kv --json info replication | jq -en "input | .replication.epoch >= $1" || { kv failover && false; }; }
 check_reports() { ! cluster_check_passes && grep -q "$1" "$T/check.out"; }
 
 @test "a primary keeps a dead member that min-in-sync requires, until the operator lowers the setting" {
@@ -57,7 +61,7 @@ check_reports() { ! cluster_check_passes && grep -q "$1" "$T/check.out"; }
 
 # diverge_and_repair PRIMARY: takes a snapshot of b while PRIMARY is the primary, and rolls b back after a write at a.
 diverge_and_repair() {
-    local i
+    local i lost_epoch
     wait_until make_primary "$1"
     wait_until has_in_sync 3
     kill -STOP "${NODE_PID[a]}" "${NODE_PID[b]}" "${NODE_PID[c]}"
@@ -73,7 +77,11 @@ diverge_and_repair() {
     kill_node b
     rm -r "$T/b"
     mv "$T/image" "$T/b"
+    lost_epoch=$(last_logged_epoch)
+    NODE_ARGUMENTS=()
     start_members b c
+    # A stall may have begun further epochs before the rollback. A member with a later epoch would depose the primary.
+    wait_until reaches_epoch "$lost_epoch"
     wait_until kv set other value
     is old kv get key
     start_members a

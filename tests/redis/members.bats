@@ -4,7 +4,6 @@
 load ../lib/common
 load ../lib/expect
 load ../lib/shard
-load ../lib/cluster
 load ../lib/redis
 
 setup() {
@@ -22,8 +21,10 @@ has_three_members_and_sentinels() {
     [ "$(kv cluster status | grep -cE ' (serving|following) +yes *$|:[0-9]+ +up *$')" = 6 ]
 }
 
+# With these settings, node a remains the primary although a busy machine does not run it for a while.
 form_store() {
     local name members=
+    NODE_ARGUMENTS=(--priority 0 --replica-timeout 5s)
     for name in a b c; do
         NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
         members+=,127.0.0.1:${NODE_PORT[$name]}
@@ -38,16 +39,9 @@ is_reported() {
         'kv setup client --redis' in f['remedy'] for f in v['findings'])"
 }
 
-# Sends the Redis commands of the test to a replica.
-use_replica() {
-    local name=a
-    [ "$(cluster_status '.shards[0].primary')" != "$(address_of a)" ] || name=b
-    use_redis_at "$(address_of $name)"
-}
-
 @test "a replica reports a client that keeps getting MOVED, but no Cluster client" {
     form_store
-    use_replica
+    use_redis_at "$(address_of b)"
     printf '%s\n' 'cluster slots' '3 get key' | rcli -i 0.6 | grep -c MOVED | grep -x 3
     fails is_reported
     rcli -r 3 -i 0.6 get key
@@ -57,7 +51,7 @@ use_replica() {
 @test "a script reads an undeclared key on a replica only after READONLY" {
     local script="return redis.call('exists', 'key')"
     form_store
-    use_replica
+    use_redis_at "$(address_of b)"
     exits 0 'this node is a replica' rcli eval_ro "$script" 0
     exits 0 'this node is a replica' rcli eval_ro "return redis.call('dbsize')" 0
     is 1 rcli eval_ro 'return 1' 0
@@ -67,8 +61,8 @@ use_replica() {
 @test "an old primary disconnects the clients that a sentinel may have sent" {
     local status=0
     form_store
-    use_redis_at "$(cluster_status '.shards[0].primary')"
-    /usr/bin/python3 - <<'EOF' || status=$?
+    use_redis_at "$(address_of a)"
+    /usr/bin/python3 - "$(address_of b)" <<'EOF' || status=$?
 import os, socket, subprocess, sys, time
 
 def connect():
@@ -80,7 +74,7 @@ def connect():
 
 early = connect()
 started = time.monotonic()
-switchover = subprocess.Popen(["kv", "failover"])
+switchover = subprocess.Popen(["kv", "failover", sys.argv[1]])
 assert early[1].read() == b""
 pipelines = {b"GET a\r\nSET b 1\r\n": [b"-MOVED"] * 2, b"MULTI\r\nINCR a\r\n": [b"+OK", b"-MOVED"], b"DBSIZE\r\n": []}
 late = [connect() for _ in pipelines]
