@@ -166,7 +166,7 @@ expect_cwd_to_follow() (
 @test "a call that loses the race for a name finds that name afterwards" {
     local option rounds=10
     [ -z "${LONG:-}" ] || rounds=60
-    start_server
+    start_server --lease 60s --cache-lease 60s # an expired lease would cost an epoch
     for option in lazydirtimes submounts; do
         kv mkdir "$option"
         mount_kvfs "$KV_STORE" "$T/a$option" -o "$option"

@@ -31,7 +31,10 @@ mount_store() {
     kv mkdir -p app/data/volume
     start_mute_relay "$T/s.sock" "$1"
     "${MOUNT:-mount_kvfs}" "kv+unix://$T/mute.sock" "$M"
-    grep -x 'cache.timeout: leased' "$M/.kvfs/stats" || skip "the kernel caches no names"
+    wait_until grep -q '^cache.timeout: leased' "$M/.kvfs/stats"
+    ! grep -q 'names not' "$M/.kvfs/stats" || skip "the kernel caches no names"
+    # A mount adopts a short cache lease only after a fast round trip.
+    [ "${CACHE_LEASE:-}" != 1s ] || wait_until grep -qx 'cache.lease_ms: 1000' "$M/.kvfs/stats"
     cat "$M"/{top,other} "$M"/app/data/{first,second,third}
 }
 
@@ -246,6 +249,7 @@ change_name_in_locked_dir() {
     # shellcheck disable=SC2016 # the inner shell's argument
     unshare --mount sh -c 'mount -t tmpfs none "$1" && touch "$1/mark" && exec sleep 600' sh "$NESTED" 3>&- &
     CONTAINER_PID=$! CONTAINER_ROOT=/proc/$!/root
+    wait_until test -e "$CONTAINER_ROOT$NESTED/mark"
     wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
     change_name_in_locked_dir
 }

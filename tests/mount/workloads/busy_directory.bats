@@ -48,7 +48,7 @@ check() {
 }
 
 @test "a new process gets a small value with its stat" {
-    start_server
+    start_server --lease 60s --cache-lease 60s # an expired lease would cost further requests
     mount_kvfs "$KV_STORE" "$T/mnt"
     for value in one two three; do
         kv set file $value
