@@ -207,12 +207,16 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     is 42 cat "$T/mnt/n"
 }
 
+# The primary's lease outlasts the pauses of a busy machine. The scripts together take longer than that lease.
 @test "endless scripts cause no failover" {
     is_long
+    NODE_ARGUMENTS=(--replica-timeout 2500ms)
     start_monitored_shard
-    start_proxy p "$SENTINEL_STORE"
+    start_proxy p --timeout 3m "$SENTINEL_STORE"
     use_redis_at "$(address_of p)"
-    for _ in {1..15}; do echo 'eval "while true do end" 1 k'; done | sed 's/$/\r/' | rcli --pipe >"$T/piped" 2>&1 || true
-    is 15 grep -c 'stopped after' "$T/piped"
-    is_primary a
+    for _ in {1..15}; do echo 'eval "while true do end" 1 k'; done | sed 's/$/\r/' |
+        rcli --pipe --pipe-timeout 180 >"$T/piped" 2>&1 || true
+    is 15 grep -c 'stopped after 200 ms' "$T/piped"
+    wait_until is_primary a
+    fails grep 'this node is the primary' "$T"/[bc].log
 }

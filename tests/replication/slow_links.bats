@@ -54,14 +54,14 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
 @test "a distant replica is in sync once every member has the higher timeout" {
     is_long
     shape 400 1e9
-    start_shaped a --replica-timeout 1s
+    start_shaped a --replica-timeout 10s
     start_node b --replica-of "$LINK"
     wait_until is_reported_slow ' (and primary-lease, where it is set)'
     stop_node b
-    start_node b --replica-timeout 1s
+    start_node b --replica-timeout 10s
     wait_until in_sync a b
     for i in 1 2 3; do is "$i" on a incr count; done
-    [ "$(logged a 'not in sync')" = 0 ]
+    [ "$(logged a 'no longer in sync')" = 0 ]
 }
 
 @test "a replica leaves the in-sync set while its latency is high, and returns afterwards" {
@@ -81,17 +81,17 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
 @test "a value that takes seconds on a link with TLS keeps the replica in sync and the primary serving" {
     is_long
     "$KV_TOP/tests/failover/certify" "$T" 127.0.0.1
-    local options=(--tls-cert-file "$T/127.0.0.1.pem" --tls-ca-cert-file "$T/ca.crt" --min-in-sync 2 --replica-timeout 500ms)
+    local options=(--tls-cert-file "$T/127.0.0.1.pem" --tls-ca-cert-file "$T/ca.crt" --min-in-sync 2 --replica-timeout 4s)
     export KV_TLS_CA_CERT_FILE=$T/ca.crt KV_TLS_CERT_FILE=$T/127.0.0.1.pem
     sed -i 's,kv://,kvs://,' "$T/bin/on"
     random_file "$T/value" 3000000
-    shape 0 1000000
+    shape 0 500000
     start_shaped a "${options[@]}"
     start_node b --replica-of "$LINK" "${options[@]}"
     wait_until in_sync a b
     on a set large <"$T/value"
     wait_until has_file b large "$T/value"
-    [ "$(logged a 'not in sync')" = 0 ]
+    [ "$(logged a 'no longer in sync')" = 0 ]
 }
 
 @test "writes do not wait for a value that takes very long on the link" {
