@@ -31,6 +31,7 @@ follow_recipe() {
 @test "the examples of the cache guide give their output" {
     follow operating/manual-setup.md
     run_on client 'kv config set maxmemory-policy allkeys-lru && mkdir /mnt/cache && mount --bind /mnt/kv /mnt/cache'
+    wait_until run_on client 'kv info sessions | grep -qx expected:0' # the restart's grace period defers evictions
     follow operating/cache.md
 }
 
