@@ -307,6 +307,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     rm a/kvfs/kvproxy.conf
     installs 4 'change listen in /etc/kvfs/kvproxy.conf' a client setup client --redis /run/kv
     fails grep 'enable kvproxy' a/systemctl.log
+    grep 'stop kvproxy' a/systemctl.log
     sed -i s/127.0.0.1:6379/127.0.0.1:6380/ a/kvfs/kvproxy.conf
     installs 0 'the address in /etc/kvfs/kvproxy.conf' a client setup client --redis /run/kv
     exits 0 NOAUTH on-a redis-cli -p 6380 get key

@@ -65,8 +65,17 @@ int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config)
     return rc;
 }
 
-/* A restart disconnects the applications, so it needs a reason. The service is enabled only after it has started: at
- * the next boot, it could otherwise take the port from a Redis that uses it now. */
+/* A service that fails to start is stopped, and not enabled. It could otherwise take the port from a Redis that uses it
+ * now, when that Redis restarts or at the next boot. */
+static int start_service(struct setup *setup, bool restarts)
+{
+    if (SETUP_RUN(setup, "systemctl", restarts ? "restart" : "start", "kvproxy") == 0)
+        return SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvproxy");
+    SETUP_RUN(setup, "systemctl", "stop", "kvproxy");
+    return -EIO;
+}
+
+/* A restart disconnects the applications, so it needs a reason. */
 int setup_start_proxy(struct setup *setup, const struct setup_file *config)
 {
     bool has_changed = !config->old_text || strcmp(config->old_text, config->text) != 0;
@@ -76,8 +85,7 @@ int setup_start_proxy(struct setup *setup, const struct setup_file *config)
         return -EINVAL;
     if (setup->no_start) {
         setup_report(setup, "Next, run: kvproxy --config " CONFIG_FILE);
-    } else if (SETUP_RUN(setup, "systemctl", has_changed ? "restart" : "start", "kvproxy") < 0 ||
-               SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvproxy") < 0) {
+    } else if (start_service(setup, has_changed) < 0) {
         return errmsg_set(&setup->errmsg, -EIO,
                           "%s; see `journalctl -u kvproxy`. If another program has the port, change listen in %s. "
                           "Then repeat this command",
