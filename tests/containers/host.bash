@@ -45,6 +45,8 @@ start_control_plane() {
     for daemon in kube-controller-manager kube-scheduler; do
         start_daemon $daemon --kubeconfig kubeconfig --leader-elect=false --secure-port 0
     done
+    # Routes the addresses of Services. The limit on tracked connections is machine-wide, so it must stay unchanged.
+    start_daemon kube-proxy --kubeconfig kubeconfig --masquerade-all --conntrack-max-per-core 0 --oom-score-adj 0
     # As in many clusters, the old address of a replaced pod stays in the cache for 30 s.
     printf '%s\n' '. {' 'cache 30' 'kubernetes cluster.local {' 'ttl 30' "kubeconfig $KUBECONFIG test" '}' '}' >Corefile
     start_daemon coredns

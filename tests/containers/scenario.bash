@@ -1,5 +1,5 @@
 # The steps and assertions that the Compose and Kubernetes tests share. Each test defines writer_log, in_writer,
-# in_node and diagnose.
+# in_node and diagnose, and the proxy's host REDIS_HOST, with the files PASSWORD_FILE and CA_FILE of a node.
 
 # step FUNCTION: ends the run if the function fails, because each step depends on the previous ones.
 step() {
@@ -53,6 +53,14 @@ expect_writer() {
     in_writer writer check <writer.log
     eventually in_node kv cluster check
     eventually has_all_members
+    eventually prints '^[0-9]+$' redis incr counter
+}
+
+# redis COMMAND...: sends the command to the address for Redis clients.
+redis() {
+    local options=(-h "$REDIS_HOST" -n 1 --no-auth-warning -a "$(in_node cat "$PASSWORD_FILE")")
+    [ "$tls" = no ] || options+=(--tls --cacert "$CA_FILE")
+    in_node redis-cli "${options[@]}" "$@"
 }
 
 # expect_protected HOST: the application cannot log in at that node, which demands TLS if it is enabled.
@@ -62,10 +70,10 @@ expect_protected() {
     fails_with $reason in_writer kv -s "kv://$1" get appended
 }
 
-# expect_proxy HOST OPTION...: the proxy for Redis clients is protected like a node, and serves `kv` with these options.
+# The proxy is protected like a node. Unlike redis-cli, kv checks that the certificate has the proxy's name.
 expect_proxy() {
-    local scheme=kv
-    [ "$tls" = no ] || scheme=kvs
-    eventually in_node kv -s "$scheme://$1:6379" "${@:2}" get appended
-    expect_protected "$1:6379"
+    local options=(-s "kv://$REDIS_HOST:6379")
+    [ "$tls" = no ] || options=(-s "kvs://$REDIS_HOST:6379" --tls-ca-cert-file "$CA_FILE")
+    eventually in_node kv "${options[@]}" --password-file "$PASSWORD_FILE" get appended
+    expect_protected "$REDIS_HOST:6379"
 }
