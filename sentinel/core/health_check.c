@@ -316,6 +316,13 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
                     "snapshot. Copy its data directory to keep them. Then run `kv -s kv://%s replicaof --force %s`, "
                     "which discards them",
                     node->address, node->address, primary->address);
+    else if (monitor_has_lost_membership(monitor, i))
+        add_finding(
+            report, LEVEL_FAULT,
+            "%s knows of a failover that the sentinels have lost, and may have acknowledged writes that the "
+            "primary lacks; a member may have been rolled back to a snapshot. Stop that node, and move its data "
+            "directory away to keep them. Then start it as an empty replica",
+            node->address);
     else if (!monitor->membership.config.members[i].in_sync)
         add_finding(report, LEVEL_WARNING,
                     "the replica %s is not in sync, %llu records behind; `kv replicas` shows its progress",

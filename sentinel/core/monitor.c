@@ -90,12 +90,19 @@ bool monitor_is_responsive(const struct monitor *monitor, uint32_t i, int64_t no
     return monitor_has_replied(node, now_ms) && node->last.node == monitor->membership.config.members[i].node;
 }
 
+/* Only a status that is newer than down-after may delay a failover, because the member may have failed since. */
+static bool has_recent_status(const struct monitor *monitor, uint32_t i, int64_t now_ms)
+{
+    return monitor_is_responsive(monitor, i, now_ms) &&
+           now_ms - monitor->nodes[i].last_recv_ms < monitor->settings->down_after_ms;
+}
+
 bool monitor_awaits_catch_up(const struct monitor *monitor, int64_t now_ms)
 {
     uint32_t primary = monitor_primary_index(monitor);
     const struct node_status *last = &monitor->nodes[primary].last;
     return last->awaits_catch_up && last->epoch == monitor->membership.config.epoch && !last->register_unreachable &&
-           last->disk_health == DISK_HEALTHY && monitor_is_responsive(monitor, primary, now_ms);
+           last->disk_health == DISK_HEALTHY && has_recent_status(monitor, primary, now_ms);
 }
 
 static int64_t probe_ms(const struct monitor *monitor)
@@ -146,6 +153,8 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
     return (struct node_status){.node = status->node,
                                 .shard = status->membership.shard,
                                 .epoch = status->membership.config.epoch,
+                                .version = status->membership.config.version,
+                                .primary = status->membership.config.primary,
                                 .process = status->process,
                                 .role = status->role,
                                 .is_serving = status->is_serving,
@@ -184,8 +193,7 @@ static bool is_making_progress(const struct monitor *monitor, uint32_t at, int64
 {
     const struct shard_config *config = &monitor->membership.config;
     const struct monitor_node *node = &monitor->nodes[at];
-    if (!node->last.is_busy || !monitor_is_responsive(monitor, at, now_ms) ||
-        now_ms - node->last_recv_ms >= monitor->settings->down_after_ms)
+    if (!node->last.is_busy || !has_recent_status(monitor, at, now_ms))
         return false;
     for (uint32_t i = 0; node->last.disk_health == DISK_HUNG && i < config->count; i++)
         if (config->members[i].in_sync && monitor_is_responsive(monitor, i, now_ms) &&

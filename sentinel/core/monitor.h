@@ -53,7 +53,8 @@ enum monitor_phase { MONITOR_IDLE, MONITOR_SDOWN, MONITOR_READ_CONFIG, MONITOR_P
 
 /* A summary of a node's last status reply (struct member_status). */
 struct node_status {
-    uint64_t node, shard, epoch, process;
+    uint64_t node, shard, process;
+    uint64_t epoch, version, primary; /* of its membership */
     enum shard_role role;
     bool is_serving, register_unreachable, is_busy, awaits_catch_up;
     enum disk_health disk_health;
@@ -247,5 +248,7 @@ bool monitor_is_responsive(const struct monitor *monitor, uint32_t i, int64_t no
 bool monitor_awaits_catch_up(const struct monitor *monitor, int64_t now_ms);
 /* Returns whether config.members[i] stays out of the shard because it has committed records that the primary lacks. */
 bool monitor_is_diverged(const struct monitor *monitor, uint32_t i);
+/* Returns whether config.members[i] has a membership that the register has lost, and that it will not replace. */
+bool monitor_has_lost_membership(const struct monitor *monitor, uint32_t i);
 
 #endif

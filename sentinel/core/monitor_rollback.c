@@ -17,7 +17,8 @@
  *
  * A rollback with a reboot looks like a power failure, and one that includes the memory looks like a pause. Neither
  * leaves evidence until a newer member returns. If both sides have acknowledged writes by then, that member has
- * diverged (replica/member/member_identity.c).
+ * diverged (replica/member/member_identity.c). It may not even connect to the primary, because both sides have used the
+ * same epochs and versions for different memberships (monitor_has_lost_membership).
  */
 #include "sentinel/core/monitor_internal.h"
 
@@ -68,4 +69,14 @@ bool monitor_is_diverged(const struct monitor *monitor, uint32_t i)
     const struct shard_member *member = &monitor->membership.config.members[i];
     return !member->in_sync && (monitor->nodes[i].last.diverged_node == member->node ||
                                 monitor->nodes[monitor_primary_index(monitor)].last.diverged_node == member->node);
+}
+
+/* A member adopts only a later epoch, or a later version of its own epoch. A sentinel adopts only a later version. */
+bool monitor_has_lost_membership(const struct monitor *monitor, uint32_t i)
+{
+    const struct shard_config *config = &monitor->membership.config;
+    const struct node_status *last = &monitor->nodes[i].last;
+    bool is_tie = last->epoch == config->epoch && last->version == config->version;
+    return monitor_is_ours(monitor, last) && last->version <= config->version &&
+           (last->epoch > config->epoch || (is_tie && last->primary != config->primary));
 }

@@ -128,6 +128,39 @@ static void a_diverged_member_is_critical_whichever_side_reports_it(void **state
     }
 }
 
+static void a_membership_that_the_register_has_lost_is_critical(void **state)
+{
+    static const struct {
+        uint64_t epoch, version, primary;
+        bool is_lost;
+    } cases[] = {{EPOCH, VERSION + 1, B + 1, true},
+                 {EPOCH + 1, VERSION, B + 1, true},
+                 {EPOCH, VERSION + 1, A + 1, false},
+                 {EPOCH - 1, VERSION + 1, B + 1, false},
+                 {EPOCH, VERSION, B + 1, false}};
+    (void)state;
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct shard_config *own = &f.nodes[B].membership.config;
+        set_up(NULL);
+        f.membership.config.version++;
+        f.membership.config.members[B].in_sync = false;
+        monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+        own->epoch = cases[i].epoch;
+        own->version = cases[i].version;
+        own->primary = cases[i].primary;
+        receive_status(B, 0);
+        assert_int_equal(health_check_reports("danger", "b:1 knows of a failover"), cases[i].is_lost);
+    }
+}
+
+static void a_primary_that_fails_just_after_a_catch_up_is_replaced_in_time(void **state)
+{
+    (void)state;
+    f.nodes[A].awaits_catch_up = true;
+    receive_status(A, 0);
+    fail_primary();
+}
+
 static void a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it(void **state)
 {
     (void)state;
@@ -151,6 +184,8 @@ int main(void)
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
         TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
         TEST(a_diverged_member_is_critical_whichever_side_reports_it),
+        TEST(a_membership_that_the_register_has_lost_is_critical),
+        TEST(a_primary_that_fails_just_after_a_catch_up_is_replaced_in_time),
         TEST(a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
