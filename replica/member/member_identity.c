@@ -311,14 +311,14 @@ static const char *reject_diverged(struct member *member, uint64_t node)
 
 /* A log that is longer than the primary's in the same epoch cannot be truncated (log_reader_open). It can once the
  * primary has started a later epoch. A primary without writes of its own keeps its epoch, so that it can still detect a
- * member with newer writes, and step down. */
+ * third member with newer writes, and step down. */
 static void renew_epoch_if_behind(struct member *member, const struct sync_request *replica)
 {
     struct shard *shard = &member->shard;
     struct shard_actions actions = {0};
     if (!member_is_primary(member) || replica->shard != member->file.membership.shard ||
         replica->tail.epoch != shard->epoch || replica->tail.index <= shard->tail.index ||
-        member->file.committed.epoch < shard->epoch)
+        (member->file.committed.epoch < shard->epoch && shard->config.count > 2))
         return;
     if (member_is_monitored(member)) {
         shard_handle_rejection(shard, shard->epoch, shard->epoch + 1, member->now_ms, &actions);
@@ -382,13 +382,14 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
     bool loses = sync_reply->mode == SYNC_TRUNCATE &&
                  (sync_reply->common.epoch < file->committed.epoch || sync_reply->common.index < file->committed.index);
     const struct takeover *conflict = lineage_find_conflict(&file->lineage, &sync_reply->lineage);
-    loses |= conflict && file->committed.epoch >= conflict->epoch;
+    /* The primary has compared only positions. The old lineage stays until the conflicting records are gone. */
+    bool has_conflicting_records = conflict && member->shard.tail.epoch >= conflict->epoch;
+    bool has_unknown_fork = sync_reply->has_other_record && !has_conflicting_records;
+    loses |= (conflict && file->committed.epoch >= conflict->epoch) || (has_unknown_fork && file->committed.index);
     if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return reject_diverged(member, file->node);
     member->identity.diverged_node = 0;
-    /* The primary has compared only positions. The old lineage stays until the conflicting records are gone. */
-    bool has_conflicting_records = conflict && member->shard.tail.epoch >= conflict->epoch;
-    if (has_conflicting_records && sync_reply->mode == SYNC_FULL) {
+    if (has_unknown_fork || (has_conflicting_records && sync_reply->mode == SYNC_FULL)) {
         file->is_foreign = true; /* replaces the old lineage: an interrupted full sync must start again */
         identity_lose_log(member);
         shard_set_tail(&member->shard, (struct log_position){0}, member->shard.synced);
@@ -406,7 +407,7 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
     else if (has_new_lineage)
         member_save_soon(member);
     renew_as_replica(member);
-    return NULL;
+    return has_unknown_fork ? "its last record differs from the primary's; requesting a full sync" : NULL;
 }
 
 void member_allow_truncation(struct member *member)

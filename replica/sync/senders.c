@@ -184,7 +184,8 @@ static void send_sync_reply(struct replica_link *link)
                                     .epoch = senders->header.epoch,
                                     .membership = *senders->membership,
                                     .forced_epoch = senders->forced_epoch,
-                                    .lineage = senders->lineage ? *senders->lineage : (struct lineage){0}};
+                                    .lineage = senders->lineage ? *senders->lineage : (struct lineage){0},
+                                    .checksum = link->reader ? log_reader_checksum(link->reader) : 0};
     senders->scratch.len = 0;
     int rc = sync_reply_encode(&senders->scratch, &sync_reply);
     const struct bytes bytes = buf_bytes(&senders->scratch);

@@ -629,6 +629,18 @@ bool shard_awaits_disks(const struct shard *shard, int64_t now_ms)
     return shard->synced < shard->awaited_sync && shard->disk_health != DISK_FAILING;
 }
 
+bool shard_awaits_timeout(const struct shard *shard, int64_t now_ms)
+{
+    for (uint32_t i = 0; shard->role == ROLE_PRIMARY && i < shard->peer_count; i++) {
+        const struct shard_peer *peer = &shard->peers[i];
+        int64_t waited_ms = now_ms - peer->progress_ms;
+        if (required_incarnation(shard, peer) && !peer->ack_ms && waited_ms >= SHARD_TIMEOUT_MS &&
+            waited_ms < timeout_of(shard, peer))
+            return true;
+    }
+    return false;
+}
+
 /* Sets the state of one member, and adds the member if necessary. Returns false if the configuration is full. */
 static bool set_member(struct shard_config *config, uint64_t node, uint64_t incarnation, bool is_in)
 {

@@ -268,6 +268,10 @@ bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct s
 /* Returns whether this member is waiting for a sync of its log or, as a primary, for a member to save its promise. */
 bool shard_awaits_disks(const struct shard *shard, int64_t now_ms);
 
+/* Returns whether this primary has waited longer than SHARD_TIMEOUT_MS for an in-sync member's first acknowledgement in
+ * this epoch, and that member has not timed out yet. */
+bool shard_awaits_timeout(const struct shard *shard, int64_t now_ms);
+
 /* Call shard_tick every SHARD_TICK_MS. It removes unresponsive members from the set and readmits recovered ones. */
 enum { SHARD_TICK_MS = 20 };
 void shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actions);

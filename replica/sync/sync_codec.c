@@ -53,7 +53,9 @@ int sync_reply_encode(struct buf *out, const struct sync_reply *sync_reply)
         rc = lineage_encode(out, &sync_reply->lineage);
     if (rc == 0)
         rc = membership_encode_quorums(out, &sync_reply->membership);
-    return rc < 0 ? rc : lineage_encode_processes(out, &sync_reply->lineage);
+    if (rc == 0)
+        rc = lineage_encode_processes(out, &sync_reply->lineage);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, sync_reply->checksum);
 }
 
 int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
@@ -71,6 +73,8 @@ int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
         lineage_decode(&decode, &ret_reply->lineage);
     membership_decode_quorums(&decode, &ret_reply->membership);
     lineage_decode_processes(&decode, &ret_reply->lineage);
+    ret_reply->checksum = peer_codec_has_more(&decode) ? (uint32_t)decode_varint_to(&decode, UINT32_MAX) : 0;
+    ret_reply->has_other_record = false;
     return peer_codec_end(&decode);
 }
 

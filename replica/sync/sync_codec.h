@@ -40,6 +40,8 @@ struct sync_reply {
     uint64_t forced_epoch; /* see struct shard_file */
     bool has_forced_epoch; /* set by sync_reply_decode: older versions do not send it */
     struct lineage lineage;
+    uint32_t checksum;     /* with SYNC_CONTINUE: of the primary's record at the replica's tail; 0 if unknown */
+    bool has_other_record; /* set by the replica: its own last record has another checksum */
 };
 
 /* Every message from a primary to a replica after the sync reply, like Raft's AppendEntries. */

@@ -255,6 +255,23 @@ replace_log_by_snapshots() {
     wait_until exits 4 'started without data' on b get key
 }
 
+@test "a replica whose last record differs from the primary's is kept out until replicaof --force" {
+    is_long
+    start_pair
+    on a set key value
+    wait_until node_has b key value
+    stop_node b
+    wait_until is_out_of_sync
+    python3 "$BATS_TEST_DIRNAME/change_last_record.py" "$T/b"
+    start_node b
+    wait_until grep -q "does not follow: the replica has committed records that the primary lacks" "$T/b.log"
+    is_out_of_sync
+    on b replicaof --force "$(address_of a)"
+    wait_until in_sync a b
+    is 2 grep -c 'starting a full sync' "$T/a.log"
+    is value on b --replica get key
+}
+
 @test "a replica discards committed records with replicaof --force" {
     is_long
     diverge

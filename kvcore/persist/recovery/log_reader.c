@@ -16,6 +16,7 @@ struct log_reader {
     struct disk_file *file;    /* the segment being read */
     uint64_t offset;           /* file offset of the next frame */
     struct log_end end;        /* the last record that was read */
+    uint32_t common_checksum;  /* see log_reader_checksum */
     struct offset_entry entry; /* where log_reader_open starts its search */
     /* Used by log_reader_read_parts. */
     size_t whole_bytes_max;         /* larger records are read in parts; 0 for no limit */
@@ -24,6 +25,8 @@ struct log_reader {
 };
 
 uint64_t log_reader_index(const struct log_reader *reader) { return reader->end.index; }
+
+uint32_t log_reader_checksum(const struct log_reader *reader) { return reader->common_checksum; }
 
 void log_reader_close(struct log_reader *reader)
 {
@@ -275,6 +278,7 @@ static int search_segment(struct log_reader *reader, uint64_t first_index, struc
         found = true;
         reader->end = position;
         reader->offset = segment_reader_offset(&segment);
+        reader->common_checksum = get_u32(segment_reader_bytes(&segment, &frame).data);
     }
     if (rc >= 0 && found) {
         disk_close(reader->file);
@@ -346,6 +350,7 @@ static int search_snapshots(struct log_reader *reader, const struct recovery_fil
     if (rc < 0 || end.index == 0)
         return rc;
     reader->end = end;
+    reader->common_checksum = 0;
     rc = open_next(reader);
     if (rc == 0)
         rc = peek_next(reader, ours.index, scratch, &record);

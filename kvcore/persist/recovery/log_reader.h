@@ -70,6 +70,9 @@ int log_reader_read_parts(struct log_reader *reader, uint64_t until, size_t max_
 /* Returns the index of the last record that was read. */
 uint64_t log_reader_index(const struct log_reader *reader);
 
+/* Returns the checksum of this log's record at `theirs`, or 0 if log_reader_open did not have to read that record. */
+uint32_t log_reader_checksum(const struct log_reader *reader);
+
 /* Accepts NULL. */
 void log_reader_close(struct log_reader *reader);
 

@@ -172,6 +172,10 @@ static void on_sync_reply(int at, const struct message *message)
         (truncates && sim_record_at(node->disk.tail)->epoch >= message->epoch)) /* log_reader_open: -ESTALE */
         return;
     bool is_full_sync = truncates && sim_maybe(300); /* the primary no longer has that part of its log */
+    if (node->member.file.is_foreign) {
+        truncates = is_full_sync = true;
+        common = sim_common(node->disk.tail, message->record);
+    }
     struct sync_reply reply = {.mode = is_full_sync ? SYNC_FULL
                                        : truncates  ? SYNC_TRUNCATE
                                                     : SYNC_CONTINUE,
@@ -180,6 +184,8 @@ static void on_sync_reply(int at, const struct message *message)
                                .membership = *message->membership,
                                .forced_epoch = message->number,
                                .has_forced_epoch = !sim_has_bug(SHARD_DISCARDS_COMMITTED)};
+    const struct shard_member *listed = shard_config_find(&reply.membership.config, node->member.file.node);
+    reply.has_other_record = !truncates && !sim_holds(message->record, common) && !(listed && listed->in_sync);
     memcpy(&reply.lineage, message->bytes.data, sizeof reply.lineage);
     node->primary_link.is_accepted = true;
     node->primary_link.endpoint = message->from;

@@ -4,6 +4,7 @@
 #include "tests/sim/shard/shard_internal.h"
 
 enum { WRITE_WAIT_MS = 500, BACKLOG_MS = 1500, JOIN_MS = 15000, PARTITION_MS = 4000, SETTLE_MS = 6000 };
+enum { EPOCHS_MAX = 3 };
 
 static bool is_running(void) { return !sim.result->violation[0]; }
 
@@ -106,9 +107,21 @@ static void one_machine_is_rolled_back(void)
     pass(BACKLOG_MS);
 }
 
+/* Either switches over, or lets the primary start an epoch without a takeover, as after an abandoned failover. */
+static void start_epoch(int other)
+{
+    struct member *member = &sim.nodes[sim_primary()].member;
+    const struct ack rejection = {.epoch = member->shard.epoch, .promised = member->shard.epoch + 1};
+    if (sim_maybe(600))
+        sim_switch_over(sim_primary(), other);
+    else
+        member_handle_ack(member, &(struct sync_request){.node = sim_id_of(other)}, &rejection,
+                          sim_clock_ms(sim_primary()));
+}
+
 /* The primary and one replica continue without the third machine. Then one of the two goes down for SETTLE_MS, the
  * other is rolled back, and the third is reachable again. Returns the last write that was acknowledged before. */
-static uint32_t roll_back_beside_partition(bool is_primary, bool reboots, bool starts_epoch)
+static uint32_t roll_back_beside_partition(bool is_primary, bool reboots, unsigned epochs)
 {
     int primary = sim_primary(), replica = next_node(primary), third = next_node(replica);
     take_snapshot(is_primary ? primary : replica);
@@ -116,9 +129,11 @@ static uint32_t roll_back_beside_partition(bool is_primary, bool reboots, bool s
     for (int endpoint = third; endpoint < FIRST_CLIENT; endpoint += FIRST_SENTINEL)
         sim_cut_off(endpoint, 0, ENDPOINTS, sim.now_ms + PARTITION_MS);
     pass(PARTITION_MS / 2);
-    if (starts_epoch) /* the sentinels will use the same epoch after the rollback */
-        sim_switch_over(primary, replica);
-    pass(PARTITION_MS / 2);
+    for (unsigned i = 0; i < EPOCHS_MAX; i++) { /* the sentinels will use these epochs again after the rollback */
+        if (i < epochs)
+            start_epoch(sim_primary() == primary ? replica : primary);
+        pass(PARTITION_MS / 2 / EPOCHS_MAX);
+    }
     stop_machine(is_primary ? replica : primary, sim_maybe(500), sim.now_ms + SETTLE_MS);
     roll_back(is_primary ? primary : replica, reboots);
     return sim.written;
@@ -126,7 +141,7 @@ static uint32_t roll_back_beside_partition(bool is_primary, bool reboots, bool s
 
 static void rollback_is_detected(void)
 {
-    (void)roll_back_beside_partition(false, false, false);
+    (void)roll_back_beside_partition(false, false, 0);
     pass(SETTLE_MS);
     expect_write("the primary had returned to a replica that was rolled back");
     pass(BACKLOG_MS);
@@ -135,7 +150,7 @@ static void rollback_is_detected(void)
 static void rollback_is_reported_later(void)
 {
     bool is_primary = sim_maybe(300);
-    uint32_t written = roll_back_beside_partition(is_primary, !is_primary || sim_maybe(500), sim_maybe(500));
+    uint32_t written = roll_back_beside_partition(is_primary, !is_primary || sim_maybe(500), sim_below(EPOCHS_MAX + 1));
     sim.is_forked = true;
     pass(2 * SETTLE_MS);
     sim.is_forked = false;

@@ -594,6 +594,56 @@ static void conflicting_records_are_saved_as_foreign_before_a_full_sync(void **s
     }
 }
 
+static struct member_status status_of_member(void)
+{
+    struct member_status status;
+    member_handle_status_request(&f.member, &(struct status_request){0}, f.now_ms, &status);
+    return status;
+}
+
+static void a_shard_of_two_does_not_wait_for_a_third_member_before_a_new_epoch(void **state)
+{
+    (void)state;
+    start(A, true);
+    f.replicas[C].address = NULL;
+    member_forget(&f.member, C, false);
+    ADVANCE_UNTIL(f.member.shard.config.count == 2 && !f.member.shard.proposed.version);
+    struct sync_request replica = {.shard = f.stored.shard, .node = B, .address = "b:1", .tail = f.member.shard.tail};
+    replica.tail.index++;
+    f.member.file.committed.epoch = replica.tail.epoch - 1;
+    assert_null(member_check_replica(&f.member, &replica, f.now_ms));
+    ADVANCE_UNTIL(f.member.shard.epoch > replica.tail.epoch);
+}
+
+static void another_last_record_is_kept_unless_nothing_is_committed(void **state)
+{
+    (void)state;
+    for (int has_committed = 0; has_committed <= 1; has_committed++) {
+        struct sync_reply reply = {.mode = SYNC_CONTINUE, .has_forced_epoch = true, .has_other_record = true};
+        start(B, false);
+        f.member.file.committed = has_committed ? f.member.shard.tail : (struct log_position){0};
+        assert_non_null(member_accept_primary(&f.member, &reply, f.now_ms));
+        assert_int_equal(status_of_member().diverged_node, has_committed ? A : 0);
+        assert_int_equal(f.member.file.is_foreign, !has_committed);
+    }
+}
+
+static void a_new_primary_is_busy_until_a_long_replica_timeout_ends(void **state)
+{
+    (void)state;
+    start(A, true);
+    f.member.shard.times.timeout_ms = 10 * SHARD_TIMEOUT_MS;
+    f.replicas[C].address = NULL;
+    member_handle_ack(&f.member, &(struct sync_request){.node = B},
+                      &(struct ack){.epoch = f.member.shard.epoch, .promised = f.member.shard.epoch + 1}, f.now_ms);
+    advance(2 * SHARD_TIMEOUT_MS);
+    assert_false(member_is_serving(&f.member, f.now_ms));
+    for (; member_count_in_sync(&f.member) == 3; tick())
+        assert_true(status_of_member().is_busy);
+    ADVANCE_UNTIL(member_is_serving(&f.member, f.now_ms));
+    assert_false(status_of_member().is_busy);
+}
+
 static void a_replica_gets_another_address_only_after_it_has_timed_out(void **state)
 {
     (void)state;
@@ -652,6 +702,9 @@ int main(void)
         cmocka_unit_test(a_primary_that_lacks_committed_records_steps_down_unless_it_has_writes),
         cmocka_unit_test(a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch),
         cmocka_unit_test(conflicting_records_are_saved_as_foreign_before_a_full_sync),
+        cmocka_unit_test(a_shard_of_two_does_not_wait_for_a_third_member_before_a_new_epoch),
+        cmocka_unit_test(another_last_record_is_kept_unless_nothing_is_committed),
+        cmocka_unit_test(a_new_primary_is_busy_until_a_long_replica_timeout_ends),
         cmocka_unit_test(a_replica_gets_another_address_only_after_it_has_timed_out),
         cmocka_unit_test(a_record_is_synced_only_once_every_in_sync_member_has_synced_it),
         cmocka_unit_test(a_primary_steps_down_for_records_of_a_later_epoch),

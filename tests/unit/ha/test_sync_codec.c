@@ -52,7 +52,9 @@ static void sync_request_round_trips(void **state)
 static void sync_reply_round_trips_with_its_membership(void **state)
 {
     (void)state;
-    struct sync_reply from = {SYNC_TRUNCATE, {4, 5}, 6, 7, sample_membership(), 3, true, {1, {{{1, 2}, 3, 8}}}}, to;
+    struct sync_reply from = {SYNC_TRUNCATE,         {4, 5}, 6,    7, sample_membership(), 3, true,
+                              {1, {{{1, 2}, 3, 8}}}, 9,      false},
+                      to;
     struct buf buf = {0};
     assert_int_equal(sync_reply_encode(&buf, &from), 0);
     assert_int_equal(sync_reply_decode(buf_bytes(&buf), &to), 0);
@@ -64,7 +66,8 @@ static void sync_reply_round_trips_with_its_membership(void **state)
     assert_true(to.lineage.count == 1 && to.lineage.takeovers[0].last.index == 2 &&
                 to.lineage.takeovers[0].process == 8);
     assert_true(to.membership.quorum.voters == 3 && to.membership.next_quorum.voters == 1);
-    ASSERT_REJECTS_TRUNCATION(sync_reply_decode, buf, to, 4);
+    assert_int_equal(to.checksum, 9);
+    ASSERT_REJECTS_TRUNCATION(sync_reply_decode, buf, to, 5);
 }
 
 static void append_and_ack_round_trip(void **state)
