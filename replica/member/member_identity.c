@@ -291,8 +291,8 @@ void identity_record_takeover(struct member *member)
         member_save_soon(member);
 }
 
-/* If this primary's log certainly lacks the record, returns the epoch at which the logs diverge. Otherwise returns
- * 0. */
+/* If this primary's log certainly lacks the record, returns the first epoch in which the logs may diverge. Otherwise
+ * returns 0. */
 static uint64_t find_fork(const struct member *member, struct log_position record)
 {
     const struct takeover *gap = lineage_find_gap(&member->file.lineage, record);
@@ -300,7 +300,11 @@ static uint64_t find_fork(const struct member *member, struct log_position recor
         return 0;
     if (gap)
         return gap->epoch;
-    return record.epoch == member->shard.epoch && record.index > member->shard.tail.index ? record.epoch : 0;
+    if (record.epoch != member->shard.epoch)
+        return 0;
+    if (record.index < member->shard.first_index) /* another primary began this epoch, and any earlier one may differ */
+        return 1;
+    return record.index > member->shard.tail.index ? record.epoch : 0;
 }
 
 static const char *reject_diverged(struct member *member, uint64_t node)

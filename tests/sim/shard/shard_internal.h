@@ -290,11 +290,12 @@ extern struct sim {
     uint64_t unclean_epoch;              /* the last epoch that started with an unclean failover */
     bool may_lose;                       /* set by an unclean failover, until the new primary commits */
     bool has_lost_votes;                 /* a sentinel was rolled back, so the register may return old values */
-    bool is_forked;                      /* a rollback has left no evidence, so no invariant holds */
-    bool was_promoted, is_forced;        /* the operator has run `kv promote`, and `kv promote --force` */
-    uint32_t top;                        /* the last record that was committed or returned to a client */
-    uint32_t seen, written;              /* the last write that any client has seen, and the last acknowledged write */
-    int64_t written_ms;                  /* the start time of the latest acknowledged write */
+    bool has_renewed;             /* since the last snapshot of a machine, an epoch has begun without a takeover */
+    bool is_forked;               /* a rollback has left no evidence, so no invariant holds */
+    bool was_promoted, is_forced; /* the operator has run `kv promote`, and `kv promote --force` */
+    uint32_t top;                 /* the last record that was committed or returned to a client */
+    uint32_t seen, written;       /* the last write that any client has seen, and the last acknowledged write */
+    int64_t written_ms;           /* the start time of the latest acknowledged write */
     struct shard_result *result;
 } sim;
 

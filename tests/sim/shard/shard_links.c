@@ -61,6 +61,7 @@ static void on_sync_request(int at, const struct message *message)
                                    .node = message->node,
                                    .incarnation = message->incarnation,
                                    .priority = sim.nodes[message->from].priority,
+                                   .tail = sim_position_of(message->record),
                                    .committed = message->position};
     snprintf(request.address, sizeof request.address, "%s", message->address);
     if (sim_has_bug(SHARD_DISCARDS_COMMITTED) || sim_has_bug(SHARD_OUTDATED_PRIMARY_STAYS))
@@ -137,6 +138,7 @@ static void connect_to_primary(int at)
                                       .reply_run = sim.processes[at].run,
                                       .node = file->node,
                                       .incarnation = file->incarnation,
+                                      .record = file->is_foreign ? 0 : node->disk.tail,
                                       .position = file->committed,
                                       .address = sim_address_of(at)});
 }
@@ -167,11 +169,14 @@ static void on_sync_reply(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
     uint32_t common = last_equal_position(node->disk.tail, message->record);
-    bool truncates = common != node->disk.tail;
+    bool truncates = common != node->disk.tail,
+         has_same_epoch = sim_record_at(node->disk.tail)->epoch >= message->epoch;
     if (node->primary_link.id != message->op || node->primary_link.is_accepted || (truncates && sim_is_full(at)) ||
-        (truncates && sim_record_at(node->disk.tail)->epoch >= message->epoch)) /* log_reader_open: -ESTALE */
+        log_position_is_after(sim_position_of(node->disk.tail), sim_position_of(message->record))) /* -ESTALE */
         return;
-    bool is_full_sync = truncates && sim_maybe(300); /* the primary no longer has that part of its log */
+    /* Only a later epoch may truncate. The primary may also have deleted that part of its log, unless that is the only
+     * evidence of a rollback (docs/operating/backup.md). */
+    bool is_full_sync = truncates && (has_same_epoch || (sim_maybe(300) && !(sim.is_forked && sim.has_renewed)));
     if (node->member.file.is_foreign) {
         truncates = is_full_sync = true;
         common = sim_common(node->disk.tail, message->record);

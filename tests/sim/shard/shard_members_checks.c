@@ -75,6 +75,7 @@ static void replica_returns_over_a_limited_link(void)
 
 static void take_snapshot(int at)
 {
+    sim.has_renewed = false;
     sim_take_image(at);
     sim_sentinel_take_snapshot(FIRST_SENTINEL + at);
 }

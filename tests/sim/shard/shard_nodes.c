@@ -81,6 +81,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     add_record(at, 0, 0, sim_leases_begin(at, lost));
     *ret_index = sim_record_at(node->disk.tail)->index;
     sim_operator_on_primary(at);
+    sim.has_renewed |= node->member.identity.has_taken_over;
     return 0;
 }
 

@@ -558,6 +558,19 @@ static void a_primary_that_lacks_committed_records_steps_down_unless_it_has_writ
     }
 }
 
+static void a_record_from_before_the_first_one_of_this_epoch_has_diverged(void **state)
+{
+    (void)state;
+    start(A, true);
+    struct sync_request replica = {
+        .node = B, .address = "b:1", .committed = {f.member.shard.epoch, f.member.shard.first_index}};
+    f.member.file.committed = (struct log_position){EPOCH - 1, INDEX};
+    assert_null(member_check_replica(&f.member, &replica, f.now_ms));
+    replica.committed.index--;
+    assert_string_equal(member_check_replica(&f.member, &replica, f.now_ms), MEMBER_DIVERGED_TEXT);
+    assert_true(member_is_primary(&f.member));
+}
+
 static void a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch(void **state)
 {
     (void)state;
@@ -700,6 +713,7 @@ int main(void)
         cmocka_unit_test(a_replica_discards_committed_records_only_by_force),
         cmocka_unit_test(a_replica_discards_unacknowledged_records_if_writes_are_synced),
         cmocka_unit_test(a_primary_that_lacks_committed_records_steps_down_unless_it_has_writes),
+        cmocka_unit_test(a_record_from_before_the_first_one_of_this_epoch_has_diverged),
         cmocka_unit_test(a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch),
         cmocka_unit_test(conflicting_records_are_saved_as_foreign_before_a_full_sync),
         cmocka_unit_test(a_shard_of_two_does_not_wait_for_a_third_member_before_a_new_epoch),
