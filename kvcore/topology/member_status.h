@@ -89,7 +89,7 @@ struct member_status {
     struct tls_expiry tls_expiry;
     /* The state of its disk; all 0 from a release that does not send it: */
     enum disk_health disk_health;
-    bool is_busy;          /* its next step waits only for a sync: its own, a replica's or the register's */
+    bool is_busy;          /* its next step waits only for a sync of any disk, or for replica-timeout */
     bool is_synced;        /* its log is durable up to `tail` */
     bool reports_store;    /* false from a release that does not send the following fields */
     uint64_t cluster;      /* the cluster that its data belongs to; 0 for none, and while it is loading */

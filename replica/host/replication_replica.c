@@ -45,8 +45,8 @@ static void fill_sync_request(struct primary_link *link, struct sync_request *re
 }
 
 /* Compares the last record of this log with the primary's record at that position. They can differ only after a
- * rollback, and only if the primary has continued without this member. An in-sync member therefore skips the read, for
- * which a failover would have to wait. */
+ * rollback. The read blocks the loop once for each connection, and scans at most one segment. A member that is in sync
+ * with a new primary skips it, because the failover would have to wait. */
 static bool has_other_record(struct replication *replication, const struct sync_reply *sync_reply)
 {
     const struct shard_member *listed = shard_config_find(&sync_reply->membership.config, replication_id(replication));
@@ -54,7 +54,7 @@ static bool has_other_record(struct replication *replication, const struct sync_
     struct log_end end = engine_log_end(replication->engine), common;
     struct log_reader *reader = NULL;
     enum catchup catchup;
-    if (!sync_reply->checksum || !writer || (listed && listed->in_sync))
+    if (!sync_reply->checksum || !writer || (listed && listed->in_sync && sync_reply->epoch != end.epoch))
         return false;
     const struct offset_entry hint = offset_index_find(aof_offset_index(writer->aof), end, end);
     int rc = log_reader_open(replication->engine->disk, end, end, &hint, &reader, &catchup, &common);

@@ -20,8 +20,8 @@
  *
  * Commit position: each member saves how far its log is known to be committed, and never truncates below that. Only `kv
  * promote --force`, for a whole shard, and `kv replicaof --force`, for one member, override this. A primary that learns
- * of committed records that it lacks steps down, unless it has already acknowledged writes of its own. In that case the
- * logs have diverged, both sides keep their data, and the operator decides.
+ * of committed records that it lacks steps down, unless it may have acknowledged writes since the logs diverged. In
+ * that case both sides keep their data, and the operator decides.
  */
 #include "replica/member/member_internal.h"
 
@@ -320,9 +320,10 @@ static void renew_epoch_if_behind(struct member *member, const struct sync_reque
 {
     struct shard *shard = &member->shard;
     struct shard_actions actions = {0};
+    bool is_only_replica = shard->config.count == 2 && shard_config_find(&shard->config, replica->node);
     if (!member_is_primary(member) || replica->shard != member->file.membership.shard ||
         replica->tail.epoch != shard->epoch || replica->tail.index <= shard->tail.index ||
-        (member->file.committed.epoch < shard->epoch && shard->config.count > 2))
+        (member->file.committed.epoch < shard->epoch && !is_only_replica))
         return;
     if (member_is_monitored(member)) {
         shard_handle_rejection(shard, shard->epoch, shard->epoch + 1, member->now_ms, &actions);
@@ -389,11 +390,17 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
     /* The primary has compared only positions. The old lineage stays until the conflicting records are gone. */
     bool has_conflicting_records = conflict && member->shard.tail.epoch >= conflict->epoch;
     bool has_unknown_fork = sync_reply->has_other_record && !has_conflicting_records;
-    loses |= (conflict && file->committed.epoch >= conflict->epoch) || (has_unknown_fork && file->committed.index);
+    /* A diverged replica stays out after the primary has deleted the part of its log that showed the difference. */
+    bool was_diverged = sync_reply->mode == SYNC_FULL && member->identity.diverged_node == file->node;
+    loses |= conflict && file->committed.epoch >= conflict->epoch;
+    loses |= (has_unknown_fork || was_diverged) && file->committed.index;
     if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return reject_diverged(member, file->node);
     member->identity.diverged_node = 0;
     if (has_unknown_fork || (has_conflicting_records && sync_reply->mode == SYNC_FULL)) {
+        member_log(member, LOG_LEVEL_WARNING,
+                   "this log ends at index %llu with records that differ from the primary's; a full sync replaces it",
+                   (unsigned long long)member->shard.tail.index);
         file->is_foreign = true; /* replaces the old lineage: an interrupted full sync must start again */
         identity_lose_log(member);
         shard_set_tail(&member->shard, (struct log_position){0}, member->shard.synced);
@@ -411,7 +418,7 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
     else if (has_new_lineage)
         member_save_soon(member);
     renew_as_replica(member);
-    return has_unknown_fork ? "its last record differs from the primary's; requesting a full sync" : NULL;
+    return has_unknown_fork ? "it needs a full sync" : NULL;
 }
 
 void member_allow_truncation(struct member *member)

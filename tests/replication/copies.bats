@@ -268,7 +268,7 @@ replace_log_by_snapshots() {
     is_out_of_sync
     on b replicaof --force "$(address_of a)"
     wait_until in_sync a b
-    is 2 grep -c 'starting a full sync' "$T/a.log"
+    grep -q "differ from the primary's; a full sync replaces it" "$T/b.log"
     is value on b --replica get key
 }
 

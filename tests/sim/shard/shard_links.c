@@ -176,7 +176,9 @@ static void on_sync_reply(int at, const struct message *message)
         return;
     /* Only a later epoch may truncate. The primary may also have deleted that part of its log, unless that is the only
      * evidence of a rollback (docs/operating/backup.md). */
-    bool is_full_sync = truncates && (has_same_epoch || (sim_maybe(300) && !(sim.is_forked && sim.has_renewed)));
+    bool is_only_evidence =
+        sim.is_forked && sim.has_renewed && node->member.identity.diverged_node != node->member.file.node;
+    bool is_full_sync = truncates && (has_same_epoch || (sim_maybe(300) && !is_only_evidence));
     if (node->member.file.is_foreign) {
         truncates = is_full_sync = true;
         common = sim_common(node->disk.tail, message->record);

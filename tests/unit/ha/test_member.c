@@ -638,6 +638,8 @@ static void another_last_record_is_kept_unless_nothing_is_committed(void **state
         assert_non_null(member_accept_primary(&f.member, &reply, f.now_ms));
         assert_int_equal(status_of_member().diverged_node, has_committed ? A : 0);
         assert_int_equal(f.member.file.is_foreign, !has_committed);
+        reply = (struct sync_reply){.mode = SYNC_FULL, .has_forced_epoch = true};
+        assert_int_equal(member_accept_primary(&f.member, &reply, f.now_ms) != NULL, has_committed);
     }
 }
 
