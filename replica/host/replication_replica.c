@@ -39,7 +39,8 @@ static void fill_sync_request(struct primary_link *link, struct sync_request *re
                               .tail = replication_tail(replication),
                               .is_sub = replication->member.file.is_sub,
                               .priority = replication->options.priority,
-                              .committed = replication->member.file.committed};
+                              .committed = replication->member.file.committed,
+                              .lineage = replication->member.file.lineage};
     replication->link_incarnation = ret_request->incarnation;
     replication_announced_address(replication, primary_conn_socket(&link->primary), ret_request->address);
 }

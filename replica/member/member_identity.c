@@ -349,7 +349,9 @@ const char *member_check_replica(struct member *member, const struct sync_reques
         renew_epoch_if_behind(member, replica);
         return NULL;
     }
-    if (member->file.committed.epoch >= fork_epoch)
+    /* After a further failover, the gap looks recent, although the logs have differed since an epoch began twice. */
+    const struct takeover *conflict = lineage_find_conflict(&member->file.lineage, &replica->lineage);
+    if (member->file.committed.epoch >= (conflict && conflict->epoch < fork_epoch ? conflict->epoch : fork_epoch))
         return reject_diverged(member, replica->node);
     member_log(member, LOG_LEVEL_WARNING,
                "%s has committed records that this node lacks, up to index %llu: this data directory is outdated, and "

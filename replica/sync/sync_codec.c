@@ -13,10 +13,12 @@ int sync_request_encode(struct buf *out, const struct sync_request *sync_request
                             sync_request->is_sub);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, bytes_of(sync_request->address));
-    return rc < 0
-               ? rc
-               : PEER_CODEC_PUT(out, sync_request->priority, sync_request->accepts_parts, sync_request->committed.epoch,
-                                sync_request->committed.index, sync_request->renames_trees);
+    if (rc == 0)
+        rc = PEER_CODEC_PUT(out, sync_request->priority, sync_request->accepts_parts, sync_request->committed.epoch,
+                            sync_request->committed.index, sync_request->renames_trees);
+    if (rc == 0)
+        rc = lineage_encode(out, &sync_request->lineage);
+    return rc < 0 ? rc : lineage_encode_processes(out, &sync_request->lineage);
 }
 
 int sync_request_decode(struct bytes bytes, struct sync_request *ret_request)
@@ -37,6 +39,9 @@ int sync_request_decode(struct bytes bytes, struct sync_request *ret_request)
     if (peer_codec_has_more(&decode))
         ret_request->committed = log_position_decode(&decode);
     ret_request->renames_trees = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
+    if (peer_codec_has_more(&decode))
+        lineage_decode(&decode, &ret_request->lineage);
+    lineage_decode_processes(&decode, &ret_request->lineage);
     decode.bad |= !ret_request->node || !ret_request->incarnation;
     return peer_codec_end(&decode);
 }

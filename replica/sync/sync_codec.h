@@ -23,6 +23,7 @@ struct sync_request {
     bool accepts_parts;            /* the replica can assemble a large record from parts; older versions cannot */
     struct log_position committed; /* see struct shard_file */
     bool renames_trees;            /* once promoted, it can complete the rename of a directory between shards */
+    struct lineage lineage;        /* empty from an earlier release */
 };
 
 enum sync_mode {

@@ -10,6 +10,7 @@
  * incarnation. One that stopped replying while the primary still served had a failure of its own.
  *
  * The commit position: an in-sync member has every record that was committed in this epoch, unless it was rolled back.
+ * A diverged member's position does not count, because the shard has already continued without its records.
  *
  * The register: such a majority can also overwrite the newest membership with the old one. A sentinel writes the newest
  * back once every member has replied, provided that no later epoch has begun from the old one
@@ -59,6 +60,7 @@ bool monitor_lacks_committed(const struct monitor *monitor, uint32_t i)
     const struct shard_config *config = &monitor->membership.config;
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + config->count; node++)
         if (node->last.shard == monitor->membership.shard && node->last.committed.epoch == config->epoch &&
+            !monitor_is_diverged(monitor, (uint32_t)(node - monitor->nodes)) &&
             log_position_is_after(node->last.committed, monitor->nodes[i].promise.tail))
             return true;
     return false;

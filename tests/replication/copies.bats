@@ -65,7 +65,7 @@ is_refused_as_clone() {
             rm -r "$T/clone"
         done
     done
-    fails grep 'not in sync' "$T/a.log"
+    fails grep 'no longer in sync' "$T/a.log"
     on a failover
     is value on b get key
 }

@@ -62,7 +62,8 @@ static void on_sync_request(int at, const struct message *message)
                                    .incarnation = message->incarnation,
                                    .priority = sim.nodes[message->from].priority,
                                    .tail = sim_position_of(message->record),
-                                   .committed = message->position};
+                                   .committed = message->position,
+                                   .lineage = sim.nodes[message->from].member.file.lineage};
     snprintf(request.address, sizeof request.address, "%s", message->address);
     if (sim_has_bug(SHARD_DISCARDS_COMMITTED) || sim_has_bug(SHARD_OUTDATED_PRIMARY_STAYS))
         request.committed = (struct log_position){0};
@@ -192,7 +193,8 @@ static void on_sync_reply(int at, const struct message *message)
                                .forced_epoch = message->number,
                                .has_forced_epoch = !sim_has_bug(SHARD_DISCARDS_COMMITTED)};
     const struct shard_member *listed = shard_config_find(&reply.membership.config, node->member.file.node);
-    reply.has_other_record = !truncates && !sim_holds(message->record, common) && !(listed && listed->in_sync);
+    bool skips_checksum = listed && listed->in_sync && !has_same_epoch;
+    reply.has_other_record = !truncates && !sim_holds(message->record, common) && !skips_checksum;
     memcpy(&reply.lineage, message->bytes.data, sizeof reply.lineage);
     node->primary_link.is_accepted = true;
     node->primary_link.endpoint = message->from;

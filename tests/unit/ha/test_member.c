@@ -571,6 +571,20 @@ static void a_record_from_before_the_first_one_of_this_epoch_has_diverged(void *
     assert_true(member_is_primary(&f.member));
 }
 
+static void a_new_primary_stays_if_the_logs_have_differed_since_an_earlier_epoch(void **state)
+{
+    (void)state;
+    for (uint64_t process = 1; process <= 2; process++) {
+        struct sync_request replica = {.node = B, .address = "b:1", .committed = {EPOCH - 1, INDEX + 1}};
+        start(A, true);
+        f.member.file.committed = (struct log_position){EPOCH - 1, INDEX};
+        f.member.file.lineage = (struct lineage){2, {{{1, 50}, EPOCH - 1, 1}, {{EPOCH - 1, INDEX}, EPOCH, 3}}};
+        replica.lineage = (struct lineage){1, {{{1, 50}, EPOCH - 1, process}}};
+        assert_non_null(member_check_replica(&f.member, &replica, f.now_ms));
+        assert_int_equal(member_is_primary(&f.member), process != 1);
+    }
+}
+
 static void a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch(void **state)
 {
     (void)state;
@@ -716,6 +730,7 @@ int main(void)
         cmocka_unit_test(a_replica_discards_unacknowledged_records_if_writes_are_synced),
         cmocka_unit_test(a_primary_that_lacks_committed_records_steps_down_unless_it_has_writes),
         cmocka_unit_test(a_record_from_before_the_first_one_of_this_epoch_has_diverged),
+        cmocka_unit_test(a_new_primary_stays_if_the_logs_have_differed_since_an_earlier_epoch),
         cmocka_unit_test(a_primary_starts_a_new_epoch_for_a_longer_log_of_its_own_epoch),
         cmocka_unit_test(conflicting_records_are_saved_as_foreign_before_a_full_sync),
         cmocka_unit_test(a_shard_of_two_does_not_wait_for_a_third_member_before_a_new_epoch),

@@ -128,6 +128,19 @@ static void a_diverged_member_is_critical_whichever_side_reports_it(void **state
     }
 }
 
+static void a_diverged_members_commit_position_does_not_exclude_the_others(void **state)
+{
+    (void)state;
+    f.membership.config.members[C].in_sync = false;
+    f.monitor.membership = f.membership;
+    f.nodes[C].committed = f.nodes[C].tail = (struct log_position){EPOCH, 200};
+    f.nodes[C].diverged_node = C + 1;
+    fail_primary();
+    receive_status(C, EPOCH + 1);
+    receive_status(B, EPOCH + 1);
+    assert_promotes(B, CAUSE_FAILOVER);
+}
+
 static void a_membership_that_the_register_has_lost_is_critical(void **state)
 {
     static const struct {
@@ -184,6 +197,7 @@ int main(void)
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
         TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
         TEST(a_diverged_member_is_critical_whichever_side_reports_it),
+        TEST(a_diverged_members_commit_position_does_not_exclude_the_others),
         TEST(a_membership_that_the_register_has_lost_is_critical),
         TEST(a_primary_that_fails_just_after_a_catch_up_is_replaced_in_time),
         TEST(a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it),

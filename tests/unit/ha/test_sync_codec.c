@@ -40,13 +40,15 @@ static struct membership sample_membership(void)
 static void sync_request_round_trips(void **state)
 {
     (void)state;
-    struct sync_request from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5, true, {8, 77}, true}, to;
+    struct sync_request from = {77,       2, 3,    9,       {8, 1u << 30}, true,
+                                "host:1", 5, true, {8, 77}, true,          {1, {{{1, 2}, 3, 8}}}},
+                        to;
     struct buf buf = {0};
     assert_int_equal(sync_request_encode(&buf, &from), 0);
     assert_int_equal(sync_request_decode(buf_bytes(&buf), &to), 0);
     assert_memory_equal(&to, &from, sizeof to);
     assert_int_equal(to.committed.index, 77);
-    ASSERT_REJECTS_TRUNCATION(sync_request_decode, buf, to, 4);
+    ASSERT_REJECTS_TRUNCATION(sync_request_decode, buf, to, 6);
 }
 
 static void sync_reply_round_trips_with_its_membership(void **state)
