@@ -30,6 +30,7 @@
 
 enum { HEX_BYTES = 16, NAME_BYTES = 2 * HEX_BYTES + 2, LINE_BYTES = sizeof(struct cached_store) + 64 };
 enum { WORKER_TIMEOUT_MS = 2000, BACKOFF_FIRST_MS = 1000, BACKOFF_LAST_MS = 600000, LOAD_BACKOFF_MS = 60000 };
+enum { FLUSH_STEPS = 3 }; /* for the running save, for the next one, and for its repetition after SIGTERM */
 
 struct worker_result {
     int error, system_error; /* for `dir` and `system_dir` */
@@ -245,17 +246,18 @@ static int start_worker(struct address_cache *cache, void (*work)(struct address
 /* Returns false if the worker is still running at `deadline_ms`. */
 static bool reap_worker(struct cache_worker *worker, int64_t deadline_ms, struct worker_result *ret_result)
 {
-    int ready;
+    int ready, status = 0;
     do {
         int64_t left_ms = deadline_ms - clock_now_ms();
         ready = poll(&(struct pollfd){.fd = worker->fd, .events = POLLIN}, 1, left_ms > 0 ? (int)left_ms : 0);
     } while (ready < 0 && errno == EINTR);
     if (ready <= 0)
         return false;
-    if (read(worker->fd, ret_result, sizeof *ret_result) != sizeof *ret_result)
-        *ret_result = (struct worker_result){.error = -EINTR};
+    bool has_result = read(worker->fd, ret_result, sizeof *ret_result) == sizeof *ret_result;
     close(worker->fd);
-    TEMP_FAILURE_RETRY(waitpid(worker->pid, NULL, 0));
+    TEMP_FAILURE_RETRY(waitpid(worker->pid, &status, 0));
+    if (!has_result)
+        *ret_result = (struct worker_result){.error = WTERMSIG(status) == SIGTERM ? -EINTR : -ECANCELED};
     worker->pid = 0;
     return true;
 }
@@ -342,8 +344,8 @@ static void step(struct address_cache *cache, int64_t deadline_ms)
 
 void address_cache_flush(struct address_cache *cache)
 {
-    step(cache, cache->worker.deadline_ms);
-    step(cache, cache->worker.deadline_ms); /* the first step may have started another save */
+    for (int i = 0; i < FLUSH_STEPS; i++)
+        step(cache, cache->worker.deadline_ms);
     if (!cache->worker.pid)
         return;
     kill(cache->worker.pid, SIGKILL);
