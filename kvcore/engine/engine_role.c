@@ -6,9 +6,11 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/mem.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/engine_internal.h"
 #include "kvcore/persist/aof/epoch.h"
+#include "kvcore/persist/recovery/log_reader.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/store/session/role_change.h"
 
@@ -80,8 +82,9 @@ void engine_role_drop_pending(struct engine_role *role)
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
-/* Verifies that the records are valid and that each can follow its predecessor, and advances *end past them. */
-static int check(struct bytes records, struct log_end *end)
+/* Verifies that the records are valid and that each can follow its predecessor, and advances *end and *checksum to the
+ * last one. */
+static int check(struct bytes records, struct log_end *end, uint32_t *checksum)
 {
     for (size_t at = 0; at < records.len;) {
         struct record record;
@@ -89,6 +92,7 @@ static int check(struct bytes records, struct log_end *end)
         if (rc < 0 || record.header.epoch < end->epoch || !epoch_can_follow(&record, end->index))
             return -EBADMSG;
         *end = (struct log_end){record.header.epoch, record.header.index};
+        *checksum = get_u32(records.data + at);
         at += record.length;
     }
     return 0;
@@ -100,7 +104,8 @@ static int append_records(struct engine *engine, struct pending_records *records
     struct engine_role *role = &engine->role;
     struct log_end end = role->end;
     struct bytes bytes = bytes_make(records->bytes, records->len);
-    int rc = check(bytes, &end);
+    uint32_t checksum = 0;
+    int rc = check(bytes, &end, &checksum);
     if (rc == 0)
         rc = aof_writer_append(&engine->writer, &end, bytes);
     if (rc < 0) {
@@ -109,6 +114,7 @@ static int append_records(struct engine *engine, struct pending_records *records
     }
     push(role, records);
     role->end = end;
+    role->end_checksum = checksum;
     return 0;
 }
 
@@ -163,6 +169,23 @@ struct log_end engine_log_end(const struct engine *engine)
     if (engine->store.role.is_replica)
         return engine->role.end;
     return (struct log_end){engine->writer.builder.epoch, aof_written(engine->writer.aof)};
+}
+
+uint32_t engine_log_checksum(struct engine *engine)
+{
+    struct engine_role *role = &engine->role;
+    struct log_reader *reader = NULL;
+    struct log_end common;
+    enum catchup catchup;
+    if (!engine->has_writer || !engine->store.role.is_replica)
+        return 0;
+    if (role->end_checksum)
+        return role->end_checksum;
+    const struct offset_entry hint = offset_index_find(aof_offset_index(engine->writer.aof), role->end, role->end);
+    if (log_reader_open(engine->disk, role->end, role->end, &hint, &reader, &catchup, &common) == 0 && reader)
+        role->end_checksum = log_reader_checksum(reader);
+    log_reader_close(reader);
+    return role->end_checksum;
 }
 
 uint64_t engine_log_synced(const struct engine *engine)
@@ -332,6 +355,7 @@ void engine_demote(struct engine *engine, const char *primary)
     engine_schedule_expiry(engine);
     int rc = aof_writer_flush(&engine->writer);
     engine->role.end = (struct log_end){engine->writer.builder.epoch, aof_written(engine->writer.aof)};
+    engine->role.end_checksum = 0;
     if (rc < 0)
         mark_corrupt(engine, rc);
     mark_uncommitted(engine);
@@ -429,6 +453,7 @@ void engine_role_start(struct engine *engine)
     const struct recovery *recovery = &engine->loading.recovery;
     engine->role.error = 0;
     engine->role.end = (struct log_end){recovery->last_epoch, recovery->index};
+    engine->role.end_checksum = 0;
     engine->writer.on_progress = on_writer_progress;
     engine->writer.builder.is_replaying = true;
     mark_uncommitted(engine);

@@ -33,6 +33,7 @@ struct engine_role {
     bool is_member; /* set by the engine's options, or by the first promotion or demotion */
     int error;      /* a record could not be applied, or the log lacks applied writes; only engine_reload clears this */
     struct log_end end;         /* last record in the log; not maintained on a primary */
+    uint32_t end_checksum;      /* of that record; 0 if it has not been read */
     uint64_t uncommitted_index; /* the store has applied writes up to this index that may never be committed */
     /* Records that are logged but not yet applied, and their total size. */
     struct pending_records *first, *last;
@@ -103,6 +104,9 @@ void engine_adopt_time(struct engine *engine, int64_t time_ns);
 /* These return the last record written to the log, and the index up to which the log is synced. */
 struct log_end engine_log_end(const struct engine *engine);
 uint64_t engine_log_synced(const struct engine *engine);
+/* On a replica, returns the checksum of the last record, or 0 if that record is not in the log. The first call after a
+ * load or a demotion blocks, and scans at most one segment. */
+uint32_t engine_log_checksum(struct engine *engine);
 /* Starts syncing everything written so far. */
 void engine_sync(struct engine *engine);
 /* Registers on_log, which is called when more of the log is written or synced: at most once per loop iteration, and

@@ -45,23 +45,13 @@ static void fill_sync_request(struct primary_link *link, struct sync_request *re
     replication_announced_address(replication, primary_conn_socket(&link->primary), ret_request->address);
 }
 
-/* Compares the last record of this log with the primary's record at that position. They can differ only after a
- * rollback. The read blocks the loop once for each connection, and scans at most one segment. A member that is in sync
- * with a new primary skips it, because the failover would have to wait. */
-static bool has_other_record(struct replication *replication, const struct sync_reply *sync_reply)
+/* A member that is in sync with a new primary does not compare its last record, because the failover would have to wait
+ * for the disk. */
+static uint32_t own_checksum(struct replication *replication, const struct sync_reply *sync_reply)
 {
     const struct shard_member *listed = shard_config_find(&sync_reply->membership.config, replication_id(replication));
-    const struct aof_writer *writer = replication_aof_writer(replication);
-    struct log_end end = engine_log_end(replication->engine), common;
-    struct log_reader *reader = NULL;
-    enum catchup catchup;
-    if (!sync_reply->checksum || !writer || (listed && listed->in_sync && sync_reply->epoch != end.epoch))
-        return false;
-    const struct offset_entry hint = offset_index_find(aof_offset_index(writer->aof), end, end);
-    int rc = log_reader_open(replication->engine->disk, end, end, &hint, &reader, &catchup, &common);
-    uint32_t own = rc == 0 && reader ? log_reader_checksum(reader) : 0;
-    log_reader_close(reader);
-    return own && own != sync_reply->checksum;
+    bool is_failover = listed && listed->in_sync && sync_reply->epoch != engine_log_end(replication->engine).epoch;
+    return sync_reply->checksum && !is_failover ? engine_log_checksum(replication->engine) : 0;
 }
 
 static const char *on_sync_reply(struct primary_link *link, struct sync_reply *sync_reply)
@@ -86,7 +76,7 @@ static const char *on_sync_reply(struct primary_link *link, struct sync_reply *s
     }
     if (!replication->member.file.saves) /* without shard.conf, a restart would take the records for its own data */
         primary_link_pause(link);
-    sync_reply->has_other_record = has_other_record(replication, sync_reply);
+    sync_reply->own_checksum = own_checksum(replication, sync_reply);
     const char *reason = member_accept_primary(&replication->member, sync_reply, clock_now_ms());
     replication_finish_step(replication);
     replication->link_primary = sync_reply->membership.config.primary;

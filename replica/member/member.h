@@ -195,6 +195,7 @@ struct member_identity {
     bool committed_is_unsaved;
     bool was_killed;        /* see struct member_status; set by the host */
     uint64_t diverged_node; /* a replica, maybe this node, that has committed records which its primary lacks; or 0 */
+    bool has_other_record;  /* at the last comparison, the primary had another record at the end of this log */
 };
 
 enum save_stage { STAGED_NONE, STAGED_DUE, STAGED_SAVING, STAGED_SAVED };

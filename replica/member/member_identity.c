@@ -281,6 +281,7 @@ void identity_record_takeover(struct member *member)
     if (member->identity.has_taken_over)
         return;
     member->identity.inherited = member->shard.tail;
+    member->identity.has_other_record = false;
     member->identity.diverged_node = 0;
     lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch, member->process});
     if (lineage_equal(&before, &member->file.lineage))
@@ -391,14 +392,17 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
     const struct takeover *conflict = lineage_find_conflict(&file->lineage, &sync_reply->lineage);
     /* The primary has compared only positions. The old lineage stays until the conflicting records are gone. */
     bool has_conflicting_records = conflict && member->shard.tail.epoch >= conflict->epoch;
-    bool has_unknown_fork = sync_reply->has_other_record && !has_conflicting_records;
-    /* A diverged replica stays out after the primary has deleted the part of its log that showed the difference. */
-    bool was_diverged = sync_reply->mode == SYNC_FULL && member->identity.diverged_node == file->node;
-    loses |= conflict && file->committed.epoch >= conflict->epoch;
-    loses |= (has_unknown_fork || was_diverged) && file->committed.index;
+    /* The result stays valid after the primary has deleted the part of its log that showed the difference. */
+    if (sync_reply->checksum && sync_reply->own_checksum)
+        member->identity.has_other_record = sync_reply->checksum != sync_reply->own_checksum;
+    bool has_unknown_fork = member->identity.has_other_record && !has_conflicting_records;
+    loses |= (conflict && file->committed.epoch >= conflict->epoch) || (has_unknown_fork && file->committed.index);
+    /* A refused truncation is not repeated as a full sync. */
+    loses |= sync_reply->mode == SYNC_FULL && member->identity.diverged_node == file->node && file->committed.index;
     if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return reject_diverged(member, file->node);
     member->identity.diverged_node = 0;
+    member->identity.has_other_record = false;
     if (has_unknown_fork || (has_conflicting_records && sync_reply->mode == SYNC_FULL)) {
         member_log(member, LOG_LEVEL_WARNING,
                    "this log ends at index %llu with records that differ from the primary's; a full sync replaces it",
@@ -420,7 +424,7 @@ const char *member_accept_primary(struct member *member, struct sync_reply *sync
     else if (has_new_lineage)
         member_save_soon(member);
     renew_as_replica(member);
-    return has_unknown_fork ? "it needs a full sync" : NULL;
+    return has_unknown_fork && sync_reply->mode != SYNC_FULL ? "it needs a full sync" : NULL;
 }
 
 void member_allow_truncation(struct member *member)

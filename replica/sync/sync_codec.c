@@ -79,7 +79,7 @@ int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
     membership_decode_quorums(&decode, &ret_reply->membership);
     lineage_decode_processes(&decode, &ret_reply->lineage);
     ret_reply->checksum = peer_codec_has_more(&decode) ? (uint32_t)decode_varint_to(&decode, UINT32_MAX) : 0;
-    ret_reply->has_other_record = false;
+    ret_reply->own_checksum = 0;
     return peer_codec_end(&decode);
 }
 

@@ -42,7 +42,7 @@ struct sync_reply {
     bool has_forced_epoch; /* set by sync_reply_decode: older versions do not send it */
     struct lineage lineage;
     uint32_t checksum;     /* with SYNC_CONTINUE: of the primary's record at the replica's tail; 0 if unknown */
-    bool has_other_record; /* set by the replica: its own last record has another checksum */
+    uint32_t own_checksum; /* set by the replica: of its own last record; 0 if unknown */
 };
 
 /* Every message from a primary to a replica after the sync reply, like Raft's AppendEntries. */

@@ -194,7 +194,8 @@ static void on_sync_reply(int at, const struct message *message)
                                .has_forced_epoch = !sim_has_bug(SHARD_DISCARDS_COMMITTED)};
     const struct shard_member *listed = shard_config_find(&reply.membership.config, node->member.file.node);
     bool skips_checksum = listed && listed->in_sync && !has_same_epoch;
-    reply.has_other_record = !truncates && !sim_holds(message->record, common) && !skips_checksum;
+    reply.checksum = truncates ? 0 : sim_up_to(message->record, sim_record_at(common)->index);
+    reply.own_checksum = skips_checksum ? 0 : node->disk.tail;
     memcpy(&reply.lineage, message->bytes.data, sizeof reply.lineage);
     node->primary_link.is_accepted = true;
     node->primary_link.endpoint = message->from;

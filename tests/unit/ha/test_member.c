@@ -646,7 +646,7 @@ static void another_last_record_is_kept_unless_nothing_is_committed(void **state
 {
     (void)state;
     for (int has_committed = 0; has_committed <= 1; has_committed++) {
-        struct sync_reply reply = {.mode = SYNC_CONTINUE, .has_forced_epoch = true, .has_other_record = true};
+        struct sync_reply reply = {.mode = SYNC_CONTINUE, .has_forced_epoch = true, .checksum = 1, .own_checksum = 2};
         start(B, false);
         f.member.file.committed = has_committed ? f.member.shard.tail : (struct log_position){0};
         assert_non_null(member_accept_primary(&f.member, &reply, f.now_ms));
@@ -654,6 +654,10 @@ static void another_last_record_is_kept_unless_nothing_is_committed(void **state
         assert_int_equal(f.member.file.is_foreign, !has_committed);
         reply = (struct sync_reply){.mode = SYNC_FULL, .has_forced_epoch = true};
         assert_int_equal(member_accept_primary(&f.member, &reply, f.now_ms) != NULL, has_committed);
+        reply.mode = SYNC_CONTINUE; /* without a checksum */
+        assert_int_equal(member_accept_primary(&f.member, &reply, f.now_ms) != NULL, has_committed);
+        reply.checksum = reply.own_checksum = 2;
+        assert_null(member_accept_primary(&f.member, &reply, f.now_ms));
     }
 }
 

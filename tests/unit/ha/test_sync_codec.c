@@ -54,8 +54,7 @@ static void sync_request_round_trips(void **state)
 static void sync_reply_round_trips_with_its_membership(void **state)
 {
     (void)state;
-    struct sync_reply from = {SYNC_TRUNCATE,         {4, 5}, 6,    7, sample_membership(), 3, true,
-                              {1, {{{1, 2}, 3, 8}}}, 9,      false},
+    struct sync_reply from = {SYNC_TRUNCATE, {4, 5}, 6, 7, sample_membership(), 3, true, {1, {{{1, 2}, 3, 8}}}, 9, 0},
                       to;
     struct buf buf = {0};
     assert_int_equal(sync_reply_encode(&buf, &from), 0);
