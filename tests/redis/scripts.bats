@@ -214,9 +214,9 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     start_monitored_shard
     start_proxy p --timeout 3m "$SENTINEL_STORE"
     use_redis_at "$(address_of p)"
-    for _ in {1..15}; do echo 'eval "while true do end" 1 k'; done | sed 's/$/\r/' |
+    for _ in {1..20}; do echo 'eval "while true do end" 1 k'; done | sed 's/$/\r/' |
         rcli --pipe --pipe-timeout 180 >"$T/piped" 2>&1 || true
-    is 15 grep -c 'stopped after 200 ms' "$T/piped"
+    is 20 grep -c 'stopped after 200 ms' "$T/piped"
     wait_until is_primary a
     fails grep 'this node is the primary' "$T"/[bc].log
 }

@@ -1,5 +1,6 @@
 /* Tests ids, watchers, sessions and unlinked inodes across a change of primary. */
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "tests/sim/node/members.h"
@@ -466,11 +467,39 @@ static void a_replicas_snapshot_has_the_sessions_as_they_were_at_its_start(void 
     }
 }
 
+static uint32_t checksum_at_end_of_log(unsigned nth)
+{
+    struct buf log = {0};
+    struct engine *engine = members_engine(&f, nth);
+    members_read_log(engine->disk, engine_log_end(engine).index - 1, &log);
+    uint32_t checksum = get_u32(log.data);
+    buf_close(&log);
+    return checksum;
+}
+
+static void a_replica_knows_the_checksum_of_its_last_record_after_every_change_of_role(void **state)
+{
+    (void)state;
+    create("appended");
+    catch_up();
+    assert_int_equal(engine_log_checksum(members_engine(&f, 1)), checksum_at_end_of_log(0));
+    members_switch_over(&f, 1);
+    mount_connect(&f, &f.mounts[0]);
+    create("written as the primary");
+    members_replicate(&f, 2);
+    members_fail_over(&f, 0);
+    assert_int_equal(engine_log_checksum(members_engine(&f, 1)), checksum_at_end_of_log(1));
+    members_truncate(&f, 2);
+    assert_int_equal(engine_log_checksum(members_engine(&f, 2)), checksum_at_end_of_log(2));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(no_id_is_reused_by_a_replica_that_lacks_writes, begin, end),
         cmocka_unit_test_setup_teardown(no_id_is_reused_after_a_power_loss, begin, end),
+        cmocka_unit_test_setup_teardown(a_replica_knows_the_checksum_of_its_last_record_after_every_change_of_role,
+                                        begin, end),
         cmocka_unit_test_setup_teardown(no_id_is_reused_after_an_abandoned_promotion, begin, end),
         cmocka_unit_test_setup_teardown(a_promotion_continues_with_a_higher_epoch_without_another_save, begin, end),
         cmocka_unit_test_setup_teardown(a_promotion_without_lost_writes_waits_for_no_save, begin, end),
