@@ -285,11 +285,13 @@ static struct tls_expiry find_tls_expiry(void *user)
     return daemon->server ? server_tls_expiry(daemon->server) : (struct tls_expiry){0};
 }
 
+/* This node is a clone. systemd must not restart it, because it would replace the original once that is down. */
 static void on_replication_error(void *user, const char *text)
 {
+    enum { EXIT_NO_RESTART = 3 }; /* RestartPreventExitStatus in kvcored.service */
     struct kvcored *daemon = user;
     log_print(STDERR_FILENO, "kvcored: %s\n", text);
-    daemon->exit_code = 1;
+    daemon->exit_code = getenv("NOTIFY_SOCKET") ? EXIT_NO_RESTART : 1;
     if (!daemon->stopping)
         stop(daemon);
     daemon->stopping = true;

@@ -55,6 +55,7 @@ is_refused_as_clone() {
 }
 
 @test "a clone of a primary or a replica exits without affecting the shard" {
+    tolerate_stalls
     start_pair
     on a set key value
     for original in a b; do
@@ -65,6 +66,9 @@ is_refused_as_clone() {
             rm -r "$T/clone"
         done
     done
+    image a clone
+    NOTIFY_SOCKET=$T/none exits "$(sed -n 's/^RestartPreventExitStatus=//p' "$KV_TOP/scripts/systemd/kvcored.service")" \
+        'copy of the member' timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
     fails grep 'no longer in sync' "$T/a.log"
     on a failover
     is value on b get key
