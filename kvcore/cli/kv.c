@@ -283,12 +283,14 @@ static const struct command commands[] = {
      "  --no-start           server, client --redis: do not start the service\n"
      "  --skip-host-check    server: accept a HOST that does not resolve to this host\n"
      "  --redis              client: also start kvproxy, for this host's Redis clients with the password\n"
+     "  --private            client: like --root-only, but every user can create files in a new store (recommended)\n"
+     "  --as NAME            client: install a further store, with its files in /etc/kvfs-NAME\n"
      "  --group GROUP        client: give only this group full access; by default, every local user has it\n"
      "  --root-only          client: only root can read the password, and the mount has ordinary file permissions\n\n"
      "Every command can be repeated. For example:\n"
      "  kv setup init a,b,c\n"
      "  ssh root@a kv setup server < kvfs-setup/a.server    # likewise b and c\n"
-     "  ssh root@x kv setup client /mnt/kv < kvfs-setup/client\n",
+     "  ssh root@x kv setup client --private /mnt/kv < kvfs-setup/client\n",
      run_setup},
     {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",
      "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"

@@ -100,7 +100,7 @@ _kv_config() {
 # Takes the words after `kv setup` and prints the completions of the last one.
 _kv_setup() {
     case "$prev: ${*:1:$#-1} " in
-    --cache:* | --days:*) ;;
+    --cache:* | --days:* | --as:*) ;;
     --group:*) compgen -g -- "$cur" ;;
     --dir:* | *" client "*) compgen -d -- "$cur" ;;
     *" init "* | *" add "*) compgen -A hostname -- "$cur" ;;

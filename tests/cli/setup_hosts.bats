@@ -360,3 +360,19 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     installs 4 'already has kvs://a/jobs at' a client setup client /run/kv
     is 1 grep -c ' kvfs ' a/fstab
 }
+
+@test "--private gives files real owners and modes, and opens only the root of an empty store" {
+    kv setup init a
+    start_server_host a
+    installs 0 'can now create' a client setup client --private /run/kv
+    as_user a 1000 'cd /run/kv; mkdir mine; echo secret >mine/key; echo true >mine/script; chmod 600 mine/key
+        chmod +x mine/script; mine/script'
+    is $'1777 0\n600 1000' on-a stat -c '%a %u' /run/kv /run/kv/mine/key
+    is secret on-a kv get mine/key
+    fails as_user a 1000 'cat /etc/kvfs/password'
+    fails on-a setpriv --reuid 1001 cat /run/kv/mine/key
+    fails on-a setpriv --reuid 1001 mv /run/kv/mine /run/kv/taken
+    on-a chmod 755 /run/kv
+    installs 0 'keeps its mode' a client setup client --private /run/kv
+    is 755 on-a stat -c %a /run/kv
+}

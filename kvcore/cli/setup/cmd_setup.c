@@ -6,12 +6,15 @@
 #include "kvcore/cli/setup/setup_internal.h"
 
 enum { DAYS_DEFAULT = 730, DAYS_MAX = 3650 };
+enum { NAME_CHARS_MAX = 32 };
 
 static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
                                         {"days", required_argument, NULL, 'd'},
                                         {"cache", required_argument, NULL, 'c'},
                                         {"group", required_argument, NULL, 'g'},
                                         {"root-only", no_argument, NULL, 'r'},
+                                        {"private", no_argument, NULL, 'p'},
+                                        {"as", required_argument, NULL, 'A'},
                                         {"no-start", no_argument, NULL, 'n'},
                                         {"skip-host-check", no_argument, NULL, 's'},
                                         {"redis", no_argument, NULL, 'R'},
@@ -27,7 +30,7 @@ static const struct subcommand {
     {"add", 1, "Dd", setup_add},
     {"renew", 0, "Dd", setup_renew},
     {"server", 0, "ns", setup_install_server},
-    {"client", 1, "grRn", setup_install_client},
+    {"client", 1, "grpARn", setup_install_client},
 };
 
 static const struct subcommand *find_subcommand(const struct args *args)
@@ -37,6 +40,14 @@ static const struct subcommand *find_subcommand(const struct args *args)
         if (strcmp(subcommands[i].name, args->operands[0]) == 0)
             return &subcommands[i];
     args_fail(args, "unknown subcommand '%s'; see `kv help setup`", args->operands[0]);
+}
+
+/* The name becomes part of a path, and of a line in fstab. */
+static void check_name(const struct args *args, const char *name)
+{
+    if (strlen(name) > NAME_CHARS_MAX || name[0] == '-' || name[strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789_-")])
+        args_fail(args, "'%s' is not a valid name: use up to %d lowercase letters, digits, - and _", name,
+                  NAME_CHARS_MAX);
 }
 
 static const struct subcommand *parse_args(struct setup *setup, int argc, char **argv)
@@ -56,8 +67,12 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
         if (given[option->val] && !given[option->val][0])
             args_fail(&args, "--%s is empty", option->name);
     }
-    if (given['g'] && given['r'])
-        args_fail(&args, "--group conflicts with --root-only");
+    if (given['g'] && (given['r'] || given['p']))
+        args_fail(&args, "--group conflicts with --%s", given['r'] ? "root-only" : "private");
+    if (given['A'] && given['R'])
+        args_fail(&args, "--as conflicts with --redis, because a host has only one service kvproxy");
+    if (given['A'])
+        check_name(&args, given['A']);
     if (subcommand->run == setup_install_client && given['n'] && !given['R'])
         args_fail(&args, "client accepts --no-start only with --redis");
     setup->operand = args.operands[args.count - 1];
@@ -65,7 +80,9 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     setup->days = given['d'] ? (int)args_integer(&args, "--days", given['d'], 1, DAYS_MAX) : DAYS_DEFAULT;
     setup->cache = given['c'];
     setup->group = given['g'];
-    setup->root_only = given['r'];
+    setup->root_only = given['r'] || given['p'];
+    setup->is_private = given['p'];
+    setup->name = given['A'];
     setup->redis = given['R'];
     setup->no_start = given['n'];
     setup->skip_host_check = given['s'];
@@ -88,6 +105,8 @@ int run_setup(struct cli *cli, int argc, char **argv)
     setup.strings = json_array();
     setup.report = json_array();
     CHECK(setup.strings && setup.report);
+    /* The services copy everything below SETUP_CONFIG_DIR, so another store's password must not be there. */
+    setup.config_dir = setup.name ? setup_format(&setup, SETUP_CONFIG_DIR "-%s", setup.name) : SETUP_CONFIG_DIR;
     umask(022); /* the service and ordinary users must be able to enter new directories */
     int exit_code = EXIT_USAGE;
     if (check_args(&setup, subcommand) == 0) {

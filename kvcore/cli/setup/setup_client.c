@@ -3,9 +3,14 @@
  * The users who may read the password get write access to all files, through the mount options umask and gid.
  * Rejected: making only the store's root writable. A directory from `kv mkdir` belongs to the owner of its parent and
  * has mode 755, so an ordinary user could not write to it through the mount.
+ *
+ * With --private, only root has the password, and the mount enforces each file's owner and mode. The root of a new
+ * store then gets the mode of /tmp, so that users can create their own directories.
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
+#include <dirent.h>
+#include <fnmatch.h>
 #include <grp.h>
 #include <mntent.h>
 #include <stdlib.h>
@@ -14,6 +19,7 @@
 
 struct client_mount {
     const char *store, *dir;
+    const char *password_option;
     const char *access; /* the options gid and umask, each after a comma */
     gid_t gid;
     mode_t password_mode;
@@ -35,10 +41,10 @@ static int choose_access(struct setup *setup, struct client_mount *mount)
     mount->gid = group ? group->gr_gid : 0;
     mount->password_mode = group ? 0640 : setup->root_only ? 0600 : 0644;
     mount->access = group ? setup_format(setup, ",gid=%u,umask=007", mount->gid) : setup->root_only ? "" : ",umask=000";
-    if (!setup->root_only && stat(SETUP_CONFIG_DIR, &dir) == 0 &&
+    if (!setup->root_only && stat(setup->config_dir, &dir) == 0 &&
         !(dir.st_mode & (group && dir.st_gid == mount->gid ? S_IXGRP : S_IXOTH)))
-        return errmsg_set(&setup->errmsg, -EACCES,
-                          "ordinary users cannot enter " SETUP_CONFIG_DIR "; change its mode, or add --root-only");
+        return errmsg_set(&setup->errmsg, -EACCES, "ordinary users cannot enter %s; change its mode, or add --private",
+                          setup->config_dir);
     return 0;
 }
 
@@ -60,8 +66,13 @@ static bool is_same_store(struct setup *setup, const struct client_mount *mount,
     /* The kernel shows no password file, and keeps the old servers after an edit of fstab. */
     if (!is_fstab && mount->is_in_fstab)
         return true;
-    if (mount->was_installed && hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE))
+    bool has_password = hasmntopt(entry, mount->password_option);
+    if (mount->was_installed && has_password)
         return true;
+    /* An installation with another --as has its own password file, even if it names the same servers. */
+    if (!has_password &&
+        fnmatch(",password-file=" SETUP_CONFIG_DIR "*/password", find_option(setup, entry, "password-file"), 0) == 0)
+        return false;
     const char *servers = setup_format(setup, ",%s,", setup->bundle.servers);
     for (const char *at = entry->mnt_fsname + scheme_len; *at; at += *at == ',') {
         int len = (int)strcspn(at, ",");
@@ -92,8 +103,8 @@ static int check_access(struct setup *setup, const struct client_mount *mount)
     if (!mount->conflict_dir || mount->is_repeated)
         return 0;
     return errmsg_set(&setup->errmsg, -EEXIST,
-                      FSTAB " mounts the store at %s for other users; repeat the earlier choice of --group or "
-                            "--root-only, or unmount it and remove its line",
+                      FSTAB " mounts the store at %s for other users; repeat the earlier choice of --private, "
+                            "--group or --root-only, or unmount it and remove its line",
                       mount->conflict_dir);
 }
 
@@ -114,7 +125,7 @@ static int search_table(struct setup *setup, struct client_mount *mount, const c
         if (is_here && !is_same && strcmp(entry->mnt_type, "autofs") != 0) {
             rc = errmsg_set(&setup->errmsg, -EEXIST, "%s already has %s at %s; choose another mount point", path,
                             entry->mnt_fsname, mount->dir);
-        } else if (is_fstab && (is_same || hasmntopt(entry, "password-file=" SETUP_PASSWORD_FILE))) {
+        } else if (is_fstab && (is_same || hasmntopt(entry, mount->password_option))) {
             mount->fstab_has_store = true;
             if (has_same_access(setup, mount, entry))
                 mount->is_repeated |= is_here;
@@ -168,8 +179,8 @@ static int add_fstab_entry(struct setup *setup, const struct client_mount *mount
 {
     /* The options name the credentials, so that a personal client.conf of root cannot break the mount. */
     const char *options =
-        setup_format(setup, "_netdev,password-file=" SETUP_PASSWORD_FILE ",tls-ca-cert-file=" SETUP_CA_FILE "%s%s",
-                     mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
+        setup_format(setup, "_netdev,%s,tls-ca-cert-file=%s%s%s", mount->password_option,
+                     setup_config_path(setup, "ca.pem"), mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
     int rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
     if (rc == 0)
         rc = SETUP_RUN(setup, "umount", "--lazy", mount->dir);
@@ -219,6 +230,35 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
     return 0;
 }
 
+/* A store that has keys, or whose root has another mode, keeps the permissions that its operator has chosen. The change
+ * goes through the mount, which sends it to every shard. */
+static int open_root_to_users(struct setup *setup, const struct client_mount *mount)
+{
+    struct stat root;
+    DIR *dir = opendir(mount->dir);
+    if (!dir)
+        return setup_fail_errno(setup, "open", mount->dir);
+    int entries = 0, rc = 0;
+    errno = 0;
+    while (entries <= 2 && readdir(dir)) /* . and .. */
+        entries++;
+    if (errno || fstat(dirfd(dir), &root) < 0)
+        rc = setup_fail_errno(setup, "read", mount->dir);
+    else if (root.st_mode & S_IWOTH)
+        setup_report(setup, "Every user can create files in %s. Only root can use kv.", mount->dir);
+    else if (entries > 2 || (root.st_mode & 07777) != 0755)
+        setup_report(
+            setup,
+            "The store is in use, so %s keeps its mode. To let every user create files there, run: chmod 1777 %s",
+            mount->dir, mount->dir);
+    else if (fchmod(dirfd(dir), 01777) < 0)
+        rc = setup_fail_errno(setup, "change the mode of", mount->dir);
+    else
+        setup_report(setup, "Every user can now create files in %s. Only root can use kv.", mount->dir);
+    closedir(dir);
+    return rc;
+}
+
 int setup_install_client(struct setup *setup)
 {
     struct client_mount mount = {0};
@@ -226,6 +266,7 @@ int setup_install_client(struct setup *setup)
         (setup->redis && setup_check_proxy(setup) < 0))
         return -EINVAL;
     mount.store = setup_format(setup, "kvs://%s", setup->bundle.servers);
+    mount.password_option = setup_format(setup, "password-file=%s", setup_config_path(setup, "password"));
     struct setup_file *password = setup_plan_credentials(setup);
     struct setup_file proxy_config = {0};
     mount.was_installed = password && password->old_text;
@@ -240,9 +281,13 @@ int setup_install_client(struct setup *setup)
     if (setup_commit(setup) < 0)
         return -EINVAL;
     if (is_public)
-        setup_report(setup, "Every user of this host has full access to the store; see --group in kv(1).");
+        setup_report(setup, "Every user of this host has full access to the store; see --private in kv(1).");
     else if (setup->group)
         setup_report(setup, "The group %s has full access to the store.", setup->group);
     int rc = mount_store(setup, &mount);
+    if (rc == 0 && setup->is_private)
+        rc = open_root_to_users(setup, &mount);
+    if (rc == 0 && setup->name)
+        setup_report(setup, "To use kv with this store, set KV_CONFIG=%s", setup_config_path(setup, "client.conf"));
     return rc == 0 && setup->redis ? setup_start_proxy(setup, &proxy_config) : rc;
 }

@@ -16,6 +16,11 @@
 
 enum { WAIT_MS_DEFAULT = 60000, POLL_MS = 200 };
 
+const char *setup_config_path(struct setup *setup, const char *name)
+{
+    return setup_format(setup, "%s/%s", setup->config_dir, name);
+}
+
 int setup_receive_bundle(struct setup *setup, bool is_server)
 {
     struct bundle *bundle = &setup->bundle;
@@ -84,13 +89,15 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
 struct setup_file *setup_plan_credentials(struct setup *setup)
 {
     const char *store = setup_format(setup, "kvs://%s", setup->bundle.servers);
-    const char *settings = setup_format(setup, "store = \"%s\"\n" SETUP_ACCESS_SETTINGS, store);
-    if (setup_mkdir(setup, SETUP_CONFIG_DIR, 0755) < 0 || setup_lock(setup, SETUP_CONFIG_DIR) < 0 ||
-        !setup_plan_exact(setup, SETUP_CA_FILE, 0644, setup->bundle.ca))
+    const char *password_path = setup_config_path(setup, "password"), *ca_path = setup_config_path(setup, "ca.pem");
+    const char *settings = setup_format(setup, "store = \"%s\"\npassword-file = \"%s\"\ntls-ca-cert-file = \"%s\"\n",
+                                        store, password_path, ca_path);
+    if (setup_mkdir(setup, setup->config_dir, 0755) < 0 || setup_lock(setup, setup->config_dir) < 0 ||
+        !setup_plan_exact(setup, ca_path, 0644, setup->bundle.ca))
         return NULL;
     struct setup_file *password =
-        setup_plan_exact(setup, SETUP_PASSWORD_FILE, 0600, setup_format(setup, "%s\n", setup->bundle.password));
-    struct setup_file *config = password ? setup_plan(setup, SETUP_CLIENT_FILE, 0644) : NULL;
+        setup_plan_exact(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));
+    struct setup_file *config = password ? setup_plan(setup, setup_config_path(setup, "client.conf"), 0644) : NULL;
     return config && setup_plan_config(setup, config, settings, "store", store) == 0 ? password : NULL;
 }
 
@@ -129,7 +136,9 @@ static int set_address(struct setup *setup, const char *store)
         return rc;
     if (address_set_password(address, setup->bundle.password) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "the password is too long");
-    return tls_new(&(struct tls_settings){.ca = SETUP_CA_FILE}, TLS_CLIENT, &address->login.tls, &setup->errmsg);
+    struct tls_settings tls = {0};
+    snprintf(tls.ca, sizeof tls.ca, "%s", setup_config_path(setup, "ca.pem"));
+    return tls_new(&tls, TLS_CLIENT, &address->login.tls, &setup->errmsg);
 }
 
 int setup_call(struct setup *setup, const char *store, const struct kv_request *request, bool waits,

@@ -48,6 +48,10 @@ struct setup {
     int days;
     bool root_only, redis, no_start, skip_host_check;
 
+    const char *name;       /* of --as; NULL for the host's first store */
+    const char *config_dir; /* SETUP_CONFIG_DIR, or that of `name` */
+    bool is_private;        /* implies root_only */
+
     struct bundle bundle;
     struct setup_file files[SETUP_FILES_MAX];
     int file_count;
@@ -96,6 +100,8 @@ int setup_decode_bundle(struct setup *setup, const char *name, const char *text,
 
 /* --- setup_host.c --- */
 
+/* Returns the path of a file in setup->config_dir. */
+const char *setup_config_path(struct setup *setup, const char *name);
 /* Reads setup->bundle from standard input, and checks that the caller is root. */
 int setup_receive_bundle(struct setup *setup, bool is_server);
 /* Plans the CA, the password and client.conf. Returns the password's file, or NULL with a message. */
