@@ -3,8 +3,10 @@
 #include "kvcore/cli/tls_init.h"
 #include "kvcore/client/address_cache.h"
 
+#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 static int fail(struct cli *cli, int exit_code, const char *message)
 {
@@ -32,6 +34,20 @@ static void load_address_cache(struct cli *cli, bool has_option)
     cli->address_cache = &cache;
 }
 
+/* The manual and the error messages write kv://HOST for a node of any store. If the configuration file has those hosts
+ * with TLS, and the user gives no other credentials, kv connects as the file says. */
+static void use_configured_tls(struct address *address, const struct connect_options *options)
+{
+    struct address secure = *address;
+    const char *password = getenv("KV_PASSWORD");
+    if (address->kind != ADDRESS_TCP || address->is_secure || !options->config->password_file[0] ||
+        address->login.password[0] || options->password_file || (password && password[0]))
+        return;
+    address_make_secure(&secure);
+    if (client_config_applies(options->config, &secure))
+        *address = secure;
+}
+
 int connect_resolve(struct cli *cli, const char *store, struct connect_options *options)
 {
     static struct client_config config; /* `cli` and `options` borrow from it */
@@ -49,6 +65,7 @@ int connect_resolve(struct cli *cli, const char *store, struct connect_options *
     int exit_code = cli_locate(cli, address ? address : DEFAULT_STORE, source);
     if (exit_code != EXIT_OK)
         return exit_code;
+    use_configured_tls(&cli->address, options);
     if (connect_options_resolve_tls(options, &cli->address, &errmsg) < 0)
         return fail(cli, EXIT_USAGE, errmsg.text);
     exit_code = cli->address.is_secure ? tls_init_client(cli, &options->tls) : EXIT_OK;
@@ -63,6 +80,8 @@ int connect_resolve(struct cli *cli, const char *store, struct connect_options *
         return EXIT_OK;
     if (options->password_file != config.password_file)
         return fail(cli, EXIT_FAILED, errmsg.text);
-    cli_error(cli, "warning: %s: %s", config.path, errmsg.text); /* --help and offline commands need no password */
+    /* --help and offline commands need no password. */
+    cli_error(cli, "warning: %s: %s%s", config.path, errmsg.text,
+              access(config.password_file, R_OK) < 0 && errno == EACCES ? "; run kv with sudo" : "");
     return EXIT_OK;
 }

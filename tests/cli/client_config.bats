@@ -40,13 +40,22 @@ rejected() {
 }
 
 @test "the credentials go only to the configured store" {
-    rejected password kv -s "${ADDRESS/kvs/kv}" ls
+    rejected password kv -s "kv://localhost:${ADDRESS##*:}" ls
     rejected password kv -s "kv+unix://$T/s.sock" ls
     printf '%s = "%s"\n' store "${ADDRESS/kvs/kv}" password-file "$T/password" >"$KV_CONFIG"
     kv ls
     rejected password kv -s "kv://localhost:${ADDRESS##*:}" ls
     rejected password kv -s "${ADDRESS/kvs/kv},localhost:${ADDRESS##*:}" ls
     rejected "give the nodes' password" kv cluster create "localhost:${ADDRESS##*:}"
+}
+
+@test "kv uses TLS for kv:// with the configured hosts, unless the command has its own password" {
+    kv -s "${ADDRESS/kvs/kv}" ls
+    # Only a connection with TLS needs the CA.
+    export KV_TLS_CA_CERT_FILE=$T/absent
+    rejected "$T/absent" kv -s "${ADDRESS/kvs/kv}" ls
+    kv -s "${ADDRESS/kvs/kv}" --password-file "$T/password" ls
+    KV_PASSWORD=secret kv -s "${ADDRESS/kvs/kv}" ls
 }
 
 @test "a mistake in the configuration file is reported with its path" {
