@@ -311,7 +311,8 @@ check-containers: $(PROGRAMS)
 # ON="tutorial readme" selects parts.
 .PHONY: check-members
 check-members:
-	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes TESTS='tests/docs/members.bats tests/released/upgrade_setup.bats' check
+	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes \
+		TESTS='tests/docs/members.bats tests/docs/clients.bats tests/released/upgrade_setup.bats' check
 
 .PHONY: check-systemd
 check-systemd: all

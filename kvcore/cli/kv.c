@@ -269,14 +269,16 @@ static const struct command commands[] = {
      run_bench},
 
     {.summary = "Manage settings and users"},
-    {"setup", "init HOST,... | server | client MOUNTPOINT | add HOST | renew",
+    {"setup", "init HOST,... | server | client MOUNTPOINT | add HOST | renew | reset",
      "Set up servers and clients with TLS and a password",
      "  init HOST,...        create a password, a CA, a file for each server and one for all clients; three servers\n"
      "                       give automatic failover\n"
      "  server               as root: install a server's file from standard input, and start the service\n"
      "  client MOUNTPOINT    as root: install the clients' file from standard input, mount, and add a line to fstab\n"
      "  add HOST             create the file for another server\n"
-     "  renew                put new certificates into the servers' files; install them with `server`\n\n"
+     "  renew                put new certificates into the servers' files; install them with `server`\n"
+     "  reset                as root: unmount, stop the services, and remove this host's credentials; with --dir,\n"
+     "                       remove that directory instead\n\n"
      "  --dir DIR            init, add, renew: the directory for these files (default: kvfs-setup)\n"
      "  --days N             init, add, renew: how long new certificates are valid (default: 730)\n"
      "  --cache SIZE         init: evict the least recently used files above this size, such as 8gb\n"
@@ -284,7 +286,9 @@ static const struct command commands[] = {
      "  --skip-host-check    server: accept a HOST that does not resolve to this host\n"
      "  --redis              client: also start kvproxy, for this host's Redis clients with the password\n"
      "  --private            client: like --root-only, but every user can create files in a new store (recommended)\n"
-     "  --as NAME            client: install a further store, with its files in /etc/kvfs-NAME\n"
+     "  --as NAME            client, reset: a further store, with its files in /etc/kvfs-NAME\n"
+     "  --server             reset: only the server; keep this host's mounts\n"
+     "  --delete-data        reset: also delete the data of this host's server\n"
      "  --group GROUP        client: give only this group full access; by default, every local user has it\n"
      "  --root-only          client: only root can read the password, and the mount has ordinary file permissions\n\n"
      "Every command can be repeated. For example:\n"

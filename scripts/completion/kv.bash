@@ -104,8 +104,8 @@ _kv_setup() {
     --group:*) compgen -g -- "$cur" ;;
     --dir:* | *" client "*) compgen -d -- "$cur" ;;
     *" init "* | *" add "*) compgen -A hostname -- "$cur" ;;
-    *" server "* | *" renew "*) ;;
-    *) compgen -W 'init server client add renew' -- "$cur" ;;
+    *" server "* | *" renew "* | *" reset "*) ;;
+    *) compgen -W 'init server client add renew reset' -- "$cur" ;;
     esac
 }
 

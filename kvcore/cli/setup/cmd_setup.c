@@ -15,6 +15,8 @@ static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
                                         {"root-only", no_argument, NULL, 'r'},
                                         {"private", no_argument, NULL, 'p'},
                                         {"as", required_argument, NULL, 'A'},
+                                        {"server", no_argument, NULL, 'o'},
+                                        {"delete-data", no_argument, NULL, 'X'},
                                         {"no-start", no_argument, NULL, 'n'},
                                         {"skip-host-check", no_argument, NULL, 's'},
                                         {"redis", no_argument, NULL, 'R'},
@@ -31,6 +33,7 @@ static const struct subcommand {
     {"renew", 0, "Dd", setup_renew},
     {"server", 0, "ns", setup_install_server},
     {"client", 1, "grpARn", setup_install_client},
+    {"reset", 0, "DAoX", setup_reset},
 };
 
 static const struct subcommand *find_subcommand(const struct args *args)
@@ -71,6 +74,8 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
         args_fail(&args, "--group conflicts with --%s", given['r'] ? "root-only" : "private");
     if (given['A'] && given['R'])
         args_fail(&args, "--as conflicts with --redis, because a host has only one service kvproxy");
+    if (subcommand->run == setup_reset && !!given['D'] + !!given['A'] + (given['o'] || given['X']) > 1)
+        args_fail(&args, "reset accepts no other option with --dir or --as");
     if (given['A'])
         check_name(&args, given['A']);
     if (subcommand->run == setup_install_client && given['n'] && !given['R'])
@@ -83,6 +88,9 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     setup->root_only = given['r'] || given['p'];
     setup->is_private = given['p'];
     setup->name = given['A'];
+    setup->has_dir = given['D'];
+    setup->server_only = given['o'];
+    setup->delete_data = given['X'];
     setup->redis = given['R'];
     setup->no_start = given['n'];
     setup->skip_host_check = given['s'];

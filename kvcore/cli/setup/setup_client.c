@@ -15,7 +15,7 @@
 #include <mntent.h>
 #include <stdlib.h>
 
-#define FSTAB "/etc/fstab"
+#define FSTAB SETUP_FSTAB
 
 struct client_mount {
     const char *store, *dir;

@@ -11,9 +11,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Identifies the files of kv setup on installed hosts, so it must not change. */
-#define CONFIG_HEADER "# Created by kv setup, which keeps your changes if this line remains."
-
 enum { WAIT_MS_DEFAULT = 60000, POLL_MS = 200 };
 
 const char *setup_config_path(struct setup *setup, const char *name)
@@ -68,8 +65,8 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
                       const char *list)
 {
     if (!file->text)
-        file->text = setup_format(setup, CONFIG_HEADER "\n%s", settings);
-    if (!strstr(file->text, CONFIG_HEADER))
+        file->text = setup_format(setup, SETUP_CONFIG_HEADER "\n%s", settings);
+    if (!strstr(file->text, SETUP_CONFIG_HEADER))
         return setup_fail_conflict(setup, file->path);
     const char *value = find_value(setup, file->text, name), *old_list = setup_find_setting(setup, file->text, name);
     if (setup_list_extends(old_list, list))

@@ -20,6 +20,10 @@
 #define SETUP_CLIENT_FILE     SETUP_CONFIG_DIR "/client.conf"
 #define SETUP_CA_FILE         SETUP_CONFIG_DIR "/ca.pem"
 #define SETUP_ACCESS_SETTINGS "password-file = \"" SETUP_PASSWORD_FILE "\"\ntls-ca-cert-file = \"" SETUP_CA_FILE "\"\n"
+#define SETUP_DATA_DIR        "/var/lib/kvfs"
+#define SETUP_FSTAB           "/etc/fstab"
+/* Identifies the files of kv setup on installed hosts, so it must not change. */
+#define SETUP_CONFIG_HEADER "# Created by kv setup, which keeps your changes if this line remains."
 
 enum { SETUP_FILES_MAX = MEMBERS_MAX + 8 };
 
@@ -51,6 +55,7 @@ struct setup {
     const char *name;       /* of --as; NULL for the host's first store */
     const char *config_dir; /* SETUP_CONFIG_DIR, or that of `name` */
     bool is_private;        /* implies root_only */
+    bool has_dir, server_only, delete_data;
 
     struct bundle bundle;
     struct setup_file files[SETUP_FILES_MAX];
@@ -137,5 +142,6 @@ int setup_add(struct setup *setup);
 int setup_renew(struct setup *setup);
 int setup_install_server(struct setup *setup);
 int setup_install_client(struct setup *setup);
+int setup_reset(struct setup *setup);
 
 #endif

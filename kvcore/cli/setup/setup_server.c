@@ -12,7 +12,7 @@
 
 #define CONFIG_FILE   SETUP_CONFIG_DIR "/kvcored.conf"
 #define IDENTITY_FILE SETUP_CONFIG_DIR "/node.pem"
-#define DATA_DIR      "/var/lib/kvfs"
+#define DATA_DIR      SETUP_DATA_DIR
 #define DIR_SETTING   "dir = \"" DATA_DIR "\"\n"
 /* The active lines of scripts/kvcored.conf. Its comments differ between releases. */
 #define DEFAULT_SETTINGS "listen = {\"127.0.0.1:7400\"}\n" DIR_SETTING

@@ -1,0 +1,319 @@
+/* kv setup reset: reverses kv setup on a host, or removes a setup directory.
+ *
+ * The command runs as root, so it removes only regular files, by name, and never a tree. A configuration file with the
+ * header of kv setup proves that the files next to it come from kv setup. That file is removed last, so the command can
+ * be repeated after a failure.
+ *
+ * A node's data and its kvcored.conf stay or go together. With the package's default configuration, the node would
+ * serve the remaining data without a password.
+ */
+#include "kvcore/cli/setup/setup_internal.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/cli/common/datadir.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <fnmatch.h>
+#include <linux/magic.h>
+#include <mntent.h>
+#include <stdlib.h>
+#include <sys/vfs.h>
+#include <unistd.h>
+
+/* Patterns for FNM_EXTMATCH. docs/reference/formats.md lists the files of a node and of its sentinel. */
+#define NODE_FILES                                                                                                     \
+    "@(@(@(snapshot|copy|log|cut|cutting)-+([0-9-]).@(rdb|aof)|shard.conf|saved.conf|suspended|timeline)?(.tmp)|"      \
+    "log-@(next|now).tmp|node.conf.tmp|LOCK)"
+#define SENTINEL_FILES   "@(acceptor|duty|?(spare-)register-*|next-*.tmp)"
+#define CREDENTIAL_FILES "@(password|password.second|ca.pem)"
+
+/* Returns "" for a missing file, and NULL with a message for one that cannot be read. */
+static const char *read_text(struct setup *setup, const char *path)
+{
+    const struct setup_file *file = setup_plan(setup, path, 0);
+    setup->file_count--;
+    return !file ? NULL : file->text ? file->text : "";
+}
+
+/* Removes the regular files whose names match. Fails if the last component of `path` is a symbolic link. */
+static int remove_files(struct setup *setup, const char *path, const char *pattern)
+{
+    int fd = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC), rc = 0;
+    if (fd < 0)
+        return errno == ENOENT ? 0 : setup_fail_errno(setup, "open the directory", path);
+    DIR *dir = fdopendir(fd);
+    CHECK(dir);
+    for (const struct dirent *entry; rc == 0 && (entry = readdir(dir));) {
+        struct stat file;
+        if (fnmatch(pattern, entry->d_name, FNM_EXTMATCH) != 0)
+            continue;
+        const char *name = setup_format(setup, "%s%s%s", path, path[strlen(path) - 1] == '/' ? "" : "/", entry->d_name);
+        if (fstatat(fd, entry->d_name, &file, AT_SYMLINK_NOFOLLOW) == 0 && !S_ISREG(file.st_mode))
+            setup_report(setup, "kept %s, which is not a regular file", name);
+        else if (unlinkat(fd, entry->d_name, 0) < 0)
+            rc = setup_fail_errno(setup, "remove", name);
+        else
+            setup_report(setup, "removed %s", name);
+    }
+    closedir(dir);
+    return rc;
+}
+
+/* The final slash accepts a symbolic link to the directory, through which kv setup has also written. */
+static int remove_config(struct setup *setup, const char *pattern)
+{
+    return remove_files(setup, setup_config_path(setup, ""), pattern);
+}
+
+/* Returns the type of the topmost mount at `dir`, "" if there is none, or NULL with a message. */
+static const char *find_mount_type(struct setup *setup, const char *dir)
+{
+    const char *type = "";
+    FILE *table = setmntent("/proc/self/mounts", "re");
+    if (!table) {
+        setup_fail_errno(setup, "read", "/proc/self/mounts");
+        return NULL;
+    }
+    for (const struct mntent *entry; (entry = getmntent(table));)
+        if (strcmp(entry->mnt_dir, dir) == 0)
+            type = setup_format(setup, "%s", entry->mnt_type);
+    endmntent(table);
+    return type;
+}
+
+/* Returns the mount point if the line has the form that kv setup client writes, whatever options the user has added. */
+static const char *parse_own_line(struct setup *setup, const char *line)
+{
+    FILE *table = fmemopen((char *)line, strlen(line), "r");
+    CHECK(table);
+    const struct mntent *entry = getmntent(table);
+    bool is_own = entry && strcmp(entry->mnt_type, "kvfs") == 0 &&
+                  fnmatch("kvs://*", entry->mnt_fsname, FNM_PATHNAME) == 0 &&
+                  hasmntopt(entry, setup_format(setup, "password-file=%s", setup_config_path(setup, "password"))) &&
+                  hasmntopt(entry, setup_format(setup, "tls-ca-cert-file=%s", setup_config_path(setup, "ca.pem")));
+    const char *dir = is_own ? setup_format(setup, "%s", entry->mnt_dir) : NULL;
+    fclose(table);
+    return dir;
+}
+
+/* Is not lazy, because a detached mount would keep running without its password file. */
+static int unmount(struct setup *setup, const char *dir)
+{
+    const char *type = find_mount_type(setup, dir);
+    if (!type || !*type)
+        return type ? 0 : -EIO;
+    if (strcmp(type, "fuse.kvfs") != 0)
+        return errmsg_set(&setup->errmsg, -EBUSY, "%s has a mount of type %s; unmount it and repeat the command", dir,
+                          type);
+    /* Resolving the path would wait for a store that is down. */
+    if (SETUP_RUN(setup, "umount", "--no-canonicalize", dir) < 0)
+        return errmsg_set(&setup->errmsg, -EBUSY,
+                          "cannot unmount %s; stop the programs that use it, and repeat the command", dir);
+    setup_report(setup, "unmounted %s", dir);
+    return 0;
+}
+
+static int remove_mounts(struct setup *setup)
+{
+    const char *rest = read_text(setup, SETUP_FSTAB), *kept = "";
+    bool has_changed = false;
+    if (!rest)
+        return -EINVAL;
+    while (*rest) {
+        const char *line = setup_format(setup, "%.*s", (int)strcspn(rest, "\n") + 1, rest);
+        const char *dir = parse_own_line(setup, line);
+        if (dir && unmount(setup, dir) < 0)
+            return -EBUSY;
+        has_changed |= dir != NULL;
+        kept = dir ? kept : setup_format(setup, "%s%s", kept, line);
+        rest += strlen(line);
+    }
+    if (!has_changed)
+        return 0;
+    struct setup_file *file = setup_plan(setup, SETUP_FSTAB, 0644);
+    if (!file)
+        return -EINVAL;
+    file->text = kept;
+    int rc = setup_commit(setup);
+    return rc == 0 && setup_has_systemd() ? SETUP_RUN(setup, "systemctl", "daemon-reload") : rc;
+}
+
+static int disable_service(struct setup *setup, const char *name)
+{
+    if (!setup_has_systemd() || SETUP_RUN(setup, name, "--version") == -ENOENT) /* its package has been removed */
+        return 0;
+    int rc = SETUP_RUN(setup, "systemctl", "--quiet", "disable", "--now", name);
+    if (rc == 0)
+        setup_report(setup, "stopped and disabled %s", name);
+    return rc;
+}
+
+/* Returns the real path of the data directory, "" if it is missing, or NULL with a message. The only symbolic link
+ * that it follows is that of systemd's DynamicUser. */
+static const char *find_data_dir(struct setup *setup, const char *config)
+{
+    char dir[PATH_MAX], parent[PATH_MAX];
+    struct statfs fs;
+    if (strcmp(setup_find_setting(setup, config, "dir"), SETUP_DATA_DIR) != 0) {
+        errmsg_set(&setup->errmsg, -EINVAL, "kvcored.conf names a data directory that kv setup did not create");
+    } else if (!realpath(SETUP_DATA_DIR, dir) || !realpath("/var/lib", parent) || statfs(dir, &fs) < 0) {
+        if (errno == ENOENT)
+            return "";
+        setup_fail_errno(setup, "resolve", SETUP_DATA_DIR);
+    } else if (fnmatch(setup_format(setup, "%s/?(private/)kvfs", parent), dir, FNM_EXTMATCH) != 0) {
+        errmsg_set(&setup->errmsg, -EINVAL, SETUP_DATA_DIR " leads to %s, which kv setup did not create", dir);
+    } else if (fs.f_type == FUSE_SUPER_MAGIC) {
+        errmsg_set(&setup->errmsg, -EINVAL, "%s is on a FUSE mount", dir);
+    } else {
+        return setup_format(setup, "%s", dir);
+    }
+    errmsg_append(&setup->errmsg, "; nothing was changed. Omit --delete-data, and delete the data yourself");
+    return NULL;
+}
+
+static int delete_data(struct setup *setup, const char *dir)
+{
+    for (const char *const *name = (const char *const[]){"sentinel", "sentinel.gone", NULL}; *name; name++) {
+        const char *path = setup_format(setup, "%s/%s", dir, *name), *type = find_mount_type(setup, path);
+        if (type && *type)
+            return errmsg_set(&setup->errmsg, -EBUSY, "%s is a mount point; unmount it and repeat the command", path);
+        if (!type || remove_files(setup, path, SENTINEL_FILES) < 0)
+            return -EIO;
+        rmdir(path); /* fails if other files remain */
+    }
+    /* While node.conf remains, a node refuses to start with a part of its data. */
+    int rc = remove_files(setup, dir, NODE_FILES);
+    return rc < 0 ? rc : remove_files(setup, dir, "node.conf");
+}
+
+/* `data_dir` is "" if there is nothing to delete. */
+static int reset_server(struct setup *setup, const char *config, const char *data_dir)
+{
+    const char *dir = setup_find_setting(setup, config, "dir"), *path = setup_config_path(setup, "kvcored.conf");
+    if (disable_service(setup, "kvcored") < 0)
+        return -EIO;
+    if (datadir_is_in_use(dir))
+        return errmsg_set(&setup->errmsg, -EBUSY, "a node still uses %s; stop it and repeat the command", dir);
+    if ((*data_dir && delete_data(setup, data_dir) < 0) || remove_config(setup, "node.pem") < 0)
+        return -EIO;
+    if (!*dir || access(setup_format(setup, "%s/node.conf", dir), F_OK) == 0 || errno != ENOENT) {
+        setup_report(setup, "kept the node's data, and %s; `kv setup reset --delete-data` removes both", path);
+        return 0;
+    }
+    int rc = remove_config(setup, "kvcored.conf");
+    if (rc == 0 && renameat2(AT_FDCWD, setup_format(setup, "%s.orig", path), AT_FDCWD, path, RENAME_NOREPLACE) == 0)
+        setup_report(setup, "restored the default %s", path);
+    return rc;
+}
+
+/* Returns whether a line that is not a comment names the password or the CA. */
+static bool uses_credentials(struct setup *setup, const char *text)
+{
+    const char *pattern = setup_format(setup, "*%s/" CREDENTIAL_FILES "*", setup->config_dir);
+    for (; *text; text += strcspn(text, "\n"), text += *text == '\n')
+        if (fnmatch(pattern, setup_format(setup, "%.*s", (int)strcspn(text, "#\n"), text), FNM_EXTMATCH) == 0)
+            return true;
+    return false;
+}
+
+/* A mount that stays, or a daemon that the user has configured, may share the files. */
+static int remove_credentials(struct setup *setup, bool has_own_server)
+{
+    const char *paths[] = {SETUP_FSTAB, SETUP_CONFIG_DIR "/kvproxy.conf", SETUP_CONFIG_DIR "/kvsentinel.conf",
+                           has_own_server ? NULL : SETUP_CONFIG_DIR "/kvcored.conf", NULL};
+    for (const char **path = paths; *path; path++) {
+        const char *text = read_text(setup, *path);
+        if (!text)
+            return -EINVAL;
+        if (uses_credentials(setup, text)) {
+            setup_report(setup, "kept the password, the CA and client.conf in %s, because %s uses them",
+                         setup->config_dir, *path);
+            return 0;
+        }
+    }
+    if (remove_config(setup, CREDENTIAL_FILES) < 0 || remove_config(setup, "client.conf") < 0)
+        return -EIO;
+    if (setup->name && rmdir(setup->config_dir) == 0)
+        setup_report(setup, "removed %s", setup->config_dir);
+    return 0;
+}
+
+/* Returns the text of a file that kv setup has written, "" for any other, or NULL with a message. */
+static const char *read_own_config(struct setup *setup, const char *name)
+{
+    const char *text = read_text(setup, setup_config_path(setup, name));
+    return !text || strstr(text, SETUP_CONFIG_HEADER) ? text : "";
+}
+
+static int reset_host(struct setup *setup)
+{
+    if (geteuid() != 0)
+        return errmsg_set(
+            &setup->errmsg, -EPERM,
+            "this command resets the host, so run it as root or with sudo; --dir removes a setup directory instead");
+    if (access(setup->config_dir, F_OK) == 0 && setup_lock(setup, setup->config_dir) < 0)
+        return -EBUSY;
+    const char *client = read_own_config(setup, "client.conf"), *proxy = read_own_config(setup, "kvproxy.conf");
+    const char *server = read_own_config(setup, "kvcored.conf");
+    const char *data_dir = server && *server && setup->delete_data ? find_data_dir(setup, server) : "";
+    if (!client || !proxy || !server || !data_dir)
+        return -EINVAL;
+    if (!*client && !*proxy && !*server)
+        setup_report(setup, "%s has no configuration from kv setup, so nothing was removed.", setup->config_dir);
+    if (*client && !setup->server_only && remove_mounts(setup) < 0)
+        return -EIO;
+    if (*proxy && !setup->server_only &&
+        (disable_service(setup, "kvproxy") < 0 || remove_config(setup, "kvproxy.conf") < 0))
+        return -EIO;
+    if (*server && reset_server(setup, server, data_dir) < 0)
+        return -EIO;
+    return *client ? remove_credentials(setup, *server) : 0;
+}
+
+/* The user may have put other files into the directory, also those of another store. */
+static int remove_bundles(struct setup *setup, const char *ca)
+{
+    DIR *dir = opendir(setup->dir);
+    if (!dir)
+        return setup_fail_errno(setup, "open", setup->dir);
+    int rc = 0;
+    for (const struct dirent *entry; rc == 0 && (entry = readdir(dir));) {
+        struct bundle bundle;
+        if (fnmatch("@(+([[:alnum:]._:-]).@(server|client)|client)", entry->d_name, FNM_EXTMATCH) != 0)
+            continue;
+        const char *text = read_text(setup, setup_config_path(setup, entry->d_name));
+        if (text && setup_decode_bundle(setup, entry->d_name, text, &bundle) == 0 && bundle.ca && strstr(bundle.ca, ca))
+            rc = remove_config(setup, entry->d_name);
+    }
+    closedir(dir);
+    return rc;
+}
+
+static int reset_directory(struct setup *setup)
+{
+    setup->config_dir = setup->dir;
+    if (access(setup->dir, F_OK) < 0 && errno == ENOENT) {
+        setup_report(setup, "%s does not exist, so nothing was removed.", setup->dir);
+        return 0;
+    }
+    if (setup_lock(setup, setup->dir) < 0)
+        return -EBUSY;
+    const char *path = setup_config_path(setup, "store.json"), *store = read_text(setup, path);
+    const char *ca = read_text(setup, setup_config_path(setup, "ca.pem"));
+    if (store && !*store)
+        return errmsg_set(&setup->errmsg, -ENOENT, "%s has no store.json from `kv setup init`, so nothing was removed",
+                          setup->dir);
+    if (!store || !ca || setup_decode_bundle(setup, path, store, &setup->bundle) < 0 ||
+        (*ca && remove_bundles(setup, ca) < 0) || remove_config(setup, "@(password|ca.key|ca.pem)") < 0 ||
+        remove_config(setup, "store.json") < 0)
+        return -EINVAL;
+    if (rmdir(setup->dir) == 0)
+        setup_report(setup, "removed %s", setup->dir);
+    else
+        setup_report(setup, "kept %s: %s", setup->dir, strerror(errno));
+    setup_report(setup, "No host was changed. To reset a host, run `kv setup reset` there.");
+    return 0;
+}
+
+int setup_reset(struct setup *setup) { return setup->has_dir ? reset_directory(setup) : reset_host(setup); }
