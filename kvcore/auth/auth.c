@@ -13,11 +13,14 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
 #include <xxhash.h>
 
 enum {
     POLL_MS = 25, /* timer interval while password checks are waiting */
     LOG_INTERVAL_MS = 1000,
+    DAY_S = 24 * 60 * 60,
+    EXPIRY_WARNING_DAYS = 90,
     EVICT_SCAN_MAX = 256, /* unauthenticated connections examined for one eviction */
 };
 
@@ -117,12 +120,33 @@ void auth_admit(struct auth_conn *client, const struct user *user, const struct 
         auth->events->on_admit(client, hello);
 }
 
+/* Logs a daily warning while the certificate, or one of its issuers, is about to expire. */
+static void check_expiry(struct auth *auth)
+{
+    if (!auth->tls || uv_now(auth->loop) < auth->expiry_check_ms)
+        return;
+    auth->expiry_check_ms = uv_now(auth->loop) + DAY_S * 1000;
+    struct tls_expiry expiry = auth_tls_expiry(auth);
+    int64_t left_s = expiry.at_s - time(NULL);
+    char date[32] = "";
+    struct tm fields;
+    if (!expiry.at_s || left_s > (int64_t)EXPIRY_WARNING_DAYS * DAY_S)
+        return;
+    if (gmtime_r(&(time_t){expiry.at_s}, &fields))
+        strftime(date, sizeof date, "%Y-%m-%d %H:%M UTC", &fields);
+    bool is_own = expiry.part == TLS_PART_CERTIFICATE;
+    log_warning("%s %s on %s, and new TLS connections fail from then on: renew it, for example with `kv setup %s`",
+                is_own ? "the TLS certificate" : "an issuer of the TLS certificate", left_s > 0 ? "expires" : "expired",
+                date, is_own ? "renew" : "rotate --ca");
+}
+
 static void on_timer(uv_timer_t *timer)
 {
     struct auth *auth = timer->data;
     struct auth_conn *first;
     auth_check_poll(auth);
     auth_limit_expire(auth);
+    check_expiry(auth);
     while ((first = TAILQ_FIRST(&auth->unauthenticated)) && first->deadline_ms <= uv_now(auth->loop)) {
         if (!auth->has_password && conn_is_secure(first->conn))
             auth_admit(first, NULL, NULL);
@@ -135,11 +159,13 @@ static void on_timer(uv_timer_t *timer)
 void auth_update_timer(struct auth *auth)
 {
     const struct auth_conn *first = TAILQ_FIRST(&auth->unauthenticated), *pending = TAILQ_FIRST(&auth->pending);
-    if (!first && !pending && TAILQ_EMPTY(&auth->waiting))
+    if (!first && !pending && !auth->tls && TAILQ_EMPTY(&auth->waiting))
         return;
     uint64_t due_ms = first ? first->deadline_ms : UINT64_MAX;
     if (pending && pending->pending_deadline_ms < due_ms)
         due_ms = pending->pending_deadline_ms;
+    if (auth->tls && auth->expiry_check_ms < due_ms)
+        due_ms = auth->expiry_check_ms;
     uint64_t now_ms = uv_now(auth->loop), wait_ms = due_ms > now_ms ? due_ms - now_ms : 0;
     if (!TAILQ_EMPTY(&auth->waiting) && wait_ms > POLL_MS)
         wait_ms = POLL_MS;
@@ -447,6 +473,7 @@ int auth_configure(struct auth *auth, const struct auth_config *settings, struct
     if (rc == 0 && settings->users_path[0])
         rc = users_file_new(auth->loop, settings->users_path, on_users, auth, &auth->users_file, errmsg);
     auth->users_fingerprint = fingerprint_users(auth_users(auth));
+    auth_update_timer(auth);
     return rc;
 }
 

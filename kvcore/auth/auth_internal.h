@@ -32,6 +32,7 @@ struct auth {
     uint32_t unauthenticated_count;
     uint32_t address_counts[ADDRESS_BUCKETS]; /* unauthenticated connections per address hash */
     uv_timer_t timer;
+    uint64_t expiry_check_ms; /* when the certificate is checked next */
     /* Used by auth_check.c: */
     struct throttle throttle;
     struct hash_set *verified; /* digests of verified passwords */

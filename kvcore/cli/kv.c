@@ -269,31 +269,41 @@ static const struct command commands[] = {
      run_bench},
 
     {.summary = "Manage settings and users"},
-    {"setup", "init HOST,... | server | client MOUNTPOINT | add HOST | renew | reset",
+    {"setup", "init HOST,... | apply | client MOUNTPOINT | SUBCOMMAND ...",
      "Set up servers and clients with TLS and a password",
      "  init HOST,...        create a password, a CA, a file for each server and one for all clients; three servers\n"
      "                       give automatic failover\n"
+     "  apply [HOST,...]     run `server` on these servers, or on all, through ssh\n"
      "  server               as root: install a server's file from standard input, and start the service\n"
      "  client MOUNTPOINT    as root: install the clients' file from standard input, mount, and add a line to fstab\n"
-     "  add HOST             create the file for another server\n"
-     "  renew                put new certificates into the servers' files; install them with `server`\n"
+     "  add HOST,...         create the files for further servers; install them with `apply`\n"
+     "  remove HOST,...      remove servers from the store, and stop them\n"
+     "  renew                put new certificates into the servers' files; install them with `apply`\n"
+     "  rotate               make the servers also accept a new password; then repeat `client` on each client\n"
      "  reset                as root: unmount, stop the services, and remove this host's credentials; with --dir,\n"
      "                       remove that directory instead\n\n"
-     "  --dir DIR            init, add, renew: the directory for these files (default: kvfs-setup)\n"
-     "  --days N             init, add, renew: how long new certificates are valid (default: 730)\n"
+     "  --dir DIR            the directory for these files (default: kvfs-setup)\n"
+     "  --days N             init, add, renew, rotate: how long new certificates are valid (default: 3650)\n"
+     "  --ssh-user USER      init --from, apply, remove, rotate: log in as USER instead of root, and use sudo\n"
+     "  --from HOST          init: recreate a lost directory from the running store of HOST\n"
+     "  --shard              add: the servers form a further shard, for `kv cluster add`\n"
+     "  --shard-of HOST      add: the servers join the shard of HOST instead of the first\n"
+     "  --name HOST=NAME,... renew: the further names and addresses in the certificate of HOST\n"
+     "  --ca                 rotate: also replace the CA and the certificates\n"
+     "  --finish             rotate: withdraw the old password and CA, after all clients have the new ones\n"
      "  --cache SIZE         init: evict the least recently used files above this size, such as 8gb\n"
-     "  --no-start           server, client --redis: do not start the service\n"
-     "  --skip-host-check    server: accept a HOST that does not resolve to this host\n"
+     "  --no-start           apply, server, client --redis: do not start the service\n"
+     "  --skip-host-check    apply, rotate, server: accept a HOST that does not resolve to this host\n"
      "  --redis              client: also start kvproxy, for this host's Redis clients with the password\n"
      "  --private            client: like --root-only, but every user can create files in a new store (recommended)\n"
      "  --as NAME            client, reset: a further store, with its files in /etc/kvfs-NAME\n"
      "  --server             reset: only the server; keep this host's mounts\n"
-     "  --delete-data        reset: also delete the data of this host's server\n"
+     "  --delete-data        reset, remove: also delete the server's data\n"
      "  --group GROUP        client: give only this group full access; by default, every local user has it\n"
      "  --root-only          client: only root can read the password, and the mount has ordinary file permissions\n\n"
      "Every command can be repeated. For example:\n"
      "  kv setup init a,b,c\n"
-     "  ssh root@a kv setup server < kvfs-setup/a.server    # likewise b and c\n"
+     "  kv setup apply\n"
      "  ssh root@x kv setup client --private /mnt/kv < kvfs-setup/client\n",
      run_setup},
     {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",

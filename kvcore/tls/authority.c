@@ -1,5 +1,6 @@
 #include "kvcore/tls/authority.h"
 
+#include "kvcore/base/buf.h"
 #include "kvcore/os/random.h"
 
 #include <arpa/inet.h>
@@ -125,33 +126,53 @@ int authority_create(int days, char **ret_identity, struct errmsg *errmsg)
     return rc;
 }
 
-static bool add_server_extensions(X509 *cert, X509 *ca, const char *host)
+static bool add_names(X509 *cert, X509 *ca, const char *const *hosts)
 {
-    char names[512];
+    struct buf names = {0};
     struct in6_addr ip;
-    bool is_ip = inet_pton(AF_INET, host, &ip) == 1 || inet_pton(AF_INET6, host, &ip) == 1;
-    snprintf(names, sizeof names, "%s:%s,DNS:localhost,IP:127.0.0.1,IP:::1", is_ip ? "IP" : "DNS", host);
+    bool ok = true;
+    for (; ok && *hosts; hosts++) {
+        bool is_ip = inet_pton(AF_INET, *hosts, &ip) == 1 || inet_pton(AF_INET6, *hosts, &ip) == 1;
+        ok = buf_printf(&names, "%s:%s,", is_ip ? "IP" : "DNS", *hosts) == 0;
+    }
+    static const char loopback[] = "DNS:localhost,IP:127.0.0.1,IP:::1";
+    ok = ok && buf_append(&names, loopback, sizeof loopback) == 0 &&
+         add_extension(cert, ca, NID_subject_alt_name, names.data);
+    buf_close(&names);
+    return ok;
+}
+
+static bool copy_names(X509 *cert, const X509 *from)
+{
+    X509_EXTENSION *names = X509_get_ext(from, X509_get_ext_by_NID(from, NID_subject_alt_name, -1));
+    return names && X509_add_ext(cert, names, -1);
+}
+
+static bool add_server_extensions(X509 *cert, X509 *ca, const char *const *hosts, const X509 *previous)
+{
     return add_extension(cert, ca, NID_basic_constraints, "critical,CA:FALSE") &&
            add_extension(cert, ca, NID_key_usage, "critical,digitalSignature") &&
            add_extension(cert, ca, NID_ext_key_usage, "serverAuth,clientAuth") &&
            add_extension(cert, ca, NID_authority_key_identifier, "keyid") &&
-           add_extension(cert, ca, NID_subject_alt_name, names);
+           (previous ? copy_names(cert, previous) : add_names(cert, ca, hosts));
 }
 
-int authority_issue(const char *ca_identity, const char *host, int days, char **ret_identity, struct errmsg *errmsg)
+int authority_issue(const char *ca_identity, const char *const *hosts, const char *previous, int days,
+                    char **ret_identity, struct errmsg *errmsg)
 {
-    struct identity ca = identity_parse(ca_identity), server = {0};
+    struct identity ca = identity_parse(ca_identity), old = identity_parse(previous ? previous : ""), server = {0};
     int rc;
     if (!is_complete(&ca))
         rc = errmsg_set(errmsg, -EINVAL, "the CA's key is missing or does not match its certificate");
-    else if (!identity_generate(&server, host, days) || !add_server_extensions(server.cert, ca.cert, host) ||
-             !sign(server.cert, &ca))
+    else if (!identity_generate(&server, hosts[0], days) ||
+             !add_server_extensions(server.cert, ca.cert, hosts, old.cert) || !sign(server.cert, &ca))
         rc = fail(errmsg);
     else if (ASN1_TIME_compare(X509_get0_notAfter(ca.cert), X509_get0_notAfter(server.cert)) < 0)
         rc = errmsg_set(errmsg, -EINVAL, "the CA expires in less than %d days", days);
     else
         rc = encode(server.cert, server.key, ret_identity, errmsg);
     identity_close(&server);
+    identity_close(&old);
     identity_close(&ca);
     return rc;
 }
@@ -165,13 +186,15 @@ int authority_get_certificate(const char *identity, char **ret_certificate, stru
     return rc;
 }
 
-bool authority_has_signed(const char *ca, const char *certificate)
+bool authority_has_signed(const char *cas, const char *certificate)
 {
-    struct identity issuer = identity_parse(ca), subject = identity_parse(certificate);
-    EVP_PKEY *key = issuer.cert ? X509_get0_pubkey(issuer.cert) : NULL;
-    bool ok = key && subject.cert && X509_verify(subject.cert, key) == 1;
+    struct identity subject = identity_parse(certificate);
+    BIO *list = BIO_new_mem_buf(cas, -1);
+    bool ok = false;
+    for (X509 *ca; !ok && list && subject.cert && (ca = PEM_read_bio_X509(list, NULL, NULL, "")); X509_free(ca))
+        ok = X509_get0_pubkey(ca) && X509_verify(subject.cert, X509_get0_pubkey(ca)) == 1;
+    BIO_free(list);
     identity_close(&subject);
-    identity_close(&issuer);
     return ok;
 }
 

@@ -100,12 +100,13 @@ _kv_config() {
 # Takes the words after `kv setup` and prints the completions of the last one.
 _kv_setup() {
     case "$prev: ${*:1:$#-1} " in
-    --cache:* | --days:* | --as:*) ;;
+    --ssh-user:*) compgen -u -- "$cur" ;;
+    --cache:* | --days:* | --name:* | --as:*) ;;
     --group:*) compgen -g -- "$cur" ;;
     --dir:* | *" client "*) compgen -d -- "$cur" ;;
-    *" init "* | *" add "*) compgen -A hostname -- "$cur" ;;
-    *" server "* | *" renew "* | *" reset "*) ;;
-    *) compgen -W 'init server client add renew reset' -- "$cur" ;;
+    *" init "* | *" apply "* | *" add "* | *" remove "*) compgen -A hostname -- "$cur" ;;
+    *" server "* | *" renew "* | *" rotate "* | *" reset "*) ;;
+    *) compgen -W 'init apply server client add remove renew rotate reset' -- "$cur" ;;
     esac
 }
 

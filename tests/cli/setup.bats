@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv setup init, add and renew. setup_hosts.bats installs their files.
+# The commands of kv setup that maintain the setup directory. setup_hosts.bats installs their files.
 
 load ../lib/common
 load ../lib/expect
@@ -57,7 +57,123 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
     identity a | cmp - old.pem
     fails verifies a -attime $((EPOCHSECONDS + 2 * 86400))
     exits 0 'kept kvfs-setup/client' kv setup renew
-    verifies a -attime $((EPOCHSECONDS + 700 * 86400))
+    verifies a -attime $((EPOCHSECONDS + 3649 * 86400))
+}
+
+@test "further names stay in a certificate until --name changes them" {
+    kv setup init a,b:7401
+    kv setup renew --name a=a.example.org,192.0.2.1 --name b=b2
+    kv setup renew
+    verifies a -verify_hostname a
+    verifies a -verify_hostname a.example.org
+    verifies a -verify_ip 192.0.2.1
+    kv setup renew --name a=
+    fails verifies a -verify_hostname a.example.org
+    verifies b -verify_hostname b2
+    exits 4 'c is not one of the servers' kv setup renew --name c=c2
+    exits 4 "not a server's address" kv setup renew --name 'a=x,URI:y'
+}
+
+@test "a further shard has its own list, in a format that release 0.3.0 rejects" {
+    kv setup init a,b,c
+    kv setup add --shard d,e,f
+    exits 0 'kept kvfs-setup/store.json' kv setup add --shard d,e,f
+    kv setup add --shard g,h
+    kv setup add --shard-of e i
+    kv setup add j
+    is '2 a,b,c,j d,e,f,i' jq -r '"\(.format) \(.servers) \(.shards)"' kvfs-setup/i.server
+    is '1 a,b,c,j null' jq -r '"\(.format) \(.servers) \(.shards)"' kvfs-setup/a.server
+    exits 4 'c already belongs' kv setup add --shard k,c
+    exits 4 'at least two' kv setup add --shard k
+    exits 4 'listed twice' kv setup add d
+}
+
+# The stand-in logs each call, and keeps each host's last input. A file HOST.STATUS makes all calls to HOST fail.
+simulate_ssh() {
+    mkdir bin
+    cat >bin/ssh <<'END'
+#!/bin/sh
+echo "$2 $3" >>ssh.log
+for file in "${2#*@}".[0-9]*; do [ ! -e "$file" ] || exit "${file##*.}"; done
+case $3 in
+*'setup server'*) cat >"${2#*@}.input" ;;
+*'cat /etc/kvfs/ca.pem') jq -r .ca "${2#*@}.input" ;;
+*'member remove'*) [ ! -e refuses ] || exit 4 ;;
+esac
+END
+    chmod +x bin/ssh
+    PATH=$T/bin:$PATH
+}
+
+@test "apply stops at the first host that fails, and gives ssh no name that a shell would interpret" {
+    simulate_ssh
+    kv setup init a,b,c
+    touch b.4
+    exits 4 '`kv setup server` failed on b' kv setup apply
+    is $'root@a kv setup server\nroot@b kv setup server' cat ssh.log
+    cmp a.input kvfs-setup/a.server
+    rm ssh.log
+    for name in 'a;id' '$(id)' "a'b" -oProxyCommand=id; do
+        exits 2 'not a user name' kv setup apply --ssh-user="$name"
+        exits 2 "not a server's address" kv setup remove -- "$name"
+        exits 2 "not a server's address" kv setup init --from="$name"
+    done
+    exits 4 'd is not one of the servers' kv setup apply c,d
+    kv setup apply --ssh-user ann c
+    is $'ann@c sudo -n kv setup server\nann@c sudo -n kv -s kvs://127.0.0.1:7400 ready --wait 1m' cat ssh.log
+}
+
+@test "remove resets only reachable hosts of this store, and only after they have left it" {
+    simulate_ssh
+    kv setup init 'a,b,[2001:db8::1]:7401,d,e'
+    kv setup apply
+    kv setup init --dir other e
+    cp other/e.server e.input
+    touch refuses a.255 d.255
+    exits 4 'failed on b' kv setup remove d
+    exits 4 'fewer than two' kv setup remove a,b,d,e
+    exits 4 'x is not one of the servers' kv setup remove d,x
+    rm refuses ssh.log
+    kv setup remove '[2001:db8::1],d,e'
+    is 'root@2001:db8::1 kv setup reset --server' grep reset ssh.log
+    grep -Fx "root@b kv member remove '[2001:db8::1]:7401'" ssh.log
+    is a,b jq -r .servers kvfs-setup/client
+    is $'kvfs-setup/a.server\nkvfs-setup/b.server' ls kvfs-setup/*.server
+    exits 0 'removed earlier' kv setup remove d
+}
+
+# passwords_are FILE FIRST SECOND
+passwords_are() { is "$2 $3" jq -r '"\(.password) \(.second_password)"' "$1"; }
+
+@test "an interrupted rotation continues, and no host gets ahead of the servers" {
+    simulate_ssh
+    kv setup init a,b
+    kv setup renew --name a=a2
+    cp -r kvfs-setup before
+    old=$(<kvfs-setup/password)
+    touch b.255
+    exits 4 'cannot reach root@b' kv setup rotate --ca
+    new=$(jq -r .second_password a.input)
+    passwords_are kvfs-setup/client "$old" "$new"
+    exits 4 'repeat `kv setup rotate`' kv setup rotate --finish
+    rm b.255
+    kv setup rotate
+    passwords_are b.input "$old" "$new"
+    passwords_are kvfs-setup/client "$new" "$old"
+    is "$(jq .identity before/b.server)" jq .identity b.input
+    touch b.255
+    exits 4 'cannot reach root@b' kv setup rotate --finish
+    passwords_are a.input "$new" "$old"
+    exits 4 'incomplete' kv setup rotate
+    rm b.255
+    kv setup rotate --finish
+    passwords_are b.input "$new" null
+    is "$new" cat kvfs-setup/password
+    is "$(<kvfs-setup/ca.pem)" jq -r .ca b.input
+    verifies a -verify_hostname a2
+    fails verifies a -CAfile before/ca.pem
+    fails grep -rFe "$old" -e "$(tail -n 3 before/ca.key | head -n 1)" kvfs-setup
+    exits 0 'No rotation' kv setup rotate --finish
 }
 
 @test "files may have a byte order mark, CRLF and no final newline" {

@@ -129,6 +129,46 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     is 1 grep -c restart a/systemctl.log
 }
 
+@test "a lost directory is recovered, and a mount survives the rotation of the password and the CA" {
+    kv setup init --days 89 --cache 64mb a
+    start_server_host a
+    wait_until grep 'certificate expires on' a/kvcored.log
+    start_host x
+    installs 0 '^mounted' x client setup client /run/kv
+    # shellcheck disable=SC2016
+    printf '#!/bin/sh\nexec "on-${2#*@}" sh -c "$3"\n' >network/ssh
+    chmod +x network/ssh
+    mv kvfs-setup lost
+    kv setup init --from a
+    diff -r -x ca.key lost kvfs-setup
+    exits 4 'ca.key is missing' kv setup renew
+    kv setup rotate --ca
+    on-x kv set old 1
+    installs 0 'kept the mount' x client setup client /run/kv
+    on-x kv set new 2
+    kv setup rotate --finish
+    fails on-x kv --password-file "$T/lost/password" get new
+    installs 4 'ca.pem belongs to another store' a ../lost/a.server setup server
+    installs 0 'removed /etc/kvfs/password.second' x client setup client /run/kv
+    cmp x/kvfs/ca.pem kvfs-setup/ca.pem
+    is 1 grep -c restart a/systemctl.log
+    kill "$(<a/kvcored.pid)"
+    wait_until process_ended "$(<a/kvcored.pid)"
+    installs 0 'started kvcored' a a.server setup server
+    is 2 on-x cat /run/kv/new
+    fails grep 'certificate expires' a/kvcored.log
+}
+
+@test "a server of a further shard waits to be added, and its list follows the directory" {
+    kv setup init a,b
+    kv setup add --shard c,d
+    start_host c
+    installs 0 wrote c c.server setup server --no-start
+    kv setup add --shard-of c e
+    installs 0 wrote c c.server setup server --no-start
+    is $'members = "c,d,e"\nfirst-shard = no' grep -E '^(members|first)' c/kvfs/kvcored.conf
+}
+
 @test "the client of a cache is told about writeback, but does not get it" {
     kv setup init --cache 64mb a
     start_server_host a

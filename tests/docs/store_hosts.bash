@@ -34,7 +34,7 @@ start_store() {
 start_store_host() {
     start_host "$1"
     [ "$1" = admin ] || ip link add "to-$1" netns "${HOST_PID[admin]}" type veth peer name eth0 netns "${HOST_PID[$1]}"
-    run_on "$1" "$(declare -p STORE_HOSTS && declare -f prepare_store_host ssh); prepare_store_host $1"
+    run_on "$1" "$(declare -p STORE_HOSTS && declare -f prepare_store_host simulate_ssh); prepare_store_host $1"
     [ "$1" = admin ] || run_on admin "ip link set to-$1 master eth0 up"
 }
 
@@ -51,13 +51,16 @@ prepare_store_host() {
     umount /var/lib/kvfs && mount -t tmpfs tmpfs /var/lib && ln -s private/kvfs /var/lib/kvfs || return
     cat /proc/sys/kernel/random/uuid >/run/boot_id && mount --bind /run/boot_id /proc/sys/kernel/random/boot_id || return
     mkdir -p /run/systemd/system && cp "$KV_TOP/scripts/kvcored.conf" /etc/kvfs || return
+    printf '#!/bin/bash\n%s\nsimulate_ssh "$@"\n' "$(declare -f simulate_ssh wait_until)" >/run/bin/ssh
+    chmod +x /run/bin/ssh
     unset KV_CONFIG KV_ADDRESS_CACHE
     # A busy machine must not take the replicas out of sync, because writes would then fail.
     export KVCORED_OPTIONS='--replica-timeout 5s --primary-lease 1s'
 }
 
-# Stand-in for `ssh root@HOST COMMAND...`, which passes the command to that host's shell.
-ssh() {
+# Stand-in for `ssh [-oOPTION] root@HOST COMMAND...`, which passes the command to that host's shell.
+simulate_ssh() {
+    [[ $1 != -o* ]] || shift
     local host=${1#root@} dir
     dir=$T/${host%2}
     rm -f "$dir/ssh.status"

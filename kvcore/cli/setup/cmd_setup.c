@@ -5,36 +5,51 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/setup/setup_internal.h"
 
-enum { DAYS_DEFAULT = 730, DAYS_MAX = 3650 };
+enum { DAYS_MAX = 3650 };
 enum { NAME_CHARS_MAX = 32 };
 
-static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
-                                        {"days", required_argument, NULL, 'd'},
-                                        {"cache", required_argument, NULL, 'c'},
-                                        {"group", required_argument, NULL, 'g'},
-                                        {"root-only", no_argument, NULL, 'r'},
-                                        {"private", no_argument, NULL, 'p'},
-                                        {"as", required_argument, NULL, 'A'},
-                                        {"server", no_argument, NULL, 'o'},
-                                        {"delete-data", no_argument, NULL, 'X'},
-                                        {"no-start", no_argument, NULL, 'n'},
-                                        {"skip-host-check", no_argument, NULL, 's'},
-                                        {"redis", no_argument, NULL, 'R'},
-                                        ARGS_COMMON};
+static const struct option options[] = {
+    {"dir", required_argument, NULL, 'D'},       {"days", required_argument, NULL, 'd'},
+    {"cache", required_argument, NULL, 'c'},     {"group", required_argument, NULL, 'g'},
+    {"root-only", no_argument, NULL, 'r'},       {"private", no_argument, NULL, 'p'},
+    {"as", required_argument, NULL, 'A'},        {"server", no_argument, NULL, 'o'},
+    {"delete-data", no_argument, NULL, 'X'},     {"no-start", no_argument, NULL, 'n'},
+    {"skip-host-check", no_argument, NULL, 's'}, {"redis", no_argument, NULL, 'R'},
+    {"from", required_argument, NULL, 'f'},      {"shard", no_argument, NULL, 'H'},
+    {"shard-of", required_argument, NULL, 'O'},  {"name", required_argument, NULL, 'N'},
+    {"ssh-user", required_argument, NULL, 'U'},  ARGS_COMMON};
+
+/* Elsewhere, --ca remains an abbreviation of --cache. */
+static const struct option rotate_options[] = {{"dir", required_argument, NULL, 'D'},
+                                               {"days", required_argument, NULL, 'd'},
+                                               {"ca", no_argument, NULL, 'C'},
+                                               {"finish", no_argument, NULL, 'F'},
+                                               {"skip-host-check", no_argument, NULL, 's'},
+                                               {"ssh-user", required_argument, NULL, 'U'},
+                                               ARGS_COMMON};
 
 static const struct subcommand {
     const char *name;
     int operands;
-    const char *options; /* the accepted values from the table above */
+    const char *options; /* the accepted values from the tables above */
     int (*run)(struct setup *setup);
 } subcommands[] = {
-    {"init", 1, "Ddc", setup_init},
-    {"add", 1, "Dd", setup_add},
-    {"renew", 0, "Dd", setup_renew},
+    {"init", 1, "DdcfU", setup_init},
+    {"apply", 1, "DnsU", setup_apply},
+    {"add", 1, "DdHO", setup_add},
+    {"remove", 1, "DUX", setup_remove},
+    {"renew", 0, "DdN", setup_renew},
+    {"rotate", 0, "DdCFsU", setup_rotate},
     {"server", 0, "ns", setup_install_server},
     {"client", 1, "grpARn", setup_install_client},
     {"reset", 0, "DAoX", setup_reset},
 };
+
+static bool takes_servers(const struct subcommand *subcommand)
+{
+    return subcommand->run == setup_init || subcommand->run == setup_apply || subcommand->run == setup_add ||
+           subcommand->run == setup_remove;
+}
 
 static const struct subcommand *find_subcommand(const struct args *args)
 {
@@ -53,18 +68,53 @@ static void check_name(const struct args *args, const char *name)
                   NAME_CHARS_MAX);
 }
 
+static void add_names(struct setup *setup, const struct args *args, const char *names)
+{
+    int count = 0;
+    while (setup->names[count])
+        count++;
+    if (!strchr(names, '=') || count == MEMBERS_MAX)
+        args_fail(args, "give --name once for each server, as HOST=NAME,...");
+    setup->names[count] = names;
+}
+
+/* The options of the subcommands that change the servers. */
+static void parse_server_options(struct setup *setup, const struct args *args, const char *const *given)
+{
+    static const char user_characters[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-";
+    setup->ssh_user = given['U'] ? given['U'] : "root";
+    if (setup->ssh_user[0] == '-' || setup->ssh_user[strspn(setup->ssh_user, user_characters)])
+        args_fail(args, "'%s' is not a user name", setup->ssh_user);
+    if (given['f'] && (given['c'] || given['d'] || strchr(given['f'], ',')))
+        args_fail(args, "--from takes one server, and conflicts with --cache and --days");
+    if (given['H'] && given['O'])
+        args_fail(args, "--shard conflicts with --shard-of");
+    if (given['C'] && given['F'])
+        args_fail(args, "--ca starts a rotation; omit it with --finish");
+    setup->from = given['f'];
+    setup->is_shard = given['H'];
+    setup->shard_of = given['O'];
+    setup->rotates_ca = given['C'];
+    setup->finishes = given['F'];
+}
+
 static const struct subcommand *parse_args(struct setup *setup, int argc, char **argv)
 {
     struct args args;
     const char *given['z' + 1] = {0};
-    args_begin(&args, setup->cli, argc, argv, "", options);
-    for (int option; (option = args_next(&args)) != ARGS_END;)
+    const struct option *table = argc > 1 && strcmp(argv[1], "rotate") == 0 ? rotate_options : options;
+    args_begin(&args, setup->cli, argc, argv, "", table);
+    for (int option; (option = args_next(&args)) != ARGS_END;) {
         given[option] = optarg ? optarg : "yes";
+        if (option == 'N')
+            add_names(setup, &args, given[option]);
+    }
     const struct subcommand *subcommand = find_subcommand(&args);
-    if (subcommand->run == setup_init && args.count > 2)
+    if (takes_servers(subcommand) && args.count > 2)
         args_fail(&args, "separate the servers with commas, as in a,b,c");
-    args_expect(&args, 1 + subcommand->operands, 1 + subcommand->operands);
-    for (const struct option *option = options; option->val != ARGS_JSON; option++) {
+    int operands = given['f'] ? 0 : subcommand->operands;
+    args_expect(&args, subcommand->run == setup_apply ? 1 : 1 + operands, 1 + operands);
+    for (const struct option *option = table; option->val != ARGS_JSON; option++) {
         if (given[option->val] && !strchr(subcommand->options, option->val))
             args_fail(&args, "%s does not accept --%s", subcommand->name, option->name);
         if (given[option->val] && !given[option->val][0])
@@ -80,9 +130,10 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
         check_name(&args, given['A']);
     if (subcommand->run == setup_install_client && given['n'] && !given['R'])
         args_fail(&args, "client accepts --no-start only with --redis");
-    setup->operand = args.operands[args.count - 1];
-    setup->dir = given['D'] ? given['D'] : "kvfs-setup";
-    setup->days = given['d'] ? (int)args_integer(&args, "--days", given['d'], 1, DAYS_MAX) : DAYS_DEFAULT;
+    parse_server_options(setup, &args, given);
+    setup->operand = args.count > 1 ? args.operands[1] : setup->from;
+    setup->dir = given['D'] ? given['D'] : SETUP_DIR_DEFAULT;
+    setup->days = given['d'] ? (int)args_integer(&args, "--days", given['d'], 1, DAYS_MAX) : DAYS_MAX;
     setup->cache = given['c'];
     setup->group = given['g'];
     setup->root_only = given['r'] || given['p'];
@@ -100,7 +151,7 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
 static int check_args(struct setup *setup, const struct subcommand *subcommand)
 {
     const char *entries[MEMBERS_MAX + 1];
-    if (subcommand->run != setup_init && subcommand->run != setup_add)
+    if (!takes_servers(subcommand) || !setup->operand)
         return 0;
     int rc = setup_split_servers(setup, setup->operand, entries);
     return rc < 0 ? rc : setup_check_cache(setup, setup->cache);

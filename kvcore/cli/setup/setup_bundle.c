@@ -6,12 +6,17 @@
 #include "kvcore/base/check.h"
 #include "kvcore/text/size.h"
 #include "kvcore/text/text.h"
+#include "kvcore/tls/digest.h"
 
 #include <arpa/inet.h>
+#include <ctype.h>
+#include <inttypes.h>
 
 #define ALPHANUMERIC "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
 
-enum { BUNDLE_FORMAT = 1, SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
+/* Release 0.3.0 ignores unknown fields, so a bundle that it would install wrongly has a format that it rejects. */
+enum { BUNDLE_FORMAT_0_3 = 1, BUNDLE_FORMAT = 2 };
+enum { SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
 
 static bool consists_of(const char *text, const char *characters) { return *text && !text[strspn(text, characters)]; }
 
@@ -64,6 +69,101 @@ bool setup_list_extends(const char *list, const char *start)
     return strncmp(list, start, len) == 0 && (!list[len] || list[len] == ',');
 }
 
+int setup_split_all_servers(struct setup *setup, const struct bundle *bundle, const char *ret_entries[MEMBERS_MAX + 1])
+{
+    const char *all = bundle->servers;
+    for (const char *at = bundle->shards; at && *at; at += *at == ' ') {
+        int len = (int)strcspn(at, " ");
+        all = setup_format(setup, "%s,%.*s", all, len, at);
+        at += len;
+    }
+    return setup_split_servers(setup, all, ret_entries);
+}
+
+bool setup_list_has(const char *list, const char *entry)
+{
+    for (const char *at = list; (at = strstr(at, entry)); at++)
+        if ((at == list || at[-1] == ',') && setup_list_extends(at, entry))
+            return true;
+    return false;
+}
+
+const char *setup_find_server(struct setup *setup, const char *name)
+{
+    const char *entries[MEMBERS_MAX + 1];
+    struct address address;
+    struct errmsg errmsg;
+    if (address_parse_host_port(name, &address, &errmsg) < 0 ||
+        setup_split_all_servers(setup, &setup->bundle, entries) < 0)
+        return NULL;
+    const char **entry = entries;
+    while (*entry && strcasecmp(setup_parse_server(*entry).host, address.host) != 0)
+        entry++;
+    return *entry;
+}
+
+int setup_fail_unknown_server(struct setup *setup, const char *name)
+{
+    const struct bundle *bundle = &setup->bundle;
+    return errmsg_set(&setup->errmsg, -ENOENT, "%s is not one of the servers in %s: %s%s%s", name, setup->dir,
+                      bundle->servers, bundle->shards ? " " : "", bundle->shards ? bundle->shards : "");
+}
+
+const char *setup_find_shard(struct setup *setup, const char *entry)
+{
+    const char *list = setup->bundle.servers, *rest = setup->bundle.shards ? setup->bundle.shards : "";
+    while (!setup_list_has(list, entry)) {
+        if (!*rest)
+            return NULL;
+        list = setup_take(setup, strndup(rest, strcspn(rest, " ")));
+        rest += strlen(list);
+        rest += *rest == ' ';
+    }
+    return list;
+}
+
+void setup_replace_shard(struct setup *setup, const char *old_list, const char *list)
+{
+    struct bundle *bundle = &setup->bundle;
+    setup_allow_replacing(setup, old_list);
+    if (strcmp(bundle->servers, old_list) == 0) {
+        bundle->servers = list;
+        return;
+    }
+    const char *padded = setup_format(setup, " %s ", bundle->shards);
+    const char *at = strstr(padded, setup_format(setup, " %s ", old_list));
+    CHECK(at);
+    padded = setup_format(setup, "%.*s%s%s%s", (int)(at - padded), padded, *list ? " " : "", list,
+                          at + 1 + strlen(old_list));
+    bundle->shards = padded[1] ? setup_take(setup, strndup(padded + 1, strlen(padded) - 2)) : NULL;
+}
+
+static const char *fingerprint_of(struct setup *setup, const char *text)
+{
+    char *compact = strdup(text + text_bom_len(bytes_of(text)));
+    size_t len = 0;
+    CHECK(compact);
+    for (const char *at = compact; *at; at++)
+        if (!isspace((unsigned char)*at))
+            compact[len++] = *at;
+    uint64_t digest = digest_keyed(bytes_of("kv setup"), (struct bytes){compact, len});
+    free(compact);
+    CHECK(digest);
+    return setup_format(setup, "%016" PRIx64, digest);
+}
+
+bool setup_may_replace(struct setup *setup, const char *text)
+{
+    return setup->bundle.replaces && setup_list_has(setup->bundle.replaces, fingerprint_of(setup, text));
+}
+
+void setup_allow_replacing(struct setup *setup, const char *text)
+{
+    const char *list = setup->bundle.replaces, *fingerprint = fingerprint_of(setup, text);
+    if (!setup_may_replace(setup, text))
+        setup->bundle.replaces = list ? setup_format(setup, "%s,%s", list, fingerprint) : fingerprint;
+}
+
 int setup_check_cache(struct setup *setup, const char *size)
 {
     uint64_t bytes;
@@ -75,9 +175,13 @@ int setup_check_cache(struct setup *setup, const char *size)
 
 const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle)
 {
-    json_t *json = json_pack("{si ss ss* ss* ss* ss* ss*}", "format", BUNDLE_FORMAT, "servers", bundle->servers,
-                             "cache", bundle->cache, "server", bundle->server, "password", bundle->password, "ca",
-                             bundle->ca, "identity", bundle->identity);
+    int format = bundle->shards || bundle->second_password ? BUNDLE_FORMAT : BUNDLE_FORMAT_0_3;
+    json_t *json = json_pack("{si ss ss* ss* ss* ss* ss*}", "format", format, "servers", bundle->servers, "cache",
+                             bundle->cache, "server", bundle->server, "password", bundle->password, "ca", bundle->ca,
+                             "identity", bundle->identity);
+    CHECK(json_object_update_new(json, json_pack("{ss* ss* ss* so*}", "shards", bundle->shards, "second_password",
+                                                 bundle->second_password, "replaces", bundle->replaces, "rotation",
+                                                 bundle->rotation ? json_integer(bundle->rotation) : NULL)) == 0);
     const char *text = setup_take(setup, json_dumps(json, JSON_INDENT(2)));
     json_decref(json);
     return setup_format(setup, "%s\n", text);
@@ -92,11 +196,15 @@ int setup_decode_bundle(struct setup *setup, const char *name, const char *text,
     CHECK(!json || json_array_append_new(setup->strings, json) == 0);
     if (format > BUNDLE_FORMAT)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s is from a newer release; upgrade kvfs on this host", name);
-    if (format != BUNDLE_FORMAT ||
+    if (format < BUNDLE_FORMAT_0_3 ||
+        json_unpack(json, "{s?s s?s s?s s?i}", "shards", &bundle.shards, "second_password", &bundle.second_password,
+                    "replaces", &bundle.replaces, "rotation", &bundle.rotation) < 0 ||
+        bundle.rotation < ROTATION_NONE || bundle.rotation > ROTATION_WITHDRAW ||
+        (bundle.rotation && !bundle.second_password) ||
         json_unpack(json, "{ss s?s s?s s?s s?s s?s}", "servers", &bundle.servers, "cache", &bundle.cache, "server",
                     &bundle.server, "password", &bundle.password, "ca", &bundle.ca, "identity", &bundle.identity) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s is not a complete file from `kv setup init`", name);
-    if (setup_split_servers(setup, bundle.servers, entries) < 0 || setup_check_cache(setup, bundle.cache) < 0)
+    if (setup_split_all_servers(setup, &bundle, entries) < 0 || setup_check_cache(setup, bundle.cache) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s: %s", name, setup->errmsg.text);
     bool is_listed = !bundle.server;
     for (const char **entry = entries; *entry && !is_listed; entry++)

@@ -278,7 +278,7 @@ int setup_install_client(struct setup *setup)
         password->gid = mount.gid;
     }
     bool is_public = (password->mode | mount.password_mode) & S_IROTH; /* through the password, or the mount */
-    if (setup_commit(setup) < 0)
+    if (setup_commit(setup) < 0 || setup_install_second_password(setup) < 0)
         return -EINVAL;
     if (is_public)
         setup_report(setup, "Every user of this host has full access to the store; see --private in kv(1).");

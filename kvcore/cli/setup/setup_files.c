@@ -57,11 +57,11 @@ int setup_fail_conflict(struct setup *setup, const char *path)
     /* Moving an installed store's credentials away would break its mounts at their next reconnect. */
     if (strcmp(path, setup_config_path(setup, "ca.pem")) == 0 &&
         access(setup_config_path(setup, "client.conf"), F_OK) == 0)
-        return errmsg_set(
-            &setup->errmsg, -EEXIST,
-            "%s belongs to another store, so no file was changed. To mount a further store, use `kv setup "
-            "client --as NAME`. To replace that store, first run `kv setup reset%s%s`",
-            path, setup->name ? " --as " : "", setup->name ? setup->name : "");
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s belongs to another store, or the input is older than a rotation, so no file was changed. "
+                          "To mount a further store, use `kv setup "
+                          "client --as NAME`. To replace that store, first run `kv setup reset%s%s`",
+                          path, setup->name ? " --as " : "", setup->name ? setup->name : "");
     return errmsg_set(&setup->errmsg, -EEXIST,
                       "%s has contents that do not come from this setup, so no file was changed. To replace it, move "
                       "it away and repeat the command",

@@ -69,9 +69,11 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
     if (!strstr(file->text, SETUP_CONFIG_HEADER))
         return setup_fail_conflict(setup, file->path);
     const char *value = find_value(setup, file->text, name), *old_list = setup_find_setting(setup, file->text, name);
-    if (setup_list_extends(old_list, list))
+    const char *scheme_end = strstr(old_list, "://");
+    bool is_outdated = *list && setup_may_replace(setup, scheme_end ? scheme_end + strlen("://") : old_list);
+    if (!is_outdated && setup_list_extends(old_list, list))
         return 0;
-    if (value && setup_list_extends(list, old_list))
+    if (value && (is_outdated || setup_list_extends(list, old_list)))
         file->text =
             setup_format(setup, "%.*s%s%s", (int)(value - file->text), file->text, list, value + strlen(old_list));
     else if (is_installed(setup)) /* the removal of a member must not prevent a renewal */
@@ -83,6 +85,18 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
     return 0;
 }
 
+/* Like setup_plan_exact, but replaces an earlier password or CA of this store. */
+static struct setup_file *plan_credential(struct setup *setup, const char *path, mode_t mode, const char *text)
+{
+    struct setup_file *file = setup_plan(setup, path, mode);
+    if (file && file->text && setup_may_replace(setup, file->text)) {
+        file->text = text;
+        return file;
+    }
+    setup->file_count--;
+    return setup_plan_exact(setup, path, mode, text);
+}
+
 struct setup_file *setup_plan_credentials(struct setup *setup)
 {
     const char *store = setup_format(setup, "kvs://%s", setup->bundle.servers);
@@ -90,12 +104,60 @@ struct setup_file *setup_plan_credentials(struct setup *setup)
     const char *settings = setup_format(setup, "store = \"%s\"\npassword-file = \"%s\"\ntls-ca-cert-file = \"%s\"\n",
                                         store, password_path, ca_path);
     if (setup_mkdir(setup, setup->config_dir, 0755) < 0 || setup_lock(setup, setup->config_dir) < 0 ||
-        !setup_plan_exact(setup, ca_path, 0644, setup->bundle.ca))
+        !plan_credential(setup, ca_path, 0644, setup->bundle.ca))
         return NULL;
     struct setup_file *password =
-        setup_plan_exact(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));
+        plan_credential(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));
     struct setup_file *config = password ? setup_plan(setup, setup_config_path(setup, "client.conf"), 0644) : NULL;
     return config && setup_plan_config(setup, config, settings, "store", store) == 0 ? password : NULL;
+}
+
+const char *setup_append_line(struct setup *setup, const char *text, const char *line)
+{
+    return setup_format(setup, "%s%s%s", text, *text && text[strlen(text) - 1] != '\n' ? "\n" : "", line);
+}
+
+static int plan_second_setting(struct setup *setup, const char *name)
+{
+    struct setup_file *file = setup_plan(setup, setup_config_path(setup, name), 0644);
+    if (!file)
+        return -EINVAL;
+    bool is_ours = file->text && strstr(file->text, SETUP_CONFIG_HEADER);
+    const char *line = is_ours ? strstr(file->text, "\n" SETUP_SECOND_SETTING) : NULL;
+    if (is_ours && !line && setup->bundle.second_password)
+        file->text = setup_append_line(setup, file->text, SETUP_SECOND_SETTING "\n");
+    else if (line && !setup->bundle.second_password)
+        file->text = setup_format(setup, "%.*s%s", (int)(line - file->text), file->text, strchrnul(line + 1, '\n'));
+    else
+        setup->file_count--;
+    return 0;
+}
+
+/* A daemon does not start if its setting names a missing file, so the file is written first and removed last. */
+int setup_install_second_password(struct setup *setup)
+{
+    const char *path = setup_config_path(setup, "password.second"), *password = setup->bundle.second_password;
+    if (setup->name) /* a further store has no daemons on this host */
+        return 0;
+    struct setup_file *file = setup_plan(setup, path, 0600);
+    if (!file)
+        return -EINVAL;
+    if (password) {
+        file->text = setup_format(setup, "%s\n", password);
+    } else {
+        setup->file_count--;
+        if (!file->text || !setup_may_replace(setup, file->text))
+            return 0;
+    }
+    if (plan_second_setting(setup, "kvcored.conf") < 0 || plan_second_setting(setup, "kvproxy.conf") < 0 ||
+        setup_commit(setup) < 0)
+        return -EINVAL;
+    if (password)
+        return 0;
+    if (unlink(path) < 0)
+        return setup_fail_errno(setup, "remove", path);
+    setup_report(setup, "removed %s", path);
+    return 0;
 }
 
 /* The test of sd_booted(3). */

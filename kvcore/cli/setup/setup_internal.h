@@ -1,5 +1,5 @@
 /* The parts of kv setup. `init`, `add` and `renew` write a bundle for each server, and one for all clients. `server`
- * and `client` install a bundle on their host.
+ * and `client` install a bundle on their host. `apply`, `remove` and `rotate` reach the servers through ssh.
  *
  * Each subcommand first plans its files, so a conflict with a file of the user changes nothing. It then replaces each
  * file atomically. After a later failure, the same command completes the remaining steps.
@@ -23,18 +23,28 @@
 #define SETUP_DATA_DIR        "/var/lib/kvfs"
 #define SETUP_FSTAB           "/etc/fstab"
 /* Identifies the files of kv setup on installed hosts, so it must not change. */
-#define SETUP_CONFIG_HEADER "# Created by kv setup, which keeps your changes if this line remains."
+#define SETUP_CONFIG_HEADER  "# Created by kv setup, which keeps your changes if this line remains."
+#define SETUP_SECOND_SETTING "second-password-file = \"" SETUP_PASSWORD_FILE ".second\""
+#define SETUP_DIR_DEFAULT    "kvfs-setup"
 
 enum { SETUP_FILES_MAX = MEMBERS_MAX + 8 };
 
-/* Stored as a JSON object. */
+/* The stages of setup_remote.c. The numbers are stored. */
+enum rotation { ROTATION_NONE, ROTATION_ACCEPT, ROTATION_CLIENTS, ROTATION_SWITCH, ROTATION_WITHDRAW };
+
+/* Stored as a JSON object. In store.json, second_password and identity are the new password and CA of a rotation. */
 struct bundle {
-    const char *servers; /* HOST[:PORT],... */
+    const char *servers; /* HOST[:PORT],... of the first shard */
     const char *cache;   /* the size of a cache, or NULL */
     const char *password;
-    const char *ca;       /* the CA's certificate */
-    const char *server;   /* the recipient's entry in `servers`; NULL for a client */
+    const char *ca;       /* the CA's certificate; during a rotation, also the new one */
+    const char *server;   /* the recipient's entry in `servers` or `shards`; NULL for a client */
     const char *identity; /* that server's certificate and key; NULL for a client */
+
+    const char *shards; /* the lists of further shards, separated by spaces; a server gets only its own. May be NULL. */
+    const char *second_password; /* also accepted during a rotation, or NULL */
+    const char *replaces;        /* fingerprints of the store's earlier passwords, CAs and lists of servers, or NULL */
+    int rotation;                /* enum rotation; only in store.json */
 };
 
 struct setup_file {
@@ -56,6 +66,10 @@ struct setup {
     const char *config_dir; /* SETUP_CONFIG_DIR, or that of `name` */
     bool is_private;        /* implies root_only */
     bool has_dir, server_only, delete_data;
+
+    const char *from, *shard_of, *ssh_user;
+    const char *names[MEMBERS_MAX + 1]; /* each HOST=NAME,... of --name; ends with NULL */
+    bool is_shard, rotates_ca, finishes;
 
     struct bundle bundle;
     struct setup_file files[SETUP_FILES_MAX];
@@ -94,14 +108,43 @@ int setup_commit(struct setup *setup);
 
 /* Validates a list of servers, and splits it. `ret_entries` ends with NULL. */
 int setup_split_servers(struct setup *setup, const char *servers, const char *ret_entries[MEMBERS_MAX + 1]);
+/* Likewise for the servers of all shards. */
+int setup_split_all_servers(struct setup *setup, const struct bundle *bundle, const char *ret_entries[MEMBERS_MAX + 1]);
 /* Parses an entry that setup_split_servers has returned. */
 struct address setup_parse_server(const char *entry);
 /* Returns whether the comma-separated list `list` equals `start`, or continues it. */
 bool setup_list_extends(const char *list, const char *start);
+bool setup_list_has(const char *list, const char *entry);
+/* Returns the entry in setup->bundle that has the host of `name`, or NULL. */
+const char *setup_find_server(struct setup *setup, const char *name);
+int setup_fail_unknown_server(struct setup *setup, const char *name);
+/* Returns the list in setup->bundle that has the entry, or NULL. */
+const char *setup_find_shard(struct setup *setup, const char *entry);
+/* Replaces a list in setup->bundle. An empty list removes a further shard. */
+void setup_replace_shard(struct setup *setup, const char *old_list, const char *list);
+/* Records in setup->bundle that `text` comes from this store, so that a host may overwrite it. A bundle does not know
+ * later passwords, so an outdated one cannot undo a rotation. White space is ignored. */
+void setup_allow_replacing(struct setup *setup, const char *text);
+bool setup_may_replace(struct setup *setup, const char *text);
 int setup_check_cache(struct setup *setup, const char *size);
 const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle);
 /* Requires only `servers`. `name` is for messages. */
 int setup_decode_bundle(struct setup *setup, const char *name, const char *text, struct bundle *ret_bundle);
+
+/* --- setup_prepare.c --- */
+
+const char *setup_dir_path(struct setup *setup, const char *name);
+/* `entry` is NULL for the clients' bundle. */
+const char *setup_bundle_path(struct setup *setup, const char *entry);
+/* Returns " --dir DIR" for a suggested command, or "" for the default. */
+const char *setup_dir_option(struct setup *setup);
+/* Locks the setup directory, and loads store.json into setup->bundle if it exists. */
+int setup_open_directory(struct setup *setup, bool creates);
+/* Writes setup->bundle to store.json, and updates the other files. With `renews`, every server gets a new identity. */
+int setup_write_directory(struct setup *setup, bool renews);
+const char *setup_generate_password(struct setup *setup);
+/* Returns the identity of a new CA, or NULL with a message. */
+const char *setup_generate_ca(struct setup *setup);
 
 /* --- setup_host.c --- */
 
@@ -111,7 +154,11 @@ const char *setup_config_path(struct setup *setup, const char *name);
 int setup_receive_bundle(struct setup *setup, bool is_server);
 /* Plans the CA, the password and client.conf. Returns the password's file, or NULL with a message. */
 struct setup_file *setup_plan_credentials(struct setup *setup);
-/* Gives a new configuration file `settings`. In one that kv setup has written, only extends the server list in the
+/* Writes or removes password.second, and its setting in the daemons' files. The plan must be empty. */
+int setup_install_second_password(struct setup *setup);
+/* `line` includes its newline. */
+const char *setup_append_line(struct setup *setup, const char *text, const char *line);
+/* Gives a new configuration file `settings`. In one that kv setup has written, only updates the server list in the
  * setting `name` to `list`, so that the user's edits remain. Any other file is a conflict. */
 int setup_plan_config(struct setup *setup, struct setup_file *file, const char *settings, const char *name,
                       const char *list);
@@ -140,6 +187,10 @@ int setup_start_proxy(struct setup *setup, const struct setup_file *config);
 int setup_init(struct setup *setup);
 int setup_add(struct setup *setup);
 int setup_renew(struct setup *setup);
+int setup_apply(struct setup *setup);
+int setup_remove(struct setup *setup);
+int setup_rotate(struct setup *setup);
+int setup_recover(struct setup *setup); /* init --from */
 int setup_install_server(struct setup *setup);
 int setup_install_client(struct setup *setup);
 int setup_reset(struct setup *setup);

@@ -1,9 +1,9 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
- *   store.json     the servers and the cache size
+ *   store.json     the servers, the cache size, and the state of a rotation (setup_remote.c)
  *   password
- *   ca.key         the CA's certificate and private key
- *   ca.pem         the certificate alone. Once it exists, a lost password or key is an error, because hosts may use it.
+ *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated
+ *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.
  *   HOST.server    a server's bundle
  *   client         the bundle of all clients
  */
@@ -18,141 +18,224 @@
 
 enum { CA_DAYS = 20 * 365 };
 
-static const char *path_of(struct setup *setup, const char *name)
+const char *setup_dir_path(struct setup *setup, const char *name)
 {
     return setup_format(setup, "%s/%s", setup->dir, name);
 }
 
-static const char *bundle_path(struct setup *setup, const char *entry)
+const char *setup_bundle_path(struct setup *setup, const char *entry)
 {
-    return entry ? path_of(setup, setup_format(setup, "%s.server", setup_parse_server(entry).host))
-                 : path_of(setup, "client");
+    return setup_dir_path(setup, entry ? setup_format(setup, "%s.server", setup_parse_server(entry).host) : "client");
 }
 
-/* Returns the planned store.json, and loads it into setup->bundle if it exists. */
-static struct setup_file *open_directory(struct setup *setup, bool creates)
+int setup_open_directory(struct setup *setup, bool creates)
 {
-    const char *path = path_of(setup, "store.json");
+    const char *path = setup_dir_path(setup, "store.json");
     if (!creates && access(path, F_OK) < 0) {
-        setup_fail_errno(setup, "read", path);
+        int rc = setup_fail_errno(setup, "read", path);
         errmsg_append(&setup->errmsg, "; use --dir to name the directory that `kv setup init` created");
-        return NULL;
+        return rc;
     }
     if (setup_mkdir(setup, setup->dir, 0700) < 0 || setup_lock(setup, setup->dir) < 0)
-        return NULL;
-    struct setup_file *file = setup_plan(setup, path, 0600);
-    return file && file->text && setup_decode_bundle(setup, path, file->text, &setup->bundle) < 0 ? NULL : file;
+        return -EINVAL;
+    const struct setup_file *file = setup_plan(setup, path, 0600);
+    setup->file_count = 0;
+    return !file ? -EINVAL : file->text ? setup_decode_bundle(setup, path, file->text, &setup->bundle) : 0;
 }
 
-static struct setup_file *plan_secret(struct setup *setup, const char *name, bool is_new_store)
+/* --- the password and the CA --- */
+
+const char *setup_generate_password(struct setup *setup)
 {
-    struct setup_file *file = setup_plan(setup, path_of(setup, name), 0600);
-    if (file && file->text && is_new_store)
-        setup_fail_conflict(setup, file->path);
-    else if (file && !file->text && !is_new_store && access(path_of(setup, "ca.pem"), F_OK) == 0)
-        errmsg_set(&setup->errmsg, -ENOENT, "%s is missing; restore it from a backup", file->path);
-    else
-        return file;
+    return setup_format(setup, "%016" PRIx64 "%016" PRIx64 "%016" PRIx64, random_nonzero(), random_nonzero(),
+                        random_nonzero());
+}
+
+const char *setup_generate_ca(struct setup *setup)
+{
+    char *pem;
+    return authority_create(CA_DAYS, &pem, &setup->errmsg) < 0 ? NULL : setup_take(setup, pem);
+}
+
+static const char *certificate_of(struct setup *setup, const char *identity, const char *path)
+{
+    char *pem;
+    if (authority_get_certificate(identity, &pem, &setup->errmsg) == 0)
+        return setup_take(setup, pem);
+    errmsg_set(&setup->errmsg, -EINVAL, "%s: %s", path, setup->errmsg.text);
     return NULL;
 }
 
-static int plan_password(struct setup *setup, bool is_new_store)
+static int fail_without_ca_key(struct setup *setup)
+{
+    return errmsg_set(&setup->errmsg, -ENOENT,
+                      "%s is missing; restore it from a backup, or replace the CA with `kv setup rotate --ca` and `kv "
+                      "setup rotate --finish`",
+                      setup_dir_path(setup, "ca.key"));
+}
+
+static int plan_password(struct setup *setup, bool is_new_store, struct bundle *bundle)
 {
     struct login login;
-    struct setup_file *file = plan_secret(setup, "password", is_new_store);
+    struct setup_file *file = setup_plan(setup, setup_dir_path(setup, "password"), 0600);
     if (!file)
         return -EINVAL;
-    if (!file->text) {
-        snprintf(login.password, sizeof login.password, "%016" PRIx64 "%016" PRIx64 "%016" PRIx64, random_nonzero(),
-                 random_nonzero(), random_nonzero());
-        file->text = setup_format(setup, "%s\n", login.password);
-    } else if (password_read(file->path, login.password, sizeof login.password, &setup->errmsg) < 0) {
-        return -EINVAL;
+    if (file->text && is_new_store)
+        return setup_fail_conflict(setup, file->path);
+    if (!file->text && !is_new_store && access(setup_dir_path(setup, "ca.pem"), F_OK) == 0)
+        return errmsg_set(&setup->errmsg, -ENOENT, "%s is missing; restore it from a backup", file->path);
+    bool is_rotated = setup->bundle.rotation == ROTATION_WITHDRAW;
+    if (is_rotated || !file->text) {
+        bundle->password = is_rotated ? setup->bundle.second_password : setup_generate_password(setup);
+        file->text = setup_format(setup, "%s\n", bundle->password);
+        return 0;
     }
+    if (password_read(file->path, login.password, sizeof login.password, &setup->errmsg) < 0)
+        return -EINVAL;
     json_t *password = json_string(login.password);
     if (json_array_append_new(setup->strings, password) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s is not in UTF-8", file->path);
-    setup->bundle.password = json_string_value(password);
+    bundle->password = json_string_value(password);
     return 0;
 }
 
-/* Returns the CA's identity, or NULL with a message. */
-static const char *plan_ca(struct setup *setup, bool is_new_store)
+/* Sets bundle->ca, and bundle->identity to the CA's, which remains NULL if the key is lost. */
+static int plan_ca(struct setup *setup, bool is_new_store, struct bundle *bundle)
 {
-    char *pem;
-    struct setup_file *file = plan_secret(setup, "ca.key", is_new_store);
-    if (!file)
-        return NULL;
-    if (!file->text) {
-        if (authority_create(CA_DAYS, &pem, &setup->errmsg) < 0)
-            return NULL;
-        file->text = setup_take(setup, pem);
+    const char *path = setup_dir_path(setup, "ca.pem");
+    const char *rotated = setup->bundle.rotation == ROTATION_WITHDRAW ? setup->bundle.identity : NULL;
+    struct setup_file *key = setup_plan(setup, setup_dir_path(setup, "ca.key"), 0600), *certificate;
+    if (!key)
+        return -EINVAL;
+    if (key->text && is_new_store)
+        return setup_fail_conflict(setup, key->path);
+    if (!key->text && !rotated && !is_new_store && access(path, F_OK) == 0) {
+        setup->file_count--;
+        certificate = setup_plan(setup, path, 0644);
+        bundle->ca = certificate ? certificate->text : NULL;
+        return bundle->ca ? 0 : -EINVAL;
     }
-    if (authority_get_certificate(file->text, &pem, &setup->errmsg) < 0) {
-        errmsg_set(&setup->errmsg, -EINVAL, "%s: %s", file->path, setup->errmsg.text);
-        return NULL;
-    }
-    setup->bundle.ca = setup_take(setup, pem);
-    return setup_plan_exact(setup, path_of(setup, "ca.pem"), 0644, setup->bundle.ca) ? file->text : NULL;
+    bundle->identity = key->text = rotated ? rotated : key->text ? key->text : setup_generate_ca(setup);
+    if (!key->text || !(bundle->ca = certificate_of(setup, key->text, key->path)))
+        return -EINVAL;
+    certificate = rotated ? setup_plan(setup, path, 0644) : setup_plan_exact(setup, path, 0644, bundle->ca);
+    if (certificate && rotated)
+        certificate->text = bundle->ca;
+    return certificate ? 0 : -EINVAL;
 }
 
-/* `entry` is NULL for the clients' bundle. */
-static int plan_bundle(struct setup *setup, const char *ca_identity, const char *entry, bool renews)
+/* Adds the new password and CA of a rotation to the old ones in `bundle`. */
+static int add_new_credentials(struct setup *setup, struct bundle *bundle)
 {
-    struct bundle bundle = setup->bundle, old = {0};
-    struct setup_file *file = setup_plan(setup, bundle_path(setup, entry), 0600);
+    const struct bundle *store = &setup->bundle;
+    bundle->second_password = store->second_password;
+    setup_allow_replacing(setup, bundle->password);
+    setup_allow_replacing(setup, bundle->second_password);
+    if (!store->identity)
+        return 0;
+    const char *ca = certificate_of(setup, store->identity, setup_dir_path(setup, "store.json"));
+    if (!ca)
+        return -EINVAL;
+    setup_allow_replacing(setup, bundle->ca);
+    bundle->ca = setup_format(setup, "%s%s", bundle->ca, ca);
+    setup_allow_replacing(setup, bundle->ca);
+    if (store->rotation == ROTATION_SWITCH)
+        bundle->identity = store->identity;
+    return 0;
+}
+
+/* --- the bundles --- */
+
+/* Returns the value of --name for a server, such as "a,a.example.org", or NULL. */
+static const char *find_names(struct setup *setup, const char *entry)
+{
+    for (const char *const *option = setup->names; *option; option++) {
+        const char *names = strchr(*option, '=') + 1;
+        const char *server = setup_find_server(setup, setup_take(setup, strndup(*option, strcspn(*option, "="))));
+        if (server && strcmp(server, entry) == 0)
+            return setup_format(setup, "%s%s%s", entry, *names ? "," : "", names);
+    }
+    return NULL;
+}
+
+/* Returns a new identity with the names of `previous`, unless --name gives others. */
+static const char *issue_identity(struct setup *setup, const char *ca_identity, const char *entry, const char *previous)
+{
+    const char *hosts[MEMBERS_MAX + 1], *names = find_names(setup, entry);
+    char *pem;
+    if (setup_split_servers(setup, names ? names : entry, hosts) < 0 ||
+        (!ca_identity && fail_without_ca_key(setup) < 0))
+        return NULL;
+    for (const char **host = hosts; *host; host++)
+        *host = setup_format(setup, "%s", setup_parse_server(*host).host);
+    if (authority_issue(ca_identity, hosts, names ? NULL : previous, setup->days, &pem, &setup->errmsg) == 0)
+        return setup_take(setup, pem);
+    errmsg_append(&setup->errmsg, "; use --days, or replace the CA with `kv setup rotate --ca`");
+    return NULL;
+}
+
+/* `common` has the old password first, and the identity of the signing CA. `entry` is NULL for the clients' bundle. */
+static int plan_bundle(struct setup *setup, const struct bundle *common, const char *entry, bool renews)
+{
+    struct bundle bundle = *common, old = {0};
+    struct setup_file *file = setup_plan(setup, setup_bundle_path(setup, entry), 0600);
     if (!file)
         return -EINVAL;
-    if (file->text &&
-        (setup_decode_bundle(setup, file->path, file->text, &old) < 0 || !old.ca || strcmp(old.ca, bundle.ca) != 0))
+    if (file->text && (setup_decode_bundle(setup, file->path, file->text, &old) < 0 || !old.ca ||
+                       (strcmp(old.ca, bundle.ca) != 0 && !setup_may_replace(setup, old.ca))))
         return setup_fail_conflict(setup, file->path);
-    bundle.server = entry;
-    bundle.identity = entry && !renews && old.server && strcmp(old.server, entry) == 0 ? old.identity : NULL;
-    if (entry && !bundle.identity) {
-        char *pem;
-        int rc = authority_issue(ca_identity, setup_parse_server(entry).host, setup->days, &pem, &setup->errmsg);
-        if (rc < 0)
-            return rc;
-        bundle.identity = setup_take(setup, pem);
+    if (bundle.second_password && setup->bundle.rotation >= (entry ? ROTATION_SWITCH : ROTATION_CLIENTS)) {
+        bundle.password = common->second_password;
+        bundle.second_password = common->password;
     }
+    bundle.server = entry;
+    bundle.identity = entry && old.server && strcmp(old.server, entry) == 0 ? old.identity : NULL;
+    if (entry && !setup_list_has(bundle.servers, entry))
+        bundle.shards = setup_find_shard(setup, entry);
+    bool is_current = bundle.identity && (!common->identity || authority_has_signed(common->identity, bundle.identity));
+    if (entry && (renews || !is_current) &&
+        !(bundle.identity = issue_identity(setup, common->identity, entry, bundle.identity)))
+        return -EINVAL;
     file->text = setup_encode_bundle(setup, &bundle);
     return 0;
 }
 
-static int write_directory(struct setup *setup, struct setup_file *store, bool renews)
+int setup_write_directory(struct setup *setup, bool renews)
 {
     const char *entries[MEMBERS_MAX + 1];
-    store->text = setup_encode_bundle(setup, &setup->bundle);
-    if (setup_split_servers(setup, setup->bundle.servers, entries) < 0 || plan_password(setup, !store->old_text) < 0)
+    const struct bundle *store = &setup->bundle;
+    struct bundle common = {.servers = store->servers, .cache = store->cache};
+    struct setup_file *file = setup_plan(setup, setup_dir_path(setup, "store.json"), 0600);
+    if (!file || setup_split_all_servers(setup, store, entries) < 0 ||
+        plan_password(setup, !file->old_text, &common) < 0 || plan_ca(setup, !file->old_text, &common) < 0 ||
+        (store->rotation && store->rotation != ROTATION_WITHDRAW && add_new_credentials(setup, &common) < 0))
         return -EINVAL;
-    const char *ca_identity = plan_ca(setup, !store->old_text);
-    int rc = ca_identity ? 0 : -EINVAL;
-    for (const char **entry = entries; rc == 0 && *entry; entry++)
-        rc = plan_bundle(setup, ca_identity, *entry, renews);
-    if (rc == 0)
-        rc = plan_bundle(setup, ca_identity, NULL, false);
-    return rc < 0 ? rc : setup_commit(setup);
+    common.replaces = store->replaces;
+    file->text = setup_encode_bundle(setup, store);
+    for (const char **entry = entries; *entry; entry++)
+        if (plan_bundle(setup, &common, *entry, renews) < 0)
+            return -EINVAL;
+    return plan_bundle(setup, &common, NULL, false) < 0 ? -EINVAL : setup_commit(setup);
 }
 
-static int report_next_steps(struct setup *setup, const char *servers)
+/* --- the subcommands --- */
+
+const char *setup_dir_option(struct setup *setup)
 {
-    const char *entries[MEMBERS_MAX + 1];
-    int rc = setup_split_servers(setup, servers, entries);
-    setup_report(setup, "Next, run:");
-    for (const char **entry = entries; rc == 0 && *entry; entry++)
-        setup_report(setup, "  ssh root@%s kv setup server < %s", setup_parse_server(*entry).host,
-                     bundle_path(setup, *entry));
-    return rc;
+    return strcmp(setup->dir, SETUP_DIR_DEFAULT) == 0 ? "" : setup_format(setup, " --dir %s", setup->dir);
 }
 
 int setup_init(struct setup *setup)
 {
     struct bundle *bundle = &setup->bundle;
-    struct setup_file *store = open_directory(setup, true);
-    if (!store)
+    if (setup->from)
+        return setup_recover(setup);
+    if (setup_open_directory(setup, true) < 0)
         return -EINVAL;
-    if (!store->text)
+    if (!bundle->servers)
         *bundle = (struct bundle){.servers = setup->operand, .cache = setup->cache};
+    else if (access(setup_dir_path(setup, "ca.pem"), F_OK) == 0 && access(setup_dir_path(setup, "ca.key"), F_OK) < 0)
+        return fail_without_ca_key(setup);
     if (strcmp(bundle->servers, setup->operand) != 0 ||
         strcmp(bundle->cache ? bundle->cache : "", setup->cache ? setup->cache : "") != 0)
         return errmsg_set(
@@ -160,39 +243,76 @@ int setup_init(struct setup *setup)
             "%s already describes %s on %s; use --dir for another store, or `kv setup add` for another server",
             setup->dir, bundle->cache ? setup_format(setup, "a cache of %s", bundle->cache) : "a store",
             bundle->servers);
-    if (write_directory(setup, store, false) < 0 || report_next_steps(setup, bundle->servers) < 0)
+    if (setup_write_directory(setup, false) < 0)
         return -EINVAL;
-    setup_report(setup, "  ssh root@CLIENT kv setup client /mnt/kv < %s", bundle_path(setup, NULL));
-    setup_report(setup, "Every user of a client gets full access, unless you add --group GROUP or --root-only.");
-    setup_report(setup, "Keep %s secret, and run `kv setup renew` before the certificates expire.", setup->dir);
+    setup_report(setup, "Next, run:");
+    setup_report(setup, "  kv setup apply%s", setup_dir_option(setup));
+    setup_report(setup, "  ssh root@CLIENT kv setup client --private /mnt/kv < %s", setup_bundle_path(setup, NULL));
+    setup_report(setup, "Keep %s secret, and back it up.", setup->dir);
     const char *comma = strchr(bundle->servers, ',');
     if (comma && !strchr(comma + 1, ','))
         setup_report(setup, "Two servers have no automatic failover; `kv setup add` adds a third.");
     return 0;
 }
 
+static int add_shard(struct setup *setup, const char *const *entries)
+{
+    const char *shard = setup_find_shard(setup, entries[0]);
+    if (!entries[1])
+        return errmsg_set(&setup->errmsg, -EINVAL, "a shard needs at least two servers, and three for a failover");
+    if (shard && strcmp(shard, setup->operand) == 0 && strcmp(shard, setup->bundle.servers) != 0)
+        return 0;
+    for (; *entries; entries++)
+        if ((shard = setup_find_shard(setup, *entries)))
+            return errmsg_set(&setup->errmsg, -EEXIST, "%s already belongs to the shard of %s", *entries, shard);
+    const char *shards = setup->bundle.shards;
+    setup->bundle.shards = shards ? setup_format(setup, "%s %s", shards, setup->operand) : setup->operand;
+    return 0;
+}
+
+static int add_members(struct setup *setup, const char *const *entries)
+{
+    const char *member = setup->shard_of ? setup_find_server(setup, setup->shard_of) : NULL;
+    if (setup->shard_of && !member)
+        return setup_fail_unknown_server(setup, setup->shard_of);
+    const char *old = member ? setup_find_shard(setup, member) : setup->bundle.servers, *list = old;
+    for (; *entries; entries++)
+        if (!setup_list_has(list, *entries))
+            list = setup_format(setup, "%s,%s", list, *entries);
+    if (list != old)
+        setup_replace_shard(setup, old, list);
+    return 0;
+}
+
 int setup_add(struct setup *setup)
 {
     const char *entries[MEMBERS_MAX + 1];
-    struct bundle *bundle = &setup->bundle;
-    struct setup_file *store = open_directory(setup, false);
-    if (!store || setup_split_servers(setup, setup->operand, entries) < 0)
+    if (setup_open_directory(setup, false) < 0 || setup_split_servers(setup, setup->operand, entries) < 0)
         return -EINVAL;
-    if (!strchr(bundle->servers, ','))
+    if (!strchr(setup->bundle.servers, ','))
         return errmsg_set(&setup->errmsg, -EINVAL,
                           "%s describes a single server; set up a new store with several, and copy the data with `kv "
                           "dump` and `kv load`",
                           setup->dir);
-    for (const char **entry = entries; *entry; entry++)
-        if (!strstr(setup_format(setup, ",%s,", bundle->servers), setup_format(setup, ",%s,", *entry)))
-            bundle->servers = setup_format(setup, "%s,%s", bundle->servers, *entry);
-    int rc = write_directory(setup, store, false);
-    return rc < 0 ? rc : report_next_steps(setup, setup->operand);
+    if ((setup->is_shard ? add_shard : add_members)(setup, entries) < 0 || setup_write_directory(setup, false) < 0)
+        return -EINVAL;
+    setup_report(setup, "Next, run: kv setup apply%s %s", setup_dir_option(setup), setup->operand);
+    if (setup->is_shard)
+        setup_report(setup, "Then, as root on a server: kv cluster add %s", setup->operand);
+    return 0;
 }
 
 int setup_renew(struct setup *setup)
 {
-    struct setup_file *store = open_directory(setup, false);
-    int rc = store ? write_directory(setup, store, true) : -EINVAL;
-    return rc < 0 ? rc : report_next_steps(setup, setup->bundle.servers);
+    if (setup_open_directory(setup, false) < 0)
+        return -EINVAL;
+    for (const char *const *option = setup->names; *option; option++) {
+        const char *host = setup_take(setup, strndup(*option, strcspn(*option, "=")));
+        if (!setup_find_server(setup, host))
+            return setup_fail_unknown_server(setup, host);
+    }
+    if (setup_write_directory(setup, true) < 0)
+        return -EINVAL;
+    setup_report(setup, "Next, run: kv setup apply%s", setup_dir_option(setup));
+    return 0;
 }

@@ -5,6 +5,8 @@
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
+#include "kvcore/cli/common/rows.h"
+#include "kvcore/status/row.h"
 #include "kvcore/tls/authority.h"
 
 #include <netdb.h>
@@ -103,7 +105,8 @@ static int check_default_store_is_empty(struct setup *setup)
 
 static int plan_config(struct setup *setup, int port, bool *ret_is_new)
 {
-    const char *members = strchr(setup->bundle.servers, ',') ? setup->bundle.servers : "";
+    const char *shard = setup->bundle.shards;
+    const char *members = shard ? shard : strchr(setup->bundle.servers, ',') ? setup->bundle.servers : "";
     struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
     if (!file)
         return -EINVAL;
@@ -122,7 +125,10 @@ static int plan_config(struct setup *setup, int port, bool *ret_is_new)
         *file = config;
         file->text = NULL;
     }
-    return setup_plan_config(setup, file, format_settings(setup, members, port), "members", members);
+    int rc = setup_plan_config(setup, file, format_settings(setup, members, port), "members", members);
+    if (rc == 0 && shard && !strstr(file->text, "\nfirst-shard"))
+        file->text = setup_append_line(setup, file->text, "first-shard = no\n");
+    return rc;
 }
 
 static int plan_identity(struct setup *setup)
@@ -136,6 +142,37 @@ static int plan_identity(struct setup *setup)
     return 0;
 }
 
+/* A reload or a restart would revert such a setting: a cache that `kv config set` has enlarged would evict files. */
+static int check_temporary_settings(struct setup *setup, int port)
+{
+    const struct kv_request request = {.op = KV_OP_CONFIG, .name = bytes_of("get"), .value = bytes_of("*")};
+    const struct kv_reply *reply;
+    if (setup->no_start || access(IDENTITY_FILE, F_OK) < 0 ||
+        setup_call(setup, setup_format(setup, "kvs://127.0.0.1:%d", port), &request, false, &reply) < 0)
+        return 0; /* the node is not running */
+    json_t *rows = rows_json(reply);
+    const json_t *row = row_find(rows, "source", "temporary");
+    const char *name = row ? row_text(row, "name") : NULL;
+    if (name)
+        errmsg_set(&setup->errmsg, -EBUSY,
+                   "%s is temporarily %s, which this command would revert, so no file was changed. Keep the value with "
+                   "`kv config set --save %s %s`, or revert it with `kv config reload`",
+                   name, row_text(row, "value"), name, row_text(row, "value"));
+    int rc = name ? -EBUSY : 0;
+    json_decref(rows);
+    return rc;
+}
+
+/* Clients start to send the second password once every server has reported success. */
+static int check_second_password(struct setup *setup, const char *node, const struct kv_request *request)
+{
+    const struct kv_reply *reply;
+    if (!setup->bundle.second_password)
+        return 0;
+    setup->bundle.password = setup->bundle.second_password;
+    return setup_call(setup, node, request, true, &reply);
+}
+
 /* A node that already accepts the credentials is only reloaded, so that a renewal causes no failover. */
 static int start_service(struct setup *setup, int port, bool has_new_config)
 {
@@ -146,7 +183,7 @@ static int start_service(struct setup *setup, int port, bool has_new_config)
     if (SETUP_RUN(setup, "systemctl", "daemon-reload") < 0 ||
         SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvcored") < 0 ||
         SETUP_RUN(setup, "systemctl", reloads ? "reload" : "restart", "kvcored") < 0 ||
-        setup_call(setup, node, &request, true, &reply) < 0)
+        setup_call(setup, node, &request, true, &reply) < 0 || check_second_password(setup, node, &request) < 0)
         return errmsg_set(&setup->errmsg, -EIO, "%s; see `journalctl -u kvcored`, and then repeat this command",
                           setup->errmsg.text);
     setup_report(setup, "%s kvcored", reloads ? "reloaded" : "started");
@@ -160,7 +197,8 @@ int setup_install_server(struct setup *setup)
         return -EINVAL;
     struct address address = setup_parse_server(setup->bundle.server);
     if (check_host(setup, address.host) < 0 || !setup_plan_credentials(setup) || plan_identity(setup) < 0 ||
-        plan_config(setup, address.port, &has_new_config) < 0 || setup_commit(setup) < 0 ||
+        plan_config(setup, address.port, &has_new_config) < 0 || check_temporary_settings(setup, address.port) < 0 ||
+        setup_commit(setup) < 0 || setup_install_second_password(setup) < 0 ||
         SETUP_RUN(setup, "kvcored", "--config", CONFIG_FILE, "--check-config") < 0)
         return -EINVAL;
     if (!setup->no_start)
