@@ -167,7 +167,7 @@ mount_waits() {
 }
 
 @test "a stalled store gets no plaintext connection" {
-    make_certificate server -addext subjectAltName=IP:127.0.0.1
+    make_certificate server -days 365 -addext subjectAltName=IP:127.0.0.1
     local port
     port=$(reserve_ports 127.0.0.1)
     stop_server
