@@ -13,7 +13,7 @@ COPY . .
 ARG CFLAGS=-O2
 RUN make install DESTDIR=/staged CFLAGS="$CFLAGS"
 # The names of library packages differ between releases, so look up those that the programs load.
-RUN objdump -p /staged/usr/local/bin/* /staged/usr/local/libexec/kvfs/* | awk '$1 == "NEEDED" { print "*/" $2 }' | \
+RUN objdump -p /staged/usr/local/bin/* /staged/usr/local/libexec/kvfs/kv-* | awk '$1 == "NEEDED" { print "*/" $2 }' | \
         xargs dpkg-query --search >/libraries
 
 FROM $BASE

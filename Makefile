@@ -523,7 +523,7 @@ MONITORING := $(PREFIX)/share/kvfs
 install: all
 	install -d $(DESTDIR)$(PREFIX)/bin $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(SBINDIR)
 	for program in kvcored kvsentinel kvproxy kv kvfs; do install -m 755 $(BIN)/$$program $(DESTDIR)$(PREFIX)/bin/ || exit; done
-	install -m 755 $(LIBEXEC)/kv-copy $(DESTDIR)$(PREFIX)/libexec/kvfs/
+	install -m 755 $(LIBEXEC)/kv-copy scripts/nightly-dump $(DESTDIR)$(PREFIX)/libexec/kvfs/
 	ln -sf $(PREFIX)/bin/kvfs $(DESTDIR)$(SBINDIR)/mount.kvfs
 	for page in $(wildcard docs/man/*.[158]); do \
 		install -D -m 644 $$page $(DESTDIR)$(MAN)/man$${page##*.}/$${page##*/} || exit; done

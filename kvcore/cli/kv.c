@@ -11,6 +11,7 @@
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/remove.h"
 #include "kvcore/cli/connect.h"
 #include "kvcore/cli/copy/cmd_copy.h"
 #include "kvcore/cli/setup/cmd_setup.h"
@@ -193,9 +194,10 @@ static const struct command commands[] = {
      "it is complete. It shows each shard at one instant, or warns if that is not possible. The data is first\n"
      "stored uncompressed in $TMPDIR, or else beside FILE (for '-', in /var/tmp).\n\n" QUIET_HELP,
      run_dump},
-    {"load", "[-q] [--merge | --check] FILE", "Restore a dump into the store",
+    {"load", "[-q] [--merge | --replace | --check] FILE", "Restore a dump into the store",
      "The whole FILE is verified before anything is written, unless it is '-' (standard input).\n\n"
      "  --merge        allow a store that is not empty; files from the dump replace those of the same name\n"
+     "  --replace      verify the dump, even from standard input, then delete all keys and load it\n"
      "  --check        only verify the file; needs no store\n" QUIET_HELP,
      run_load},
     {"check", "[-q] [--repair OUT] FILE|DIR", "Verify a data directory or one of its files",

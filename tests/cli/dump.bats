@@ -77,6 +77,48 @@ fill_through_mount() {
     [ "$(stat -c %b "$T/mnt2/hole")" -eq 0 ]
 }
 
+@test "only its owner can read a dump, whatever files an earlier dump has left" {
+    umask 000
+    echo other >"$T/other"
+    touch "$T/dump"
+    ln -s other "$T/dump.part"
+    kv dump "$T/dump"
+    is 600 stat -c %a "$T/dump"
+    is other cat "$T/other"
+}
+
+@test "load --replace deletes the other keys, but only after it has verified the dump" {
+    kv set a/b old
+    kv dump "$T/dump"
+    kv set a/b new
+    kv set later/key new
+    head -c -10 "$T/dump" >"$T/cut"
+    exits 4 damaged kv load --replace - <"$T/cut"
+    TMPDIR=$T/missing exits 4 'cannot copy standard input' kv load --replace - <"$T/dump"
+    exits 2 'regular file' kv load --replace <(cat "$T/dump")
+    exits 2 excludes kv load --replace --merge "$T/dump"
+    is new kv get later/key
+    cat "$T/dump" | kv load --replace -
+    is old kv get a/b
+    fails kv stat later
+}
+
+@test "the nightly dump deletes only its own older dumps, with KEEP, and after a success" {
+    local nightly=(env "PATH=$KV_BIN:$PATH" "DIRECTORY=$T/dumps" "$KV_TOP/scripts/nightly-dump")
+    mkdir "$T/dumps" && cd "$T/dumps"
+    touch kvfs-{2001,2002,2998,2999}0101T030000Z.dump kvfs-mine.dump
+    KEEP=0 exits 2 'KEEP is' "${nightly[@]}"
+    mkdir .kvfs-new.part
+    KEEP=1 fails "${nightly[@]}"
+    rmdir .kvfs-new.part
+    "${nightly[@]}"
+    [ "$(ls -A | wc -l)" = 6 ]
+    KEEP=2 "${nightly[@]}" >"$T/out"
+    [ "$(ls -A | wc -l)" = 3 ]
+    ls kvfs-mine.dump kvfs-29990101T030000Z.dump
+    kv load --check "$(sed -n 's/^wrote //p' "$T/out")"
+}
+
 @test "a dump can be piped, and tar can read it" {
     fill
     [ -n "${KV_NO_MOUNT:-}" ] || fill_through_mount

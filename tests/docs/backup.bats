@@ -86,6 +86,15 @@ start_unmonitored_shard() {
     is_restored "kv://$(address_of a)"
 }
 
+@test "a running store is restored from a dump" {
+    start_node a
+    write_keys a
+    follow_steps 'Take a dump'
+    modify_keys a
+    follow_steps 'Restore a running store from a dump'
+    is_restored "kv://$(address_of a)"
+}
+
 @test "an rm -r is undone, although snapshots and a restart have followed it" {
     is_long
     start_node a --snapshot-at-exit yes

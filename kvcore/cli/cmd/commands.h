@@ -20,8 +20,6 @@ command_run run_ls, run_tree;
 command_run run_du;
 /* cmd_policy.c */
 command_run run_policy;
-/* cmd_remove.c */
-command_run run_rm;
 /* cmd_check.c */
 command_run run_check;
 /* cmd_watch.c */

@@ -42,6 +42,7 @@ struct sink_archive {
     struct item_sink sink; /* must be first */
     struct cli *cli;
     const char *path;
+    int fd;
     struct archive *archive;
     uint64_t items, bytes;
     uint64_t offset; /* offset in the current file */
@@ -188,6 +189,7 @@ static void archive_sink_close(struct item_sink *sink)
     struct sink_archive *to = (struct sink_archive *)sink;
     if (to->archive)
         archive_write_free(to->archive);
+    close(to->fd);
     free(to);
 }
 
@@ -196,12 +198,10 @@ static int begin_writing(struct sink_archive *sink)
     struct archive *archive = sink->archive = archive_write_new();
     if (!archive)
         return -ENOMEM;
-    bool to_stdout = strcmp(sink->path, "-") == 0;
     archive_write_set_bytes_in_last_block(archive, 1);
     if (is_error(archive_write_set_format_pax(archive)) || is_error(archive_write_add_filter_lz4(archive)) ||
         is_error(archive_write_set_options(archive, "lz4:stream-checksum=1,lz4:block-checksum=1")) ||
-        is_error(to_stdout ? archive_write_open_fd(archive, STDOUT_FILENO)
-                           : archive_write_open_filename(archive, sink->path)))
+        is_error(archive_write_open_fd(archive, sink->fd)))
         return write_failed(sink);
     return 0;
 }
@@ -215,11 +215,10 @@ int sink_archive_begin(struct item_sink *sink, const char *layout)
     return rc;
 }
 
-struct item_sink *sink_archive_new(struct cli *cli, const char *path)
+struct item_sink *sink_archive_new(struct cli *cli, const char *path, int fd)
 {
     struct sink_archive *sink = calloc(1, sizeof *sink);
-    if (!sink)
-        return NULL;
+    CHECK(sink);
     sink->sink = (struct item_sink){.make = archive_make,
                                     .write = archive_write_chunk,
                                     .end = archive_end,
@@ -227,6 +226,7 @@ struct item_sink *sink_archive_new(struct cli *cli, const char *path)
                                     .close = archive_sink_close};
     sink->cli = cli;
     sink->path = path;
+    sink->fd = fd;
     if (begin_writing(sink) < 0) {
         archive_sink_close(&sink->sink);
         return NULL;

@@ -2,9 +2,11 @@
 
 #include "kvcore/cli/copy/cmd_copy.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/remove.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/cli/copy/copy.h"
 #include "kvcore/cli/copy/download.h"
@@ -12,6 +14,7 @@
 #include "kvcore/cli/copy/redis_file_import.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <fnmatch.h>
 #include <inttypes.h>
 #include <limits.h>
@@ -378,6 +381,15 @@ static int dump_name(char *file, const char *operand, char *part, bool in_place)
     return snprintf(part, PATH_MAX, "%s%s", file, in_place ? "" : ".part") < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
+/* Returns a descriptor, or -1 with errno. A dump has every value, so only its owner may read it. The partial file of an
+ * earlier dump is not reused, because another user may own it or have it open. */
+static int open_dump(const char *path, bool in_place)
+{
+    if (in_place)
+        return strcmp(path, "-") == 0 ? dup(STDOUT_FILENO) : open(path, O_WRONLY | O_CLOEXEC);
+    return unlink(path) < 0 && errno != ENOENT ? -1 : open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+}
+
 /* `download` is NULL if the dump reads the keys one by one. Returns an exit code. */
 static int begin_dump(struct cli *cli, struct item_sink *sink, const struct download *download)
 {
@@ -425,7 +437,10 @@ int run_dump(struct cli *cli, int argc, char **argv)
     if (dump_name(file, args.operands[0], part, in_place) < 0)
         args_fail(&args, "the file name is too long");
     progress_begin(&copy.progress, "dump", quiet);
-    struct item_sink *sink = sink_archive_new(cli, part);
+    int fd = open_dump(part, in_place);
+    if (fd < 0)
+        cli_error(cli, "%s: %s", part, strerror(errno));
+    struct item_sink *sink = fd < 0 ? NULL : sink_archive_new(cli, part, fd);
     if (!sink)
         return EXIT_FAILED;
     int exit_code = dump_store(&copy, sink, in_place ? NULL : file, to_stdout ? stderr : stdout);
@@ -439,6 +454,7 @@ int run_dump(struct cli *cli, int argc, char **argv)
 }
 
 static const struct option load_options[] = {{"merge", no_argument, NULL, 'm'},
+                                             {"replace", no_argument, NULL, 'r'},
                                              {"check", no_argument, NULL, 'c'},
                                              {"quiet", no_argument, NULL, 'q'},
                                              ARGS_COMMON};
@@ -478,15 +494,37 @@ static int load_archive(struct copy *copy, struct item_source *source, bool is_e
     return exit_code;
 }
 
+/* Replaces standard input by a temporary copy, which can be read twice. Returns false after printing a message. */
+static bool spool_stdin(struct cli *cli)
+{
+    char path[PATH_MAX], block[1 << 16];
+    const char *directory = getenv("TMPDIR");
+    directory = directory && *directory ? directory : "/var/tmp";
+    snprintf(path, sizeof path, "%s/.kv-load-XXXXXX", directory);
+    int fd = mkstemp(path);
+    FILE *file = fd < 0 || unlink(path) < 0 ? NULL : fdopen(fd, "w");
+    for (size_t len; file && !ferror(file) && (len = fread(block, 1, sizeof block, stdin)) > 0;)
+        (void)fwrite(block, 1, len, file);
+    bool is_copied = file && !ferror(stdin) && !ferror(file) && fseek(file, 0, SEEK_SET) == 0 &&
+                     dup2(fd, STDIN_FILENO) == STDIN_FILENO;
+    if (!is_copied)
+        cli_error(cli, "cannot copy standard input to %s: %s; $TMPDIR selects another directory", directory,
+                  strerror(errno));
+    if (file)
+        (void)fclose(file);
+    return is_copied;
+}
+
 int run_load(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct copy copy = {.cli = cli};
     struct stat stat_file;
-    bool merge = false, check = false, quiet = false;
+    bool merge = false, replace = false, check = false, quiet = false;
     args_begin(&args, cli, argc, argv, "q", load_options);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         merge |= option == 'm';
+        replace |= option == 'r';
         check |= option == 'c';
         quiet |= option == 'q';
     }
@@ -498,19 +536,33 @@ int run_load(struct cli *cli, int argc, char **argv)
         return EXIT_FAILED;
     }
     bool can_reread = strcmp(file, "-") != 0 && stat(file, &stat_file) == 0 && S_ISREG(stat_file.st_mode);
-    if (check || can_reread) {
+    if (replace && (merge || check))
+        args_fail(&args, "--replace excludes --merge and --check");
+    bool spools = replace && strcmp(file, "-") == 0;
+    if (replace && !spools && !can_reread && access(file, F_OK) == 0)
+        args_fail(&args, "--replace reads the dump twice: name a regular file, or '-' for standard input");
+    if (spools && !spool_stdin(cli))
+        return EXIT_FAILED;
+    if (check || replace || can_reread) {
         int exit_code = verify(cli, file, quiet, check);
         if (check || exit_code != EXIT_OK)
             return exit_code;
     }
+    if (spools)
+        CHECK(lseek(STDIN_FILENO, 0, SEEK_SET) == 0);
     int has_keys = store_has_keys(cli);
     if (has_keys < 0)
         return EXIT_UNREACHABLE;
-    if (has_keys && !merge) {
-        cli_error(cli, "the store is not empty; with --merge, files from the dump replace those of the same name");
+    if (has_keys && !merge && !replace) {
+        cli_error(cli, "the store is not empty; with --merge, files from the dump replace those of the same name, and "
+                       "--replace deletes all files first");
         return EXIT_FAILED;
     }
     progress_begin(&copy.progress, "load", quiet);
     struct item_source *source = source_archive_new(cli, file);
-    return source ? load_archive(&copy, source, !has_keys, merge) : EXIT_FAILED;
+    if (!source)
+        return EXIT_FAILED;
+    /* A key that cannot be removed must not leave the store without the others, so the load follows in any case. */
+    int exit_code = replace ? remove_all_keys(cli) : EXIT_OK;
+    return cli_worst(exit_code, load_archive(&copy, source, !has_keys && !replace, merge || replace));
 }

@@ -143,10 +143,10 @@ int text_format_import(struct copy *copy, enum text_format format, const char *f
 /* Creates a sink that writes a table to standard output. */
 struct item_sink *sink_text_new(struct copy *copy, enum text_format format, const char *directory);
 
-/* Create a source or a sink for a dump, whose format archive.c describes. A `path` of "-" is standard input or
- * output. */
+/* Create a source or a sink for a dump, whose format archive.c describes. A source's `path` of "-" is standard
+ * input. The sink takes `fd`, and uses `path` only in messages. */
 struct item_source *source_archive_new(struct cli *cli, const char *path);
-struct item_sink *sink_archive_new(struct cli *cli, const char *path);
+struct item_sink *sink_archive_new(struct cli *cli, const char *path, int fd);
 /* Writes the first entry, with the text of a layout (layout.h). Returns a negative error after printing a message. */
 int sink_archive_begin(struct item_sink *sink, const char *layout);
 /* The result is valid until the source is closed. */

@@ -5,10 +5,11 @@
  * Like rm(1), the command continues after a failure and does not follow symlinks. A spread directory is
  * emptied, but cannot be removed.
  */
-#include "kvcore/cli/cmd/commands.h"
+#include "kvcore/cli/common/remove.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/id.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/common/output.h"
@@ -25,6 +26,7 @@ struct remover {
     struct cli *cli;
     bool recursive;
     bool force;
+    bool skips_busy;  /* a directory that is spread, or has new entries, stays without an error */
     bool progress;    /* stderr is a terminal */
     bool unreachable; /* the store has stopped replying, so give up */
     bool shown;
@@ -80,6 +82,8 @@ static int remove_directory(struct remover *remover, const struct kv_ref *ref, c
     if (remover->unreachable)
         return EXIT_OK;
     const struct kv_reply *reply = cli_call(remover->cli, &request);
+    if (remover->skips_busy && (reply->error == -EBUSY || reply->error == -ENOTEMPTY))
+        return EXIT_OK;
     int exit_code = check_reply(remover, key, reply);
     if (!reply->error)
         remover->removed++;
@@ -150,6 +154,12 @@ static int remove_key(struct remover *remover, const char *key)
         exit_code = remove_directory(remover, &request.inode, key);
     progress_clear(remover);
     return exit_code;
+}
+
+int remove_all_keys(struct cli *cli)
+{
+    struct remover remover = {.cli = cli, .skips_busy = true};
+    return empty_directory(&remover, ROOT_ID);
 }
 
 int run_rm(struct cli *cli, int argc, char **argv)
