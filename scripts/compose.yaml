@@ -19,6 +19,8 @@ x-probe: &probe {interval: 2s, timeout: 5s, start_period: 10m}
 x-node: &node
   <<: *common
   user: "7400:7400"
+  # The root is read-only, and `kv dump -` needs a temporary file for a point-in-time copy.
+  environment: {KV_CONFIG: /client/client.conf, TMPDIR: /data}
   command: kvcored --config /server/kvcored.conf --members kvfs-1,kvfs-2,kvfs-3 --dir /data
   depends_on: {kvfs-init: {condition: service_completed_successfully}}
   healthcheck:
@@ -104,8 +106,11 @@ services:
       <<: *probe
       test: kv -s kv://127.0.0.1:6379 --password-file /client/password ready
 
-  # Holds the mount while kvfs-mount restarts, and unmounts when it stops. Its image has a separate tag, so that an
-  # upgrade does not replace it. The link `store` resolves only while the store is mounted.
+  # Holds the mount while kvfs-mount restarts. Its image has a separate tag, so that an upgrade does not replace it.
+  # The link `store` resolves only while the store is mounted.
+  #
+  # `stop` and `down` stop kvfs-mount first, and the keeper then unmounts. `restart` stops the keeper first, while the
+  # daemon has its lock. The keeper is then killed, so that the daemon keeps the mount and gives it to the next keeper.
   kvfs-keeper:
     <<: *fuse
     image: kvfs:keeper
@@ -114,15 +119,25 @@ services:
     command:
       - sh
       - -c
-      - chmod 700 .; { mkdir mnt; ln -sT mnt/.kvfs/.. store; } 2>/dev/null; exec kvfs --keeper keeper.sock
+      - |
+        chmod 700 .; { mkdir mnt; ln -sT mnt/.kvfs/.. store; } 2>/dev/null
+        kvfs --keeper keeper.sock &
+        trap 'if flock --nonblock 9 9>>daemons.lock; then kill $$!; else kill -KILL $$!; fi' TERM
+        wait $$! || wait $$!
+    # The first check follows after the interval, in which a running daemon connects to the new keeper.
+    healthcheck:
+      <<: *probe
+      test: [CMD, test, -S, keeper.sock]
 
   kvfs-mount:
     <<: *fuse
     devices: [/dev/fuse]
     volumes: [*host-directory, "kvfs-client:/client:ro"]
-    command: kvfs -f mnt -o keeper=keeper.sock,timeo=60,${KVFS_MOUNT_OPTIONS:-umask=000}
+    command: >-
+      sh -ec 'exec 9>>daemons.lock; flock --shared 9; exec "$$@"' sh
+      kvfs -f mnt -o keeper=keeper.sock,timeo=60,${KVFS_MOUNT_OPTIONS:-umask=000}
     depends_on:
-      kvfs-keeper: {condition: service_started}
+      kvfs-keeper: {condition: service_healthy, restart: true}
       kvfs-1: {condition: service_healthy}
       kvfs-2: {condition: service_healthy}
       kvfs-3: {condition: service_healthy}

@@ -1,12 +1,28 @@
-# Required: an image built from the Containerfile, with its tag.
-image: ""
+# values.schema.json rejects any value that this file does not describe.
+
+# Required: an image built from the Containerfile. Write it in one of two forms:
+#   image: registry.example.org/kvfs:1
+#   image: {registry: registry.example.org, repository: kvfs, tag: "1", digest: "", pullPolicy: IfNotPresent}
 imagePullSecrets: []
+
+# Objects are named RELEASE, or RELEASE-kvfs in a subchart. nameOverride makes that RELEASE-NAME, and fullnameOverride
+# replaces it. The name cannot change after the installation.
+nameOverride: ""
+fullnameOverride: ""
 clusterDomain: cluster.local
 
 # Encrypts all connections to the nodes. It cannot change after the installation.
 tls: false
 # A Secret to use instead of the generated one. It has the key `password`, and with TLS ca.crt, tls.crt and tls.key.
 existingSecret: ""
+
+# server, redis and mount also take these values for their pods:
+#   podLabels, podAnnotations, priorityClassName, serviceAccountName, extraEnv, extraVolumes, extraVolumeMounts
+#   affinity                      replaces the nodes' preference for separate hosts
+# Only server and redis take these:
+#   topologySpreadConstraints     replaces the proxies' preference for separate hosts
+#   podSecurityContext            merged into the default: user and group 7400, and the runtime's seccomp profile
+#   securityContext               merged into the default: a read-only root, and no capabilities
 
 server:
   # Further options of kvcored(8), such as --maxmemory-policy=allkeys-lru.
@@ -21,9 +37,10 @@ server:
   nodeSelector: {}
   tolerations: []
 
-# Two proxies behind the Service RELEASE-redis, at which Redis clients use port 6379 and the store's password.
+# Proxies behind the Service NAME-redis, at which Redis clients use port 6379 and the store's password.
 redis:
   enabled: true
+  replicas: 2
   # Further options of kvproxy(8), such as --timeout=5s.
   args: []
   resources:

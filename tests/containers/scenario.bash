@@ -77,3 +77,14 @@ expect_proxy() {
     eventually in_node kv "${options[@]}" --password-file "$PASSWORD_FILE" get appended
     expect_protected "$REDIS_HOST:6379"
 }
+
+# The dump is a point-in-time copy, and the application sees the restored files in the mount that it already has.
+restore_under_the_application() {
+    in_writer sh -c 'echo old >/data/saved'
+    in_node kv dump - >kvfs.dump 2>dump.log
+    [ -z "$(grep warning dump.log)" ]
+    in_writer sh -c 'echo new >/data/saved && echo new >/data/later'
+    in_node kv load --replace - <kvfs.dump
+    prints '^old$' in_writer cat /data/saved
+    in_writer sh -c 'test ! -e /data/later && echo new >/data/saved'
+}

@@ -1,26 +1,65 @@
-{{/* Takes a list of the root context and a component's name. */}}
-{{- define "kvfs.labels" -}}
-{{ dict "app.kubernetes.io/name" "kvfs" "app.kubernetes.io/instance" (first .).Release.Name
-        "app.kubernetes.io/component" (last .) | toJson }}
+{{/*
+The name of the nodes' Service, and the prefix of all other names. A subchart adds its own name to the release's.
+An installed store keeps its name, because its volumes and its members' addresses contain it. The chart of release 0.3.0
+always used the release's name, and set no annotation kvfs/chart. The result is cached in the root context.
+*/}}
+{{- define "kvfs.fullname" -}}
+{{- if not (hasKey . "kvfsFullname") }}
+{{- $suffix := .Values.nameOverride | default (ternary .Chart.Name "" (contains "/charts/" .Template.BasePath)) }}
+{{- $name := .Values.fullnameOverride | default (list .Release.Name $suffix | compact | join "-") }}
+{{- range (lookup "v1" "Service" .Release.Namespace "").items }}
+{{- if and (dig "annotations" "kvfs/url" "" .metadata)
+           (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name)
+           (eq (dig "annotations" "kvfs/chart" $.Chart.Name .metadata) $.Chart.Name) }}
+{{- if and (ne .metadata.name $name) (or $.Values.nameOverride $.Values.fullnameOverride) }}
+{{- fail (printf "the store's name cannot change in an upgrade; set `fullnameOverride` to %s" .metadata.name) }}
+{{- end }}
+{{- $name = .metadata.name }}
+{{- end }}
+{{- end }}
+{{- if gt (len $name) 52 }}
+{{- fail (printf "the name %s is too long for a StatefulSet; set `fullnameOverride` to at most 52 characters" $name) }}
+{{- end }}
+{{- $_ := set . "kvfsFullname" $name }}
+{{- end }}
+{{- .kvfsFullname }}
 {{- end }}
 
+{{/* Takes a list of the root context and a component's name. These labels are selectors, and must never change. */}}
+{{- define "kvfs.labels" -}}
+{{- $root := first . }}
+{{- $name := ternary "kvfs" $root.Chart.Name (eq (include "kvfs.fullname" $root) $root.Release.Name) }}
+{{- dict "app.kubernetes.io/name" $name "app.kubernetes.io/instance" $root.Release.Name
+         "app.kubernetes.io/component" (last .) | toJson }}
+{{- end }}
+
+{{/* toJson keeps a numeric tag from being printed with an exponent. */}}
 {{- define "kvfs.image" -}}
-{{ required "set `image` to an image built from the Containerfile" .Values.image | quote }}
+{{- $image := .Values.image }}
+{{- if kindIs "map" $image }}
+{{- $image = list $image.registry (required "set `image.repository`" $image.repository) | compact | join "/" }}
+{{- if .Values.image.digest }}
+{{- $image = print $image "@" .Values.image.digest }}
+{{- else }}
+{{- $image = print $image ":" (required "set `image.tag`" .Values.image.tag | toJson | trimAll "\"") }}
+{{- end }}
+{{- end }}
+{{- required "set `image` to an image built from the Containerfile" $image }}
 {{- end }}
 
 {{- define "kvfs.secret" -}}
-{{ .Values.existingSecret | default .Release.Name }}
+{{ .Values.existingSecret | default (include "kvfs.fullname" .) }}
 {{- end }}
 
 {{- define "kvfs.members" -}}
 {{- range $i := until 3 -}}
-{{ if $i }},{{ end }}{{ $.Release.Name }}-{{ $i }}.
-{{- $.Release.Name }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+{{ if $i }},{{ end }}{{ include "kvfs.fullname" $ }}-{{ $i }}.
+{{- include "kvfs.fullname" $ }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
 {{- end }}
 {{- end }}
 
 {{- define "kvfs.redisHost" -}}
-{{ .Release.Name }}-redis.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ include "kvfs.fullname" . }}-redis.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
 {{- define "kvfs.url" -}}
@@ -28,10 +67,10 @@
 {{- end }}
 
 {{- define "kvfs.hostDirectory" -}}
-/run/kvfs-helm/{{ .Release.Namespace }}.{{ .Release.Name }}
+/run/kvfs-helm/{{ .Release.Namespace }}.{{ include "kvfs.fullname" . }}
 {{- end }}
 
-{{/* The environment of kv and kvfs. */}}
+{{/* The environment of kv. The daemons read the password from its file, which follows changes of the Secret. */}}
 {{- define "kvfs.clientEnv" -}}
 - {name: KV_STORE, value: {{ include "kvfs.url" . | quote }}}
 - name: KV_PASSWORD
@@ -40,6 +79,27 @@
 {{- if .Values.tls }}
 - {name: KV_TLS_CA_CERT_FILE, value: /secret/ca.crt}
 {{- end }}
+{{- end }}
+
+{{/*
+The start of a daemon's command. It makes the daemon reload when kubelet updates the Secret, because a new pod can log in
+only at pods that have the same password. A daemon ignores SIGUSR1 (512 in SigCgt) while it starts. kubelet halves `$$`.
+*/}}
+{{- define "kvfs.reloader" -}}
+- sh
+- -c
+- |
+  pid=$$$$
+  version() { cd -P /secret/..data && pwd; }
+  loaded=$(version)
+  while sleep 2; do
+      current=$(version)
+      [ "$current" != "$loaded" ] || continue
+      caught=$(sed -n 's/^SigCgt:./0x/p' /proc/$pid/status)
+      [ $((caught & 512)) = 0 ] || { kill -USR1 $pid; loaded=$current; }
+  done &
+  exec "$@"
+- sh
 {{- end }}
 
 {{/* Takes a path. A mount with TLS and no certificate serves HTTP only on loopback, which kubelet cannot reach. */}}
@@ -55,6 +115,19 @@ exec:
       [ "$status" = 200 ]
 {{- end }}
 
+{{/*
+The templates below apply a component's values. An upgrade with --reuse-values keeps the defaults of an older chart, so
+any newer value may be missing. They add nothing for an empty value, because a keeper's pod must not change.
+*/}}
+
+{{/* Takes a list of a component's labels and its values. */}}
+{{- define "kvfs.podMetadata" -}}
+labels: {{ merge (first . | fromJson) ((last .).podLabels | default dict) | toJson }}
+{{- with (last .).podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
 {{/* Takes a list of the root context and a component's values. */}}
 {{- define "kvfs.pod" -}}
 automountServiceAccountToken: false
@@ -62,4 +135,31 @@ enableServiceLinks: false
 imagePullSecrets: {{ toJson (first .).Values.imagePullSecrets }}
 nodeSelector: {{ toJson (last .).nodeSelector }}
 tolerations: {{ toJson (last .).tolerations }}
+{{- range $key, $value := pick (last .) "affinity" "priorityClassName" "serviceAccountName" "topologySpreadConstraints" }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "kvfs.containerImage" -}}
+image: {{ include "kvfs.image" . | quote }}
+{{- if kindIs "map" .Values.image }}
+{{- with .Values.image.pullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* These two take the values of the nodes or of the proxies. */}}
+{{- define "kvfs.podSecurityContext" -}}
+{{- $default := dict "runAsNonRoot" true "runAsUser" 7400 "runAsGroup" 7400 "fsGroup" 7400
+                     "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- mergeOverwrite $default (.podSecurityContext | default dict) | toJson }}
+{{- end }}
+
+{{- define "kvfs.securityContext" -}}
+{{- $default := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true
+                     "capabilities" (dict "drop" (list "ALL")) }}
+{{- mergeOverwrite $default (.securityContext | default dict) | toJson }}
 {{- end }}

@@ -1,15 +1,15 @@
 {{- if .Values.mount.enabled }}
 {{- $labels := include "kvfs.labels" (list . "keeper") }}
 {{- /* With a new image, `helm upgrade --wait` would wait for pods that are never replaced. */}}
-{{- $image := .Values.image }}
-{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-keeper") }}
+{{- $image := include "kvfs.image" . }}
+{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (print (include "kvfs.fullname" .) "-keeper") }}
 {{- $image = (first .spec.template.spec.containers).image }}
 {{- end }}
 # Holds each host's mount while its daemon is replaced. A keeper unmounts when it stops, so upgrades leave it running.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: {{ .Release.Name }}-keeper
+  name: {{ include "kvfs.fullname" . }}-keeper
   labels: {{ $labels }}
 spec:
   updateStrategy: {type: OnDelete}
@@ -17,11 +17,10 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      {{- include "kvfs.podMetadata" (list $labels .Values.mount) | nindent 6 }}
     spec:
       {{- include "kvfs.pod" (list . .Values.mount) | nindent 6 }}
       hostPID: true
-      priorityClassName: {{ quote .Values.mount.priorityClassName }}
       # Helm deletes all pods at once. The keeper has more time than the daemon, and the privilege to unmount alone.
       terminationGracePeriodSeconds: 90
       containers:

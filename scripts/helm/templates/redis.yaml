@@ -4,7 +4,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-redis
+  name: {{ include "kvfs.fullname" . }}-redis
   labels: {{ $labels }}
 spec:
   selector: {{ $labels }}
@@ -13,7 +13,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}-redis
+  name: {{ include "kvfs.fullname" . }}-redis
   labels: {{ $labels }}
 spec:
   maxUnavailable: 1
@@ -23,33 +23,31 @@ spec:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}-redis
+  name: {{ include "kvfs.fullname" . }}-redis
   labels: {{ $labels }}
 spec:
-  replicas: 2
+  replicas: {{ .Values.redis.replicas | default 2 }}
   selector:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      {{- include "kvfs.podMetadata" (list $labels .Values.redis) | nindent 6 }}
     spec:
       {{- include "kvfs.pod" (list . .Values.redis) | nindent 6 }}
+      {{- if not .Values.redis.topologySpreadConstraints }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{ $labels }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 7400
-        runAsGroup: 7400
-        fsGroup: 7400
-        seccompProfile: {type: RuntimeDefault}
+      {{- end }}
+      securityContext: {{ include "kvfs.podSecurityContext" .Values.redis }}
       containers:
         - name: kvproxy
-          image: {{ include "kvfs.image" . }}
+          {{- include "kvfs.containerImage" . | nindent 10 }}
           command:
+            {{- include "kvfs.reloader" . | nindent 12 }}
             - kvproxy
             - --listen=0.0.0.0:6379
             - --http=0.0.0.0:9400
@@ -62,6 +60,7 @@ spec:
             {{- end }}
             - {{ include "kvfs.url" . | quote }}
           args: {{ toJson .Values.redis.args }}
+          env: {{ toJson .Values.redis.extraEnv }}
           ports: [{name: http, containerPort: 9400}]
           livenessProbe:
             httpGet: {path: /healthz, port: http}
@@ -78,12 +77,12 @@ spec:
             preStop:
               exec: {command: [sleep, "5"]}
           resources: {{ toJson .Values.redis.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts: [{name: secret, mountPath: /secret}]
+          securityContext: {{ include "kvfs.securityContext" .Values.redis }}
+          volumeMounts:
+            - {name: secret, mountPath: /secret}
+            {{- with .Values.redis.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: secret
           secret: {secretName: {{ include "kvfs.secret" . }}, defaultMode: 0440}
+        {{- with .Values.redis.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}

@@ -1,9 +1,9 @@
 {{- if not .Values.existingSecret }}
-{{- $old := (lookup "v1" "Secret" .Release.Namespace .Release.Name).data | default dict }}
+{{- $old := (lookup "v1" "Secret" .Release.Namespace (include "kvfs.fullname" .)).data | default dict }}
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvfs.fullname" . }}
   labels: {{ include "kvfs.labels" (list . "server") }}
 data:
   password: {{ $old.password | default (randAlphaNum 43 | b64enc) }}
@@ -11,7 +11,11 @@ data:
   {{- pick $old "ca.crt" "tls.crt" "tls.key" | toYaml | nindent 2 }}
   {{- else if .Values.tls }}
   {{- $ca := genCA "kvfs CA" 3650 }}
-  {{- $names := append (include "kvfs.members" . | splitList ",") (include "kvfs.redisHost" .) }}
+  {{- $names := include "kvfs.members" . | splitList "," }}
+  {{- range list (include "kvfs.fullname" .) (print (include "kvfs.fullname" .) "-redis") }}
+  {{- $host := print . "." $.Release.Namespace }}
+  {{- $names = concat $names (list . $host (print $host ".svc") (print $host ".svc." $.Values.clusterDomain)) }}
+  {{- end }}
   {{- $node := genSignedCert "kvfs" nil $names 3650 $ca }}
   ca.crt: {{ b64enc $ca.Cert }}
   tls.crt: {{ b64enc $node.Cert }}

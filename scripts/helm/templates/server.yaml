@@ -1,15 +1,26 @@
 {{- $labels := include "kvfs.labels" (list . "server") }}
 {{- $url := include "kvfs.url" . }}
-{{- $old := lookup "v1" "Service" .Release.Namespace .Release.Name }}
+{{- $old := lookup "v1" "Service" .Release.Namespace (include "kvfs.fullname" .) }}
 {{- if ne $url (dig "metadata" "annotations" "kvfs/url" $url $old) }}
 {{- fail "`tls` and `clusterDomain` cannot change in an upgrade; repeat their values, or use --reuse-values" }}
+{{- end }}
+{{- /* Running pods never see another Secret, so a new pod with another password could not join them. */}}
+{{- $secret := include "kvfs.secret" . }}
+{{- $oldSet := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvfs.fullname" .) }}
+{{- range dig "spec" "template" "spec" "volumes" list $oldSet }}
+{{- if eq .name "secret" }}
+{{- $oldPassword := dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace .secret.secretName) }}
+{{- if and $oldPassword (ne $oldPassword (dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace $secret))) }}
+{{- fail (printf "the Secret %s must have the password of %s; change it after the upgrade" $secret .secret.secretName) }}
+{{- end }}
+{{- end }}
 {{- end }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvfs.fullname" . }}
   labels: {{ $labels }}
-  annotations: {kvfs/url: {{ quote $url }}}
+  annotations: {kvfs/url: {{ quote $url }}, kvfs/chart: {{ quote .Chart.Name }}}
 spec:
   clusterIP: None
   # The members become ready only after they have reached each other.
@@ -23,7 +34,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvfs.fullname" . }}
   labels: {{ $labels }}
 spec:
   maxUnavailable: 1
@@ -33,10 +44,10 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvfs.fullname" . }}
   labels: {{ $labels }}
 spec:
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ include "kvfs.fullname" . }}
   replicas: 3
   podManagementPolicy: Parallel
   # Before an upgrade stops the next member, DNS caches must have dropped the old address of the previous one.
@@ -45,9 +56,10 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      {{- include "kvfs.podMetadata" (list $labels .Values.server) | nindent 6 }}
     spec:
       {{- include "kvfs.pod" (list . .Values.server) | nindent 6 }}
+      {{- if not .Values.server.affinity }}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -56,17 +68,13 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {{ $labels }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 7400
-        runAsGroup: 7400
-        fsGroup: 7400
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- end }}
+      securityContext: {{ include "kvfs.podSecurityContext" .Values.server }}
       containers:
         - name: kvcored
-          image: {{ include "kvfs.image" . }}
+          {{- include "kvfs.containerImage" . | nindent 10 }}
           command:
+            {{- include "kvfs.reloader" . | nindent 12 }}
             - kvcored
             - --members={{ include "kvfs.members" . }}
             - --dir=/data/store
@@ -81,6 +89,9 @@ spec:
           args: {{ toJson .Values.server.args }}
           env:
             {{- include "kvfs.clientEnv" . | nindent 12 }}
+            # The root is read-only, and `kv dump -` needs a temporary file for a point-in-time copy.
+            - {name: TMPDIR, value: /var/tmp}
+            {{- with .Values.server.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports: [{name: http, containerPort: 9400}]
           livenessProbe:
             httpGet: {path: /healthz, port: http}
@@ -92,20 +103,23 @@ spec:
               command:
                 - sh
                 - -ec
-                - unset KV_TLS_CA_CERT_FILE; for port in 7400 27400; do kv -s kv://127.0.0.1:$port ready; done
+                - |
+                  unset KV_TLS_CA_CERT_FILE
+                  for port in 7400 27400; do kv -s kv://127.0.0.1:$port --password-file /secret/password ready; done
             periodSeconds: 3
             timeoutSeconds: 5
           resources: {{ toJson .Values.server.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          securityContext: {{ include "kvfs.securityContext" .Values.server }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /secret}
+            - {name: tmp, mountPath: /var/tmp}
+            {{- with .Values.server.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: secret
           secret: {secretName: {{ include "kvfs.secret" . }}, defaultMode: 0440}
+        - {name: tmp, emptyDir: {}}
+        {{- with .Values.server.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
