@@ -120,7 +120,7 @@ END
     done
     exits 4 'd is not one of the servers' kv setup apply c,d
     kv setup apply --ssh-user ann c
-    is $'ann@c sudo -n kv setup server\nann@c sudo -n kv -s kvs://127.0.0.1:7400 ready --wait 1m' cat ssh.log
+    is 2 grep -cE '^ann@c sudo -n kv (setup server|.* ready --wait 1m)$' ssh.log
 }
 
 @test "remove resets only reachable hosts of this store, and only after they have left it" {
@@ -136,7 +136,7 @@ END
     rm refuses ssh.log
     kv setup remove '[2001:db8::1],d,e'
     is 'root@2001:db8::1 kv setup reset --server' grep reset ssh.log
-    grep -Fx "root@b kv member remove '[2001:db8::1]:7401'" ssh.log
+    grep '^root@b ' ssh.log | grep -F "kv member remove '[2001:db8::1]:7401'"
     is a,b jq -r .servers kvfs-setup/client
     is $'kvfs-setup/a.server\nkvfs-setup/b.server' ls kvfs-setup/*.server
     exits 0 'removed earlier' kv setup remove d

@@ -154,7 +154,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     is 1 grep -c restart a/systemctl.log
     kill "$(<a/kvcored.pid)"
     wait_until process_ended "$(<a/kvcored.pid)"
-    installs 0 'started kvcored' a a.server setup server
+    exits 0 'a: started kvcored' kv setup apply
     is 2 on-x cat /run/kv/new
     fails grep 'certificate expires' a/kvcored.log
 }

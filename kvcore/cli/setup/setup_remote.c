@@ -24,6 +24,9 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* A personal client.conf of root may name another store. */
+#define STORE_KV "env KV_CONFIG=" SETUP_CLIENT_FILE " kv"
+
 enum { SSH_FAILED = 255 }; /* the exit status of ssh itself */
 
 /* --- ssh --- */
@@ -125,8 +128,10 @@ int setup_apply(struct setup *setup)
         install_servers(setup, entries) < 0)
         return -EIO;
     for (const char **entry = entries; *entry && !setup->no_start; entry++) {
-        const char *command =
-            setup_format(setup, "kv -s kvs://127.0.0.1:%d ready --wait 1m", setup_parse_server(*entry).port);
+        const char *command = setup_format(setup,
+                                           "kv -s kvs://127.0.0.1:%d --password-file " SETUP_PASSWORD_FILE
+                                           " --tls-ca-cert-file " SETUP_CA_FILE " ready --wait 1m",
+                                           setup_parse_server(*entry).port);
         if (setup_list_has(setup->bundle.servers, *entry) && run_on(setup, *entry, command, NULL, NULL) != 0)
             return errmsg_set(&setup->errmsg, -EIO,
                               "%s is installed, but not ready; repeat this command to wait longer", *entry);
@@ -151,7 +156,7 @@ static const char *find_working_server(struct setup *setup, const char *list)
     if (setup_split_servers(setup, list, entries) < 0)
         return NULL;
     for (const char **entry = entries; *entry; entry++)
-        if (run_on(setup, *entry, "kv cluster status", NULL, &output) == 0)
+        if (run_on(setup, *entry, STORE_KV " cluster status", NULL, &output) == 0)
             return *entry;
     fail_on_host(setup);
     return NULL;
@@ -184,7 +189,7 @@ static const char *removal_mark(struct setup *setup, const char *entry)
 /* The directory changes last, so that a repeated command repeats every step. */
 static int remove_server(struct setup *setup, const char *entry, const char *working)
 {
-    int status = run_on(setup, working, setup_format(setup, "kv member remove '%s'", entry), NULL, NULL);
+    int status = run_on(setup, working, setup_format(setup, STORE_KV " member remove '%s'", entry), NULL, NULL);
     if (status != EXIT_OK && status != EXIT_NO)
         return fail_on_host(setup);
     if (reset_server(setup, entry) < 0)
@@ -294,7 +299,7 @@ static int fetch_shards(struct setup *setup)
 {
     struct bundle *store = &setup->bundle;
     const char *text, *suffix = setup_format(setup, ":%d", KV_PORT_DEFAULT);
-    if (run_on(setup, setup->from, "kv cluster status --json", NULL, &text) != 0)
+    if (run_on(setup, setup->from, STORE_KV " cluster status --json", NULL, &text) != 0)
         return -EIO;
     json_t *status = json_loads(text, 0, NULL);
     const json_t *shards = json_object_get(status, "shards");
