@@ -183,12 +183,6 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .tls_expiry = status->tls_expiry};
 }
 
-bool monitor_is_ours(const struct monitor *monitor, const struct node_status *status)
-{
-    return status->shard == monitor->membership.shard && !status->is_unmonitored && !status->is_foreign &&
-           shard_config_find(&monitor->membership.config, status->node);
-}
-
 static bool is_making_progress(const struct monitor *monitor, uint32_t at, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->membership.config;

@@ -26,7 +26,11 @@ struct monitor_node *monitor_find_node(struct monitor *monitor, const char *addr
 /* Returns whether any node has recently replied at this address. */
 bool monitor_has_replied(const struct monitor_node *node, int64_t now_ms);
 /* Returns whether the status comes from a member of this shard that these sentinels monitor. */
-bool monitor_is_ours(const struct monitor *monitor, const struct node_status *status);
+static inline bool monitor_is_ours(const struct monitor *monitor, const struct node_status *status)
+{
+    return status->shard == monitor->membership.shard && !status->is_unmonitored && !status->is_foreign &&
+           shard_config_find(&monitor->membership.config, status->node);
+}
 
 /* --- monitor_links.c --- */
 
