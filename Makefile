@@ -312,7 +312,8 @@ check-containers: $(PROGRAMS)
 .PHONY: check-members
 check-members:
 	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes \
-		TESTS='tests/docs/members.bats tests/docs/clients.bats tests/released/upgrade_setup.bats' check
+		TESTS='$(strip tests/cluster/saved_members.bats \
+		tests/docs/members.bats tests/docs/clients.bats tests/released/upgrade_setup.bats)' check
 
 .PHONY: check-systemd
 check-systemd: all

@@ -44,6 +44,7 @@ static int read_settings(struct settings *settings, const char *path, const char
     }
     if (!settings->auth.users_path[0])
         memcpy(settings->auth.users_path, auth->users_path, sizeof auth->users_path);
+    settings->auth.saved_users = auth->saved_users;
     if (!settings->auth.tls.first_set)
         settings->auth.tls = auth->tls;
     return 0;
@@ -53,6 +54,7 @@ static void on_summary_due(uv_timer_t *timer)
 {
     struct embedded_sentinel *embedded = timer->data;
     struct summary summary;
+    sentinel_refresh_users(embedded->sentinel);
     sentinel_summarize(embedded->sentinel, &summary);
     pthread_mutex_lock(&embedded->summary_lock);
     embedded->summary = summary;

@@ -10,6 +10,8 @@
 
 enum { INPUT_BYTES_MAX = 64 << 20, KEEPALIVE_S = 60 };
 
+void sentinel_refresh_users(struct sentinel *sentinel) { auth_refresh_users(sentinel->auth); }
+
 void sentinel_use_live_config(struct sentinel *sentinel, struct live_config *live) { sentinel->live_config = live; }
 
 struct bytes sentinel_addresses(const struct sentinel *sentinel) { return buf_bytes(&sentinel->addresses); }

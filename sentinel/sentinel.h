@@ -33,6 +33,9 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
 /* Enables the operation `config`. Borrows `live`. */
 void sentinel_use_live_config(struct sentinel *sentinel, struct live_config *live);
 
+/* See auth_refresh_users. */
+void sentinel_refresh_users(struct sentinel *sentinel);
+
 /* Returns the listen addresses, each as " kv://HOST:PORT". The result is borrowed. */
 struct bytes sentinel_addresses(const struct sentinel *sentinel);
 

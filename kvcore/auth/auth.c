@@ -296,8 +296,14 @@ static bool handle_hello(struct auth_conn *client, const struct message *message
 {
     const struct auth *auth = client->auth;
     bool is_other = names_other_user(client, &message->request);
-    if (is_other && !auth->users_file)
-        reject_message(client, message, KV_NOAUTH, "this %s has no users: users-file is not set",
+    if (is_other && !client->is_authenticated)
+        auth_refresh_users(client->auth);
+    bool lacks_users = is_other && !auth->users_file && !auth->saved_table;
+    if (lacks_users && auth->saved_users && auth->saved_users->is_pending) /* clients retry after KV_BUSY */
+        reject_message(client, message, KV_BUSY, "this %s has not fetched the store's users yet",
+                       auth->events->server_kind);
+    else if (lacks_users)
+        reject_message(client, message, KV_NOAUTH, "this %s has no users: see `kv user` and the setting users-file",
                        auth->events->server_kind);
     else if (is_other && client->is_authenticated)
         reject_message(client, message, KV_NOAUTH, "cannot change the user of a connection; open a new connection");
@@ -424,7 +430,21 @@ static void on_users(void *owner, const struct users *users)
         auth->events->on_users(auth->owner, users);
 }
 
-const struct users *auth_users(const struct auth *auth) { return users_file_table(auth->users_file); }
+void auth_refresh_users(struct auth *auth)
+{
+    struct users *before = auth->saved_table;
+    struct users *users = auth->saved_users ? saved_users_parse(auth->saved_users, &auth->saved_version) : NULL;
+    if (!users)
+        return;
+    auth->saved_table = users;
+    on_users(auth, users);
+    users_free(before);
+}
+
+const struct users *auth_users(const struct auth *auth)
+{
+    return auth->users_file ? users_file_table(auth->users_file) : auth->saved_table;
+}
 
 struct tls_expiry auth_tls_expiry(const struct auth *auth) { return tls_expiry_of(auth->tls); }
 
@@ -441,7 +461,7 @@ void auth_add_info(const struct auth *auth, uint64_t connections, uint64_t conne
     fields_counter(fields, "clients.dismissed", auth->dropped, "Unauthenticated connections closed at a limit.");
     fields_counter(fields, "clients.wrong_passwords", auth->wrong_passwords, "Failed password checks.");
     fields_counter(fields, "clients.tls_failures", auth->tls_failures, "Connections that failed in TLS.");
-    fields_gauge(fields, "clients.users", users_count(auth_users(auth)), "Users in the users file.");
+    fields_gauge(fields, "clients.users", users_count(auth_users(auth)), "Saved users, or users in the users file.");
     fields_gauge(fields, "clients.users_mark", auth->users_fingerprint,
                  "A fingerprint of the user names and permissions.");
     fields_export_as(fields, "clients.users_fingerprint");
@@ -472,6 +492,8 @@ int auth_configure(struct auth *auth, const struct auth_config *settings, struct
         rc = tls_new(&settings->tls, TLS_SERVER, &auth->tls, errmsg);
     if (rc == 0 && settings->users_path[0])
         rc = users_file_new(auth->loop, settings->users_path, on_users, auth, &auth->users_file, errmsg);
+    if (auth->has_password && !settings->users_path[0] && (auth->saved_users = settings->saved_users))
+        auth->saved_table = saved_users_parse(auth->saved_users, &auth->saved_version);
     auth->users_fingerprint = fingerprint_users(auth_users(auth));
     auth_update_timer(auth);
     return rc;
@@ -504,6 +526,7 @@ void auth_free_if_idle(struct auth *auth)
     CHECK(!auth->hashing_addresses); /* a leaked entry would block its address forever */
     throttle_close(&auth->throttle);
     hash_set_free(&auth->verified);
+    users_free(auth->saved_table);
     tls_free(auth->tls);
     free(auth);
 }

@@ -59,7 +59,7 @@ struct auth_events {
     /* Called when a connection has been authenticated. `hello` is the request that the connection's handler receives
      * next, or NULL if no login was needed. The callback may be NULL. */
     void (*on_admit)(struct auth_conn *client, const struct kv_request *hello);
-    /* Called when the users file has been reloaded. The previous table is freed after the call. May be NULL. */
+    /* Called when the users have changed. The previous table is freed after the call. May be NULL. */
     void (*on_users)(void *owner, const struct users *users);
     const char *server_kind; /* names the server in error replies, such as "node" */
 };
@@ -75,8 +75,11 @@ int auth_configure(struct auth *auth, const struct auth_config *settings, struct
  * NULL. */
 void auth_free(struct auth *auth);
 
-/* Returns the current table of users, or NULL if there is no users file. */
+/* Returns the current table of users, which may be NULL. */
 const struct users *auth_users(const struct auth *auth);
+
+/* Applies a change of the saved users (saved_users.h), also to open connections. */
+void auth_refresh_users(struct auth *auth);
 
 /* Takes an accepted socket, starts its authentication, applies the connection limit, enables TCP keepalive and starts
  * reading. Every server calls this from its listeners' on_connection, after conn_init.

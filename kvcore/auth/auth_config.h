@@ -5,6 +5,8 @@
 #include "kvcore/tls/settings.h"
 #include "kvcore/topology/address.h"
 
+struct saved_users;
+
 /* A zeroed struct means no authentication and no TLS. */
 struct auth_config {
     char password[PASSWORD_BYTES];        /* "" if not set */
@@ -12,7 +14,8 @@ struct auth_config {
     /* In a running daemon: the current values of the two passwords, which its other threads share. Borrowed; NULL if
      * they never change. */
     struct passwords *passwords;
-    char users_path[PATH_MAX]; /* "" if not set */
+    char users_path[PATH_MAX];       /* "" if not set */
+    struct saved_users *saved_users; /* apply if there is a password and no users_path; borrowed; may be NULL */
     struct tls_settings tls;
 };
 

@@ -5,6 +5,7 @@
 #define KV_AUTH_AUTH_INTERNAL_H
 
 #include "kvcore/auth/auth.h"
+#include "kvcore/auth/saved_users.h"
 #include "kvcore/auth/throttle.h"
 #include "kvcore/auth/users_file.h"
 #include "kvcore/base/hash_set.h"
@@ -24,9 +25,12 @@ struct auth {
     struct tls *tls; /* NULL without a certificate */
     enum tls_plaintext plaintext;
     bool requires_certificate;
-    struct users_file *users_file; /* NULL without a users file */
-    uint64_t users_fingerprint;    /* reported by `info` */
-    uint8_t secret[32];            /* key for password digests */
+    struct users_file *users_file;   /* NULL without a users file */
+    struct saved_users *saved_users; /* NULL unless they apply */
+    struct users *saved_table;       /* parsed from saved_users; may be NULL */
+    uint64_t saved_version;
+    uint64_t users_fingerprint; /* reported by `info` */
+    uint8_t secret[32];         /* key for password digests */
     uint64_t seed;
     struct auth_conn_list unauthenticated, users;
     uint32_t unauthenticated_count;

@@ -14,12 +14,14 @@ static bool is_status_query(struct bytes request)
     return is_query;
 }
 
-/* A read that names a member also tells the sentinel that member's address. STORE_REGISTER is for admins only. */
+/* A read that names a member also tells the sentinel that member's address. The registers of store_register.h
+ * have password hashes, so they are for admins only. */
 static bool is_register_read(struct bytes encoded)
 {
     struct register_request request;
     return register_request_decode(encoded, &request) == 0 && !request.value.version && !request.node &&
-           strcmp(request.name, STORE_REGISTER) != 0;
+           strcmp(request.name, STORE_REGISTER) != 0 &&
+           strncmp(request.name, STORE_REGISTER_PREFIX, strlen(STORE_REGISTER_PREFIX)) != 0;
 }
 
 bool observation_matches(const struct kv_request *request)

@@ -308,14 +308,26 @@ static const struct command commands[] = {
      "  kv setup apply\n"
      "  ssh root@x kv setup client --private /mnt/kv < kvfs-setup/client\n",
      run_setup},
-    {"config", "[--node] get [PATTERN] | set NAME VALUE... | reload", "Show or change the settings of running daemons",
+    {"config", "[--node] ACTION [ARGUMENT...]", "Show or change the settings of running daemons",
      "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
      "  set NAME VALUE...    change live settings, all or none, until the next restart or reload\n"
-     "  reload               read the configuration file and the password files again\n\n"
+     "  reset NAME...        return to the configuration's value, by removing a saved or temporary one\n"
+     "  reload               read the configuration file and the password files again\n"
+     "  export               print the saved settings and users, including the password hashes\n"
+     "  import               save the settings and users of an export, from standard input\n\n"
      "If -s names a node, the command reaches every member of its shard or cluster. If it names a sentinel, the\n"
      "command reaches all sentinels. At a proxy, it reaches only that proxy.\n\n"
+     "  --save    with set: keep the values across restarts, on all present and future members\n"
      "  --node    reach only the daemon that -s names\n",
      run_config},
+    {"user", "ACTION [NAME [PERMISSION...]]", "Manage the store's users, without a restart",
+     "  add NAME PERMISSION...       add or replace a user; prompts for the password, or reads standard input\n"
+     "  passwd NAME                  change the password, which closes the user's connections\n"
+     "  permit NAME PERMISSION...    replace the permissions\n"
+     "  remove NAME                  remove the user\n"
+     "  list                         show the users and their permissions\n\n"
+     "PERMISSION is read=PREFIX, write=PREFIX, admin=PREFIX or monitor: kv user add alice read=config write=jobs\n",
+     run_user},
     {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
     {"passwd", "[-f FILE [-k | -D]] [USER [PERMISSION...]]",
      "Hash a password, or create or change a line of the users file",

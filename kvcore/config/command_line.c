@@ -142,6 +142,8 @@ static void parse(struct option_parser *parser, int argc, char **argv)
     parser->reads_files = false;
     if (!parser->status)
         argp_parse(&argp, argc, argv, 0, NULL, parser); /* the first pass has reported any syntax error */
+    if (command_line->given_offset)
+        memcpy((char *)parser->config + command_line->given_offset, parser->is_given, sizeof parser->is_given);
 }
 
 bool command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config)

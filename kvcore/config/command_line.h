@@ -12,6 +12,9 @@ struct command_line {
     const struct config_schema *schema;
     const char *doc;            /* for --help: the text before the options, '\v', the text after them */
     const char *extra_argument; /* the message for a second positional argument, if the table accepts one */
+    /* If not 0: the offset in the configuration of a bool[SETTINGS_MAX], which records the rows of settings_list that
+     * the command line sets. */
+    size_t given_offset;
 };
 
 /* Reads the files that --config names, then applies the other options, which override the files. The first option for a

@@ -115,6 +115,29 @@ int live_config_set(struct live_config *live, struct bytes lines, bool is_dry_ru
     return rc;
 }
 
+int live_config_take(struct live_config *live, void *from, const bool *is_selected, struct errmsg *errmsg)
+{
+    struct config_change change;
+    struct setting_ref refs[SETTINGS_MAX];
+    int rc = change_begin(live, &change, errmsg);
+    settings_list(live->table, from, refs);
+    for (size_t i = 0; i < change.count; i++)
+        if (is_selected[i] && refs[i].setting->flags & SETTING_LIVE)
+            setting_copy(&change.proposed[i], refs[i].config);
+    for (size_t i = 0; i < change.count; i++) /* a row's field may contain those of other rows */
+        if (!is_selected[i] && !setting_equal(&change.running[i], &change.proposed[i]))
+            setting_copy(&change.proposed[i], change.running[i].config);
+    if (rc == 0)
+        rc = check(live, change.next, errmsg);
+    for (size_t i = 0; rc == 0 && i < change.count; i++)
+        if (is_selected[i])
+            report(&change.running[i], &change.proposed[i], NULL);
+    if (rc == 0)
+        commit(&change);
+    free(change.next);
+    return rc;
+}
+
 /* --- reloading --- */
 
 /* Takes the live settings from `loaded`. They must be valid together with the other running settings. */

@@ -8,6 +8,17 @@
 
 #include "kvcore/config/setting.h"
 
+struct kv_fields;
+
+/* What a node adds to the operation `config` for its saved settings and users. */
+struct live_config_extension {
+    /* Executes an action that begins with "saved-". */
+    int (*execute)(struct live_config_extension *extension, struct bytes action, struct bytes value,
+                   struct kv_fields *fields, struct errmsg *errmsg);
+    /* Names the origin of the running value in the row `index` of settings_list. */
+    const char *(*source_of)(struct live_config_extension *extension, size_t index);
+};
+
 struct live_config {
     const struct setting_table *table;
     void *config; /* the running settings, which `table` describes */
@@ -19,6 +30,7 @@ struct live_config {
     /* Puts the values in `config` into effect. Called after each change; cannot fail. */
     void (*apply)(void *user);
     void *user;
+    struct live_config_extension *extension; /* may be NULL */
 };
 
 /* Receives each setting that was set, or that a reload found changed. The texts are borrowed for the call. If
@@ -32,6 +44,9 @@ struct config_listener {
  * unknown name, an invalid value or a setting that needs a restart, or the error of a file that a value names. */
 int live_config_set(struct live_config *live, struct bytes lines, bool is_dry_run,
                     const struct config_listener *listener, struct errmsg *errmsg);
+
+/* Copies the live settings among the selected rows of settings_list from another configuration, all or none. */
+int live_config_take(struct live_config *live, void *from, const bool *is_selected, struct errmsg *errmsg);
 
 /* Reads the settings again, which also reverts those of live_config_set. Logs the result, including an error.
  * `listener` may be NULL. */

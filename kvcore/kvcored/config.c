@@ -163,6 +163,7 @@ void config_init(struct config *config)
 static const struct command_line command_line = {
     .program = "kvcored",
     .schema = &config_schema,
+    .given_offset = offsetof(struct config, is_on_command_line),
     .doc = "A kvfs store node: keeps keys in memory and serves them over MessagePack-RPC.\v"
            "kvcored stays in the foreground, stops on SIGTERM, and reloads its settings on SIGUSR1. See kvcored(8)."};
 

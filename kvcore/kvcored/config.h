@@ -43,6 +43,7 @@ struct config {
     int announce_sentinel_port;          /* port at which other hosts reach that sentinel; 0 for its listening port */
     bool restored;                       /* a copied data directory may serve the slots of its cluster's shard */
     enum log_level log_level;
+    bool is_on_command_line[SETTINGS_MAX]; /* by the index in settings_list */
 };
 
 extern const struct config_schema config_schema;

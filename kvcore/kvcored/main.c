@@ -13,6 +13,7 @@
 #include "kvcore/engine/engine.h"
 #include "kvcore/kvcored/config.h"
 #include "kvcore/kvcored/formation_io.h"
+#include "kvcore/kvcored/saved_io.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/page/page.h"
@@ -32,6 +33,7 @@ struct kvcored {
     char **argv;
     struct config config;
     struct live_config live_config;
+    struct saved_io saved;
     struct passwords passwords;
     uv_loop_t loop;
     struct busy_poll busy_poll;
@@ -82,6 +84,7 @@ static void stop(void *user)
     daemon->http = NULL;
     page_free(daemon->page);
     daemon->page = NULL;
+    saved_io_stop(&daemon->saved);
     formation_io_close(&daemon->formation);
     hosted_sentinel_close(daemon->sentinel);
     server_free(daemon->server, on_server_closed, daemon);
@@ -134,6 +137,8 @@ static void on_loaded(void *user, int rc, const char *error)
         rc = replication_start(&daemon->replication, &errmsg);
     if (rc == 0)
         formation_io_start(&daemon->formation);
+    if (rc == 0 && !daemon->stopping)
+        saved_io_start(&daemon->saved, &daemon->replication, server_auth(daemon->server));
     if (rc == 0 && (rc = migrator_io_new(&daemon->replication, &daemon->migrator)) < 0)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
@@ -335,18 +340,23 @@ static int open_replication(struct kvcored *daemon, const struct config *config)
     return rc;
 }
 
-static int load_config(void *user, void *ret_config, struct errmsg *errmsg)
-{
-    const struct kvcored *daemon = user;
-    return config_reload(ret_config, daemon->argc, daemon->argv, &daemon->config, errmsg);
-}
-
 static int check_config(void *user, const void *proposed, struct errmsg *errmsg)
 {
     const struct kvcored *daemon = user;
     const struct config *config = proposed;
     int rc = config_check(config, errmsg);
     return rc < 0 ? rc : auth_config_check_change(&daemon->config.auth, &config->auth, errmsg);
+}
+
+static int load_config(void *user, void *ret_config, struct errmsg *errmsg)
+{
+    struct kvcored *daemon = user;
+    int rc = config_reload(ret_config, daemon->argc, daemon->argv, &daemon->config, errmsg);
+    if (rc == 0)
+        rc = check_config(daemon, ret_config, errmsg);
+    if (rc == 0)
+        saved_io_reload(&daemon->saved, ret_config);
+    return rc;
 }
 
 static void apply_config(void *user)
@@ -374,6 +384,8 @@ static void init_live_config(struct kvcored *daemon)
                                                .check = check_config,
                                                .apply = apply_config,
                                                .user = daemon};
+    saved_io_init(&daemon->saved, &daemon->live_config);
+    log_set_level(config->log_level);
 }
 
 /* After a failure, the caller must still run the loop to close what was opened. */
@@ -454,6 +466,7 @@ int main(int argc, char **argv)
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     hosted_sentinel_free(daemon.sentinel); /* last, because a switchover may have needed the sentinel */
     tls_free(daemon.login.tls);
+    saved_io_close(&daemon.saved);
     rc = uv_loop_close(&daemon.loop);
     if (started < 0)
         return 1;

@@ -60,6 +60,9 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
 {
     static const struct auth_events auth_events = {
         .on_admit = downstream_on_login, .on_users = on_users, .server_kind = "proxy"};
+    struct auth_config auth = settings->auth;
+    saved_users_init(&proxy->users_fetch.users);
+    auth.saved_users = &proxy->users_fetch.users;
     proxy->loop = loop;
     proxy->settings = settings;
     address_cache_init(&proxy->address_cache, true);
@@ -73,7 +76,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     if (rc == 0)
         rc = auth_new(loop, &auth_events, proxy, &proxy->auth);
     if (rc == 0)
-        rc = auth_configure(proxy->auth, &settings->auth, errmsg);
+        rc = auth_configure(proxy->auth, &auth, errmsg);
     if (rc == 0)
         rc = client_new(loop, &settings->store, &options, &proxy->pool);
     if (rc < 0) {
@@ -92,6 +95,8 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
         .store = &settings->store, .client = proxy->pool, .on_update = on_tracker_update, .on_lost = on_lost};
     primary_trackers_start(&proxy->trackers, loop);
     info_deadline_init(&proxy->info_deadline, loop, proxy->pool);
+    if (auth.password[0] && !auth.users_path[0])
+        users_fetch_start(&proxy->users_fetch, loop, proxy->pool, proxy->auth);
     proxy->probes.on_change = on_change;
     rc = settings->ejects ? probes_start(&proxy->probes, loop, client_map(proxy->pool), &settings->store.login) : 0;
     if (rc < 0)
@@ -129,6 +134,7 @@ static void on_stop_timer(uv_timer_t *timer)
     tunnels_shutdown(&proxy->tunnels);
     primary_trackers_close(&proxy->trackers);
     probes_close(&proxy->probes);
+    users_fetch_close(&proxy->users_fetch);
     info_deadline_close(&proxy->info_deadline);
     client_free(proxy->pool, NULL, NULL);
     uv_close((uv_handle_t *)&proxy->tunnel_timer, NULL);

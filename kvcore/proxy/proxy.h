@@ -28,6 +28,7 @@
 #include "kvcore/proxy/primary_trackers.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/settings.h"
+#include "kvcore/proxy/users_fetch.h"
 #include "kvcore/redis/refusals.h"
 #include "kvcore/redis/script_cache.h"
 #include "kvcore/redis/unknown_commands.h"
@@ -48,7 +49,8 @@ struct proxy {
     struct address_cache address_cache;
     struct conn_group group;
     struct auth *auth;
-    LIST_HEAD(, pool) pools; /* per-user pools */
+    struct users_fetch users_fetch; /* with a password and without users-file */
+    LIST_HEAD(, pool) pools;        /* per-user pools */
     struct primary_trackers trackers;
     struct probes probes; /* with --eject */
     struct info_deadline info_deadline;

@@ -23,6 +23,8 @@ static int add_settings(const struct live_config *live, struct bytes given, stru
         fields_text(fields, "name", "%s", ref->setting->name);
         fields_bytes(fields, "value", bytes_of(value));
         fields_number(fields, "live", (ref->setting->flags & SETTING_LIVE) != 0);
+        if (live->extension)
+            fields_text(fields, "source", "%s", live->extension->source_of(live->extension, (size_t)(ref - refs)));
     }
     return 0;
 }
@@ -42,6 +44,7 @@ int config_op_execute(struct live_config *live, const struct kv_request *request
 {
     const struct config_listener listener = {add_change, fields};
     bool is_dry_run = bytes_equal(request->name, bytes_of("check"));
+    bool is_saved = request->name.len > strlen("saved-") && memcmp(request->name.data, "saved-", strlen("saved-")) == 0;
     struct errmsg errmsg;
     int rc;
     if (bytes_equal(request->name, bytes_of("get")))
@@ -50,10 +53,15 @@ int config_op_execute(struct live_config *live, const struct kv_request *request
         rc = live_config_set(live, request->value, is_dry_run, &listener, &errmsg);
     else if (bytes_equal(request->name, bytes_of("reload")))
         rc = live_config_reload(live, &listener, &errmsg);
+    else if (is_saved && live->extension)
+        rc = live->extension->execute(live->extension, request->name, request->value, fields, &errmsg);
+    else if (is_saved)
+        rc = errmsg_set(&errmsg, -ENOTSUP, "only kvcored saves settings and users: name a running node with -s");
     else
         rc = errmsg_set(&errmsg, -EINVAL, "the action is get, set, check or reload");
     if (rc == 0 && fields_finish_rows(fields, reply) < 0)
         rc = errmsg_set(&errmsg, -ENOMEM, "out of memory");
     /* The error of a file, such as EACCES, must not be mistaken for an error of the request. */
-    return rc < 0 ? kv_reply_fail(reply, rc == -ENOMEM || rc == -ENOTSUP ? rc : -EINVAL, "config: %s", errmsg.text) : 0;
+    bool keeps_code = rc == -ENOMEM || rc == -ENOTSUP || (is_saved && rc == -EBUSY);
+    return rc < 0 ? kv_reply_fail(reply, keeps_code ? rc : -EINVAL, "config: %s", errmsg.text) : 0;
 }

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/topology/member_address.h"
+#include "kvcore/topology/saved_state.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -49,6 +50,20 @@ int store_register_add_removed(struct bytes value, uint64_t node, const char *ad
     int rc = buf_append(out, before.data, before.len);
     if (rc == 0)
         rc = buf_printf(out, REMOVED "%016llx %s\n", (unsigned long long)node, address);
+    return rc == 0 && out->len > REGISTER_VALUE_BYTES_MAX ? -ENOSPC : rc;
+}
+
+int store_register_set_saved(struct bytes value, struct bytes state, struct buf *out)
+{
+    if (value.len && !has_header(value))
+        return -EPROTO;
+    struct bytes rest = value.len ? value : bytes_of(HEADER);
+    int rc = 0;
+    for (struct saved_entry entry; rc == 0 && saved_state_next(&rest, &entry);)
+        if (!saved_entry_is_state(&entry))
+            rc = buf_append(out, entry.line.data, entry.line.len);
+    if (rc == 0)
+        rc = saved_state_extract(state, out);
     return rc == 0 && out->len > REGISTER_VALUE_BYTES_MAX ? -ENOSPC : rc;
 }
 

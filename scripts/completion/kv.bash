@@ -89,11 +89,11 @@ _kv_cluster() {
 # Prints the candidates for the last of the words after `config`: the actions, or the names of the settings.
 _kv_config() {
     case " ${*:1:$#-1} " in
-    *" get "* | *" set "*)
+    *" get "* | *" set "* | *" reset "*)
         command kv "${store[@]}" --timeout 1s config --node get 2>/dev/null | awk 'NR > 1 { print $1 }'
         ;;
-    *" reload "*) ;;
-    *) echo get set reload ;;
+    *" reload "* | *" export "* | *" import "*) ;;
+    *) echo get set reset reload export import ;;
     esac
 }
 
@@ -159,6 +159,7 @@ _kv() {
                 mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
                 ;;
             replicas | promote | whoami | passwd) ;;
+            user) [[ $prev != user ]] || mapfile -t COMPREPLY < <(compgen -W "add passwd permit remove list" -- "$cur") ;;
             sentinel) mapfile -t COMPREPLY < <(compgen -W "$(_kv_sentinel "${words[@]:i+1}")" -- "$cur") ;;
             config) mapfile -t COMPREPLY < <(compgen -W "$(_kv_config "${words[@]:i+1}")" -- "$cur") ;;
             setup) mapfile -t COMPREPLY < <(_kv_setup "${words[@]:i+1}") ;;

@@ -24,10 +24,10 @@ teardown() {
     exits 0 'Set on 2 of 2 members' on b config set maxmemory 32mb
     info_field_is a memory max_bytes $((32 << 20))
     info_field_is b memory max_bytes $((32 << 20))
-    exits 0 '^all +maxmemory +live +32mb$' on a config get maxmemory
+    exits 0 '^all +maxmemory +live +32mb +temporary$' on a config get maxmemory
     exits 0 ' only,' on b config --node set maxmemory 48mb
-    exits 0 "^$(address_of b) +maxmemory +live +48mb$" on a config get maxmemory
-    grep -qE "^$(address_of a) +maxmemory +live +32mb$" "$T/last.out"
+    exits 0 "^$(address_of b) +maxmemory +live +48mb +temporary$" on a config get maxmemory
+    grep -qE "^$(address_of a) +maxmemory +live +32mb +temporary$" "$T/last.out"
     wait_until on sub replicas
     exits 0 ' only,' on sub config set maxmemory 16mb
     exits 4 'nothing has changed' on a config set maxmemory 64mb min-in-sync 99

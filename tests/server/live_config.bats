@@ -22,9 +22,9 @@ fill() {
     echo sesame-two >"$T/second"
     start_server --password-file "$T/password" --second-password-file "$T/second" --maxmemory 64mb
     export KV_PASSWORD=sesame-two
-    exits 0 '^maxmemory +live +64mb$' kv config get
+    exits 0 '^maxmemory +live +64mb +command-line$' kv config get
     grep -qE '^unix +restart +/' "$T/last.out"
-    grep -qE '^password-file +live +hidden$' "$T/last.out"
+    grep -qE '^password-file +live +hidden +command-line$' "$T/last.out"
     fails grep -E 'sesame|not shown' "$T/last.out"
     kv --json config get 'maxmem*' | is_json '[(r["name"], r["live"]) for r in v] == [("maxmemory", True), ("maxmemory-policy", True)]'
     exits 1 'no setting matches' kv config get nothing

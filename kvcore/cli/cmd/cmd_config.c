@@ -6,8 +6,8 @@
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/cmd/commands.h"
+#include "kvcore/cli/cmd/config_run.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
@@ -15,14 +15,6 @@
 
 #include <errno.h>
 #include <stdio.h>
-
-struct config_run {
-    struct cli *cli;
-    struct cluster_admin admin;
-    json_t *targets; /* HOST:PORT of each daemon; empty if the only one is the daemon that -s names */
-    json_t *rows;    /* the rows of all replies, each with the field `node` */
-    json_t *replied; /* the names of the daemons that have executed the request */
-};
 
 /* --- finding the daemons --- */
 
@@ -116,31 +108,45 @@ static int find_targets(struct config_run *run)
     return EXIT_OK;
 }
 
+int config_run_open(struct config_run *run, struct cli *cli, bool is_one_node)
+{
+    *run = (struct config_run){.cli = cli, .targets = json_array(), .rows = json_array(), .replied = json_array()};
+    cluster_init(&run->admin, cli);
+    return is_one_node ? EXIT_OK : find_targets(run);
+}
+
+void config_run_close(struct config_run *run)
+{
+    cluster_close(&run->admin);
+    json_decref(run->targets);
+    json_decref(run->rows);
+    json_decref(run->replied);
+}
+
 /* --- sending the request --- */
 
-static size_t count_targets(const struct config_run *run)
+size_t config_run_count(const struct config_run *run)
 {
     return json_array_size(run->targets) ? json_array_size(run->targets) : 1;
 }
 
-static const char *name_target(const struct config_run *run, size_t index)
+const char *config_run_name(const struct config_run *run, size_t index)
 {
     const json_t *target = json_array_get(run->targets, index);
     return target ? json_string_value(target) : run->cli->directory[0] ? run->cli->directory : run->cli->address.text;
 }
 
-static const struct kv_reply *call(struct config_run *run, size_t index, const char *action, struct bytes value)
+const struct kv_reply *config_run_call(struct config_run *run, size_t index, const char *action, struct bytes value)
 {
     const struct kv_request request = {.op = KV_OP_CONFIG, .name = bytes_of(action), .value = value};
     if (!json_array_size(run->targets))
         return cli_call(run->cli, &request);
-    return cluster_call(&run->admin, name_target(run, index), &request, CLUSTER_COMMAND_MS);
+    return cluster_call(&run->admin, config_run_name(run, index), &request, CLUSTER_COMMAND_MS);
 }
 
-/* Prints the error of one daemon, and returns the exit code. */
-static int report_error(struct config_run *run, size_t index, const struct kv_reply *reply)
+int config_run_report(struct config_run *run, size_t index, const struct kv_reply *reply)
 {
-    const char *name = name_target(run, index), *text = reply->text[0] ? reply->text : error_text(reply->error);
+    const char *name = config_run_name(run, index), *text = reply->text[0] ? reply->text : error_text(reply->error);
     if (reply->error == -ENOSYS) {
         cli_error(run->cli, "%s runs a release without `kv config`: change its configuration and restart it", name);
         return EXIT_FAILED;
@@ -155,9 +161,9 @@ static int report_error(struct config_run *run, size_t index, const struct kv_re
 static int validate_on_all(struct config_run *run, struct bytes lines)
 {
     for (size_t i = 0; i < json_array_size(run->targets); i++) {
-        const struct kv_reply *reply = call(run, i, "check", lines);
+        const struct kv_reply *reply = config_run_call(run, i, "check", lines);
         if (reply->error == -EINVAL) {
-            report_error(run, i, reply);
+            config_run_report(run, i, reply);
             cli_error(run->cli, "nothing has changed");
             return EXIT_FAILED;
         }
@@ -168,7 +174,7 @@ static int validate_on_all(struct config_run *run, struct bytes lines)
 /* Only its parent lists a sub-replica. */
 static void report_sub_replicas(struct config_run *run, size_t index)
 {
-    json_t *rows = cluster_query_rows(&run->admin, name_target(run, index), KV_OP_REPLICAS);
+    json_t *rows = cluster_query_rows(&run->admin, config_run_name(run, index), KV_OP_REPLICAS);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
         if (row_is(row, "role", "sub-replica"))
@@ -181,18 +187,18 @@ static void report_sub_replicas(struct config_run *run, size_t index)
 static int execute_on_all(struct config_run *run, const char *action, struct bytes value)
 {
     int exit_code = EXIT_OK;
-    for (size_t i = 0; i < count_targets(run); i++) {
-        const struct kv_reply *reply = call(run, i, action, value);
+    for (size_t i = 0; i < config_run_count(run); i++) {
+        const struct kv_reply *reply = config_run_call(run, i, action, value);
         if (reply->error) {
-            exit_code = cli_worst(exit_code, report_error(run, i, reply));
+            exit_code = cli_worst(exit_code, config_run_report(run, i, reply));
             continue;
         }
         size_t at;
         json_t *rows = rows_json(reply), *row;
-        json_array_append_new(run->replied, json_string(name_target(run, i)));
+        json_array_append_new(run->replied, json_string(config_run_name(run, i)));
         json_array_foreach(rows, at, row)
         {
-            json_object_set_new(row, "node", json_string(name_target(run, i)));
+            json_object_set_new(row, "node", json_string(config_run_name(run, i)));
             json_object_set_new(row, "live", json_boolean(row_integer(row, "live")));
             json_array_append(run->rows, row);
         }
@@ -220,10 +226,12 @@ static json_t *merge_rows(const struct config_run *run)
     json_object_foreach(groups, name, group)
     {
         json_t *first = json_array_get(group, 0);
-        bool is_uniform = json_array_size(group) == count_targets(run);
+        bool is_uniform = json_array_size(group) == config_run_count(run);
         for (i = 0; i < json_array_size(group); i++)
-            is_uniform &=
-                json_equal(json_object_get(json_array_get(group, i), "value"), json_object_get(first, "value"));
+            is_uniform &= row_is(json_array_get(group, i), "value", row_text(first, "value"));
+        for (i = 0; is_uniform && i < json_array_size(group); i++)
+            if (!row_is(json_array_get(group, i), "source", row_text(first, "source")))
+                json_object_set_new(first, "source", json_string("mixed"));
         if (is_uniform) {
             json_object_set_new(first, "node", json_string("all"));
             json_array_append(merged, first);
@@ -249,10 +257,15 @@ static void format_result(struct buf *out, const json_t *value, const json_t *ro
 
 static void print_settings(const struct config_run *run)
 {
-    static const struct column columns[] = {
-        {"node", "node", NULL}, {"name", "name", NULL}, {"change", "live", format_live}, {"value", "value", NULL}, {0}};
+    bool has_source = json_object_get(json_array_get(run->rows, 0), "source"); /* only nodes report it */
+    const struct column columns[] = {{"node", "node", NULL},
+                                     {"name", "name", NULL},
+                                     {"change", "live", format_live},
+                                     {"value", "value", NULL},
+                                     has_source ? (struct column){"source", "source", NULL} : (struct column){0},
+                                     {0}};
     json_t *merged = merge_rows(run);
-    rows_print_columns(merged, columns + (count_targets(run) == 1));
+    rows_print_columns(merged, columns + (config_run_count(run) == 1));
     json_decref(merged);
 }
 
@@ -267,17 +280,17 @@ static void print_changes(const struct config_run *run, bool is_reload)
     size_t replied = json_array_size(run->replied);
     if (!replied)
         return;
-    rows_print_columns(run->rows, columns + (count_targets(run) == 1));
+    rows_print_columns(run->rows, columns + (config_run_count(run) == 1));
     printf("%s%s on ", json_array_size(run->rows) ? "\n" : "", is_reload ? "Reloaded" : "Set");
-    if (count_targets(run) == 1)
-        printf("%s only", name_target(run, 0));
+    if (config_run_count(run) == 1)
+        printf("%s only", config_run_name(run, 0));
     else
-        printf("%zu of %zu members", replied, count_targets(run));
+        printf("%zu of %zu members", replied, config_run_count(run));
     if (!is_reload)
-        puts(", until the next restart or reload: change the configuration too.");
+        puts(", until the next restart or reload: a node keeps a value that is set with --save.");
     else
         puts(json_array_size(run->rows) ? "." : "; nothing has changed.");
-    if (replied < count_targets(run))
+    if (replied < config_run_count(run))
         puts("If a member has timed out, it may still apply the change later.");
 }
 
@@ -293,7 +306,7 @@ static void encode_operands(const struct args *args, struct buf *out)
     } else if (strcmp(action, "reload") == 0) {
         args_expect(args, 1, 1);
     } else if (strcmp(action, "set") != 0) {
-        args_fail(args, "unknown action '%s': use get, set or reload", action);
+        args_fail(args, "unknown action '%s': use get, set, reset, reload, export or import", action);
     } else if (args->count < 3 || args->count % 2 == 0) {
         args_fail(args, "set takes pairs of NAME and VALUE; quote a value that contains spaces");
     }
@@ -322,27 +335,61 @@ static int execute_and_print(struct config_run *run, const char *action, struct 
     return EXIT_NO;
 }
 
+/* Executes `set --save` and `reset`. */
+static int save_settings(struct cli *cli, const struct args *args, bool is_reset)
+{
+    struct saved_change change = {0};
+    if (is_reset)
+        args_expect(args, 2, -1);
+    for (int i = 1; i < args->count; i += is_reset ? 1 : 2)
+        if (!args->operands[i][0] || strpbrk(args->operands[i], " \t\n"))
+            args_fail(args, "'%s' is not the name of a setting", args->operands[i]);
+    for (int i = 1; i < args->count; i += is_reset ? 1 : 2)
+        CHECK((is_reset ? buf_printf(&change.lines, "-set %s\n", args->operands[i])
+                        : buf_printf(&change.lines, "set %s %s\n", args->operands[i], args->operands[i + 1])) == 0);
+    int exit_code = saved_write(cli, &change);
+    if (exit_code == EXIT_OK && !cli->json)
+        puts(is_reset ? "Reset to the configuration." : "Saved.");
+    return exit_code;
+}
+
 int run_config(struct cli *cli, int argc, char **argv)
 {
+    static const struct option longs[] = {
+        {"node", no_argument, NULL, 'N'}, {"save", no_argument, NULL, 'S'}, ARGS_COMMON};
     struct args args;
+    struct config_run run;
     struct buf value = {0};
-    bool is_one_node = args_parse_flag(&args, cli, argc, argv, "", "node");
+    bool is_one_node = false, saves = false;
+    args_begin(&args, cli, argc, argv, "", longs);
+    for (int option; (option = args_next(&args)) != ARGS_END;)
+        *(option == 'S' ? &saves : &is_one_node) = true;
     args_expect(&args, 1, -1);
-    encode_operands(&args, &value);
+    const char *action = args.operands[0];
+    bool is_reset = strcmp(action, "reset") == 0, is_export = strcmp(action, "export") == 0;
+    bool is_transfer = is_export || strcmp(action, "import") == 0;
+    if (saves && strcmp(action, "set") != 0)
+        args_fail(&args, "--save is an option of set");
+    if (is_one_node && (saves || is_reset || is_transfer))
+        args_fail(&args, "saved settings apply to all members: remove --node");
+    if (is_transfer) {
+        args_expect(&args, 1, 1);
+        return is_export ? saved_export(cli) : saved_import(cli);
+    }
+    if (!is_reset)
+        encode_operands(&args, &value);
+    if (saves || is_reset) {
+        buf_close(&value);
+        return save_settings(cli, &args, is_reset);
+    }
     if (is_one_node && (cli->address.other_count || cli->address.by_sentinels))
         args_fail(&args, "--node needs the address of one daemon: kv -s kv://HOST:PORT");
-    const char *action = args.operands[0];
-    struct config_run run = {.cli = cli, .targets = json_array(), .rows = json_array(), .replied = json_array()};
-    cluster_init(&run.admin, cli);
-    int exit_code = is_one_node ? EXIT_OK : find_targets(&run);
+    int exit_code = config_run_open(&run, cli, is_one_node);
     if (exit_code == EXIT_OK && strcmp(action, "set") == 0)
         exit_code = validate_on_all(&run, buf_bytes(&value));
     if (exit_code == EXIT_OK)
         exit_code = execute_and_print(&run, action, buf_bytes(&value));
-    cluster_close(&run.admin);
-    json_decref(run.targets);
-    json_decref(run.rows);
-    json_decref(run.replied);
+    config_run_close(&run);
     buf_close(&value);
     return exit_code;
 }

@@ -1,10 +1,11 @@
-/* User commands: passwd, whoami. */
+/* User commands: passwd, user, whoami. */
 #include "kvcore/auth/password_hash.h"
 #include "kvcore/auth/users.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/commands.h"
+#include "kvcore/cli/cmd/config_run.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/text/text.h"
@@ -209,6 +210,8 @@ static int edit_file(const struct cli *cli, const char *file, const struct user_
         output_json(json_string(done));
     else
         printf("%s %s\n", done, name);
+    if (rc == 0 && strncmp(path, "/etc/kvfs/", strlen("/etc/kvfs/")) == 0 && !(found.st_mode & S_IROTH))
+        cli_error(cli, "the services read a copy of this file: run `systemctl reload` on each one that uses it");
     if (fd >= 0)
         close(fd);
     users_free(users);
@@ -262,4 +265,115 @@ int run_passwd(struct cli *cli, int argc, char **argv)
         return file ? edit_file(cli, file, &edit) : print_line(cli, &args, hash);
     cli_error(cli, "cannot hash the password with crypt(3): %s", error_text(rc));
     return EXIT_FAILED;
+}
+
+/* --- kv user --- */
+
+/* A change to a saved user. What is NULL stays as it is; if both are NULL, the user is removed. */
+struct user_change {
+    struct saved_change change; /* must be first */
+    const char *name, *password, *permissions;
+    bool has_existed;
+};
+
+static int prepare_user(struct saved_change *change, struct cli *cli, struct bytes text)
+{
+    struct user_change *user = (struct user_change *)change;
+    struct saved_entry entry = {.value = bytes_of("")};
+    char hash[USER_HASH_BYTES];
+    bool exists = saved_state_find(text, "user", bytes_of(user->name), &entry);
+    bool removes = !user->password && !user->permissions;
+    user->has_existed |= exists;
+    if (!(removes ? user->has_existed : exists || (user->password && user->permissions))) {
+        cli_error(cli, "no such user: %s; see `kv user list`", user->name);
+        return EXIT_NO;
+    }
+    const char *end = entry.value.data + entry.value.len, *rest = skip(entry.value.data, end, " \t", false);
+    snprintf(hash, sizeof hash, "%.*s", (int)(rest - entry.value.data), entry.value.data);
+    /* A new hash of the same password would close the user's connections. */
+    bool needs_hash = user->password && (!exists || password_hash_check(user->password, hash) != 1);
+    int rc = needs_hash ? password_hash_make(user->password, hash) : 0;
+    if (rc < 0) {
+        cli_error(cli, "cannot hash the password with crypt(3): %s", error_text(rc));
+        return EXIT_FAILED;
+    }
+    rest = skip(rest, end, " \t", true);
+    struct bytes permissions = user->permissions ? bytes_of(user->permissions) : bytes_make(rest, (size_t)(end - rest));
+    change->lines.len = 0;
+    CHECK((removes ? buf_printf(&change->lines, "-user %s\n", user->name)
+                   : buf_printf(&change->lines, "user %s %s %.*s\n", user->name, hash, (int)permissions.len,
+                                permissions.data)) == 0);
+    return EXIT_OK;
+}
+
+int user_save(struct cli *cli, const char *name, const char *password, const char *permissions)
+{
+    struct user_change user = {{.prepare = prepare_user, .needs_users = true}, name, password, permissions, false};
+    return saved_write(cli, &user.change);
+}
+
+int user_find(struct cli *cli, const char *name)
+{
+    struct buf text = {0};
+    int exit_code = saved_read(cli, &text);
+    if (exit_code == EXIT_OK && !saved_state_find(buf_bytes(&text), "user", bytes_of(name), NULL))
+        exit_code = EXIT_NO;
+    buf_close(&text);
+    return exit_code;
+}
+
+static int list_users(struct cli *cli)
+{
+    static const struct column columns[] = {{"user", "user", NULL}, {"permissions", "permissions", NULL}, {0}};
+    struct buf text = {0};
+    struct saved_entry entry;
+    json_t *rows = json_array();
+    int exit_code = saved_read(cli, &text);
+    for (struct bytes rest = buf_bytes(&text); saved_state_next(&rest, &entry);) {
+        const char *end = entry.value.data + entry.value.len;
+        const char *permissions = skip(skip(entry.value.data, end, " \t", false), end, " \t", true);
+        if (saved_entry_is(&entry, "user"))
+            json_array_append_new(rows,
+                                  json_pack("{s:o,s:o}", "user", output_json_bytes(entry.name), "permissions",
+                                            output_json_bytes(bytes_make(permissions, (size_t)(end - permissions)))));
+    }
+    if (exit_code == EXIT_OK && cli->json)
+        output_json(json_incref(rows));
+    else if (exit_code == EXIT_OK)
+        rows_print_columns(rows, columns);
+    json_decref(rows);
+    buf_close(&text);
+    return exit_code;
+}
+
+int run_user(struct cli *cli, int argc, char **argv)
+{
+    char password[PASSWORD_BYTES];
+    struct buf permissions = {0};
+    struct args args;
+    args_parse_operands(&args, cli, argc, argv, 1, -1);
+    const char *action = args.operands[0];
+    bool is_add = strcmp(action, "add") == 0, is_remove = strcmp(action, "remove") == 0;
+    bool has_password = is_add || strcmp(action, "passwd") == 0;
+    bool has_permissions = is_add || strcmp(action, "permit") == 0;
+    if (strcmp(action, "list") == 0) {
+        args_expect(&args, 1, 1);
+        return list_users(cli);
+    }
+    if (!has_password && !has_permissions && !is_remove)
+        args_fail(&args, "unknown action '%s': use add, passwd, permit, remove or list", action);
+    args_expect(&args, has_permissions ? 3 : 2, has_permissions ? -1 : 2);
+    args.operands++;
+    args.count--;
+    validate_operands(&args);
+    if (has_password && !read_password(cli, password))
+        return EXIT_FAILED;
+    append_permissions(&permissions, &args);
+    CHECK(buf_append(&permissions, "", 1) == 0);
+    int exit_code =
+        user_save(cli, args.operands[0], has_password ? password : NULL, has_permissions ? permissions.data + 1 : NULL);
+    if (exit_code == EXIT_OK && !cli->json)
+        printf("%s %s\n", is_remove ? "removed" : "saved", args.operands[0]);
+    buf_close(&permissions);
+    return exit_code;
 }

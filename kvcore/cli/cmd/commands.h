@@ -41,6 +41,10 @@ command_run run_sentinel, run_events, run_adopt;
 /* cmd_disk.c */
 command_run run_snapshot, run_sync;
 /* cmd_users.c */
-command_run run_passwd, run_whoami;
+command_run run_passwd, run_user, run_whoami;
+/* Both print their errors, and return an exit code. user_save adds or replaces a saved user; `permissions` is separated
+ * by spaces. user_find returns EXIT_NO, without a message, if there is no such saved user. */
+int user_save(struct cli *cli, const char *name, const char *password, const char *permissions);
+int user_find(struct cli *cli, const char *name);
 
 #endif

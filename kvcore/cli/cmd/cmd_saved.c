@@ -1,0 +1,298 @@
+/* Reads and changes a store's saved settings and users (kvcore/kvcored/saved_io.h).
+ *
+ * A change has three steps: every member checks it, the sentinels store it with a compare-and-swap, and every member
+ * receives the new text. A member that is down reads the register when it returns. Without sentinels nothing would
+ * inform it, so all members must be up.
+ */
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/cli/cmd/config_run.h"
+#include "kvcore/cli/common/rows.h"
+#include "kvcore/os/random.h"
+#include "kvcore/topology/store_register.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <unistd.h>
+
+struct saved_run {
+    struct config_run config;
+    struct register_request request; /* without a name if there are no sentinels */
+    struct register_value stored;    /* borrowed until the next call */
+    struct buf newest_copy;
+    struct buf first_copy; /* of the node that fills an unused register */
+    struct buf text;
+    json_t *absent; /* by the name of each member that takes no part: the reason */
+    bool has_old_member, has_first_copy;
+    const char *without_users, *without_users_reason; /* a member that ignores saved users, or NULL */
+};
+
+static void assign(struct buf *out, struct bytes text)
+{
+    out->len = 0;
+    CHECK(!text.len || buf_append(out, text.data, text.len) == 0);
+}
+
+static void record_member(struct saved_run *run, const char *name, const struct kv_reply *row)
+{
+    struct sentinel_group *group = &run->config.admin.sentinel_group;
+    char sentinels[SENTINELS_MAX * MEMBER_ADDRESS_BYTES];
+    struct bytes text = kv_reply_text(row, "text");
+    if (saved_state_version(text).generation >= saved_state_version(buf_bytes(&run->newest_copy)).generation)
+        assign(&run->newest_copy, text);
+    if (kv_reply_number(row, "fills_register")) {
+        assign(&run->first_copy, text);
+        run->has_first_copy = true;
+    }
+    if (kv_reply_number(row, "has_users_file") || !kv_reply_number(row, "has_password")) {
+        run->without_users = name;
+        run->without_users_reason = kv_reply_number(row, "has_password")
+                                        ? "takes its users from users-file: change that with `kv passwd -f`"
+                                        : "has no password, so every client has full access: set password-file";
+    }
+    if (run->request.name[0] || !kv_reply_text(row, "register").len)
+        return;
+    reply_text(row, "register", run->request.name, sizeof run->request.name);
+    group->registers_id = kv_reply_number(row, "registers_id");
+    const char *rest = reply_text(row, "sentinels", sentinels, sizeof sentinels);
+    while (group->sentinels.count < SENTINELS_MAX &&
+           addresses_next(&rest, group->sentinels.addresses[group->sentinels.count]))
+        group->sentinels.count++;
+}
+
+static int query_members(struct saved_run *run)
+{
+    size_t count = config_run_count(&run->config);
+    for (size_t i = 0; i < count; i++) {
+        const char *name = config_run_name(&run->config, i);
+        const struct kv_reply *reply = config_run_call(&run->config, i, "saved-get", bytes_of(""));
+        bool is_old = reply->error == -EINVAL || reply->error == -ENOSYS;
+        struct kv_reply row;
+        size_t at = 0;
+        if (is_old && count == 1) {
+            cli_error(run->config.cli, "%s runs a release without saved settings and users: upgrade it", name);
+            return EXIT_FAILED;
+        }
+        run->has_old_member |= is_old;
+        if (!reply->error && rows_next(reply, &at, &row))
+            record_member(run, name, &row);
+        else if (count > 1 && (is_old || reply->error == -EBUSY || cli_is_unreachable(reply->error)))
+            json_object_set_new(run->absent, name, json_string(is_old ? "needs an upgrade" : "is not available"));
+        else
+            return cli_worst(EXIT_FAILED, config_run_report(&run->config, i, reply));
+    }
+    return EXIT_OK;
+}
+
+static bool is_absent(const struct saved_run *run, size_t index)
+{
+    return json_object_get(run->absent, config_run_name(&run->config, index));
+}
+
+static void report_absent(const struct saved_run *run, const char *consequence)
+{
+    const char *name;
+    const json_t *reason;
+    json_object_foreach(run->absent, name, reason)
+    {
+        cli_error(run->config.cli, "%s %s%s", name, json_string_value(reason), consequence);
+    }
+}
+
+/* Sends run->request to the sentinels, and sets run->text to the current text. */
+static int call_register(struct saved_run *run)
+{
+    struct cluster_admin *admin = &run->config.admin;
+    if (cluster_call_register(admin, &run->request, cluster_deadline(admin), &run->stored) < 0) {
+        cli_error(admin->cli, "%s: %s; see `kv sentinel check`",
+                  run->request.value.version ? "the change may not have been saved" : "cannot read the saved values",
+                  admin->last_error);
+        return EXIT_UNREACHABLE;
+    }
+    if (!run->has_first_copy && !saved_state_version(run->stored.bytes).generation && run->newest_copy.len) {
+        cli_error(admin->cli, "the primary has not given its saved values to the sentinels yet; try again");
+        return EXIT_FAILED;
+    }
+    bool is_unfilled = saved_state_is_ahead(buf_bytes(&run->first_copy), run->stored.bytes);
+    run->text.len = 0;
+    CHECK(saved_state_extract(is_unfilled ? buf_bytes(&run->first_copy) : run->stored.bytes, &run->text) == 0);
+    return EXIT_OK;
+}
+
+static int open_run(struct saved_run *run, struct cli *cli)
+{
+    *run = (struct saved_run){.absent = json_object()};
+    int exit_code = config_run_open(&run->config, cli, false);
+    if (exit_code == EXIT_OK)
+        exit_code = query_members(run);
+    if (exit_code != EXIT_OK || run->request.name[0])
+        return exit_code == EXIT_OK ? call_register(run) : exit_code;
+    assign(&run->text, buf_bytes(&run->newest_copy));
+    report_absent(run, "; without sentinels, the command needs every member");
+    return json_object_size(run->absent) ? EXIT_FAILED : EXIT_OK;
+}
+
+static void close_run(struct saved_run *run)
+{
+    config_run_close(&run->config);
+    json_decref(run->absent);
+    buf_close(&run->newest_copy);
+    buf_close(&run->first_copy);
+    buf_close(&run->text);
+}
+
+int saved_read(struct cli *cli, struct buf *out)
+{
+    struct saved_run run;
+    int exit_code = open_run(&run, cli);
+    assign(out, buf_bytes(&run.text));
+    close_run(&run);
+    return exit_code;
+}
+
+/* --- changes --- */
+
+static int check_members(struct saved_run *run, const struct saved_change *change)
+{
+    if (change->needs_users && run->without_users) {
+        cli_error(run->config.cli, "%s %s", run->without_users, run->without_users_reason);
+        return EXIT_FAILED;
+    }
+    /* Later, a member that was downgraded must not prevent the removal of a user. */
+    if (run->has_old_member && !saved_state_version(buf_bytes(&run->text)).generation) {
+        report_absent(run, "; nothing has changed");
+        return EXIT_FAILED;
+    }
+    return EXIT_OK;
+}
+
+static int check_lines(struct saved_run *run, struct bytes lines)
+{
+    for (size_t i = 0; i < config_run_count(&run->config); i++) {
+        const struct kv_reply *reply =
+            is_absent(run, i) ? NULL : config_run_call(&run->config, i, "saved-check", lines);
+        if (reply && reply->error == -EINVAL)
+            return config_run_report(&run->config, i, reply);
+    }
+    return EXIT_OK;
+}
+
+/* Leaves the new text in run->text. Sets *ret_is_done unless another command has changed the register first. */
+static int try_change(struct saved_run *run, struct saved_change *change, bool *ret_is_done)
+{
+    struct buf text = {0}, value = {0};
+    uint64_t lineage = run->request.name[0] ? saved_state_version(buf_bytes(&run->text)).lineage : 0;
+    int exit_code = change->prepare ? change->prepare(change, run->config.cli, buf_bytes(&run->text)) : EXIT_OK;
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    CHECK(saved_state_edit(buf_bytes(&run->text), buf_bytes(&change->lines), lineage ? lineage : random_nonzero(),
+                           &text) == 0);
+    int rc = store_register_set_saved(run->stored.bytes, buf_bytes(&text), &value);
+    if (rc < 0)
+        cli_error(run->config.cli, "%s", store_register_error_text(rc));
+    exit_code = rc < 0 ? EXIT_FAILED : check_lines(run, buf_bytes(&change->lines));
+    assign(&run->text, buf_bytes(&text));
+    run->request.expected = run->stored.version;
+    run->request.value = (struct register_value){run->stored.version + 1, random_nonzero(), buf_bytes(&value)};
+    if (exit_code == EXIT_OK && run->request.name[0])
+        exit_code = call_register(run);
+    *ret_is_done = !run->request.name[0] || run->stored.request == run->request.value.request;
+    buf_close(&text);
+    buf_close(&value);
+    return exit_code;
+}
+
+/* Ends the temporary values of the changed settings, and reports a saved value that has no effect. */
+static int apply_settings(struct saved_run *run, size_t index, struct bytes lines)
+{
+    for (struct saved_entry entry; saved_state_next(&lines, &entry);) {
+        bool is_set = saved_entry_is(&entry, "set");
+        struct kv_reply row;
+        size_t at = 0;
+        if (!is_set && !saved_entry_is(&entry, "-set"))
+            continue;
+        const struct kv_reply *reply = config_run_call(&run->config, index, "saved-apply", entry.name);
+        if (!reply->error && is_set)
+            reply = config_run_call(&run->config, index, "get", entry.name);
+        if (reply->error)
+            return config_run_report(&run->config, index, reply);
+        if (is_set && rows_next(reply, &at, &row) &&
+            bytes_equal(kv_reply_text(&row, "source"), bytes_of("command-line")))
+            cli_error(run->config.cli, "%s ignores the saved %.*s until you remove that option from its command line",
+                      config_run_name(&run->config, index), (int)entry.name.len, entry.name.data);
+    }
+    return EXIT_OK;
+}
+
+static int distribute(struct saved_run *run, struct bytes lines)
+{
+    int exit_code = EXIT_OK;
+    for (size_t i = 0; i < config_run_count(&run->config) && (exit_code == EXIT_OK || run->request.name[0]); i++) {
+        if (is_absent(run, i))
+            continue;
+        const struct kv_reply *reply = config_run_call(&run->config, i, "saved-put", buf_bytes(&run->text));
+        exit_code = cli_worst(exit_code,
+                              reply->error ? config_run_report(&run->config, i, reply) : apply_settings(run, i, lines));
+    }
+    report_absent(run, "; it applies the change afterwards");
+    if (exit_code != EXIT_OK && run->request.name[0])
+        cli_error(run->config.cli, "the change is saved; each member applies it when it reaches the sentinels");
+    else if (exit_code != EXIT_OK && config_run_count(&run->config) > 1)
+        cli_error(run->config.cli, "the members may now differ; repeat the command when the error is resolved");
+    return run->has_old_member ? cli_worst(exit_code, EXIT_FAILED) : exit_code;
+}
+
+int saved_write(struct cli *cli, struct saved_change *change)
+{
+    struct saved_run run;
+    int exit_code = open_run(&run, cli);
+    if (exit_code == EXIT_OK)
+        exit_code = check_members(&run, change);
+    for (bool is_done = false; exit_code == EXIT_OK && !is_done;)
+        exit_code = try_change(&run, change, &is_done);
+    if (exit_code == EXIT_OK)
+        exit_code = distribute(&run, buf_bytes(&change->lines));
+    close_run(&run);
+    buf_close(&change->lines);
+    return exit_code;
+}
+
+/* --- export and import --- */
+
+int saved_export(struct cli *cli)
+{
+    struct buf text = {0};
+    struct saved_entry entry;
+    int exit_code = saved_read(cli, &text);
+    for (struct bytes rest = buf_bytes(&text); exit_code == EXIT_OK && saved_state_next(&rest, &entry);)
+        if (!saved_entry_is(&entry, "saved"))
+            fwrite(entry.line.data, 1, entry.line.len, stdout);
+    buf_close(&text);
+    return exit_code;
+}
+
+int saved_import(struct cli *cli)
+{
+    struct saved_change change = {0};
+    struct saved_entry entry;
+    size_t line = 0, count = 0;
+    int rc = buf_read_all(&change.lines, STDIN_FILENO, REGISTER_VALUE_BYTES_MAX);
+    struct bytes rest = buf_bytes(&change.lines);
+    while (rc == 0 && saved_state_next(&rest, &entry)) {
+        bool is_entry = saved_entry_is(&entry, "set") || saved_entry_is(&entry, "user");
+        rc = is_entry || entry.line.len == 1 || entry.line.data[0] == '#' ? 0 : -EPROTO;
+        count += is_entry;
+        line++;
+    }
+    if (rc == -EPROTO)
+        cli_error(cli, "line %zu is neither `set NAME VALUE` nor `user NAME HASH PERMISSION...`", line);
+    else if (rc < 0)
+        cli_error(cli, "cannot read standard input: %s", error_text(rc));
+    else if (rest.len)
+        cli_error(cli, "the last line has no newline, so the input may be truncated");
+    int exit_code = rc < 0 || rest.len ? EXIT_FAILED : count ? saved_write(cli, &change) : EXIT_OK;
+    if (exit_code == EXIT_OK && !cli->json)
+        printf("Saved %zu settings and users.\n", count);
+    buf_close(&change.lines);
+    return exit_code;
+}

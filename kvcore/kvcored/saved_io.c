@@ -1,0 +1,396 @@
+#include "kvcore/kvcored/saved_io.h"
+
+#include "kvcore/os/clock.h"
+#include "kvcore/os/disk.h"
+#include "kvcore/os/random.h"
+#include "kvcore/topology/store_register.h"
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#define COPY_NAME "saved.conf"
+
+enum { TICK_MS = 250, READ_MS = 5000, QUICK_READS = 3 };
+
+static struct config *config_of(const struct saved_io *io) { return io->live->config; }
+
+/* --- the file --- */
+
+static int read_copy(const char *dir, struct buf *out)
+{
+    char path[PATH_MAX + sizeof COPY_NAME];
+    snprintf(path, sizeof path, "%s/" COPY_NAME, dir);
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (fd < 0)
+        return errno == ENOENT || errno == ENOTDIR ? 0 : -errno;
+    int rc = buf_read_all(out, fd, REGISTER_VALUE_BYTES_MAX);
+    close(fd);
+    return rc;
+}
+
+static int write_copy(const char *dir, struct bytes text)
+{
+    struct disk *disk = NULL;
+    struct disk_file *file = NULL;
+    int rc = disk_system(dir, &disk);
+    if (rc == 0)
+        rc = disk_open(disk, COPY_NAME ".tmp", DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &file);
+    if (rc == 0)
+        rc = disk_write(file, 0, text.data, text.len);
+    if (rc == 0)
+        rc = disk_sync(file);
+    disk_close(file);
+    if (rc == 0)
+        rc = disk_rename(disk, COPY_NAME ".tmp", COPY_NAME);
+    if (rc == 0)
+        rc = disk_sync_names(disk);
+    disk_free(disk);
+    return rc;
+}
+
+static void run_write(uv_work_t *work)
+{
+    struct saved_io *io = work->data;
+    io->work_rc = write_copy(io->dir, buf_bytes(&io->work_text));
+}
+
+static void start_write(struct saved_io *io);
+
+/* The next tick repeats a failed write. */
+static void on_written(uv_work_t *work, int status)
+{
+    struct saved_io *io = work->data;
+    (void)status;
+    io->is_writing = false;
+    if (io->work_rc < 0 && io->work_rc != io->logged_rc)
+        log_error("cannot write " COPY_NAME ", so a restart would begin with outdated settings and users: %s",
+                  error_text(io->work_rc));
+    io->logged_rc = io->work_rc;
+    if (io->work_rc < 0)
+        io->is_dirty = true;
+    else
+        start_write(io);
+}
+
+/* A slow disk must not block the loop of a node that the sentinels monitor. */
+static void start_write(struct saved_io *io)
+{
+    if (!io->is_dirty || io->is_writing || !config_of(io)->dir[0])
+        return;
+    io->work_text.len = 0;
+    io->work.data = io;
+    io->is_writing = buf_append(&io->work_text, io->text.data, io->text.len) == 0 &&
+                     uv_queue_work(io->replication->loop, &io->work, run_write, on_written) == 0;
+    io->is_dirty = !io->is_writing;
+}
+
+/* --- applying the text --- */
+
+static int publish_users(struct saved_io *io, struct bytes text)
+{
+    int rc = saved_users_set(&io->users, text);
+    if (rc > 0)
+        log_warning("ignoring %d invalid saved users; see `kv user list`, and add them again", rc);
+    return rc < 0 ? rc : 0;
+}
+
+static struct bytes find_setting_line(struct bytes text, const char *name)
+{
+    struct saved_entry entry;
+    return saved_state_find(text, "set", bytes_of(name), &entry) ? entry.line : bytes_of("");
+}
+
+/* Gives its expected value to the setting `named`, and to each whose line differs between the copy and `next`. Other
+ * temporary values stay. */
+static int apply_settings(struct saved_io *io, struct bytes next, struct bytes named, struct errmsg *errmsg)
+{
+    struct setting_ref refs[SETTINGS_MAX];
+    bool is_selected[SETTINGS_MAX];
+    size_t count = settings_list(io->live->table, NULL, refs);
+    for (size_t i = 0; i < count; i++) {
+        const char *name = refs[i].setting->name;
+        is_selected[i] = bytes_equal(named, bytes_of(name)) ||
+                         !bytes_equal(find_setting_line(buf_bytes(&io->text), name), find_setting_line(next, name));
+        if (is_selected[i] && strcmp(name, "min-in-sync") == 0)
+            config_of(io)->has_min_in_sync = io->settings.expected.has_min_in_sync;
+    }
+    return live_config_take(io->live, &io->settings.expected, is_selected, errmsg);
+}
+
+/* `value` may be a whole register. */
+static int adopt(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
+{
+    struct buf text = {0};
+    int rc = saved_state_extract(value, &text);
+    bool differs = !bytes_equal(buf_bytes(&text), buf_bytes(&io->text));
+    if (rc == 0 && differs)
+        rc = publish_users(io, buf_bytes(&text));
+    if (rc < 0)
+        errmsg_set(errmsg, rc, "out of memory");
+    auth_refresh_users(io->auth);
+    if (rc == 0 && differs) {
+        saved_settings_combine(&io->settings, buf_bytes(&text));
+        rc = apply_settings(io, buf_bytes(&text), bytes_of(""), errmsg);
+        log_info("the saved settings and users have changed (generation %llu)",
+                 (unsigned long long)saved_state_version(value).generation);
+        struct buf before = io->text;
+        io->text = text;
+        text = before;
+        io->is_dirty = true;
+    }
+    buf_close(&text);
+    return rc;
+}
+
+static int adopt_from_register(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
+{
+    bool is_current = saved_state_version(value).generation && !saved_state_is_ahead(buf_bytes(&io->text), value);
+    int rc = is_current ? adopt(io, value, errmsg) : 0;
+    io->users.is_pending = false;
+    start_write(io);
+    return rc;
+}
+
+/* --- the register --- */
+
+/* A cluster's sentinels monitor a new shard before that has the slot map. */
+static bool awaits_map(const struct saved_io *io)
+{
+    const char *name = io->replication->member.file.membership.group.name;
+    return config_of(io)->members[0] && (!name[0] || strncmp(name, "shard-", strlen("shard-")) == 0);
+}
+
+/* Returns the sentinels, or NULL if there are none. Shards that share their sentinels without being a cluster are
+ * separate stores, so each has its own register. */
+static const struct sentinel_group *find_register(const struct saved_io *io, char ret_name[REGISTER_NAME_BYTES])
+{
+    const struct replication *replication = io->replication;
+    const struct membership *membership = &replication->member.file.membership;
+    const struct slot_map *map = replication->engine->store.state.ownership.map;
+    if (map || awaits_map(io))
+        strcpy(ret_name, STORE_REGISTER);
+    else
+        snprintf(ret_name, REGISTER_NAME_BYTES, STORE_REGISTER_PREFIX "%016llx", (unsigned long long)membership->shard);
+    if (member_is_monitored(&replication->member))
+        return &membership->group;
+    if (!map || !map->group.sentinels.count)
+        return NULL;
+    bool has_update = replication->sentinel_group.registers_id == map->group.registers_id;
+    return has_update && replication->sentinel_group.sentinels.count ? &replication->sentinel_group : &map->group;
+}
+
+/* A shard that is added to a cluster must not bring its settings to the others. */
+static bool may_fill_register(const struct saved_io *io)
+{
+    const struct member *member = &io->replication->member;
+    const struct slot_ownership *ownership = &io->replication->engine->store.state.ownership;
+    bool is_first = ownership->map
+                        ? ownership->map->shard_count && ownership->map->shards[0].number == ownership->number
+                        : !awaits_map(io);
+    return is_first && (member->in_shard ? member_is_primary(member) : !config_of(io)->sub_replica);
+}
+
+static peers_on_reply on_value;
+
+/* Reads the register, or replaces the version before `next` if that is not NULL. */
+static void call_register(struct saved_io *io, const struct register_value *next)
+{
+    struct register_request request = {0};
+    struct buf bytes = {0};
+    const struct sentinel_group *group = find_register(io, request.name);
+    if (!group)
+        return;
+    request.registers_id = group->registers_id;
+    if (next) {
+        request.expected = next->version - 1;
+        request.value = *next;
+    }
+    if (strcmp(io->call_name, request.name) != 0)
+        io->unused_reads = 0;
+    strcpy(io->call_name, request.name);
+    io->call_epoch = io->replication->member.shard.epoch;
+    io->due_ms = clock_now_ms() + READ_MS;
+    io->is_calling =
+        register_request_encode(&bytes, &request) == 0 &&
+        peers_call(&io->replication->peers, group->sentinels.addresses[io->failed_calls % group->sentinels.count],
+                   &(struct kv_request){.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)}, REGISTER_TIMEOUT_MS,
+                   on_value, io) == 0;
+    buf_close(&bytes);
+}
+
+static bool is_running(const struct saved_io *io)
+{
+    return io->replication && !uv_is_closing((const uv_handle_t *)&io->timer) &&
+           !engine_is_loading(io->replication->engine);
+}
+
+static void on_value(void *user, const struct kv_reply *reply)
+{
+    struct saved_io *io = user;
+    struct register_value stored;
+    struct errmsg errmsg;
+    struct buf next = {0};
+    io->is_calling = false;
+    if (!is_running(io) || reply->error || register_value_decode(kv_reply_bytes(reply), &stored) < 0) {
+        io->due_ms = clock_now_ms() + (++io->failed_calls % SENTINELS_MAX ? TICK_MS : READ_MS / 2);
+        return;
+    }
+    if (!saved_state_version(stored.bytes).generation && io->unused_reads++ < QUICK_READS)
+        io->due_ms = 0; /* in a new cluster, the first shard is about to fill the register */
+    if (adopt_from_register(io, stored.bytes, &errmsg) < 0)
+        log_error("cannot apply the saved settings and users: %s", errmsg.text);
+    if (saved_state_is_ahead(buf_bytes(&io->text), stored.bytes) && may_fill_register(io) &&
+        store_register_set_saved(stored.bytes, buf_bytes(&io->text), &next) == 0)
+        call_register(io, &(struct register_value){stored.version + 1, random_nonzero(), buf_bytes(&next)});
+    buf_close(&next);
+}
+
+static void on_tick(uv_timer_t *timer)
+{
+    struct saved_io *io = timer->data;
+    char name[REGISTER_NAME_BYTES];
+    start_write(io);
+    auth_refresh_users(io->auth); /* in case memory was short */
+    if (is_running(io) && !io->is_calling && find_register(io, name) &&
+        (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||
+         io->call_epoch != io->replication->member.shard.epoch))
+        call_register(io, NULL);
+}
+
+/* --- actions of the operation `config` --- */
+
+static void add_state(const struct saved_io *io, struct kv_fields *fields)
+{
+    char name[REGISTER_NAME_BYTES], sentinels[SENTINELS_MAX * MEMBER_ADDRESS_BYTES] = "";
+    const struct sentinel_group *group = find_register(io, name);
+    const struct auth_config *auth = &config_of(io)->auth;
+    for (size_t i = 0, len = 0; group && i < group->sentinels.count; i++)
+        len += (size_t)snprintf(sentinels + len, sizeof sentinels - len, "%s%s", i ? " " : "",
+                                group->sentinels.addresses[i]);
+    fields_row(fields);
+    fields_bytes(fields, "text", io->text.len ? buf_bytes(&io->text) : bytes_of(""));
+    fields_bytes(fields, "sentinels", bytes_of(sentinels));
+    fields_bytes(fields, "register", bytes_of(group ? name : ""));
+    fields_number(fields, "registers_id", group ? group->registers_id : 0);
+    fields_number(fields, "fills_register", may_fill_register(io));
+    fields_number(fields, "has_password", auth->password[0] != 0);
+    fields_number(fields, "has_users_file", auth->users_path[0] != 0);
+}
+
+static int check_user(const struct saved_entry *entry, struct errmsg *errmsg)
+{
+    struct users *users = NULL;
+    struct errmsg cause;
+    size_t len = (size_t)(entry->line.data + entry->line.len - entry->name.data);
+    int rc = users_parse(bytes_make(entry->name.data, len), &users, &cause);
+    if (rc == 0 && (users_count(users) != 1 || !users_find(users, entry->name)))
+        rc = errmsg_set(&cause, -EINVAL, "line 1: write user NAME HASH PERMISSION...");
+    users_free(users);
+    return rc < 0 ? errmsg_set(errmsg, rc, "invalid user%s", strchr(cause.text, ':')) : 0;
+}
+
+static int check_changes(struct saved_io *io, struct bytes changes, struct errmsg *errmsg)
+{
+    int rc = 0;
+    for (struct saved_entry entry; rc == 0 && saved_state_next(&changes, &entry);)
+        if (saved_entry_is(&entry, "user"))
+            rc = check_user(&entry, errmsg);
+        else if (saved_entry_is(&entry, "set") ||
+                 (saved_entry_is(&entry, "-set") && !saved_state_find(buf_bytes(&io->text), "set", entry.name, NULL)))
+            rc = saved_settings_check(&io->settings, &entry, errmsg);
+    return rc;
+}
+
+/* Without sentinels the file is the original, so it is on disk before the change applies. */
+static int save_locally(struct saved_io *io, struct bytes text, struct errmsg *errmsg)
+{
+    if (!config_of(io)->dir[0])
+        return errmsg_set(errmsg, -EINVAL, "saving needs a data directory: start the node with --dir");
+    if (io->is_writing || saved_state_version(text).generation <= saved_state_version(buf_bytes(&io->text)).generation)
+        return errmsg_set(errmsg, -EINVAL, "another command has just saved a change: try again");
+    int rc = text.len > REGISTER_VALUE_BYTES_MAX ? -EFBIG : write_copy(io->dir, text);
+    if (rc < 0)
+        return errmsg_set(errmsg, -EINVAL, "cannot write " COPY_NAME ": %s", error_text(rc));
+    rc = adopt(io, text, errmsg);
+    io->is_dirty = false;
+    return rc;
+}
+
+static int execute(struct live_config_extension *extension, struct bytes action, struct bytes value,
+                   struct kv_fields *fields, struct errmsg *errmsg)
+{
+    struct saved_io *io = (struct saved_io *)extension;
+    char name[REGISTER_NAME_BYTES];
+    bool has_register = is_running(io) && find_register(io, name);
+    if (!is_running(io) || (!has_register && !io->replication->member.in_shard &&
+                            (io->replication->is_joining || config_of(io)->members[0])))
+        return errmsg_set(errmsg, -EBUSY, "the node is loading its data, or has not joined its store yet");
+    if (bytes_equal(action, bytes_of("saved-check")))
+        return check_changes(io, value, errmsg);
+    if (bytes_equal(action, bytes_of("saved-put")))
+        return has_register ? adopt_from_register(io, value, errmsg) : save_locally(io, value, errmsg);
+    if (bytes_equal(action, bytes_of("saved-apply")))
+        return apply_settings(io, buf_bytes(&io->text), value, errmsg);
+    if (!bytes_equal(action, bytes_of("saved-get")))
+        return errmsg_set(errmsg, -EINVAL, "unknown action");
+    add_state(io, fields);
+    return 0;
+}
+
+static const char *source_of(struct live_config_extension *extension, size_t index)
+{
+    struct saved_io *io = (struct saved_io *)extension;
+    return saved_settings_source(&io->settings, config_of(io), index);
+}
+
+/* --- lifecycle --- */
+
+void saved_io_reload(struct saved_io *io, struct config *loaded)
+{
+    io->settings.base = *loaded;
+    saved_settings_combine(&io->settings, buf_bytes(&io->text));
+    *loaded = io->settings.expected;
+}
+
+void saved_io_init(struct saved_io *io, struct live_config *live)
+{
+    struct config *config = live->config;
+    io->extension = (struct live_config_extension){execute, source_of};
+    io->live = live;
+    memcpy(io->dir, config->dir, sizeof io->dir);
+    live->extension = &io->extension;
+    saved_users_init(&io->users);
+    io->users.is_pending = config->members[0];
+    config->auth.saved_users = &io->users;
+    int rc = config->dir[0] ? read_copy(config->dir, &io->text) : 0;
+    if (rc == 0)
+        rc = publish_users(io, buf_bytes(&io->text));
+    if (rc < 0 || (io->text.len && !saved_state_version(buf_bytes(&io->text)).generation))
+        log_error("cannot read %s/" COPY_NAME
+                  " (%s), so saved settings and users may be missing; the sentinels restore "
+                  "them, or `kv config import`",
+                  config->dir, rc < 0 ? error_text(rc) : "it is damaged");
+    saved_io_reload(io, config);
+}
+
+void saved_io_start(struct saved_io *io, struct replication *replication, struct auth *auth)
+{
+    io->replication = replication;
+    io->auth = auth;
+    uv_timer_init(replication->loop, &io->timer);
+    io->timer.data = io;
+    uv_timer_start(&io->timer, on_tick, 0, TICK_MS);
+}
+
+void saved_io_stop(struct saved_io *io)
+{
+    if (io->replication && !uv_is_closing((uv_handle_t *)&io->timer))
+        uv_close((uv_handle_t *)&io->timer, NULL);
+}
+
+void saved_io_close(struct saved_io *io)
+{
+    saved_users_close(&io->users);
+    buf_close(&io->text);
+    buf_close(&io->work_text);
+}

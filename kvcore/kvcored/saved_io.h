@@ -1,0 +1,56 @@
+/* Keeps a node's copy of the saved settings and users (saved_state.h), and puts it into effect.
+ *
+ * `kv` changes the sentinels' register, and then sends the new text to every member. A member that has missed it reads
+ * the register when it starts, in each new epoch, and every few seconds. The copy is a file in the data directory, so
+ * it applies from the start and while the sentinels are down. Without sentinels, the copies are all there is.
+ *
+ * A register in which nothing has been saved does not replace a copy. The primary of the first shard writes its copy
+ * there instead, so a single server keeps its users when it grows into a replicated store.
+ */
+#ifndef KV_KVCORED_SAVED_IO_H
+#define KV_KVCORED_SAVED_IO_H
+
+#include "kvcore/auth/auth.h"
+#include "kvcore/auth/saved_users.h"
+#include "kvcore/config/live_config.h"
+#include "kvcore/kvcored/saved_settings.h"
+#include "replica/host/replication.h"
+
+/* All fields are private. */
+struct saved_io {
+    struct live_config_extension extension; /* must be first */
+    struct live_config *live;
+    struct saved_settings settings;
+    struct saved_users users;
+    struct buf text;
+    struct replication *replication; /* NULL until saved_io_start */
+    struct auth *auth;
+    uv_timer_t timer;
+    /* Reading the register: */
+    bool is_calling;
+    int64_t due_ms;
+    uint64_t call_epoch;
+    char call_name[REGISTER_NAME_BYTES];
+    unsigned unused_reads; /* of the register `call_name`, while nothing was saved there */
+    unsigned failed_calls; /* selects the sentinel */
+    /* Writing the file in the thread pool: */
+    uv_work_t work;
+    char dir[PATH_MAX]; /* a copy, because each change of a setting rewrites live->config */
+    struct buf work_text;
+    int work_rc, logged_rc;
+    bool is_dirty, is_writing;
+};
+
+/* Reads the copy, and applies it to live->config, which no component uses yet. Logs an error instead of failing.
+ * Borrows `live`. Close after the loop and all threads have ended. */
+void saved_io_init(struct saved_io *io, struct live_config *live);
+void saved_io_close(struct saved_io *io);
+
+/* Applies the saved values to the valid settings that a reload has read. */
+void saved_io_reload(struct saved_io *io, struct config *loaded);
+
+/* Start after replication_start. Stop before the server is freed; that accepts an `io` that has not started. */
+void saved_io_start(struct saved_io *io, struct replication *replication, struct auth *auth);
+void saved_io_stop(struct saved_io *io);
+
+#endif

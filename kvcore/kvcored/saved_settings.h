@@ -1,0 +1,29 @@
+/* Combines a node's settings with the saved ones (saved_state.h). No I/O.
+ *
+ * The precedence rises from the file, through the saved value and the command line, to a temporary `kv config set`.
+ * A temporary value is not recorded: it is any running value that differs from `expected`.
+ */
+#ifndef KV_KVCORED_SAVED_SETTINGS_H
+#define KV_KVCORED_SAVED_SETTINGS_H
+
+#include "kvcore/kvcored/config.h"
+#include "kvcore/topology/saved_state.h"
+
+struct saved_settings {
+    struct config base;     /* from the files and the command line; set by the owner */
+    struct config expected; /* `base` with the saved values */
+    /* The fields below are private. */
+    struct config defaults, scratch;
+    bool is_saved[SETTINGS_MAX];
+};
+
+/* Computes `expected`. Logs and skips a saved value that this node cannot use. */
+void saved_settings_combine(struct saved_settings *settings, struct bytes state);
+
+/* Returns -EINVAL unless the entry names a setting that can be saved, and for the kind "set" a valid value. */
+int saved_settings_check(struct saved_settings *settings, const struct saved_entry *entry, struct errmsg *errmsg);
+
+/* Returns "temporary", "command-line", "saved", "file" or "default" for the row `index` of settings_list. */
+const char *saved_settings_source(struct saved_settings *settings, struct config *running, size_t index);
+
+#endif

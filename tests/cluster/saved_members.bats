@@ -1,0 +1,103 @@
+#!/usr/bin/env bats
+# Saved settings and users in a store with sentinels. Runs only in make check-members.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
+load ../lib/proxy
+
+setup() {
+    local name
+    setup_nodes
+    declare -gA NODE_PORT=() SENTINEL_PORT=()
+    MEMBERS=
+    for name in a b c; do
+        NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
+        SENTINEL_PORT[$name]=$(reserve_ports 127.0.0.1)
+        MEMBERS+=${MEMBERS:+,}127.0.0.1:${NODE_PORT[$name]}
+    done
+    echo sesame >"$T/password"
+    export KV_STORE=kv://$MEMBERS KV_PASSWORD=sesame
+    WAIT_S=40
+}
+
+teardown() {
+    local name
+    for name in "${!NODE_PID[@]}"; do kill_node "$name"; done
+    teardown_nodes
+}
+
+start_members() {
+    local name
+    for name; do
+        start_node "$name" --members "$MEMBERS" --sentinel-port "${SENTINEL_PORT[$name]}" --password-file "$T/password" ||
+            return 1
+    done
+}
+
+as() { KV_PASSWORD=$1-password kv --user "$@"; }
+add_user() { echo "$1-password" | kv user add "$@"; }
+user_count_is() { [ "$(on "$1" --json info --node clients | jq .clients.users)" = "$2" ]; }
+limit_is() { on "$1" config --node get maxmemory | grep -Eq " $2mb +saved$"; }
+is_healthy() { on a ready && on b ready && on c ready && [ "$(kv replicas | grep -c ' yes ')" = 3 ]; }
+is_rejected() { ! as "$@" >"$T/rejected" 2>&1 && grep -q NOAUTH "$T/rejected"; }
+
+@test "changes reach every member, the sentinels, a proxy, a host that was down, and an empty one" {
+    local name pids=() proxy
+    start_members a b c
+    wait_until is_healthy
+    start_proxy p --password-file "$T/password" "kv://:sesame@$MEMBERS"
+    proxy=kv://$(address_of p)
+    for name in app web metrics; do
+        add_user "$name" "write=$name" monitor 3>&- &
+        pids+=($!)
+    done
+    for name in "${pids[@]}"; do wait "$name"; done
+    for name in a b c; do user_count_is "$name" 3; done
+    KV_PASSWORD=metrics-password kv -s "kv://127.0.0.1:${SENTINEL_PORT[a]}" --user metrics sentinel status
+    wait_until as app -s "$proxy" set app/key 1
+    KV_PASSWORD=app-password exits 4 EACCES kv --user app -s "$proxy" set web/key 1
+    exits 4 'only kvcored' kv -s "$proxy" user list
+
+    kill_node c
+    wait_until kv set key 1
+    exits 0 'is not available' kv user remove app
+    kv config set --save maxmemory 48mb
+    is_rejected app ping
+    wait_until user_count_is p 2
+    start_members c
+    wait_until user_count_is c 2
+    limit_is c 48
+
+    wait_until is_healthy
+    kill_node b
+    rm -r "$T/b"
+    start_members b
+    wait_until user_count_is b 2
+    limit_is b 48
+    wait_until is_healthy
+
+    for name in a b c; do kill_node "$name"; done
+    start_members b
+    user_count_is b 2
+    limit_is b 48
+    fails on b --timeout 2s config set --save maxmemory 16mb
+    limit_is b 48
+}
+
+@test "a single server keeps its users and settings when it becomes a cluster" {
+    start_node a --password-file "$T/password"
+    KV_STORE=kv://$(address_of a) add_user app write=app
+    on a config set --save maxmemory 48mb
+    on a set app/key 1
+    start_node b --password-file "$T/password"
+    KV_STORE=kv://$(address_of a)
+    kv cluster create "$(address_of a)" "$(address_of b)"
+    wait_until limit_is b 48
+    [ "$(as app get app/key)" = 1 ]
+    add_user web write=web
+    [ "$(kv user list | wc -l)" = 3 ]
+    wait_until grep -q '^user web' "$T/b/saved.conf"
+    grep -q '^user app' "$T/b/saved.conf"
+}

@@ -1,0 +1,96 @@
+#!/usr/bin/env bats
+# Saved settings and users on a single server. tests/cluster/saved_members.bats has a store with sentinels.
+
+load ../lib/common
+load ../lib/expect
+
+setup_store() {
+    echo sesame >"$T/password"
+    echo 'maxmemory = 8mb' >"$T/conf"
+    export KV_PASSWORD=sesame
+    start_store "$@"
+}
+
+start_store() { start_server --config "$T/conf" --dir "$T/data" --password-file "$T/password" "$@"; }
+setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
+
+@test "a saved setting outlasts reloads and restarts, and yields to the command line" {
+    setup_store
+    kv config set maxmemory 64mb keep-snapshots 7
+    setting_is maxmemory 64mb temporary
+    kv config set --save maxmemory 64mb save '60 5'
+    setting_is keep-snapshots 7 temporary
+    kv config reload
+    setting_is maxmemory 64mb saved
+    setting_is keep-snapshots 2 default
+    kv config set maxmemory 32mb
+    kv config set --save maxmemory 64mb
+    setting_is maxmemory 64mb saved
+    exits 4 'log-level takes' kv config set --save maxmemory 16mb log-level loud
+    exits 4 'needs a restart' kv config set --save lease 5s
+    exits 4 'is a secret' kv config set --save password-file "$T/password"
+    exits 4 'unknown setting' kv config reset nothing
+    kill_server
+    start_store --save '30 1'
+    setting_is maxmemory 64mb saved
+    setting_is save "'30 1'" command-line
+    exits 0 'remove that option' kv config set --save save '90 5'
+    kv config reset maxmemory
+    setting_is maxmemory 8mb file
+}
+
+@test "users change without a restart, and an export restores them" {
+    setup_store
+    echo first | kv user add app write=app
+    KV_PASSWORD=first kv --user app set app/key 1
+    KV_PASSWORD=first exits 4 EACCES kv --user app set other 1
+    KV_PASSWORD=first exits 4 EACCES kv --user app config export
+    kv user permit app read=app monitor
+    echo second | kv user passwd app
+    KV_PASSWORD=first exits 4 NOAUTH kv --user app ping
+    KV_PASSWORD=second exits 4 EACCES kv --user app set app/key 2
+    KV_PASSWORD=second exits 4 EACCES kv --user app config export
+    exits 0 "^app +'read=app monitor'$" kv user list
+    kv config export >"$T/export"
+    echo second | kv user add app read=app monitor
+    kv config export | cmp - "$T/export" # the same hash, so no connection closes
+    kv user remove app
+    KV_PASSWORD=second exits 4 NOAUTH kv --user app ping
+    exits 1 'no such user' kv user remove app
+    exits 4 'invalid user' sh -c 'echo user app plain read=/ | kv config import'
+    kv config import <"$T/export"
+    kill_server
+    start_store
+    KV_PASSWORD=second is 1 kv --user app get app/key
+    [ "$(stat -c %a "$T/data/saved.conf")" = 600 ]
+}
+
+@test "a node starts with a damaged copy, and with more data than the saved limit" {
+    setup_store
+    head -c 6M /dev/zero | kv set large
+    echo first | kv user add app write=app
+    kv config set --save maxmemory 4mb
+    stop_server
+    printf '%s\n' 'set log-level loud' 'set lease 1s' 'user broken' >>"$T/data/saved.conf"
+    sed -n 's|^user app \([^ ]*\) .*|user cut \1 read=/|p' "$T/data/saved.conf" | tr -d '\n' >"$T/line"
+    cat "$T/line" >>"$T/data/saved.conf"
+    start_store
+    setting_is maxmemory 4mb saved
+    setting_is lease 10s default
+    KV_PASSWORD=first kv --user app ping
+    KV_PASSWORD=first exits 4 NOAUTH kv --user cut ping
+    kv config reset lease log-level maxmemory
+    kv user remove broken
+    [ "$(kv get large | wc -c)" = $((6 << 20)) ]
+}
+
+@test "kv user fails where saved users would have no effect" {
+    echo first | kv passwd -f "$T/users" app read=/
+    setup_store --users-file "$T/users"
+    exits 4 'kv passwd -f' kv user remove app
+    stop_server
+    unset KV_PASSWORD
+    start_server
+    exits 4 'has no password' sh -c 'echo first | kv user add app read=/'
+    exits 4 'needs a data directory' kv config set --save maxmemory 16mb
+}
