@@ -95,6 +95,22 @@ retire_a() {
     exits 1 '' on b get key
 }
 
+@test "an address of two stores leads to the cached one, and without a cache to an error that names them" {
+    start_pair
+    start_node c
+    KV_STORE=kv://$(address_of b),$(address_of c)
+    cache_node a key
+    start_node d --replica-of "$(address_of c)"
+    wait_until in_sync c d
+    wait_until is value kv get key
+    names_both() {
+        KV_ADDRESS_CACHE='' exits 3 "two stores; remove either $(address_of b) or $(address_of d) .ETIMEDOUT" \
+            kv --timeout 200ms -s "kv://$(address_of b),$(address_of d)" get key
+    }
+    wait_until names_both
+    fails grep promote "$T/last.out"
+}
+
 @test "an empty node at the given address leaves the cache, and a new shard replaces it" {
     start_pair
     cache_node b key

@@ -48,8 +48,8 @@ void link_machine_add_cached(struct link_machine *machine, uint64_t cluster, uin
 {
     if (machine->server.shard || machine->server.cluster || !nodes.len || (!cluster && !shard))
         return;
-    machine->cached_cluster = cluster;
-    machine->cached_shard = cluster ? 0 : shard;
+    machine->nodes.cached_cluster = cluster;
+    machine->nodes.cached_shard = cluster ? 0 : shard;
     nodes_add_cached(&machine->nodes, nodes, now_ms + CACHED_DELAY_MS);
 }
 
@@ -218,11 +218,19 @@ static void select_candidate(struct link_machine *machine, struct link_socket *s
     machine->current = sock;
 }
 
+bool link_machine_describe_tie(const struct link_machine *machine, struct errmsg *errmsg)
+{
+    return link_select_uses_votes(machine) && store_vote_describe_tie(&machine->nodes, errmsg);
+}
+
 /* Reports that every node has failed, and starts a new round. */
 static void report_failure(struct link_machine *machine)
 {
     struct connect_failure failure;
+    struct errmsg tie = {0};
     nodes_summarize_failure(&machine->nodes, machine->was_up, &failure);
+    if (link_machine_describe_tie(machine, &tie))
+        errmsg_copy(&tie, failure.reason, sizeof failure.reason);
     memcpy(machine->last_error, failure.reason, sizeof machine->last_error);
     machine->last_cause = failure.cause;
     machine->failures++;

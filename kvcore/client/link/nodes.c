@@ -221,7 +221,7 @@ static int error_rank(const struct client_node *node, bool was_up)
     return node->code == -ETIMEDOUT ? 2 : 0;
 }
 
-static void append_address(const struct client_node *node, struct errmsg *errmsg)
+void nodes_append_address(const struct client_node *node, struct errmsg *errmsg)
 {
     if (!node->at.host[0])
         errmsg_append(errmsg, "the socket");
@@ -232,11 +232,11 @@ static void append_address(const struct client_node *node, struct errmsg *errmsg
 /* Appends "a:7400, b:7400: connection refused" for this node and all later nodes with the same error. */
 static void append_reason(const struct client_node *first, struct errmsg *errmsg)
 {
-    append_address(first, errmsg);
+    nodes_append_address(first, errmsg);
     for (const struct client_node *node = first; (node = TAILQ_NEXT(node, list));)
         if (strcmp(node->reason, first->reason) == 0) {
             errmsg_append(errmsg, ", ");
-            append_address(node, errmsg);
+            nodes_append_address(node, errmsg);
         }
     errmsg_append(errmsg, ": %s", first->reason);
 }

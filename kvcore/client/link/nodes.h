@@ -84,6 +84,7 @@ TAILQ_HEAD(node_list, client_node);
 struct nodes {
     struct node_list list;
     unsigned count;
+    uint64_t cached_cluster, cached_shard; /* the id of the store in the address cache; the other is 0 */
 };
 
 /* The combined result of a round in which every node failed. */
@@ -96,6 +97,9 @@ struct connect_failure {
 
 /* Fills the list with the nodes of `address`. Returns -ENOMEM on failure; the list must still be closed. */
 int nodes_init(struct nodes *nodes, const struct address *address);
+
+/* Appends the node's HOST:PORT. */
+void nodes_append_address(const struct client_node *node, struct errmsg *errmsg);
 
 /* Frees the list. Accepts a zeroed list. */
 void nodes_close(struct nodes *nodes);

@@ -82,7 +82,8 @@ static inline bool primary_conn_is_up(const struct primary_conn *link) { return 
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */
 static inline bool primary_conn_lacks_primary(const struct primary_conn *link)
 {
-    return link->machine.state != LINK_UP && nodes_lack_primary(&link->machine.nodes);
+    return link->machine.state != LINK_UP && nodes_lack_primary(&link->machine.nodes) &&
+           !link_machine_describe_tie(&link->machine, &(struct errmsg){0});
 }
 
 /* Returns whether the node is connected and has not stopped replying. It has stopped if a ping has waited for 2 s and
