@@ -373,6 +373,17 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     status_is '.shards[].shard' '2 3'
 }
 
+@test "kv failover finds the shard of a member, and chooses none by itself" {
+    is_long
+    tolerate_stalls
+    CLUSTER_OPTIONS=--empty start_cluster 2 1
+    exits 2 'lists several shards' kv failover
+    wait_until exits 0 'members of shard 2' on n2b replicas
+    # The error is that of shard 2, although the address lists only shard 1.
+    is_found() { kv -s "kv://$(members_of 1)" failover "$(address_of "$(primary_of 2)")" 2>&1 | grep 'primary already'; }
+    wait_until is_found
+}
+
 @test "the manual's procedures replace a replica, a sentinel and a whole shard" {
     is_long
     start_cluster 3

@@ -2,10 +2,13 @@
  * address the whole shard.
  */
 #include "kvcore/base/check.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/cmd/commands.h"
+#include "kvcore/cli/common/address_match.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
+#include "kvcore/cli/common/shards.h"
 #include "kvcore/topology/member_address.h"
 
 #include <ctype.h>
@@ -50,6 +53,16 @@ static void print_notes(const struct kv_reply *reply)
     }
 }
 
+/* Uses standard error, because scripts parse the table. */
+static void print_shard(struct cli *cli)
+{
+    const struct kv_reply *info = cli_call(cli, &(struct kv_request){.op = KV_OP_INFO, .name = bytes_of("cluster")});
+    fflush(stdout);
+    if (!info->error && kv_reply_number(info, "cluster.slots") < SLOTS)
+        cli_error(cli, "these are the members of shard %u; `kv cluster status` shows all shards",
+                  (unsigned)kv_reply_number(info, "cluster.number"));
+}
+
 int run_replicas(struct cli *cli, int argc, char **argv)
 {
     struct args args;
@@ -70,6 +83,8 @@ int run_replicas(struct cli *cli, int argc, char **argv)
     rows_print_columns(rows, columns);
     print_notes(reply);
     json_decref(rows);
+    if (client_in_cluster(cli->client))
+        print_shard(cli);
     return EXIT_OK;
 }
 
@@ -141,11 +156,60 @@ static bool is_node_id(const char *text)
     return digits == 2 * sizeof(uint64_t) && !text[digits];
 }
 
+/* Returns the number of the shard that has this member, or 0. */
+static uint32_t find_shard(struct cli *cli, const struct slot_map *map, const char *member)
+{
+    char address[MEMBER_ADDRESS_BYTES];
+    for (int resolves = 0; resolves <= 1; resolves++)
+        for (const struct map_shard *shard = map->shards; shard < map->shards + map->shard_count; shard++)
+            for (const char *rest = shard->addresses; addresses_next(&rest, address);)
+                if (resolves ? address_match(cli->loop, address, member) : member_address_equal(address, member))
+                    return shard->number;
+    return 0;
+}
+
+static bool spans_shards(struct cli *cli, const struct slot_map *map)
+{
+    char address[MEMBER_ADDRESS_BYTES];
+    struct buf given = {0};
+    uint32_t first = 0, shard = 0;
+    cluster_format_addresses(&cli->address, &given);
+    for (const char *rest = given.data; (!shard || shard == first) && addresses_next(&rest, address);) {
+        shard = find_shard(cli, map, address);
+        first = first ? first : shard;
+    }
+    buf_close(&given);
+    return shard && shard != first;
+}
+
+/* Directs the failover to the shard of `member`, which is empty if the user has given no address. Returns an exit code.
+ * The client has the options of a failover, so it uses no cached node of another shard. */
+static int select_failover_shard(struct cli *cli, const char *member)
+{
+    const struct client_options options = cli_client_options(cli, KV_OP_FAILOVER);
+    struct slot_map *map = NULL;
+    if (cli->address.by_sentinels || (!member[0] && !cli->address.other_count) ||
+        client_new(cli->loop, &cli->address, &options, &cli->client) < 0)
+        return EXIT_OK;
+    int exit_code = cli_check(cli, NULL, cli_call(cli, &(struct kv_request){.op = KV_OP_PING}));
+    if (exit_code == EXIT_OK && client_in_cluster(cli->client) && client_is_routed(cli->client))
+        exit_code = shards_fetch_map(cli, &map);
+    if (map && map->shard_count > 1 && member[0]) {
+        cli->shard = find_shard(cli, map, member);
+    } else if (map && map->shard_count > 1 && spans_shards(cli, map)) {
+        cli_error(cli, "the address lists several shards: run `kv failover REPLICA` with a replica's address, or `kv "
+                       "sentinel failover SHARD`; `kv cluster status` lists both");
+        exit_code = EXIT_USAGE;
+    }
+    slot_map_free(map);
+    return exit_code;
+}
+
 /* Sends the primary a command about one of its members, which is optional if `min_operands` is 0. */
 static int run_member_command(struct cli *cli, int argc, char **argv, enum kv_op op, int min_operands)
 {
     struct args args;
-    char address[MEMBER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES] = "";
     struct kv_request request = {.op = op};
     args_parse_operands(&args, cli, argc, argv, min_operands, 1);
     if (args.count && is_node_id(args.operands[0])) {
@@ -154,7 +218,8 @@ static int run_member_command(struct cli *cli, int argc, char **argv, enum kv_op
         read_address(&args, args.operands[0], address);
         request.name = bytes_of(address);
     }
-    return run_admin_request(cli, &request);
+    int exit_code = op == KV_OP_FAILOVER ? select_failover_shard(cli, address) : EXIT_OK;
+    return exit_code == EXIT_OK ? run_admin_request(cli, &request) : exit_code;
 }
 
 int run_failover(struct cli *cli, int argc, char **argv)
