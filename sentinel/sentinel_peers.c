@@ -117,6 +117,8 @@ static void log_register_state(struct sentinel *sentinel)
 {
     const char *clone_error = sentinel_clone_error(sentinel);
     const char *error = clone_error ? clone_error : sentinel->registers->last_error;
+    if (!clone_error && sentinel->registers->is_outside && sentinel->settings->has_members)
+        error = "this sentinel is not a member and cannot vote"; /* its node adds or stops it, not the operator */
     if (strcmp(error, sentinel->logged_error) == 0)
         return;
     snprintf(sentinel->logged_error, sizeof sentinel->logged_error, "%s", error);

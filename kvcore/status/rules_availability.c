@@ -118,12 +118,17 @@ static void report_down(const struct rule_input *input)
     const json_t *daemon = input->row;
     struct title title = rule_title(input->shard, daemon), lag = lag_of(daemon);
     bool is_silent = row_is(daemon, "error_code", "ETIMEDOUT");
+    const char *removal = " If it is lost, remove it with `kv forget`.";
+    const json_t *member;
+    for (size_t i = 0; (member = json_array_get(json_object_get(input->shard, "members"), i)); i++)
+        if (row_flag(member, "has_members_setting"))
+            removal = " If it is lost, remove it with `kv member remove`.";
     rule_report(input, "%s is down: %s.%s%s%s\n%s%s", title.text, row_text(daemon, "error"), lag.text[0] ? " It " : "",
                 lag.text, lag.text[0] ? "." : "",
                 is_silent
                     ? "Check whether its process is stopped, its disk stalls, or its host is overloaded or cut off."
                     : "Read its log, and start it again.",
-                row_is(daemon, "role", "replica") ? " If it is lost, remove it with `kv forget`." : "");
+                row_is(daemon, "role", "replica") ? removal : "");
 }
 
 void rule_primary_down(const struct rule_input *input)

@@ -134,9 +134,9 @@ static struct availability count_available(const struct sentinel_peers *peers, c
     return available;
 }
 
-/* `error_level` applies if the sentinel cannot use the registers. */
+/* `error_level` applies if the sentinel cannot use the registers. `removal` is the command that removes it. */
 static void check_peer(struct health_report *report, const struct sentinel_peers *peers,
-                       const struct sentinel_peer *peer, enum health_level error_level)
+                       const struct sentinel_peer *peer, enum health_level error_level, const char *removal)
 {
     const struct sentinel_peer *duplicate = health_check_find_duplicate(peers, peer);
     if (duplicate) { /* which entry holds the vote is unknown here; `add` keeps that entry */
@@ -146,7 +146,7 @@ static void check_peer(struct health_report *report, const struct sentinel_peers
         return;
     }
     if (peer->last_error[0])
-        add_unreachable(report, "sentinel", peer->address, peer->last_error, peer->last_cause, "kv sentinel remove");
+        add_unreachable(report, "sentinel", peer->address, peer->last_error, peer->last_cause, removal);
     else if (peer->reply.last_error[0])
         add_finding(report, error_level, "the sentinel %s: %s", peer->address, peer->reply.last_error);
     if (peer->last_error[0])
@@ -197,8 +197,11 @@ bool health_check_sentinels(const struct sentinel_peers *peers, const struct slo
     struct availability available = count_available(peers, NULL);
     uint32_t needed = peers->are_acceptors ? peers->count / 2 + 1 : 1;
     bool lacks_etcd = !peers->are_acceptors && !available.count;
-    for (uint32_t i = 0; i < peers->count; i++)
-        check_peer(&report, peers, &peers->entries[i], lacks_etcd ? LEVEL_FAULT : LEVEL_WARNING);
+    for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++) {
+        bool is_of_member = peers->has_members && !(map && lacks_member(peers, map, peer->address));
+        check_peer(&report, peers, peer, lacks_etcd ? LEVEL_FAULT : LEVEL_WARNING,
+                   is_of_member ? "kv member remove" : "kv sentinel remove");
+    }
     if (peers->has_members && map)
         check_placement(&report, peers, map);
     if (peers->clone.original[0])

@@ -66,6 +66,7 @@ struct registers {
     /* Why this sentinel cannot serve the registers, and the remedy: for example, they are not bootstrapped yet, it is
      * not a member, or its disk is full. "" if it is healthy. */
     char last_error[ERROR_TEXT_BYTES];
+    bool is_outside;          /* last_error reports that this sentinel is not a member */
     bool has_missing_members; /* a member does not reply at its listed address */
     /* If not "", this sentinel runs on a copy of the directory of the member at this address. All calls then fail, and
      * the caller must not use `serve`. */

@@ -58,9 +58,10 @@ int paxos_errors_describe_failure(const struct paxos *paxos, uint64_t serial, st
     return -ETIMEDOUT;
 }
 
-void paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errmsg)
+bool paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errmsg)
 {
     const struct paxos_bootstrap *bootstrap = &paxos->bootstrap;
+    bool is_outside = false;
     errmsg->text[0] = '\0';
     if (!paxos->members->registers_id)
         errmsg_append(errmsg, "the registers are not bootstrapped yet: %s", bootstrap->blocked_reason.text);
@@ -72,7 +73,8 @@ void paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errms
     else if (paxos->acceptor.disk_error)
         errmsg_append(errmsg, "this sentinel cannot write to its directory: %s; free space or repair the disk",
                       error_text(paxos->acceptor.disk_error));
-    else if (paxos_members_find(paxos->members, paxos->acceptor.id) < 0)
+    else if ((is_outside = paxos_members_find(paxos->members, paxos->acceptor.id) < 0))
         errmsg_append(errmsg, "this sentinel is not a member and cannot vote: run `kv sentinel add %s`",
                       bootstrap->own_address[0] ? bootstrap->own_address : "HOST:PORT");
+    return is_outside;
 }

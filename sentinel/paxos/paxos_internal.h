@@ -184,6 +184,7 @@ void paxos_errors_append_list(struct errmsg *errmsg, const struct sentinel_list 
                               const char *separator);
 /* Sets `errmsg` to the reason why the call that started at `serial` has failed. Returns the call's error code. */
 int paxos_errors_describe_failure(const struct paxos *paxos, uint64_t serial, struct errmsg *errmsg);
-void paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errmsg);
+/* Sets `errmsg` to the reason why this sentinel cannot vote. Returns whether the reason is that it is not a member. */
+bool paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errmsg);
 
 #endif

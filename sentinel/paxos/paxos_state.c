@@ -42,7 +42,7 @@ void paxos_publish_state(struct paxos *paxos)
         paxos_wake(paxos);
     }
     struct errmsg errmsg;
-    paxos_errors_describe_state(paxos, &errmsg);
+    paxos->registers.is_outside = paxos_errors_describe_state(paxos, &errmsg);
     errmsg_copy(&errmsg, paxos->registers.last_error, sizeof paxos->registers.last_error);
 }
 
