@@ -203,11 +203,19 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
     kv cluster rebalance
     has_sentinels a b c d e
     kill_node e
+    advises_member_remove() {
+        kv cluster check >"$T/check.out" 2>&1
+        grep 'lost, remove it with .kv member remove' "$T/check.out" &&
+            grep 'the sentinel .* does not reply.*kv member remove' "$T/check.out"
+    }
+    wait_until advises_member_remove
+    fails grep -E 'kv (forget|sentinel remove)' "$T/check.out"
     wait_until kv forget "$(list_of e)"
     wait_until exits 1 "run .kv sentinel remove localhost:${SENTINEL_PORT[e]}" kv cluster check
     start_members e
     wait_until has_sentinels a b c d
     wait_until is_removed e
+    fails grep 'kv sentinel add' "$T/e.log"
     wait_until cluster_check_passes
     wait_until make_primary a
     exits 0 'no longer the primary' kv member remove "$(list_of a)"
@@ -229,9 +237,15 @@ find_second_primary() { primary=$(cluster_status '.shards[1].primary') && [[ $pr
 @test "a further shard forms and heals like the first, and a lost member's sentinel moves" {
     is_long
     form_store
+    start_node other
+    kv cluster create --quiet "$(address_of other)"
+    wait_until exits 4 'need .first-shard = no' kv -s "kv://$(address_of other)" cluster add "$MEMBERS"
+    kill_node other
     MEMBERS=$(list_of d e f)
     NODE_ARGUMENTS=(--first-shard no)
-    start_members d e f
+    start_members d e
+    wait_until exits 3 "has not formed: .*$(list_of f)" kv --timeout 100ms cluster add --empty "$MEMBERS"
+    start_members f
     kv cluster add --empty "$MEMBERS"
     move_key key 2
     has_sentinel_count 5

@@ -93,11 +93,17 @@ static int check_node(struct cluster_admin *admin, struct preflight *preflight, 
 static int check_primary(struct cluster_admin *admin, const struct node_view *view, bool may_have_data)
 {
     const struct sentinel_group *group = &view->status.membership.group;
-    if (view->cluster && (!admin->map || view->cluster != admin->map->cluster))
+    bool is_foreign = view->cluster && (!admin->map || view->cluster != admin->map->cluster), has_members = false;
+    if (is_foreign && cluster_has_members_setting(admin, view->address, &has_members) == 0 && has_members)
+        return cluster_fail(admin, -EEXIST,
+                            "%s belongs to another cluster; the `members` of a further shard need `first-shard = no`. "
+                            "If their data is not needed, stop them, set that, and start them with empty directories",
+                            view->address);
+    if (is_foreign)
         return cluster_fail(
             admin, -EEXIST,
-            "%s belongs to another cluster; remove it there, then detach it with `kv -s kv://%s cluster dissolve`",
-            view->address, view->address);
+            "%s belongs to another cluster; remove it there, then detach it with `kv -s %s://%s cluster dissolve`",
+            view->address, admin->cli->address.is_secure ? "kvs" : "kv", view->address);
     if (cluster_has_node(admin, view))
         return 0;
     if (view->inodes > 1 && !may_have_data)
@@ -560,6 +566,19 @@ static int replace_lost(struct cluster_admin *admin, const struct map_shard *nam
     return rc < 0 ? rc : cluster_unmonitor(admin, replacement.address);
 }
 
+/* One member that is down keeps the others from forming their shard, so its error takes precedence. */
+static int fail_formation(struct cluster_admin *admin, const struct map_shard *shard, const char *waiting)
+{
+    char address[MEMBER_ADDRESS_BYTES];
+    struct node_view view;
+    int rc = 0;
+    for (const char *rest = shard->addresses; rc == 0 && addresses_next(&rest, address);)
+        rc = cluster_query_node(admin, address, &view);
+    return cluster_fail(admin, -ETIMEDOUT, "the new shard has not formed%s%s; `kv -s %s://%s ready` shows why",
+                        rc < 0 ? ": " : "", rc < 0 ? admin->last_error : "",
+                        admin->cli->address.is_secure ? "kvs" : "kv", waiting);
+}
+
 /* Nodes with the setting `members` form their shard by themselves. Other errors are left to check_shards. */
 static int await_formation(struct cluster_admin *admin, const struct map_shard *shard)
 {
@@ -572,9 +591,7 @@ static int await_formation(struct cluster_admin *admin, const struct map_shard *
         while (has_setting && query_when_loaded(admin, address, &view) == 0 && !view.status.membership.shard &&
                !view.cluster)
             if (!cluster_pause(admin, CLUSTER_POLL_MS, deadline_ms))
-                return cluster_fail(admin, -ETIMEDOUT,
-                                    "%s has not joined its `members`; `kv -s %s://%s ready` shows why", address,
-                                    admin->cli->address.is_secure ? "kvs" : "kv", address);
+                return fail_formation(admin, shard, address);
     }
     return 0;
 }
