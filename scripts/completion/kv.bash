@@ -101,12 +101,12 @@ _kv_config() {
 _kv_setup() {
     case "$prev: ${*:1:$#-1} " in
     --ssh-user:*) compgen -u -- "$cur" ;;
-    --cache:* | --days:* | --name:* | --as:*) ;;
+    --cache:* | --days:* | --name:* | --as:* | --limit:*) ;;
     --group:*) compgen -g -- "$cur" ;;
     --dir:* | *" client "*) compgen -d -- "$cur" ;;
     *" init "* | *" apply "* | *" add "* | *" remove "*) compgen -A hostname -- "$cur" ;;
-    *" server "* | *" renew "* | *" rotate "* | *" reset "*) ;;
-    *) compgen -W 'init apply server client add remove renew rotate reset' -- "$cur" ;;
+    *" server "* | *" renew "* | *" rotate "* | *" team "* | *" reset "*) ;;
+    *) compgen -W 'init apply server client add remove renew rotate team reset' -- "$cur" ;;
     esac
 }
 

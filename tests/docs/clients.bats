@@ -58,3 +58,60 @@ refuses() {
     refuses admin 'has no store.json' 'kv setup reset --dir mine'
     run_on admin '[ -e mine/password ]'
 }
+
+@test "a host mounts a second store, and a store with a mistake is set up again" {
+    start_server_on_a
+    start_store_host e
+    run_on admin 'kv setup init e,typo --dir cache-setup && ssh root@e kv setup server <cache-setup/e.server'
+    refuses admin 'another store.*client --as NAME' 'ssh root@a kv setup client /mnt/cache <cache-setup/client'
+    run_on admin 'ssh root@e kv setup reset --delete-data && kv setup reset --dir cache-setup'
+    follow operating/clients.md 'A second store'
+    # After a restart of its server, a mount reads its credentials again.
+    run_on a 'systemctl restart kvcored && echo first >/mnt/kv/greeting && grep -x hello /mnt/cache/greeting'
+    follow operating/clients.md 'Starting again, or uninstalling'
+    run_on a '[ ! -e /etc/kvfs-cache ] && ! grep /mnt/cache /etc/fstab /proc/self/mounts && grep -x first /mnt/kv/greeting'
+    run_on e '[ "$(echo /etc/kvfs/* /var/lib/kvfs/*)" = "/etc/kvfs/kvcored.conf /var/lib/kvfs/*" ]'
+    run_on admin '[ ! -e cache-setup ]'
+}
+
+@test "a team's host can use only its directory, within its limit, also after a rotation" {
+    local install='ssh root@d kv setup client --private /mnt/kv <kvfs-setup/web.client'
+    start_store d
+    follow tutorial.md '4. Mount the store'
+    run_on a 'kv set secret 1 && echo password | kv user add taken read=secret'
+    follow operating/clients.md 'A directory for a team'
+    refuses d denied 'cat /mnt/kv/secret'
+    refuses d 'kv whoami shows' 'kv set other 1'
+    run_on d 'kv get web/index.html && setpriv --reuid 52000 touch /mnt/kv/web/mine'
+    refuses admin 'already has a user taken' 'kv setup team taken'
+    run_on admin "cp kvfs-setup/web.client before && kv setup team web --limit 1mb && cmp before kvfs-setup/web.client && $install"
+    refuses d 'No space|quota' 'head -c 2M /dev/zero >/mnt/kv/web/large'
+    run_on d 'rm /mnt/kv/web/large'
+
+    run_on admin "kv setup rotate --ca && $install"
+    refuses admin 'client --as NAME' 'ssh root@a kv setup client --private /mnt/kv <kvfs-setup/web.client'
+    run_on admin '! jq -r ".password, .second_password" kvfs-setup/client | grep -Ff - kvfs-setup/web.client &&
+        kv setup client /mnt/kv <kvfs-setup/client && kv setup rotate --finish &&
+        ssh root@a kv setup client --private --as web /mnt/web <kvfs-setup/web.client'
+    run_on d 'echo again >/mnt/kv/web/index.html && kv get web/index.html'
+    run_on a 'grep -x again /mnt/web/web/index.html && [ "$(ls /mnt/web)" = web ] && kv setup reset --as web'
+}
+
+# Prints each command of the guides that names a node of the tutorial's store with kv://, with the host a for a placeholder.
+guide_commands() {
+    grep -rhoE 'kv -s kv://[^ ]+ [^`|;&)"]*' "$KV_TOP/docs/operating" |
+        sed -E 's,//(NODE|PRIMARY|REPLICA|SERVER) ,//a ,; s,\.example\.org,,; s, +$,,' | grep -E '//[abc,]+ ' | sort -u
+}
+
+@test "the guides' commands with kv:// work on the tutorial's servers" {
+    local command commands
+    start_store
+    mapfile -t commands < <(guide_commands)
+    ((${#commands[@]} > 10))
+    for command in "${commands[@]}"; do
+        # A step of a repair needs a broken store, so only its address is tested here.
+        [[ $command =~ ' '(dump|info|ping|ready|replicas|cluster\ check|config\ set\ keep-history)( |$) ]] ||
+            command="$(cut -d' ' -f1-3 <<<"$command") ls"
+        run_on c "${command//\/backup\//}"
+    done
+}

@@ -72,6 +72,7 @@ follow_recipe() {
         run_on $host "install -m 644 \"\$T/worker.sh\" /mnt/$host && umount /mnt/kv && chown ${USER_ID[$host]} /mnt/kv"
         become_user $host
         run_on $host '[ $UID != 0 ] && kvfs kv://server /mnt/kv -o uid=$UID'
+        run_on $host 'sudo() { "$@"; }' # in this setup, every user can read the password
     done
     for heading in 'Store sessions with a time to live' 'Share configuration' 'Run a job on one host at a time' \
         'Run a job queue'; do

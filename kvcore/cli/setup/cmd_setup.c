@@ -4,20 +4,30 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/setup/setup_internal.h"
+#include "kvcore/text/size.h"
 
 enum { DAYS_MAX = 3650 };
-enum { NAME_CHARS_MAX = 32 };
+enum { NAME_CHARS_MAX = 32, LIMIT_BYTES_MIN = 4096 };
 
-static const struct option options[] = {
-    {"dir", required_argument, NULL, 'D'},       {"days", required_argument, NULL, 'd'},
-    {"cache", required_argument, NULL, 'c'},     {"group", required_argument, NULL, 'g'},
-    {"root-only", no_argument, NULL, 'r'},       {"private", no_argument, NULL, 'p'},
-    {"as", required_argument, NULL, 'A'},        {"server", no_argument, NULL, 'o'},
-    {"delete-data", no_argument, NULL, 'X'},     {"no-start", no_argument, NULL, 'n'},
-    {"skip-host-check", no_argument, NULL, 's'}, {"redis", no_argument, NULL, 'R'},
-    {"from", required_argument, NULL, 'f'},      {"shard", no_argument, NULL, 'H'},
-    {"shard-of", required_argument, NULL, 'O'},  {"name", required_argument, NULL, 'N'},
-    {"ssh-user", required_argument, NULL, 'U'},  ARGS_COMMON};
+static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
+                                        {"days", required_argument, NULL, 'd'},
+                                        {"cache", required_argument, NULL, 'c'},
+                                        {"group", required_argument, NULL, 'g'},
+                                        {"root-only", no_argument, NULL, 'r'},
+                                        {"private", no_argument, NULL, 'p'},
+                                        {"as", required_argument, NULL, 'A'},
+                                        {"server", no_argument, NULL, 'o'},
+                                        {"delete-data", no_argument, NULL, 'X'},
+                                        {"no-start", no_argument, NULL, 'n'},
+                                        {"skip-host-check", no_argument, NULL, 's'},
+                                        {"redis", no_argument, NULL, 'R'},
+                                        {"from", required_argument, NULL, 'f'},
+                                        {"shard", no_argument, NULL, 'H'},
+                                        {"shard-of", required_argument, NULL, 'O'},
+                                        {"name", required_argument, NULL, 'N'},
+                                        {"ssh-user", required_argument, NULL, 'U'},
+                                        {"limit", required_argument, NULL, 'l'},
+                                        ARGS_COMMON};
 
 /* Elsewhere, --ca remains an abbreviation of --cache. */
 static const struct option rotate_options[] = {{"dir", required_argument, NULL, 'D'},
@@ -42,6 +52,7 @@ static const struct subcommand {
     {"rotate", 0, "DdCFsU", setup_rotate},
     {"server", 0, "ns", setup_install_server},
     {"client", 1, "grpARn", setup_install_client},
+    {"team", 1, "Dl", setup_team},
     {"reset", 0, "DAoX", setup_reset},
 };
 
@@ -63,9 +74,18 @@ static const struct subcommand *find_subcommand(const struct args *args)
 /* The name becomes part of a path, and of a line in fstab. */
 static void check_name(const struct args *args, const char *name)
 {
-    if (strlen(name) > NAME_CHARS_MAX || name[0] == '-' || name[strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789_-")])
+    if (!*name || strlen(name) > NAME_CHARS_MAX || name[0] == '-' ||
+        name[strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789_-")])
         args_fail(args, "'%s' is not a valid name: use up to %d lowercase letters, digits, - and _", name,
                   NAME_CHARS_MAX);
+}
+
+static void check_team(const struct args *args, const char *limit)
+{
+    uint64_t bytes;
+    check_name(args, args->operands[1]);
+    if (limit && (!size_parse(limit, &bytes) || bytes < LIMIT_BYTES_MIN))
+        args_fail(args, "--limit takes a size of at least 4kb, such as 2gb");
 }
 
 static void add_names(struct setup *setup, const struct args *args, const char *names)
@@ -128,6 +148,8 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
         args_fail(&args, "reset accepts no other option with --dir or --as");
     if (given['A'])
         check_name(&args, given['A']);
+    if (subcommand->run == setup_team)
+        check_team(&args, given['l']);
     if (subcommand->run == setup_install_client && given['n'] && !given['R'])
         args_fail(&args, "client accepts --no-start only with --redis");
     parse_server_options(setup, &args, given);
@@ -139,6 +161,7 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     setup->root_only = given['r'] || given['p'];
     setup->is_private = given['p'];
     setup->name = given['A'];
+    setup->limit = given['l'];
     setup->has_dir = given['D'];
     setup->server_only = given['o'];
     setup->delete_data = given['X'];

@@ -265,7 +265,9 @@ int setup_install_client(struct setup *setup)
     if (setup_receive_bundle(setup, false) < 0 || choose_access(setup, &mount) < 0 ||
         (setup->redis && setup_check_proxy(setup) < 0))
         return -EINVAL;
-    mount.store = setup_format(setup, "kvs://%s", setup->bundle.servers);
+    /* The user is part of the address, because user= in fstab has a meaning for mount(8). */
+    const char *user = setup->bundle.user;
+    mount.store = setup_format(setup, "kvs://%s%s%s", user ? user : "", user ? "@" : "", setup->bundle.servers);
     mount.password_option = setup_format(setup, "password-file=%s", setup_config_path(setup, "password"));
     struct setup_file *password = setup_plan_credentials(setup);
     struct setup_file proxy_config = {0};
@@ -278,14 +280,16 @@ int setup_install_client(struct setup *setup)
         password->gid = mount.gid;
     }
     bool is_public = (password->mode | mount.password_mode) & S_IROTH; /* through the password, or the mount */
-    if (setup_commit(setup) < 0 || setup_install_second_password(setup) < 0)
+    if (setup_commit(setup) < 0 || setup_install_second_password(setup) < 0 ||
+        (mount.was_installed && setup_reload_proxy(setup) < 0))
         return -EINVAL;
+    const char *scope = user ? "the team's files" : "the store";
     if (is_public)
-        setup_report(setup, "Every user of this host has full access to the store; see --private in kv(1).");
+        setup_report(setup, "Every user of this host has full access to %s; see --private in kv(1).", scope);
     else if (setup->group)
-        setup_report(setup, "The group %s has full access to the store.", setup->group);
+        setup_report(setup, "The group %s has full access to %s.", setup->group, scope);
     int rc = mount_store(setup, &mount);
-    if (rc == 0 && setup->is_private)
+    if (rc == 0 && setup->is_private && !user)
         rc = open_root_to_users(setup, &mount);
     if (rc == 0 && setup->name)
         setup_report(setup, "To use kv with this store, set KV_CONFIG=%s", setup_config_path(setup, "client.conf"));

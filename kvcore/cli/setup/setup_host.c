@@ -97,14 +97,33 @@ static struct setup_file *plan_credential(struct setup *setup, const char *path,
     return setup_plan_exact(setup, path, mode, text);
 }
 
+/* A team's password and the main password must not replace each other, although they are for the same store. */
+static int check_user(struct setup *setup, const char *password_path)
+{
+    const struct setup_file *config = setup_plan(setup, setup_config_path(setup, "client.conf"), 0644);
+    const char *user = setup->bundle.user ? setup->bundle.user : "";
+    setup->file_count--;
+    if (!config || !config->text)
+        return config ? 0 : -EINVAL;
+    if (strcmp(setup_find_setting(setup, config->text, "user"), user) == 0 ||
+        (!*user && strcmp(setup_find_setting(setup, config->text, "password-file"), password_path) != 0))
+        return 0;
+    return errmsg_set(
+        &setup->errmsg, -EEXIST,
+        "%s is for another user, so no file was changed. To mount the store as both, use `kv setup client --as NAME`",
+        config->path);
+}
+
 struct setup_file *setup_plan_credentials(struct setup *setup)
 {
     const char *store = setup_format(setup, "kvs://%s", setup->bundle.servers);
     const char *password_path = setup_config_path(setup, "password"), *ca_path = setup_config_path(setup, "ca.pem");
     const char *settings = setup_format(setup, "store = \"%s\"\npassword-file = \"%s\"\ntls-ca-cert-file = \"%s\"\n",
                                         store, password_path, ca_path);
+    if (setup->bundle.user)
+        settings = setup_format(setup, "%suser = \"%s\"\n", settings, setup->bundle.user);
     if (setup_mkdir(setup, setup->config_dir, 0755) < 0 || setup_lock(setup, setup->config_dir) < 0 ||
-        !plan_credential(setup, ca_path, 0644, setup->bundle.ca))
+        !plan_credential(setup, ca_path, 0644, setup->bundle.ca) || check_user(setup, password_path) < 0)
         return NULL;
     struct setup_file *password =
         plan_credential(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));

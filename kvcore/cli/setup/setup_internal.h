@@ -45,6 +45,7 @@ struct bundle {
     const char *second_password; /* also accepted during a rotation, or NULL */
     const char *replaces;        /* fingerprints of the store's earlier passwords, CAs and lists of servers, or NULL */
     int rotation;                /* enum rotation; only in store.json */
+    const char *user;            /* in a team's bundle, the user that `password` belongs to; otherwise NULL */
 };
 
 struct setup_file {
@@ -65,6 +66,7 @@ struct setup {
     const char *name;       /* of --as; NULL for the host's first store */
     const char *config_dir; /* SETUP_CONFIG_DIR, or that of `name` */
     bool is_private;        /* implies root_only */
+    const char *limit;      /* of a team's directory, or NULL */
     bool has_dir, server_only, delete_data;
 
     const char *from, *shard_of, *ssh_user;
@@ -179,8 +181,15 @@ int setup_call(struct setup *setup, const char *store, const struct kv_request *
 int setup_check_proxy(struct setup *setup);
 /* Plans kvproxy.conf, from the planned client.conf. *ret_config is a copy of that entry of the plan. */
 int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config);
+/* Makes a running proxy from kv setup read the credentials again. */
+int setup_reload_proxy(struct setup *setup);
 /* Starts the service, after `config` has been committed. */
 int setup_start_proxy(struct setup *setup, const struct setup_file *config);
+
+/* --- setup_team.c --- */
+
+/* Gives each team's bundle the servers and the CA of `client`, the clients' bundle. The plan must be empty. */
+int setup_refresh_teams(struct setup *setup, const struct bundle *client);
 
 /* --- the subcommands --- */
 
@@ -193,6 +202,7 @@ int setup_rotate(struct setup *setup);
 int setup_recover(struct setup *setup); /* init --from */
 int setup_install_server(struct setup *setup);
 int setup_install_client(struct setup *setup);
+int setup_team(struct setup *setup);
 int setup_reset(struct setup *setup);
 
 #endif

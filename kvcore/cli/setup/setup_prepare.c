@@ -6,6 +6,7 @@
  *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.
  *   HOST.server    a server's bundle
  *   client         the bundle of all clients
+ *   NAME.client    a team's bundle (setup_team.c)
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
@@ -215,7 +216,9 @@ int setup_write_directory(struct setup *setup, bool renews)
     for (const char **entry = entries; *entry; entry++)
         if (plan_bundle(setup, &common, *entry, renews) < 0)
             return -EINVAL;
-    return plan_bundle(setup, &common, NULL, false) < 0 ? -EINVAL : setup_commit(setup);
+    if (plan_bundle(setup, &common, NULL, false) < 0 || setup_commit(setup) < 0)
+        return -EINVAL;
+    return setup_refresh_teams(setup, &common);
 }
 
 /* --- the subcommands --- */

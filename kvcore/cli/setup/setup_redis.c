@@ -20,6 +20,8 @@ static bool has_private_password(const struct setup *setup) { return setup->grou
 int setup_check_proxy(struct setup *setup)
 {
     struct errmsg *errmsg = &setup->errmsg;
+    if (setup->bundle.user)
+        return errmsg_set(errmsg, -EINVAL, "--redis needs the main password, which a team's file does not have");
     if (SETUP_RUN(setup, "kvproxy", "--version") < 0)
         return errmsg_set(errmsg, -ENOENT, "%s; install the package kvproxy, or run `make install`", errmsg->text);
     if (!setup->no_start && !setup_has_systemd())
@@ -63,6 +65,16 @@ int setup_plan_proxy(struct setup *setup, struct setup_file *ret_config)
     if (rc == 0)
         *ret_config = *file;
     return rc;
+}
+
+/* The service reads copies of the password and the CA, which only a reload renews. */
+int setup_reload_proxy(struct setup *setup)
+{
+    const struct setup_file *file = setup_plan(setup, setup_config_path(setup, "kvproxy.conf"), 0644);
+    setup->file_count--;
+    if (!file || !file->text || !strstr(file->text, SETUP_CONFIG_HEADER) || !setup_has_systemd())
+        return file ? 0 : -EINVAL;
+    return SETUP_RUN(setup, "systemctl", "try-reload-or-restart", "kvproxy");
 }
 
 /* A service that fails to start is stopped, and not enabled. It could otherwise take the port from a Redis that uses it
