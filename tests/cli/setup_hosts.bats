@@ -123,6 +123,9 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     sed -i s/64mb/32mb/ a/kvfs/kvcored.conf
     old=$(served_serial)
     kv setup renew
+    on-a kv config set maxmemory 128mb
+    installs 4 'maxmemory is temporarily' a a.server setup server
+    on-a kv config reload
     installs 0 'kept /etc/kvfs/kvcored.conf' a a.server setup server
     new=$(served_serial)
     [ "$new" != "$old" ]
