@@ -93,7 +93,7 @@ fill_through_mount() {
     kv set a/b new
     kv set later/key new
     head -c -10 "$T/dump" >"$T/cut"
-    exits 4 damaged kv load --replace - <"$T/cut"
+    exits 4 damaged sh -c 'kv load --replace - <"$0"' "$T/cut"
     TMPDIR=$T/missing exits 4 'cannot copy standard input' kv load --replace - <"$T/dump"
     exits 2 'regular file' kv load --replace <(cat "$T/dump")
     exits 2 excludes kv load --replace --merge "$T/dump"
@@ -101,6 +101,36 @@ fill_through_mount() {
     cat "$T/dump" | kv load --replace -
     is old kv get a/b
     fails kv stat later
+}
+
+@test "load --replace applies no earlier policy of the root to the restored keys" {
+    kv policy --default-ttl 1d /
+    kv set permanent value
+    kv persist permanent
+    kv dump "$T/dump"
+    kv policy --evict never /
+    kv load --replace "$T/dump"
+    is -1 kv ttl permanent
+    kv policy / >"$T/policy"
+    grep 'default-ttl.*1d' "$T/policy"
+    fails grep never "$T/policy"
+}
+
+@test "load --replace rejects a dump that is in the store" {
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    kv dump "$T/dump"
+    cp "$T/dump" "$T/mnt/dump"
+    exits 4 'would delete' kv load --replace "$T/mnt/dump"
+    exits 4 'would delete' sh -c 'kv load --replace - <"$0"' "$T/mnt/dump"
+    cmp "$T/dump" "$T/mnt/dump"
+}
+
+@test "the nightly dump fails and deletes nothing if it is not a point-in-time copy" {
+    mkdir "$T/dumps" && cd "$T/dumps"
+    touch kvfs-20010101T030000Z.dump
+    PATH=$KV_BIN:$PATH DIRECTORY=$T/dumps KEEP=1 TMPDIR=$T/missing exits 1 'point-in-time' "$KV_TOP/scripts/nightly-dump"
+    ls kvfs-20010101T030000Z.dump
+    kv load --check kvfs-*Z.partial.dump
 }
 
 @test "the nightly dump deletes only its own older dumps, with KEEP, and after a success" {

@@ -365,6 +365,19 @@ layout() { cluster_status '[.shards[].slots, (.spread[] | .key, .slots)] | tojso
     on single du --json app | is_json 'v["keys"] == 600'
 }
 
+@test "load --replace resets the policies of spread directories and their ancestors" {
+    is_long
+    start_quickly 2
+    kv mkdir -p app/cache
+    kv cluster spread -q app/cache
+    for key in app/cache/{a,c,e}; do kv set $key value; done
+    kv dump -q "$T/dump"
+    for dir in / app app/cache; do kv policy --default-ttl 1d $dir; done
+    kv load -q --replace "$T/dump"
+    for key in app/cache/{a,c,e}; do is -1 kv ttl $key; done
+    kv cluster check
+}
+
 @test "load spreads no directory that is in use, and continues if it cannot spread" {
     is_long
     start_quickly 3

@@ -26,7 +26,7 @@ struct remover {
     struct cli *cli;
     bool recursive;
     bool force;
-    bool skips_busy;  /* a directory that is spread, or has new entries, stays without an error */
+    bool skips_busy;  /* a directory that is spread, or has new entries, stays and is reset */
     bool progress;    /* stderr is a terminal */
     bool unreachable; /* the store has stopped replying, so give up */
     bool shown;
@@ -76,6 +76,27 @@ static int remove_files(struct remover *remover, const struct kv_ref *refs, size
     return exit_code;
 }
 
+/* Removes the expiry and the xattrs of a directory that stays. New keys would inherit its policies and default ACL. */
+static int reset_directory(struct remover *remover, const struct kv_ref *ref)
+{
+    struct reply_copy names = {0};
+    struct kv_request request = {.op = KV_OP_PERSIST, .inode = *ref};
+    const struct kv_reply *reply = cli_call(remover->cli, &request);
+    int exit_code = reply->error == -EBUSY ? EXIT_OK : check_reply(remover, NULL, reply); /* spread: has no expiry */
+    request.op = KV_OP_LISTXATTR;
+    reply_copy_set(&names, cli_call(remover->cli, &request));
+    exit_code = cli_worst(exit_code, check_reply(remover, NULL, &names.reply));
+    request.op = KV_OP_REMOVEXATTR;
+    for (size_t i = 0; i < names.reply.count && !remover->unreachable; i++) {
+        request.name = names.reply.entries[i].name;
+        reply = cli_call(remover->cli, &request);
+        if (reply->error != -ENODATA)
+            exit_code = cli_worst(exit_code, check_reply(remover, NULL, reply));
+    }
+    reply_copy_close(&names);
+    return exit_code;
+}
+
 static int remove_directory(struct remover *remover, const struct kv_ref *ref, const char *key)
 {
     struct kv_request request = {.op = KV_OP_RMDIR, .inode = *ref};
@@ -83,7 +104,7 @@ static int remove_directory(struct remover *remover, const struct kv_ref *ref, c
         return EXIT_OK;
     const struct kv_reply *reply = cli_call(remover->cli, &request);
     if (remover->skips_busy && (reply->error == -EBUSY || reply->error == -ENOTEMPTY))
-        return EXIT_OK;
+        return reset_directory(remover, ref);
     int exit_code = check_reply(remover, key, reply);
     if (!reply->error)
         remover->removed++;
@@ -159,7 +180,9 @@ static int remove_key(struct remover *remover, const char *key)
 int remove_all_keys(struct cli *cli)
 {
     struct remover remover = {.cli = cli, .skips_busy = true};
-    return empty_directory(&remover, ROOT_ID);
+    struct kv_ref root = kv_ref_id(ROOT_ID);
+    int exit_code = empty_directory(&remover, ROOT_ID);
+    return remover.unreachable ? exit_code : cli_worst(exit_code, reset_directory(&remover, &root));
 }
 
 int run_rm(struct cli *cli, int argc, char **argv)

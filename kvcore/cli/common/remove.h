@@ -6,7 +6,7 @@
 
 int run_rm(struct cli *cli, int argc, char **argv);
 
-/* Empties the store, while other clients may be writing to it. */
+/* Empties the store, while other clients may be writing to it. Directories that stay lose their xattrs and expiry. */
 int remove_all_keys(struct cli *cli);
 
 #endif

@@ -12,6 +12,7 @@
 #include "kvcore/cli/copy/download.h"
 #include "kvcore/cli/copy/layout.h"
 #include "kvcore/cli/copy/redis_file_import.h"
+#include "kvcore/cli/copy/self_copy.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -541,6 +542,10 @@ int run_load(struct cli *cli, int argc, char **argv)
     bool spools = replace && strcmp(file, "-") == 0;
     if (replace && !spools && !can_reread && access(file, F_OK) == 0)
         args_fail(&args, "--replace reads the dump twice: name a regular file, or '-' for standard input");
+    if (replace && self_copy_inode_id(cli, spools ? "/dev/stdin" : file)) {
+        cli_error(cli, "%s: --replace would delete this dump, because it is in the store; copy it elsewhere", file);
+        return EXIT_FAILED;
+    }
     if (spools && !spool_stdin(cli))
         return EXIT_FAILED;
     if (check || replace || can_reread) {

@@ -8,7 +8,7 @@
 
 #define SELF_COPY_MESSAGE "this is the destination, and is not copied into itself"
 
-/* Returns the inode id of a local directory if it is on a mount of this store, and 0 otherwise. */
+/* Returns the inode id of a local file or directory if it is on a mount of this store, and 0 otherwise. */
 uint64_t self_copy_inode_id(struct cli *cli, const char *path);
 
 #endif
