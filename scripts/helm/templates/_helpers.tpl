@@ -7,14 +7,38 @@ always used the release's name, and set no annotation kvfs/chart. The result is 
 {{- if not (hasKey . "kvfsFullname") }}
 {{- $suffix := .Values.nameOverride | default (ternary .Chart.Name "" (contains "/charts/" .Template.BasePath)) }}
 {{- $name := .Values.fullnameOverride | default (list .Release.Name $suffix | compact | join "-") }}
+{{- $isChosen := or .Values.nameOverride .Values.fullnameOverride }}
+{{- /* The release's stores. Each maps to its chart's name or alias, or to "" if only its claims remain. */}}
+{{- $stores := dict }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $store := regexReplaceAll "^data-(.*)-[0-2]$" .metadata.name "${1}" }}
+{{- if and (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name)
+           (eq (dig "labels" "app.kubernetes.io/component" "" .metadata) "server")
+           (has (dig "labels" "app.kubernetes.io/name" "" .metadata) (list "kvfs" (print "kvfs-" $store))) }}
+{{- $_ := set $stores $store "" }}
+{{- end }}
+{{- end }}
 {{- range (lookup "v1" "Service" .Release.Namespace "").items }}
 {{- if and (dig "annotations" "kvfs/url" "" .metadata)
-           (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name)
-           (eq (dig "annotations" "kvfs/chart" $.Chart.Name .metadata) $.Chart.Name) }}
-{{- if and (ne .metadata.name $name) (or $.Values.nameOverride $.Values.fullnameOverride) }}
-{{- fail (printf "the store's name cannot change in an upgrade; set `fullnameOverride` to %s" .metadata.name) }}
+           (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) }}
+{{- $_ := set $stores .metadata.name (dig "annotations" "kvfs/chart" $.Chart.Name .metadata) }}
 {{- end }}
-{{- $name = .metadata.name }}
+{{- end }}
+{{- if and (not $isChosen) (not (hasKey $stores $name)) (eq (dig .Release.Name "none" $stores) "") }}
+{{- $name = .Release.Name }}
+{{- end }}
+{{- range $store, $chart := $stores }}
+{{- if eq $chart $.Chart.Name }}
+{{- if and $isChosen (ne $store $name) }}
+{{- fail (printf "the store's name cannot change in an upgrade; set `fullnameOverride` to %s" $store) }}
+{{- end }}
+{{- $name = $store }}
+{{- end }}
+{{- end }}
+{{- range $store, $chart := $stores }}
+{{- if not (or (hasKey $stores $name) (and $chart $isChosen)) }}
+{{- fail (printf "the store %s would start empty; set `fullnameOverride` to %s to keep the release's data, or %s" $name $store
+                 (ternary "to a new name to add a store" (printf "delete the claims data-%s-*" $store) (ne $chart ""))) }}
 {{- end }}
 {{- end }}
 {{- if gt (len $name) 52 }}
@@ -28,7 +52,8 @@ always used the release's name, and set no annotation kvfs/chart. The result is 
 {{/* Takes a list of the root context and a component's name. These labels are selectors, and must never change. */}}
 {{- define "kvfs.labels" -}}
 {{- $root := first . }}
-{{- $name := ternary "kvfs" $root.Chart.Name (eq (include "kvfs.fullname" $root) $root.Release.Name) }}
+{{- $store := include "kvfs.fullname" $root }}
+{{- $name := ternary "kvfs" (print "kvfs-" $store) (eq $store $root.Release.Name) }}
 {{- dict "app.kubernetes.io/name" $name "app.kubernetes.io/instance" $root.Release.Name
          "app.kubernetes.io/component" (last .) | toJson }}
 {{- end }}
