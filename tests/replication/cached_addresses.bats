@@ -95,19 +95,16 @@ retire_a() {
     exits 1 '' on b get key
 }
 
-@test "an address of two stores leads to the cached one, and without a cache to an error that names them" {
+@test "an address of two stores is an error that names their nodes, and advises no promotion" {
     start_pair
     start_node c
-    KV_STORE=kv://$(address_of b),$(address_of c)
-    cache_node a key
     start_node d --replica-of "$(address_of c)"
     wait_until in_sync c d
-    wait_until is value kv get key
-    names_both() {
-        KV_ADDRESS_CACHE='' exits 3 "two stores; remove either $(address_of b) or $(address_of d) .ETIMEDOUT" \
-            kv --timeout 200ms -s "kv://$(address_of b),$(address_of d)" get key
-    }
-    wait_until names_both
+    # A running primary would be used if the other store's replica replied late.
+    kill_node a
+    kill_node c
+    wait_until exits 3 "two stores; remove either $(address_of b) or $(address_of d) .ETIMEDOUT" \
+        kv --timeout 1 -s "kv://$(address_of b),$(address_of d)" get key
     fails grep promote "$T/last.out"
 }
 

@@ -48,8 +48,8 @@ void link_machine_add_cached(struct link_machine *machine, uint64_t cluster, uin
 {
     if (machine->server.shard || machine->server.cluster || !nodes.len || (!cluster && !shard))
         return;
-    machine->nodes.cached_cluster = cluster;
-    machine->nodes.cached_shard = cluster ? 0 : shard;
+    machine->cached_cluster = cluster;
+    machine->cached_shard = cluster ? 0 : shard;
     nodes_add_cached(&machine->nodes, nodes, now_ms + CACHED_DELAY_MS);
 }
 

@@ -29,8 +29,7 @@
  *
  * Cached nodes: a new client tries the nodes that an earlier client has learned once the given nodes have failed or
  * have had CACHED_DELAY_MS to reply. Their addresses may have been reused, so such a node, and any node to which it
- * redirects, must report the cached store's id. It has no vote, so a given node of another store overrules it. That
- * happens only once every given node has replied or failed, and none of them belongs to the cached store.
+ * redirects, must report the cached store's id. It has no vote, so a given node of another store overrules it.
  *
  * Tunnels: the given nodes may be proxies that tunnel the connection to one shard's primary. The addresses that this
  * primary reports are then ignored, because they may be unreachable. If the connection is unresponsive, the client
@@ -165,9 +164,10 @@ struct link_machine {
     const struct address *address;
     link_check_node *check_node;
     struct nodes nodes;
-    struct link_sockets sockets; /* connecting or connected sockets */
-    struct link_sockets idle;    /* TLS sockets kept for their node's next attempt */
-    struct link_socket *current; /* NULL in LINK_DIALING and LINK_CLOSED */
+    uint64_t cached_cluster, cached_shard; /* the id that a NODE_CACHED must report; the other is 0 */
+    struct link_sockets sockets;           /* connecting or connected sockets */
+    struct link_sockets idle;              /* TLS sockets kept for their node's next attempt */
+    struct link_socket *current;           /* NULL in LINK_DIALING and LINK_CLOSED */
     /* When to settle for a candidate that is not preferred or, in LINK_SELECTED, to try other nodes; 0 if never. */
     int64_t select_due_ms;
     int64_t fast_retry_until_ms; /* end of the fast retry period */

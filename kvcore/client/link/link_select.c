@@ -11,7 +11,6 @@ enum {
 };
 
 static const char deferred_text[] = "a cached address, which is not used while a listed node is loading or replying";
-static const char undecided_text[] = "not in the store that this host has used; waiting for the other listed nodes";
 
 static enum identity_result check_identity(const struct link_machine *machine, const struct link_socket *sock)
 {
@@ -31,8 +30,8 @@ bool link_select_uses_votes(const struct link_machine *machine)
 
 static bool is_cached_store(const struct link_machine *machine, const struct identity *candidate)
 {
-    return machine->nodes.cached_cluster ? candidate->cluster == machine->nodes.cached_cluster
-                                         : candidate->shard == machine->nodes.cached_shard;
+    return machine->cached_cluster ? candidate->cluster == machine->cached_cluster
+                                   : candidate->shard == machine->cached_shard;
 }
 
 /* Returns the time until which cached nodes wait for a given node that is running, but has not reported its store yet.
@@ -61,8 +60,6 @@ const char *link_select_rejection(const struct link_machine *machine, const stru
     const char *reason = identity_check_error(check_identity(machine, sock));
     if (!reason && link_select_uses_votes(machine) && !store_vote_allows(&machine->nodes, &sock->reply.identity))
         reason = "belongs to another store than the other nodes; its address may have been reused";
-    if (!reason && link_select_uses_votes(machine) && store_vote_awaits_cached(&machine->nodes, &sock->reply.identity))
-        reason = undecided_text;
     return reason ? reason : machine->check_node(machine, &sock->reply.identity);
 }
 
@@ -118,7 +115,7 @@ static void reject_candidates(struct link_machine *machine)
         if (reason == deferred_text)
             defer_cached_node(machine, sock);
         else if (reason)
-            attempts_fail(machine, sock, reason == undecided_text ? KV_MOVED : -EXDEV, false, reason);
+            attempts_fail(machine, sock, -EXDEV, false, reason);
         else if (link_machine_is_up(machine) && !can_replace(machine, sock))
             attempts_fail(machine, sock, KV_MOVED, false, "not a newer primary");
     }
@@ -186,7 +183,7 @@ static bool is_only_attempt(const struct link_machine *machine, const struct lin
  * requested after a timeout either: a deposed primary withholds that reply, and the client needs its member list. */
 bool link_select_allows_session(const struct link_machine *machine, const struct link_socket *sock)
 {
-    bool has_cached_nodes = machine->nodes.cached_cluster || machine->nodes.cached_shard;
+    bool has_cached_nodes = machine->cached_cluster || machine->cached_shard;
     return is_only_attempt(machine, sock) && !has_cached_nodes && !machine->options.verifies_first_node &&
            !machine->server.in_shard && !machine->server.cluster && !nodes_have_shard(&machine->nodes, sock->node) &&
            sock->node->code != -ETIMEDOUT;

@@ -84,7 +84,6 @@ TAILQ_HEAD(node_list, client_node);
 struct nodes {
     struct node_list list;
     unsigned count;
-    uint64_t cached_cluster, cached_shard; /* the id of the store in the address cache; the other is 0 */
 };
 
 /* The combined result of a round in which every node failed. */

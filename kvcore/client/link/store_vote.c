@@ -44,28 +44,11 @@ static int count_votes(const struct nodes *nodes, uint64_t shard, uint64_t clust
     return count;
 }
 
-/* Returns a given node that has voted for the cached store, or NULL. */
-static const struct client_node *find_cached_voter(const struct nodes *nodes)
-{
-    const struct client_node *node;
-    TAILQ_FOREACH(node, &nodes->list, list)
-        if (is_for(&node->vote, nodes->cached_shard, nodes->cached_cluster))
-            break;
-    return node;
-}
-
-static bool hides_id(const struct identity *candidate)
-{
-    return candidate->is_proxy || (candidate->in_shard && !candidate->shard);
-}
-
 bool store_vote_allows(const struct nodes *nodes, const struct identity *candidate)
 {
-    const struct client_node *node = find_cached_voter(nodes);
-    if (hides_id(candidate))
+    const struct client_node *node;
+    if (candidate->is_proxy || (candidate->in_shard && !candidate->shard)) /* neither reports an id */
         return true;
-    if (node) /* its vote also has the cluster that a cached shard has joined since */
-        return is_for(&node->vote, candidate->shard, candidate->cluster);
     TAILQ_FOREACH(node, &nodes->list, list) {
         if (!has_vote(node) || is_for(&node->vote, candidate->shard, candidate->cluster))
             continue;
@@ -77,32 +60,17 @@ bool store_vote_allows(const struct nodes *nodes, const struct identity *candida
     return true;
 }
 
-bool store_vote_awaits_cached(const struct nodes *nodes, const struct identity *candidate)
-{
-    const struct store_vote cached = {.shard = nodes->cached_shard, .cluster = nodes->cached_cluster};
-    const struct client_node *node;
-    if ((!cached.shard && !cached.cluster) || is_for(&cached, candidate->shard, candidate->cluster) ||
-        hides_id(candidate) || find_cached_voter(nodes))
-        return false;
-    TAILQ_FOREACH(node, &nodes->list, list)
-        if (node->given_bit && !node->vote.is_cast && (!node->code || node->code == KV_LOADING))
-            return true;
-    return false;
-}
-
 bool store_vote_is_open(const struct nodes *nodes, const struct identity *candidate)
 {
     const struct client_node *node;
-    uint32_t supporters = 0, voters = 0, outstanding = 0;
+    uint32_t supporters = 0;
+    bool is_outstanding = false;
     TAILQ_FOREACH(node, &nodes->list, list) {
-        voters |= has_vote(node) ? node->given_bit : 0;
-        outstanding |= !node->vote.is_cast && !node->code ? node->given_bit : 0;
+        is_outstanding |= node->given_bit && !node->vote.is_cast && !node->code;
         if (is_for(&node->vote, candidate->shard, candidate->cluster))
             supporters |= node->given_bit | node->vote.members;
     }
-    if (TAILQ_FIRST(&nodes->list)->is_sentinel && __builtin_popcount(supporters) > 1) /* sentinels list no members */
-        return false;
-    return outstanding && supporters && (voters | outstanding) & ~supporters && !find_cached_voter(nodes);
+    return is_outstanding && __builtin_popcount(supporters) == 1;
 }
 
 bool store_vote_describe_tie(const struct nodes *nodes, struct errmsg *errmsg)

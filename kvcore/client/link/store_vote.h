@@ -4,8 +4,6 @@
  * still refers to it. So each given node (one that the user listed) votes for the store that it belongs to or monitors,
  * and a candidate node is accepted only if its store has the most votes.
  *
- * If a given node votes for the store in the address cache, that store wins regardless of the other votes.
- *
  * A node's vote does not count if a given node of another store lists its address as a member: that address has been
  * reused. In a tie no store is accepted, except that a cluster wins against a single shard, because the removed nodes
  * of a disbanded cluster redirect clients to its last shard.
@@ -22,12 +20,8 @@ void store_vote_record(struct nodes *nodes, struct client_node *node, const stru
 /* Returns whether the votes so far allow this candidate. Without any votes, every node is allowed. */
 bool store_vote_allows(const struct nodes *nodes, const struct identity *candidate);
 
-/* Returns whether the candidate is not in the cached store, and a given node may still vote for that store. */
-bool store_vote_awaits_cached(const struct nodes *nodes, const struct identity *candidate);
-
-/* Returns whether the client should wait briefly for an outstanding vote before it uses this candidate. It does so if a
- * given node that has not failed may belong to another store. A node that the candidate's store lists as a member
- * counts as belonging to it. */
+/* Returns whether the client should wait for more votes before it uses this candidate: no two given nodes support its
+ * store yet, and the reply of a given node is still outstanding. */
 bool store_vote_is_open(const struct nodes *nodes, const struct identity *candidate);
 
 /* Returns whether there are votes, and they allow no store. If so, appends a message that names the voters. */

@@ -404,31 +404,16 @@ static void a_given_replica_of_another_store_overrules_a_cached_node(void **stat
     assert_int_equal(actions.report, LINK_REPORT_FAILED);
 }
 
-static void another_store_that_replies_first_does_not_replace_the_cached_one(void **state)
+static void a_tie_is_reported_although_one_of_the_stores_is_cached(void **state)
 {
     (void)state;
     cache_node_c();
-    accept_in_cluster(1, OTHER_CLUSTER);
-    now_ms += CLIENT_CONNECT_MS / 2;
-    run_timer();
+    reply_from(0, (struct hello_reply){.identity = {.in_shard = true, .shard = CLUSTER, .cluster = CLUSTER}});
+    reply_from(1, (struct hello_reply){.identity = {.in_shard = true, .shard = 1, .cluster = OTHER_CLUSTER}});
     assert_null(machine.current);
-    reply_from(0, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("c:1")});
-    accept_in_cluster(0, CLUSTER); /* the query for its store */
-    accept_in_cluster(1, OTHER_CLUSTER);
-    accept_in_cluster(2, CLUSTER);
-    assert_ptr_equal(machine.current, socket_to[2]);
-}
-
-static void another_store_is_used_once_no_given_node_can_be_in_the_cached_one(void **state)
-{
-    (void)state;
-    cache_node_c();
-    accept_in_cluster(1, OTHER_CLUSTER);
-    refuse(0);
-    while (!socket_to[1]->node)
-        run_timer();
-    accept_in_cluster(1, OTHER_CLUSTER);
-    assert_ptr_equal(machine.current, socket_to[1]);
+    run_timer();
+    refuse(2);
+    assert_string_equal(machine.last_error, "the address lists nodes of two stores; remove either a:1 or b:1");
 }
 
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
@@ -446,9 +431,8 @@ int main(void)
         TEST(a_new_session_under_the_same_key_does_not_count_as_resumed),
         TEST(a_cached_node_is_used_once_the_given_nodes_have_failed),
         TEST(a_cached_node_waits_for_the_first_reply_of_a_given_node),
-        TEST(another_store_that_replies_first_does_not_replace_the_cached_one),
-        TEST(another_store_is_used_once_no_given_node_can_be_in_the_cached_one),
         TEST(a_cached_node_is_not_used_while_a_given_node_is_loading),
+        TEST(a_tie_is_reported_although_one_of_the_stores_is_cached),
         TEST(a_cached_node_of_another_shard_is_rejected),
         TEST(a_cached_node_of_another_store_is_rejected),
         TEST(the_redirect_of_a_cached_node_leads_to_no_other_store),

@@ -75,41 +75,13 @@ static void the_shards_of_a_cluster_are_one_store(void **state)
     assert_false(store_vote_allows(&nodes, &(struct identity){.cluster = 6}));
 }
 
-static void client_waits_only_while_a_given_node_may_be_in_another_store(void **state)
+static void client_waits_only_for_a_node_that_no_other_node_supports(void **state)
 {
     (void)state;
     vote("a:1", &ours, "a:1 x:1");
     assert_true(store_vote_is_open(&nodes, &ours));
-    vote("a:1", &ours, "a:1 b:1 c:1");
-    assert_false(store_vote_is_open(&nodes, &ours));
     vote("a:1", &ours, "a:1 b:1");
-    assert_true(store_vote_is_open(&nodes, &ours));
-    vote("c:1", &theirs, "c:1");
-    assert_true(store_vote_is_open(&nodes, &ours));
-    vote("c:1", &ours, "c:1");
     assert_false(store_vote_is_open(&nodes, &ours));
-}
-
-static void client_does_not_wait_for_a_third_sentinel(void **state)
-{
-    (void)state;
-    TAILQ_FIRST(&nodes.list)->is_sentinel = true;
-    vote("a:1", &ours, "");
-    assert_true(store_vote_is_open(&nodes, &ours));
-    vote("b:1", &ours, "");
-    assert_false(store_vote_is_open(&nodes, &ours));
-}
-
-static void one_vote_for_the_cached_store_wins(void **state)
-{
-    (void)state;
-    nodes.cached_shard = ours.shard;
-    vote("a:1", &ours, "a:1 x:1");
-    assert_false(store_vote_is_open(&nodes, &ours));
-    vote("b:1", &theirs, "b:1 c:1");
-    vote("c:1", &theirs, "b:1 c:1");
-    assert_true(store_vote_allows(&nodes, &ours));
-    assert_false(store_vote_allows(&nodes, &theirs));
 }
 
 static void a_tie_is_described_with_the_nodes_of_each_store(void **state)
@@ -133,9 +105,7 @@ int main(void)
         TEST(a_tie_allows_no_store_until_a_third_node_votes),
         TEST(nodes_at_reused_addresses_are_not_counted),
         TEST(the_shards_of_a_cluster_are_one_store),
-        TEST(client_waits_only_while_a_given_node_may_be_in_another_store),
-        TEST(client_does_not_wait_for_a_third_sentinel),
-        TEST(one_vote_for_the_cached_store_wins),
+        TEST(client_waits_only_for_a_node_that_no_other_node_supports),
         TEST(a_tie_is_described_with_the_nodes_of_each_store),
     };
     return cmocka_run_group_tests_name("store_vote", tests, NULL, NULL);
