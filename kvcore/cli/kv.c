@@ -356,7 +356,9 @@ static const struct command commands[] = {
      run_replicaof},
     {"failover", "[NODE]", "Switch the primary role to a replica and print its address",
      "No writes are lost, and clients reconnect automatically. NODE is a replica's id or address, as shown by\n"
-     "kv replicas. The default is the most up-to-date replica.\n",
+     "kv replicas. The default is the most up-to-date replica.\n\n"
+     "In a cluster, a replica's address also selects the shard. Without NODE, the store's address must list\n"
+     "only one shard.\n",
      run_failover},
     {"forget", "NODE", "Remove a permanently lost replica from its shard",
      "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\n"

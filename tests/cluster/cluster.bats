@@ -380,8 +380,18 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     exits 2 'lists several shards' kv failover
     wait_until exits 0 'members of shard 2' on n2b replicas
     # The error is that of shard 2, although the address lists only shard 1.
-    is_found() { kv -s "kv://$(members_of 1)" failover "$(address_of "$(primary_of 2)")" 2>&1 | grep 'primary already'; }
-    wait_until is_found
+    is_found() {
+        local primary
+        primary=$(address_of "$(primary_of 2)")
+        kv -s "$1" failover "$2:${primary##*:}" 2>&1 | grep 'primary already'
+    }
+    wait_until is_found "kv://$(members_of 1)" 127.0.0.1
+    wait_until is_found "kv://$(members_of 1)" localhost
+    wait_until exits 2 'lists several shards' kv -s "${KV_STORE//127.0.0.1/localhost}" failover
+    # A node id is left to the primary that replies.
+    wait_until exits 1 0123456789abcdef kv failover 0123456789abcdef
+    wait_until exits 2 'lists several shards' kv -s "$(cluster_by_sentinels)" failover
+    wait_until is_found "$(cluster_by_sentinels)" 127.0.0.1
 }
 
 @test "the manual's procedures replace a replica, a sentinel and a whole shard" {

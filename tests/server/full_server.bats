@@ -62,7 +62,11 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     session=$(kv -s "$T/a" --json clients | jq 'map(select(.client == "" and .state == "connected"))[0].session')
     on a clients --kill "$session"
     wait_until on a set key value
-    on a failover
+    rm "$T/a.full"
+    fill a info 50
+    exits 4 'max-connections' on a set key value
+    on a replicas
+    on a failover "$(address_of b)"
     wait_until is_primary b
 }
 

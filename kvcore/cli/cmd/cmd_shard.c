@@ -156,47 +156,76 @@ static bool is_node_id(const char *text)
     return digits == 2 * sizeof(uint64_t) && !text[digits];
 }
 
-/* Returns the number of the shard that has this member, or 0. */
-static uint32_t find_shard(struct cli *cli, const struct slot_map *map, const char *member)
+enum { SEVERAL_SHARDS = -1 };
+
+struct given_node {
+    char text[MEMBER_ADDRESS_BYTES];
+    struct lazy_address address;
+    uint32_t shard; /* 0 until the node is found in the map */
+};
+
+/* Sets the shard of the given nodes that are members of `shard`. */
+static void match_members(struct cli *cli, const struct map_shard *shard, struct given_node *nodes, unsigned count,
+                          bool resolves)
 {
-    char address[MEMBER_ADDRESS_BYTES];
-    for (int resolves = 0; resolves <= 1; resolves++)
-        for (const struct map_shard *shard = map->shards; shard < map->shards + map->shard_count; shard++)
-            for (const char *rest = shard->addresses; addresses_next(&rest, address);)
-                if (resolves ? address_match(cli->loop, address, member) : member_address_equal(address, member))
-                    return shard->number;
-    return 0;
+    char text[MEMBER_ADDRESS_BYTES];
+    for (const char *rest = shard->addresses; addresses_next(&rest, text);) {
+        struct lazy_address member = {.text = text};
+        for (struct given_node *node = nodes; node < nodes + count; node++)
+            if (!node->shard && (resolves ? address_match_lazy(cli->loop, &node->address, &member)
+                                          : member_address_equal(node->text, text)))
+                node->shard = shard->number;
+    }
+}
+
+/* Returns the number of the shard that has members in this space-separated list, 0 if none has, or SEVERAL_SHARDS. */
+static int64_t find_shard(struct cli *cli, const struct slot_map *map, const char *addresses)
+{
+    struct given_node nodes[ADDRESS_NODES_MAX] = {0};
+    unsigned count = 0;
+    uint32_t found = 0;
+    for (; count < ADDRESS_NODES_MAX && addresses_next(&addresses, nodes[count].text); count++)
+        nodes[count].address.text = nodes[count].text;
+    for (int resolves = 0; resolves <= 1; resolves++) {
+        for (uint32_t i = 0; i < map->shard_count; i++)
+            match_members(cli, &map->shards[i], nodes, count, resolves);
+        for (unsigned i = 0; i < count; i++) {
+            if (found && nodes[i].shard && nodes[i].shard != found)
+                return SEVERAL_SHARDS;
+            found = found ? found : nodes[i].shard;
+        }
+    }
+    return found;
 }
 
 static bool spans_shards(struct cli *cli, const struct slot_map *map)
 {
-    char address[MEMBER_ADDRESS_BYTES];
     struct buf given = {0};
-    uint32_t first = 0, shard = 0;
+    if (cli->address.by_sentinels)
+        return true;
     cluster_format_addresses(&cli->address, &given);
-    for (const char *rest = given.data; (!shard || shard == first) && addresses_next(&rest, address);) {
-        shard = find_shard(cli, map, address);
-        first = first ? first : shard;
-    }
+    int64_t shard = find_shard(cli, map, given.data);
     buf_close(&given);
-    return shard && shard != first;
+    return shard == SEVERAL_SHARDS;
 }
 
-/* Directs the failover to the shard of `member`, which is empty if the user has given no address. Returns an exit code.
- * The client has the options of a failover, so it uses no cached node of another shard. */
+/* Directs the failover to the shard of `member`, which is empty if the user has named no node. Returns an exit code.
+ * The client has the options of a failover, so it uses no cached node of another shard. Its first request must be an
+ * admin command, because a server at max-connections rejects all others. */
 static int select_failover_shard(struct cli *cli, const char *member)
 {
+    const struct address *address = &cli->address;
     const struct client_options options = cli_client_options(cli, KV_OP_FAILOVER);
-    struct slot_map *map = NULL;
-    if (cli->address.by_sentinels || (!member[0] && !cli->address.other_count) ||
-        client_new(cli->loop, &cli->address, &options, &cli->client) < 0)
+    struct slot_map *map;
+    bool needs_map =
+        address->by_sentinels ? strcmp(address->monitor, CLUSTER_REGISTER) == 0 : member[0] || address->other_count;
+    if (!needs_map || client_new(cli->loop, address, &options, &cli->client) < 0)
         return EXIT_OK;
-    int exit_code = cli_check(cli, NULL, cli_call(cli, &(struct kv_request){.op = KV_OP_PING}));
-    if (exit_code == EXIT_OK && client_in_cluster(cli->client) && client_is_routed(cli->client))
-        exit_code = shards_fetch_map(cli, &map);
-    if (map && map->shard_count > 1 && member[0]) {
-        cli->shard = find_shard(cli, map, member);
-    } else if (map && map->shard_count > 1 && spans_shards(cli, map)) {
+    int exit_code = shards_fetch_map(cli, &map);
+    bool has_shards = map && map->shard_count > 1 && client_in_cluster(cli->client) && client_is_routed(cli->client);
+    if (has_shards && member[0]) {
+        cli->shard = (uint32_t)find_shard(cli, map, member); /* one address has at most one shard */
+    } else if (has_shards && spans_shards(cli, map)) {
         cli_error(cli, "the address lists several shards: run `kv failover REPLICA` with a replica's address, or `kv "
                        "sentinel failover SHARD`; `kv cluster status` lists both");
         exit_code = EXIT_USAGE;
@@ -218,7 +247,8 @@ static int run_member_command(struct cli *cli, int argc, char **argv, enum kv_op
         read_address(&args, args.operands[0], address);
         request.name = bytes_of(address);
     }
-    int exit_code = op == KV_OP_FAILOVER ? select_failover_shard(cli, address) : EXIT_OK;
+    bool has_node_id = args.count && !address[0]; /* the map lists no node ids */
+    int exit_code = op == KV_OP_FAILOVER && !has_node_id ? select_failover_shard(cli, address) : EXIT_OK;
     return exit_code == EXIT_OK ? run_admin_request(cli, &request) : exit_code;
 }
 

@@ -1,7 +1,6 @@
 #include "kvcore/cli/common/address_match.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/net/resolver.h"
 #include "kvcore/topology/address.h"
 
 #include <string.h>
@@ -31,11 +30,13 @@ static void on_result(void *user, const struct resolver_result *result)
 }
 
 /* Returns false if the host does not resolve to any address. */
-static bool resolve(uv_loop_t *loop, const struct address *address, struct resolver_result *result)
+static bool resolve(uv_loop_t *loop, const struct address *address, struct lazy_address *lazy)
 {
-    struct resolve_wait wait = {.result = result};
-    result->count = 0;
-    if (resolver_parse_numeric(address->host, address->port, result))
+    struct resolve_wait wait = {.result = &lazy->ips};
+    if (lazy->is_resolved)
+        return lazy->ips.count;
+    lazy->is_resolved = true;
+    if (resolver_parse_numeric(address->host, address->port, &lazy->ips))
         return true;
     if (resolver_start(loop, address->host, address->port, on_result, &wait, &wait.request) < 0)
         return false;
@@ -45,22 +46,26 @@ static bool resolve(uv_loop_t *loop, const struct address *address, struct resol
     uv_timer_start(&wait.timer, on_timeout, TIMEOUT_MS, 0);
     while (!wait.is_closed)
         uv_run(loop, UV_RUN_ONCE);
-    return result->count;
+    return lazy->ips.count;
+}
+
+bool address_match_lazy(uv_loop_t *loop, struct lazy_address *a, struct lazy_address *b)
+{
+    struct address first, second;
+    struct errmsg errmsg;
+    if (strcmp(a->text, b->text) == 0)
+        return true;
+    if (!a->text[0] || !b->text[0] || address_parse_host_port(a->text, &first, &errmsg) < 0 ||
+        address_parse_host_port(b->text, &second, &errmsg) < 0 || first.port != second.port ||
+        !resolve(loop, &first, a) || !resolve(loop, &second, b))
+        return false;
+    for (unsigned i = 0; i < a->ips.count; i++)
+        if (resolver_result_contains(&b->ips, &a->ips.addresses[i]))
+            return true;
+    return false;
 }
 
 bool address_match(uv_loop_t *loop, const char *a, const char *b)
 {
-    struct address first, second;
-    struct resolver_result first_ips, second_ips;
-    struct errmsg errmsg;
-    if (strcmp(a, b) == 0)
-        return true;
-    if (!a[0] || !b[0] || address_parse_host_port(a, &first, &errmsg) < 0 ||
-        address_parse_host_port(b, &second, &errmsg) < 0 || first.port != second.port ||
-        !resolve(loop, &first, &first_ips) || !resolve(loop, &second, &second_ips))
-        return false;
-    for (unsigned i = 0; i < first_ips.count; i++)
-        if (resolver_result_contains(&second_ips, &first_ips.addresses[i]))
-            return true;
-    return false;
+    return address_match_lazy(loop, &(struct lazy_address){.text = a}, &(struct lazy_address){.text = b});
 }
