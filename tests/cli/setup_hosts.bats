@@ -351,6 +351,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     installs 4 'change listen in /etc/kvfs/kvproxy.conf' a client setup client --redis /run/kv
     fails grep 'enable kvproxy' a/systemctl.log
     grep 'stop kvproxy' a/systemctl.log
+    grep 'disable kvproxy' a/systemctl.log
     sed -i s/127.0.0.1:6379/127.0.0.1:6380/ a/kvfs/kvproxy.conf
     installs 0 'the address in /etc/kvfs/kvproxy.conf' a client setup client --redis /run/kv
     exits 0 NOAUTH on-a redis-cli -p 6380 get key
@@ -418,4 +419,32 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     on-a chmod 755 /run/kv
     installs 0 'keeps its mode' a client setup client --private /run/kv
     is 755 on-a stat -c %a /run/kv
+}
+
+@test "a reset deletes only the node's own files, and follows no link" {
+    local reset=(on-a kv setup reset --server --delete-data)
+    kv setup init a
+    start_server_host a
+    on-a kv set key value
+    on-a sh -ec 'cd /var/lib; cp -r kvfs other; touch other/acceptor'
+    before=$(on-a ls -R /var/lib/other)
+    exits 4 'a node still uses' "${reset[@]}" # the script systemctl stops no service
+    pid=$(<a/kvcored.pid)
+    kill "$pid"
+    wait_until process_ended "$pid"
+    rm a/kvcored.pid
+    on-a sh -ec 'cd /var/lib; mkdir private; mv kvfs private; ln -s other kvfs'
+    exits 4 'leads to /var/lib/other' "${reset[@]}"
+    on-a sh -ec 'cd /var/lib; ln -sfn private/kvfs kvfs; ln -s /var/lib/other kvfs/sentinel'
+    exits 4 'cannot open the directory' "${reset[@]}"
+    on-a sh -ec 'cd /var/lib/kvfs; rm sentinel; mkdir sentinel; mount --bind /var/lib/other sentinel'
+    exits 4 'is a mount point' "${reset[@]}"
+    on-a sh -ec 'cd /var/lib/kvfs; umount sentinel; touch snapshot-old.rdb; ln -s /var/lib/other/node.conf cut-1.aof'
+    echo 'kvs://a /run/kv kvfs password-file=/etc/kvfs/password,tls-ca-cert-file=/etc/kvfs/ca.pem' >a/fstab
+    "${reset[@]}"
+    is $'cut-1.aof\nsnapshot-old.rdb' on-a ls /var/lib/kvfs/
+    is "$before" on-a ls -R /var/lib/other
+    is $'ca.pem\nclient.conf\nkvcored.conf\npassword' ls a/kvfs
+    cmp a/kvfs/kvcored.conf "$KV_TOP/scripts/kvcored.conf"
+    grep /run/kv a/fstab
 }

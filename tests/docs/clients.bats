@@ -24,39 +24,77 @@ refuses() {
     refuses a 'stop the programs that use it' 'kv setup reset'
     run_on a 'exec 5<&- && kv get greeting && systemctl stop kvcored && kv setup reset && kv setup reset'
     run_on a '! mountpoint /mnt/kv && [ "$(cat /etc/fstab)" = "other:/ /mnt/other nfs defaults" ] &&
-        [ "$(echo /etc/kvfs/*)" = "/etc/kvfs/kvcored.conf /etc/kvfs/kvcored.conf.orig" ]'
+        [ "$(echo /etc/kvfs/*)" = "/etc/kvfs/data-ca.pem /etc/kvfs/kvcored.conf /etc/kvfs/kvcored.conf.orig" ]'
     run_on admin 'ssh root@a kv setup server <kvfs-setup/a.server && ssh root@a kv setup client --private /mnt/kv <kvfs-setup/client'
-    run_on a 'grep -x hello /mnt/kv/greeting'
-}
-
-@test "a reset deletes only the node's own files, and follows no link" {
-    start_server_on_a
-    run_on a 'kv set key value && kv snapshot --wait && mkdir -p /mnt/other && cp -r /var/lib/kvfs/. /mnt/other &&
-        touch /mnt/other/acceptor && find /mnt/other | sort >/mnt/before'
-    run_on a 'ln -sfn /mnt/other /var/lib/kvfs'
-    refuses a 'leads to /mnt/other' 'kv setup reset --delete-data'
-    run_on a 'mountpoint /mnt/kv && ln -sfn private/kvfs /var/lib/kvfs && rm -r /run/systemd'
-    refuses a 'a node still uses' 'kv setup reset --server --delete-data'
-    run_on a 'mkdir -p /run/systemd/system && cd /var/lib/kvfs && ln -s /mnt/other sentinel'
-    refuses a 'cannot open the directory' 'kv setup reset --server --delete-data'
-    run_on a 'rm sentinel && mkdir sentinel && mount --bind /mnt/other sentinel'
-    refuses a 'is a mount point' 'kv setup reset --server --delete-data'
-    run_on a 'umount sentinel && touch snapshot-old.rdb && ln -s /mnt/other/node.conf cut-1.aof &&
-        kv setup reset --server --delete-data && [ "$(echo *)" = "cut-1.aof snapshot-old.rdb" ] &&
-        find /mnt/other | sort | diff /mnt/before - && cmp /etc/kvfs/kvcored.conf "$KV_TOP/scripts/kvcored.conf" &&
-        grep " /mnt/kv " /proc/self/mounts && [ -e /etc/kvfs/password ] && [ ! -e /etc/kvfs/node.pem ]'
+    run_on a 'grep -x hello /mnt/kv/greeting && [ ! -e /etc/kvfs/data-ca.pem ]'
 }
 
 @test "a reset keeps what the user has configured" {
     start_server_on_a
     run_on a 'echo "kvs://a/jobs /mnt/jobs kvfs password-file=/etc/kvfs/password" | tee /mnt/line >>/etc/fstab &&
-        sed -i 1d /etc/kvfs/kvcored.conf && kv setup reset --delete-data && cmp /etc/fstab /mnt/line && kv ping'
+        sed -i 1d /etc/kvfs/kvcored.conf'
+    refuses a 'does not come from kv setup; nothing was changed' 'kv setup reset --delete-data'
+    run_on a 'kv setup reset | grep "kept the service kvcored" && cmp /etc/fstab /mnt/line && kv ping'
     run_on a ': >/etc/fstab && kv setup reset && kv ping && [ -e /etc/kvfs/node.pem ] && [ -e /var/lib/kvfs/node.conf ]'
     run_on admin 'kv setup init b --dir other && cp other/b.server kvfs-setup && touch kvfs-setup/notes.client &&
         kv setup reset --dir kvfs-setup && [ "$(echo kvfs-setup/*)" = "kvfs-setup/b.server kvfs-setup/notes.client" ] &&
         mkdir mine && touch mine/password'
     refuses admin 'has no store.json' 'kv setup reset --dir mine'
     run_on admin '[ -e mine/password ]'
+}
+
+@test "a reset keeps the credentials that a mount or the nightly dump takes from client.conf" {
+    local wants=/etc/systemd/system/timers.target.wants
+    start_server_on_a
+    run_on a 'echo "kvs://a/jobs /mnt/jobs kvfs _netdev" >>/etc/fstab && kv setup reset && [ -e /etc/kvfs/password ]'
+    run_on a ": >/etc/fstab && mkdir -p $wants && ln -s ../kvfs-dump.timer $wants && kv setup reset && [ -e /etc/kvfs/password ]"
+    run_on a "rm $wants/kvfs-dump.timer && kv setup reset && [ ! -e /etc/kvfs/password ]"
+}
+
+@test "a reset names the further stores that it keeps, and keeps a directory without its CA" {
+    start_server_on_a
+    run_on admin 'ssh root@a kv setup client --as more /mnt/more <kvfs-setup/client && rm kvfs-setup/ca.pem'
+    refuses admin 'ca.pem is missing' 'kv setup reset --dir kvfs-setup'
+    run_on admin '[ -e kvfs-setup/store.json ] && ssh root@a kv setup reset | grep -F "kv setup reset --as more"'
+}
+
+@test "a new store does not inherit the data and settings that a reset has kept" {
+    local install='ssh root@a kv setup server <new/a.server'
+    start_server_on_a
+    run_on admin 'kv setup init a --dir new && ssh root@a kv setup reset && ssh root@a kv setup reset'
+    refuses admin 'data and settings of another store' "$install"
+    run_on admin "ssh root@a kv setup reset --server | grep -F 'reset --server --delete-data' &&
+        ssh root@a kv setup reset --server --delete-data && $install"
+    refuses admin 'first run `kv setup reset --delete-data`' 'ssh root@a kv setup server <kvfs-setup/a.server'
+}
+
+@test "--private protects the password although another line of fstab remains" {
+    start_server_on_a
+    run_on a 'umount /mnt/kv && chmod 644 /etc/kvfs/password &&
+        echo "kvs://a/jobs /mnt/jobs kvfs password-file=/etc/kvfs/password" >/etc/fstab'
+    run_on admin 'ssh root@a kv setup client --private /mnt/kv <kvfs-setup/client'
+    run_on a '[ "$(stat -c %a /etc/kvfs/password)" = 600 ]'
+}
+
+@test "a team's host does not get the main password, and a rotation names the team's file" {
+    local install='ssh root@d kv setup client --private'
+    start_server_on_a
+    start_store_host d
+    run_on admin "kv setup team web && $install /mnt/kv <kvfs-setup/web.client"
+    refuses admin 'Install web.client instead' "$install --as main /mnt/main <kvfs-setup/client"
+    refuses admin 'Install web.client instead' "$install /mnt/kv <kvfs-setup/client"
+    run_on d '[ ! -e /etc/kvfs-main ] && kv setup reset'
+    run_on admin "$install --as main /mnt/main <kvfs-setup/client"
+    refuses admin "team's file with --as" "$install /mnt/kv <kvfs-setup/web.client"
+    run_on admin 'kv setup rotate | grep "own file there: kvfs-setup/web.client$"'
+}
+
+@test "a new team does not get a user's directory or a link" {
+    start_server_on_a
+    run_on a 'setpriv --reuid 52000 mkdir /mnt/kv/web && mkdir /mnt/kv/old && ln -s old /mnt/kv/link'
+    refuses admin 'belongs to the user ID 52000' 'kv setup team web'
+    refuses admin 'link in the store' 'kv setup team link'
+    run_on admin '[ ! -e kvfs-setup/web.client ] && kv setup team old'
 }
 
 @test "a host mounts a second store, and a store with a mistake is set up again" {

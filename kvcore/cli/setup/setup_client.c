@@ -11,6 +11,7 @@
 
 #include <dirent.h>
 #include <fnmatch.h>
+#include <glob.h>
 #include <grp.h>
 #include <mntent.h>
 #include <stdlib.h>
@@ -54,6 +55,50 @@ static const char *find_option(struct setup *setup, const struct mntent *entry, 
     return option ? setup_format(setup, ",%.*s", (int)strcspn(option, ","), option) : "";
 }
 
+/* Returns whether the address kvs://SERVER,... has one of the bundle's servers. */
+static bool shares_server(struct setup *setup, const char *store)
+{
+    if (fnmatch("kvs://*", store, 0) != 0)
+        return false;
+    for (const char *at = store + strlen("kvs://"); *at; at += *at == ',') {
+        int len = (int)strcspn(at, ",");
+        if (len && setup_list_has(setup->bundle.servers, setup_format(setup, "%.*s", len, at)))
+            return true;
+        at += len;
+    }
+    return false;
+}
+
+/* A mount whose address has no user takes the one in the host's first client.conf, if that file lists its servers. The
+ * main password therefore cannot be installed with --as next to a team's first store, in either order. */
+static int check_first_user(struct setup *setup)
+{
+    if (!setup->name == !setup->bundle.user)
+        return 0;
+    glob_t paths = {0};
+    int rc = 0;
+    glob(setup->name ? SETUP_CLIENT_FILE : SETUP_CONFIG_DIR "-*/client.conf", 0, NULL, &paths);
+    for (size_t i = 0; rc == 0 && i < paths.gl_pathc; i++) {
+        const char *text = setup_read_text(setup, paths.gl_pathv[i]);
+        const char *user = text ? setup_find_setting(setup, text, "user") : "";
+        if (!text)
+            rc = -EINVAL;
+        else if (!shares_server(setup, setup_find_setting(setup, text, "store")))
+            continue;
+        else if (setup->name && *user)
+            rc = errmsg_set(&setup->errmsg, -EEXIST,
+                            "this host belongs to the team %s, so no file was changed. Install %s.client instead. To "
+                            "give the host the main password, first run `kv setup reset`, and omit --as",
+                            user, user);
+        else if (!setup->name && !*user)
+            rc = errmsg_set(&setup->errmsg, -EEXIST,
+                            "%s uses the main password, so no file was changed. Install the team's file with --as NAME",
+                            paths.gl_pathv[i]);
+    }
+    globfree(&paths);
+    return rc;
+}
+
 /* Servers may have been replaced since the entry was written, so this store's password or one common server is
  * sufficient. */
 static bool is_same_store(struct setup *setup, const struct client_mount *mount, const struct mntent *entry,
@@ -73,14 +118,7 @@ static bool is_same_store(struct setup *setup, const struct client_mount *mount,
     if (!has_password &&
         fnmatch(",password-file=" SETUP_CONFIG_DIR "*/password", find_option(setup, entry, "password-file"), 0) == 0)
         return false;
-    const char *servers = setup_format(setup, ",%s,", setup->bundle.servers);
-    for (const char *at = entry->mnt_fsname + scheme_len; *at; at += *at == ',') {
-        int len = (int)strcspn(at, ",");
-        if (strstr(servers, setup_format(setup, ",%.*s,", len, at)))
-            return true;
-        at += len;
-    }
-    return false;
+    return shares_server(setup, entry->mnt_fsname);
 }
 
 static bool is_same_dir(const char *dir, const char *listed)
@@ -262,7 +300,7 @@ static int open_root_to_users(struct setup *setup, const struct client_mount *mo
 int setup_install_client(struct setup *setup)
 {
     struct client_mount mount = {0};
-    if (setup_receive_bundle(setup, false) < 0 || choose_access(setup, &mount) < 0 ||
+    if (setup_receive_bundle(setup, false) < 0 || choose_access(setup, &mount) < 0 || check_first_user(setup) < 0 ||
         (setup->redis && setup_check_proxy(setup) < 0))
         return -EINVAL;
     /* The user is part of the address, because user= in fstab has a meaning for mount(8). */
@@ -275,7 +313,8 @@ int setup_install_client(struct setup *setup)
     if (!password || (setup->redis && setup_plan_proxy(setup, &proxy_config) < 0) ||
         prepare_mount_point(setup, &mount) < 0)
         return -EINVAL;
-    if (!mount.fstab_has_store || !password->old_text) { /* a later command keeps a mode that the user has set */
+    /* A later command keeps a mode that the user has set, but --private promises that only root has the password. */
+    if (!mount.fstab_has_store || !password->old_text || setup->is_private) {
         password->mode = mount.password_mode;
         password->gid = mount.gid;
     }

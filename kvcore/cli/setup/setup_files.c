@@ -61,7 +61,11 @@ int setup_fail_conflict(struct setup *setup, const char *path)
                           "%s belongs to another store, or the input is older than a rotation, so no file was changed. "
                           "To mount a further store, use `kv setup "
                           "client --as NAME`. To replace that store, first run `kv setup reset%s%s`",
-                          path, setup->name ? " --as " : "", setup->name ? setup->name : "");
+                          path,
+                          setup->name                              ? " --as "
+                          : access(SETUP_IDENTITY_FILE, F_OK) == 0 ? " --delete-data"
+                                                                   : "",
+                          setup->name ? setup->name : "");
     return errmsg_set(&setup->errmsg, -EEXIST,
                       "%s has contents that do not come from this setup, so no file was changed. To replace it, move "
                       "it away and repeat the command",
@@ -133,6 +137,13 @@ struct setup_file *setup_plan(struct setup *setup, const char *path, mode_t mode
     if (lstat(path, &file->old) < 0 && errno == ENOENT)
         return file;
     return read_existing(setup, file) < 0 ? NULL : file;
+}
+
+const char *setup_read_text(struct setup *setup, const char *path)
+{
+    const struct setup_file *file = setup_plan(setup, path, 0);
+    setup->file_count--;
+    return !file ? NULL : file->text ? file->text : "";
 }
 
 /* Ignores what editors change: a byte order mark, CRLF, and the newlines at the end. */

@@ -108,6 +108,11 @@ static int check_user(struct setup *setup, const char *password_path)
     if (strcmp(setup_find_setting(setup, config->text, "user"), user) == 0 ||
         (!*user && strcmp(setup_find_setting(setup, config->text, "password-file"), password_path) != 0))
         return 0;
+    if (!*user)
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s is for a team, but the input has the main password, so no file was changed. Install "
+                          "%s.client instead",
+                          config->path, setup_find_setting(setup, config->text, "user"));
     return errmsg_set(
         &setup->errmsg, -EEXIST,
         "%s is for another user, so no file was changed. To mount the store as both, use `kv setup client --as NAME`",

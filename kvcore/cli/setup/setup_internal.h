@@ -15,10 +15,13 @@
 #include <jansson.h>
 #include <sys/stat.h>
 
-#define SETUP_CONFIG_DIR      "/etc/kvfs"
-#define SETUP_PASSWORD_FILE   SETUP_CONFIG_DIR "/password"
-#define SETUP_CLIENT_FILE     SETUP_CONFIG_DIR "/client.conf"
-#define SETUP_CA_FILE         SETUP_CONFIG_DIR "/ca.pem"
+#define SETUP_CONFIG_DIR    "/etc/kvfs"
+#define SETUP_PASSWORD_FILE SETUP_CONFIG_DIR "/password"
+#define SETUP_CLIENT_FILE   SETUP_CONFIG_DIR "/client.conf"
+#define SETUP_CA_FILE       SETUP_CONFIG_DIR "/ca.pem"
+#define SETUP_IDENTITY_FILE SETUP_CONFIG_DIR "/node.pem"
+/* A reset that keeps the node's data leaves this copy of the CA, which identifies the store of that data. */
+#define SETUP_DATA_CA_FILE    SETUP_CONFIG_DIR "/data-ca.pem"
 #define SETUP_ACCESS_SETTINGS "password-file = \"" SETUP_PASSWORD_FILE "\"\ntls-ca-cert-file = \"" SETUP_CA_FILE "\"\n"
 #define SETUP_DATA_DIR        "/var/lib/kvfs"
 #define SETUP_FSTAB           "/etc/fstab"
@@ -74,6 +77,7 @@ struct setup {
     bool is_shard, rotates_ca, finishes;
 
     struct bundle bundle;
+    const char *team_files; /* the paths that setup_refresh_teams has found, each after a space, or NULL */
     struct setup_file files[SETUP_FILES_MAX];
     int file_count;
     json_t *strings;
@@ -100,6 +104,8 @@ int setup_lock(struct setup *setup, const char *dir);
 /* Adds a file to the plan with its current text and mode, which the caller then changes. A new file gets `mode`.
  * Returns NULL, with a message, if the file exists and cannot be read. */
 struct setup_file *setup_plan(struct setup *setup, const char *path, mode_t mode);
+/* Returns "" for a missing file, and NULL with a message for one that cannot be read. */
+const char *setup_read_text(struct setup *setup, const char *path);
 /* Like setup_plan, for a file that must be missing or already contain the lines of `text`. */
 struct setup_file *setup_plan_exact(struct setup *setup, const char *path, mode_t mode, const char *text);
 int setup_fail_conflict(struct setup *setup, const char *path);

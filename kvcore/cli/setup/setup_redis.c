@@ -74,16 +74,19 @@ int setup_reload_proxy(struct setup *setup)
     setup->file_count--;
     if (!file || !file->text || !strstr(file->text, SETUP_CONFIG_HEADER) || !setup_has_systemd())
         return file ? 0 : -EINVAL;
+    if (SETUP_RUN(setup, "systemctl", "--quiet", "is-active", "kvproxy") < 0) /* the unit may be missing */
+        return 0;
     return SETUP_RUN(setup, "systemctl", "try-reload-or-restart", "kvproxy");
 }
 
-/* A service that fails to start is stopped, and not enabled. It could otherwise take the port from a Redis that uses it
+/* A service that fails to start is stopped and disabled. It could otherwise take the port from a Redis that uses it
  * now, when that Redis restarts or at the next boot. */
 static int start_service(struct setup *setup, bool restarts)
 {
     if (SETUP_RUN(setup, "systemctl", restarts ? "restart" : "start", "kvproxy") == 0)
         return SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvproxy");
     SETUP_RUN(setup, "systemctl", "stop", "kvproxy");
+    SETUP_RUN(setup, "systemctl", "--quiet", "disable", "kvproxy");
     return -EIO;
 }
 

@@ -288,6 +288,9 @@ int setup_rotate(struct setup *setup)
         return -EIO;
     setup_report(setup, "The servers accept both passwords. Next, repeat `kv setup client` on every client with %s.",
                  setup_bundle_path(setup, NULL));
+    if (setup->team_files)
+        setup_report(setup, "Do not give that file to a team's hosts. Install the team's own file there:%s",
+                     setup->team_files);
     setup_report(setup, "Then run: kv setup rotate --finish%s", setup_dir_option(setup));
     return 0;
 }

@@ -15,6 +15,7 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <glob.h>
 #include <linux/magic.h>
 #include <mntent.h>
 #include <stdlib.h>
@@ -28,13 +29,7 @@
 #define SENTINEL_FILES   "@(acceptor|duty|?(spare-)register-*|next-*.tmp)"
 #define CREDENTIAL_FILES "@(password|password.second|ca.pem)"
 
-/* Returns "" for a missing file, and NULL with a message for one that cannot be read. */
-static const char *read_text(struct setup *setup, const char *path)
-{
-    const struct setup_file *file = setup_plan(setup, path, 0);
-    setup->file_count--;
-    return !file ? NULL : file->text ? file->text : "";
-}
+#define DUMP_TIMER_LINK "/etc/systemd/system/timers.target.wants/kvfs-dump.timer"
 
 /* Removes the regular files whose names match. Fails if the last component of `path` is a symbolic link. */
 static int remove_files(struct setup *setup, const char *path, const char *pattern)
@@ -116,7 +111,7 @@ static int unmount(struct setup *setup, const char *dir)
 
 static int remove_mounts(struct setup *setup)
 {
-    const char *rest = read_text(setup, SETUP_FSTAB), *kept = "";
+    const char *rest = setup_read_text(setup, SETUP_FSTAB), *kept = "";
     bool has_changed = false;
     if (!rest)
         return -EINVAL;
@@ -125,6 +120,8 @@ static int remove_mounts(struct setup *setup)
         const char *dir = parse_own_line(setup, line);
         if (dir && unmount(setup, dir) < 0)
             return -EBUSY;
+        if (dir) /* the user may have written or edited it */
+            setup_report(setup, "removing from " SETUP_FSTAB ": %.*s", (int)strcspn(line, "\n"), line);
         has_changed |= dir != NULL;
         kept = dir ? kept : setup_format(setup, "%s%s", kept, line);
         rest += strlen(line);
@@ -187,6 +184,19 @@ static int delete_data(struct setup *setup, const char *dir)
     return rc < 0 ? rc : remove_files(setup, dir, "node.conf");
 }
 
+/* Without node.pem, the server has been reset before, and ca.pem may belong to another store by now. */
+static int save_data_ca(struct setup *setup)
+{
+    if (access(SETUP_IDENTITY_FILE, F_OK) < 0)
+        return 0;
+    const char *ca = setup_read_text(setup, SETUP_CA_FILE);
+    struct setup_file *file = ca ? setup_plan(setup, SETUP_DATA_CA_FILE, 0644) : NULL;
+    if (!file)
+        return -EINVAL;
+    file->text = ca;
+    return setup_commit(setup);
+}
+
 /* `data_dir` is "" if there is nothing to delete. */
 static int reset_server(struct setup *setup, const char *config, const char *data_dir)
 {
@@ -195,10 +205,15 @@ static int reset_server(struct setup *setup, const char *config, const char *dat
         return -EIO;
     if (datadir_is_in_use(dir))
         return errmsg_set(&setup->errmsg, -EBUSY, "a node still uses %s; stop it and repeat the command", dir);
-    if ((*data_dir && delete_data(setup, data_dir) < 0) || remove_config(setup, "node.pem") < 0)
+    if (*data_dir && delete_data(setup, data_dir) < 0)
         return -EIO;
-    if (!*dir || access(setup_format(setup, "%s/node.conf", dir), F_OK) == 0 || errno != ENOENT) {
-        setup_report(setup, "kept the node's data, and %s; `kv setup reset --delete-data` removes both", path);
+    bool has_data = !*dir || access(setup_format(setup, "%s/node.conf", dir), F_OK) == 0 || errno != ENOENT;
+    if ((has_data ? save_data_ca(setup) : remove_config(setup, "data-ca.pem")) < 0 ||
+        remove_config(setup, "node.pem") < 0)
+        return -EIO;
+    if (has_data) {
+        setup_report(setup, "kept the node's data, and %s; `kv setup reset%s --delete-data` removes both", path,
+                     setup->server_only ? " --server" : "");
         return 0;
     }
     int rc = remove_config(setup, "kvcored.conf");
@@ -207,13 +222,17 @@ static int reset_server(struct setup *setup, const char *config, const char *dat
     return rc;
 }
 
-/* Returns whether a line that is not a comment names the password or the CA. */
+/* Returns whether a line that is not a comment names the password or the CA. A mount without its own password takes
+ * that of the first store's client.conf. */
 static bool uses_credentials(struct setup *setup, const char *text)
 {
     const char *pattern = setup_format(setup, "*%s/" CREDENTIAL_FILES "*", setup->config_dir);
-    for (; *text; text += strcspn(text, "\n"), text += *text == '\n')
-        if (fnmatch(pattern, setup_format(setup, "%.*s", (int)strcspn(text, "#\n"), text), FNM_EXTMATCH) == 0)
+    for (; *text; text += strcspn(text, "\n"), text += *text == '\n') {
+        const char *line = setup_format(setup, "%.*s", (int)strcspn(text, "#\n"), text);
+        if (fnmatch(pattern, line, FNM_EXTMATCH) == 0 ||
+            (!setup->name && fnmatch("*([ \t])kvs://*", line, FNM_EXTMATCH) == 0 && !strstr(line, "password-file=")))
             return true;
+    }
     return false;
 }
 
@@ -223,7 +242,7 @@ static int remove_credentials(struct setup *setup, bool has_own_server)
     const char *paths[] = {SETUP_FSTAB, SETUP_CONFIG_DIR "/kvproxy.conf", SETUP_CONFIG_DIR "/kvsentinel.conf",
                            has_own_server ? NULL : SETUP_CONFIG_DIR "/kvcored.conf", NULL};
     for (const char **path = paths; *path; path++) {
-        const char *text = read_text(setup, *path);
+        const char *text = setup_read_text(setup, *path);
         if (!text)
             return -EINVAL;
         if (uses_credentials(setup, text)) {
@@ -231,6 +250,11 @@ static int remove_credentials(struct setup *setup, bool has_own_server)
                          setup->config_dir, *path);
             return 0;
         }
+    }
+    if (!setup->name && faccessat(AT_FDCWD, DUMP_TIMER_LINK, F_OK, AT_SYMLINK_NOFOLLOW) == 0) {
+        setup_report(setup, "kept the password, the CA and client.conf in %s, because kvfs-dump.timer is enabled",
+                     setup->config_dir);
+        return 0;
     }
     if (remove_config(setup, CREDENTIAL_FILES) < 0 || remove_config(setup, "client.conf") < 0)
         return -EIO;
@@ -242,8 +266,32 @@ static int remove_credentials(struct setup *setup, bool has_own_server)
 /* Returns the text of a file that kv setup has written, "" for any other, or NULL with a message. */
 static const char *read_own_config(struct setup *setup, const char *name)
 {
-    const char *text = read_text(setup, setup_config_path(setup, name));
+    const char *text = setup_read_text(setup, setup_config_path(setup, name));
     return !text || strstr(text, SETUP_CONFIG_HEADER) ? text : "";
+}
+
+/* Reports what the command leaves, or fails if it cannot do what --delete-data requests. */
+static int check_remainder(struct setup *setup, bool has_own_server)
+{
+    if (setup->name)
+        return 0;
+    if (!has_own_server && (access(SETUP_IDENTITY_FILE, F_OK) == 0 || access(SETUP_DATA_DIR "/node.conf", F_OK) == 0)) {
+        if (setup->delete_data)
+            return errmsg_set(&setup->errmsg, -EINVAL,
+                              "kvcored.conf is missing or does not come from kv setup; nothing was changed. Omit "
+                              "--delete-data, and then stop kvcored and delete its data yourself");
+        setup_report(setup,
+                     "kept the service kvcored, its key and its data, because kvcored.conf is missing or does not "
+                     "come from kv setup");
+    }
+    glob_t dirs = {0};
+    if (!setup->server_only)
+        glob(SETUP_CONFIG_DIR "-*", GLOB_ONLYDIR, NULL, &dirs);
+    for (size_t i = 0; i < dirs.gl_pathc; i++)
+        setup_report(setup, "kept %s; `kv setup reset --as %s` removes that store", dirs.gl_pathv[i],
+                     dirs.gl_pathv[i] + strlen(SETUP_CONFIG_DIR "-"));
+    globfree(&dirs);
+    return 0;
 }
 
 static int reset_host(struct setup *setup)
@@ -257,7 +305,7 @@ static int reset_host(struct setup *setup)
     const char *client = read_own_config(setup, "client.conf"), *proxy = read_own_config(setup, "kvproxy.conf");
     const char *server = read_own_config(setup, "kvcored.conf");
     const char *data_dir = server && *server && setup->delete_data ? find_data_dir(setup, server) : "";
-    if (!client || !proxy || !server || !data_dir)
+    if (!client || !proxy || !server || !data_dir || check_remainder(setup, *server) < 0)
         return -EINVAL;
     if (!*client && !*proxy && !*server)
         setup_report(setup, "%s has no configuration from kv setup, so nothing was removed.", setup->config_dir);
@@ -282,8 +330,15 @@ static int remove_bundles(struct setup *setup, const char *ca)
         struct bundle bundle;
         if (fnmatch("@(+([[:alnum:]._:-]).@(server|client)|client)", entry->d_name, FNM_EXTMATCH) != 0)
             continue;
-        const char *text = read_text(setup, setup_config_path(setup, entry->d_name));
-        if (text && setup_decode_bundle(setup, entry->d_name, text, &bundle) == 0 && bundle.ca && strstr(bundle.ca, ca))
+        const char *text = setup_read_text(setup, setup_config_path(setup, entry->d_name));
+        if (!text || setup_decode_bundle(setup, entry->d_name, text, &bundle) < 0 || !bundle.ca)
+            continue;
+        if (!*ca)
+            rc = errmsg_set(&setup->errmsg, -ENOENT,
+                            "ca.pem is missing, so %s may belong to another store; restore ca.pem, or remove the "
+                            "files in %s yourself",
+                            entry->d_name, setup->dir);
+        else if (strstr(bundle.ca, ca))
             rc = remove_config(setup, entry->d_name);
     }
     closedir(dir);
@@ -299,14 +354,13 @@ static int reset_directory(struct setup *setup)
     }
     if (setup_lock(setup, setup->dir) < 0)
         return -EBUSY;
-    const char *path = setup_config_path(setup, "store.json"), *store = read_text(setup, path);
-    const char *ca = read_text(setup, setup_config_path(setup, "ca.pem"));
+    const char *path = setup_config_path(setup, "store.json"), *store = setup_read_text(setup, path);
+    const char *ca = setup_read_text(setup, setup_config_path(setup, "ca.pem"));
     if (store && !*store)
         return errmsg_set(&setup->errmsg, -ENOENT, "%s has no store.json from `kv setup init`, so nothing was removed",
                           setup->dir);
-    if (!store || !ca || setup_decode_bundle(setup, path, store, &setup->bundle) < 0 ||
-        (*ca && remove_bundles(setup, ca) < 0) || remove_config(setup, "@(password|ca.key|ca.pem)") < 0 ||
-        remove_config(setup, "store.json") < 0)
+    if (!store || !ca || setup_decode_bundle(setup, path, store, &setup->bundle) < 0 || remove_bundles(setup, ca) < 0 ||
+        remove_config(setup, "@(password|ca.key|ca.pem)") < 0 || remove_config(setup, "store.json") < 0)
         return -EINVAL;
     if (rmdir(setup->dir) == 0)
         setup_report(setup, "removed %s", setup->dir);

@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 #define CONFIG_FILE   SETUP_CONFIG_DIR "/kvcored.conf"
-#define IDENTITY_FILE SETUP_CONFIG_DIR "/node.pem"
+#define IDENTITY_FILE SETUP_IDENTITY_FILE
 #define DATA_DIR      SETUP_DATA_DIR
 #define DIR_SETTING   "dir = \"" DATA_DIR "\"\n"
 /* The active lines of scripts/kvcored.conf. Its comments differ between releases. */
@@ -101,6 +101,18 @@ static int check_default_store_is_empty(struct setup *setup)
                       "the store on this host already has keys, so no file was changed. Save them with `kv -s %s dump "
                       "FILE`, remove them with `kv -s %s rm -r KEY...`, and repeat the command",
                       store, store);
+}
+
+/* A new store would otherwise inherit the keys, the users and the eviction policy of the earlier one. */
+static int check_kept_data(struct setup *setup)
+{
+    const char *ca = setup_read_text(setup, SETUP_DATA_CA_FILE);
+    if (!ca || !*ca || authority_has_signed(setup->bundle.ca, ca) || setup_may_replace(setup, ca))
+        return ca ? 0 : -EINVAL;
+    return errmsg_set(
+        &setup->errmsg, -EEXIST,
+        "this host has the data and settings of another store, so no file was changed. Delete them with "
+        "`kv setup reset --server --delete-data`. To use them for this store, remove " SETUP_DATA_CA_FILE);
 }
 
 static int plan_config(struct setup *setup, int port, bool *ret_is_new)
@@ -196,11 +208,14 @@ int setup_install_server(struct setup *setup)
     if (setup_receive_bundle(setup, true) < 0)
         return -EINVAL;
     struct address address = setup_parse_server(setup->bundle.server);
-    if (check_host(setup, address.host) < 0 || !setup_plan_credentials(setup) || plan_identity(setup) < 0 ||
-        plan_config(setup, address.port, &has_new_config) < 0 || check_temporary_settings(setup, address.port) < 0 ||
-        setup_commit(setup) < 0 || setup_install_second_password(setup) < 0 ||
+    if (check_host(setup, address.host) < 0 || check_kept_data(setup) < 0 || !setup_plan_credentials(setup) ||
+        plan_identity(setup) < 0 || plan_config(setup, address.port, &has_new_config) < 0 ||
+        check_temporary_settings(setup, address.port) < 0 || setup_commit(setup) < 0 ||
+        setup_install_second_password(setup) < 0 ||
         SETUP_RUN(setup, "kvcored", "--config", CONFIG_FILE, "--check-config") < 0)
         return -EINVAL;
+    if (unlink(SETUP_DATA_CA_FILE) < 0 && errno != ENOENT)
+        return setup_fail_errno(setup, "remove", SETUP_DATA_CA_FILE);
     if (!setup->no_start)
         return start_service(setup, address.port, has_new_config);
     setup_report(setup, "Next, run: kvcored --config " CONFIG_FILE);

@@ -42,6 +42,7 @@ int setup_refresh_teams(struct setup *setup, const struct bundle *client)
     if (!dir)
         return setup_fail_errno(setup, "open", setup->dir);
     int rc = 0;
+    setup->team_files = NULL;
     for (const struct dirent *entry; rc == 0 && (entry = readdir(dir));) {
         struct bundle team = {0};
         if (fnmatch("*.client", entry->d_name, 0) != 0)
@@ -49,6 +50,7 @@ int setup_refresh_teams(struct setup *setup, const struct bundle *client)
         struct setup_file *file = plan_bundle(setup, entry->d_name, &team);
         if (file && is_team_of(setup, &team, client)) {
             file->text = encode_team(setup, client, team.user, team.password);
+            setup->team_files = setup_format(setup, "%s %s", setup->team_files ? setup->team_files : "", file->path);
             rc = setup_commit(setup);
         } else {
             setup->file_count = 0;
@@ -60,21 +62,48 @@ int setup_refresh_teams(struct setup *setup, const struct bundle *client)
     return rc;
 }
 
+/* Every user of a private mount can create a directory or a link with the team's name, and could then replace the
+ * team's files. A directory that this command creates belongs to the owner of the root. */
+static int check_owner(struct setup *setup, const char *name)
+{
+    struct kv_attr attrs[2];
+    for (int i = 0; i < 2; i++) {
+        const struct kv_reply *reply =
+            cli_call(setup->cli, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref(i ? name : "")});
+        if (reply->error)
+            return errmsg_set(&setup->errmsg, reply->error, "cannot check the owner of %s in the store: %s", name,
+                              reply->text[0] ? reply->text : error_text(reply->error));
+        attrs[i] = reply->attr;
+    }
+    if (!S_ISDIR(attrs[1].mode))
+        return errmsg_set(&setup->errmsg, -EEXIST, "%s in the store is not a directory; choose another name", name);
+    if (attrs[1].uid != attrs[0].uid)
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s in the store belongs to the user ID %u; choose another name, or check its contents and "
+                          "change its owner to %u",
+                          name, attrs[1].uid, attrs[0].uid);
+    return 0;
+}
+
 /* The mode is that of a private mount's root. An existing directory keeps its own. */
-static int create_directory(struct setup *setup, const char *name)
+static int create_directory(struct setup *setup, const char *name, bool is_new_team)
 {
     struct kv_request request = {
         .op = KV_OP_MKDIR, .inode = cli_ref(name), .options = KV_OPT_PARENTS | KV_OPT_MODE, .mode = 01777};
     const struct kv_reply *reply = cli_call(setup->cli, &request);
-    if (!reply->error && setup->limit) {
+    int rc = reply->error;
+    if (rc == 0 && is_new_team && (rc = check_owner(setup, name)) < 0)
+        return rc;
+    if (rc == 0 && setup->limit) {
         request = (struct kv_request){.op = KV_OP_SETXATTR,
                                       .inode = cli_ref(name),
                                       .name = bytes_of(XATTR_LIMIT),
                                       .value = bytes_of(setup->limit)};
         reply = cli_call(setup->cli, &request);
+        rc = reply->error;
     }
-    if (reply->error)
-        return errmsg_set(&setup->errmsg, reply->error, "cannot prepare the directory %s in the store: %s", name,
+    if (rc < 0)
+        return errmsg_set(&setup->errmsg, rc, "cannot prepare the directory %s in the store: %s", name,
                           reply->text[0] ? reply->text : error_text(reply->error));
     setup_report(setup, "the store has the directory %s%s%s", name, setup->limit ? ", with a limit of " : "",
                  setup->limit ? setup->limit : "");
@@ -122,7 +151,7 @@ int setup_team(struct setup *setup)
                           name, path, name);
     const char *password = file->text ? team.password : setup_generate_password(setup);
     file->text = encode_team(setup, &setup->bundle, name, password);
-    if ((rc = create_directory(setup, name)) < 0 || (rc = setup_commit(setup)) < 0)
+    if ((rc = create_directory(setup, name, found == EXIT_NO)) < 0 || (rc = setup_commit(setup)) < 0)
         return rc;
     /* An existing user keeps the permissions that the operator has added. */
     if (found == EXIT_NO && user_save(setup->cli, name, password, setup_format(setup, "write=%s", name)) != EXIT_OK)
