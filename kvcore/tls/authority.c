@@ -207,7 +207,7 @@ int authority_check(const char *ca, const char *identity, struct errmsg *errmsg)
     else if (X509_cmp_current_time(X509_get0_notBefore(parsed.cert)) > 0)
         rc = errmsg_set(errmsg, -EINVAL, "by this host's clock, the certificate is not valid yet");
     else if (X509_cmp_current_time(X509_get0_notAfter(parsed.cert)) < 0)
-        rc = errmsg_set(errmsg, -EINVAL, "the certificate has expired");
+        rc = errmsg_set(errmsg, -EKEYEXPIRED, "the certificate has expired");
     identity_close(&parsed);
     return rc;
 }

@@ -25,7 +25,8 @@ int authority_get_certificate(const char *identity, char **ret_certificate, stru
 /* Returns whether one of the CAs has signed the certificate, which may have expired. */
 bool authority_has_signed(const char *cas, const char *certificate);
 
-/* Checks that the CA has signed the identity's certificate, that it is valid now, and that the key matches. */
+/* Checks that the CA has signed the identity's certificate, that it is valid now, and that the key matches.
+ * Returns -EKEYEXPIRED if it has only expired. */
 int authority_check(const char *ca, const char *identity, struct errmsg *errmsg);
 
 #endif

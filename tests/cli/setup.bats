@@ -88,7 +88,8 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
     exits 4 'listed twice' kv setup add d
 }
 
-# The stand-in logs each call, and keeps each host's last input. A file HOST.STATUS makes all calls to HOST fail.
+# The stand-in logs each call, and keeps each host's last input. A file HOST.STATUS makes all calls to HOST fail, and
+# HOST.drops only its installation. The file `members` has a line for each shard of the running store.
 simulate_ssh() {
     mkdir bin
     cat >bin/ssh <<'END'
@@ -96,8 +97,9 @@ simulate_ssh() {
 echo "$2 $3" >>ssh.log
 for file in "${2#*@}".[0-9]*; do [ ! -e "$file" ] || exit "${file##*.}"; done
 case $3 in
-*'setup server'*) cat >"${2#*@}.input" ;;
-*'cat /etc/kvfs/ca.pem') jq -r .ca "${2#*@}.input" ;;
+*'setup server'*) [ ! -e "${2#*@}.drops" ] || exit 255; cat >"${2#*@}.input" ;;
+*'cat /etc/kvfs/ca.pem'*) jq -r .ca "${2#*@}.input" ;;
+*'status --json') jq -Rn '{shards: [inputs | {members: [{address: (split(",")[] + ":7400")}]}]}' members ;;
 *'member remove'*) [ ! -e refuses ] || exit 4 ;;
 esac
 END
@@ -142,6 +144,40 @@ END
     exits 0 'removed earlier' kv setup remove d
 }
 
+@test "remove keeps a shard that is in the cluster, and fails if it cannot examine a host" {
+    simulate_ssh
+    kv setup init a,b
+    kv setup add --shard d,e,f
+    kv setup apply
+    printf '%s\n' a,b d,e,f >members
+    exits 4 'kv cluster remove' kv setup remove d,e,f
+    fails grep -E 'remove|reset' ssh.log
+    echo a,b >members
+    touch d.1
+    exits 4 'failed on d' kv setup remove d,e,f
+    rm d.1
+    kv setup remove d,e,f
+    is 3 grep -c reset ssh.log
+}
+
+@test "a rotation changes nothing if it would miss a server" {
+    simulate_ssh
+    kv setup init a,b
+    cp -r kvfs-setup before
+    printf '%s\n' a,b c,d >members
+    exits 4 'member c is missing' kv setup rotate
+    echo a,b >members
+    touch b.1
+    exits 4 'needs ssh and systemd' kv setup rotate
+    diff -r before kvfs-setup
+    rm b.1
+    kv setup rotate
+    echo a,b,c >members
+    rm ssh.log
+    exits 4 'member c is missing' kv setup rotate --finish
+    fails grep 'setup server' ssh.log
+}
+
 # passwords_are FILE FIRST SECOND
 passwords_are() { is "$2 $3" jq -r '"\(.password) \(.second_password)"' "$1"; }
 
@@ -151,21 +187,22 @@ passwords_are() { is "$2 $3" jq -r '"\(.password) \(.second_password)"' "$1"; }
     kv setup renew --name a=a2
     cp -r kvfs-setup before
     old=$(<kvfs-setup/password)
-    touch b.255
+    echo a,b >members
+    touch b.drops
     exits 4 'cannot reach root@b' kv setup rotate --ca
     new=$(jq -r .second_password a.input)
     passwords_are kvfs-setup/client "$old" "$new"
     exits 4 'repeat `kv setup rotate`' kv setup rotate --finish
-    rm b.255
-    kv setup rotate
+    rm b.drops
+    exits 0 'finish --days 9 --ssh-user ann$' kv setup rotate --days 9 --ssh-user ann
     passwords_are b.input "$old" "$new"
     passwords_are kvfs-setup/client "$new" "$old"
     is "$(jq .identity before/b.server)" jq .identity b.input
-    touch b.255
+    touch b.drops
     exits 4 'cannot reach root@b' kv setup rotate --finish
     passwords_are a.input "$new" "$old"
     exits 4 'incomplete' kv setup rotate
-    rm b.255
+    rm b.drops
     kv setup rotate --finish
     passwords_are b.input "$new" null
     is "$new" cat kvfs-setup/password

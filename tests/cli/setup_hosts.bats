@@ -90,6 +90,12 @@ start_server_host() {
     installs 0 'started kvcored' "$1" "$1.server" setup server
 }
 
+simulate_ssh() {
+    # shellcheck disable=SC2016
+    printf '#!/bin/sh\nexec "on-${2#*@}" sh -c "$3"\n' >network/ssh
+    chmod +x network/ssh
+}
+
 # as_user HOST GID SCRIPT
 as_user() { "on-$1" setpriv --reuid 1000 --regid "$2" --clear-groups sh -ec "$3"; }
 
@@ -138,9 +144,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     wait_until grep 'certificate expires on' a/kvcored.log
     start_host x
     installs 0 '^mounted' x client setup client /run/kv
-    # shellcheck disable=SC2016
-    printf '#!/bin/sh\nexec "on-${2#*@}" sh -c "$3"\n' >network/ssh
-    chmod +x network/ssh
+    simulate_ssh
     mv kvfs-setup lost
     kv setup init --from a
     diff -r -x ca.key lost kvfs-setup
@@ -160,6 +164,55 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     exits 0 'a: started kvcored' kv setup apply
     is 2 on-x cat /run/kv/new
     fails grep 'certificate expires' a/kvcored.log
+}
+
+@test "a server rejects the files of a competing rotation, and of a finished one" {
+    kv setup init a
+    start_server_host a
+    simulate_ssh
+    cp -r kvfs-setup copy
+    kv setup rotate
+    cp -r kvfs-setup middle
+    before=$(grep -r '' a/kvfs)
+    exits 4 'from another rotation' kv setup rotate --dir copy
+    is "$before" grep -r '' a/kvfs
+    kv setup rotate --finish
+    installs 4 'has withdrawn' a ../middle/a.server setup server
+    installs 4 'has withdrawn' a ../middle/client setup client /run/kv
+    kv setup rotate
+}
+
+@test "a recovered directory serves a client that still has the CA and the password before the last rotation" {
+    kv setup init --cache 64mb a
+    start_server_host a
+    start_host x
+    simulate_ssh
+    kv setup rotate --ca
+    installs 0 '^mounted' x client setup client /run/kv
+    kv setup rotate --finish
+    rm -r kvfs-setup
+    sed -i 's/64mb/"32mb" # smaller/' a/kvfs/kvcored.conf
+    exits 0 'kv setup team' kv setup init --from a
+    is 32mb jq -r .cache kvfs-setup/client
+    kv setup rotate --ca
+    installs 0 'kept the mount' x client setup client /run/kv
+}
+
+@test "expired certificates are replaced without the setup directory" {
+    kv setup init a,b:7401
+    for host in a b; do
+        start_host $host
+        installs 0 wrote $host $host.server setup server --no-start
+        openssl x509 -in $host/kvfs/node.pem -key $host/kvfs/node.pem -x509toreq -copy_extensions copy |
+            openssl x509 -req -CA kvfs-setup/ca.key -copy_extensions copy -days -1 >expired.pem
+        openssl pkey -in $host/kvfs/node.pem >>expired.pem
+        cp expired.pem $host/kvfs/node.pem
+    done
+    simulate_ssh
+    rm -r kvfs-setup
+    exits 0 'has expired' kv setup init --from a
+    kv setup rotate --ca
+    for host in a b; do openssl verify -CAfile a/kvfs/ca.pem $host/kvfs/node.pem; done
 }
 
 @test "a server of a further shard waits to be added, and its list follows the directory" {

@@ -157,6 +157,12 @@ bool setup_may_replace(struct setup *setup, const char *text)
     return setup->bundle.replaces && setup_list_has(setup->bundle.replaces, fingerprint_of(setup, text));
 }
 
+bool setup_is_newer(struct setup *setup, const char *text, const char *other)
+{
+    const char *at = setup->bundle.replaces ? strstr(setup->bundle.replaces, fingerprint_of(setup, other)) : NULL;
+    return at && strstr(at + 1, fingerprint_of(setup, text));
+}
+
 void setup_allow_replacing(struct setup *setup, const char *text)
 {
     const char *list = setup->bundle.replaces, *fingerprint = fingerprint_of(setup, text);

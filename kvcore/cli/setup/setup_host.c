@@ -85,11 +85,20 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
     return 0;
 }
 
+/* A client keeps the old and the new CA after a rotation, and a directory from `init --from` knows only the new one. */
+static bool ends_with_known_ca(struct setup *setup, const char *text)
+{
+    const char *last = NULL;
+    for (const char *at = text; *at && (at = strstr(at + 1, "-----BEGIN CERTIFICATE"));)
+        last = at;
+    return last && (strstr(setup->bundle.ca, last) || setup_may_replace(setup, last));
+}
+
 /* Like setup_plan_exact, but replaces an earlier password or CA of this store. */
 static struct setup_file *plan_credential(struct setup *setup, const char *path, mode_t mode, const char *text)
 {
     struct setup_file *file = setup_plan(setup, path, mode);
-    if (file && file->text && setup_may_replace(setup, file->text)) {
+    if (file && file->text && (setup_may_replace(setup, file->text) || ends_with_known_ca(setup, file->text))) {
         file->text = text;
         return file;
     }
@@ -119,6 +128,33 @@ static int check_user(struct setup *setup, const char *password_path)
         config->path);
 }
 
+/* Rejects the bundle of a rotation that this host has finished, or that competes with another. Only --finish leaves a
+ * host with the new password and without password.second. On a mere client, that file may be from any earlier rotation.
+ */
+static int check_rotation(struct setup *setup, const char *installed)
+{
+    const struct bundle *bundle = &setup->bundle;
+    if (!bundle->second_password || !installed || setup->name)
+        return 0;
+    const struct setup_file *second = setup_plan(setup, setup_config_path(setup, "password.second"), 0600);
+    setup->file_count--;
+    if (!second)
+        return -EINVAL;
+    if (!second->text && (setup_is_newer(setup, installed, bundle->password) ||
+                          setup_is_newer(setup, installed, bundle->second_password)))
+        return errmsg_set(&setup->errmsg, -ESTALE,
+                          "the input has a password that this host has withdrawn, so no file was changed; use the "
+                          "current file from the setup directory");
+    if (second->text && access(setup_config_path(setup, "node.pem"), F_OK) == 0 &&
+        !setup_may_replace(setup, second->text) &&
+        strcmp(second->text, setup_format(setup, "%s\n", bundle->second_password)) != 0)
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s is from another rotation, so no file was changed. Use the setup directory that started "
+                          "it, or create one with `kv setup init --from` and this host",
+                          second->path);
+    return 0;
+}
+
 struct setup_file *setup_plan_credentials(struct setup *setup)
 {
     const char *store = setup_format(setup, "kvs://%s", setup->bundle.servers);
@@ -132,7 +168,9 @@ struct setup_file *setup_plan_credentials(struct setup *setup)
         return NULL;
     struct setup_file *password =
         plan_credential(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));
-    struct setup_file *config = password ? setup_plan(setup, setup_config_path(setup, "client.conf"), 0644) : NULL;
+    if (!password || check_rotation(setup, password->old_text) < 0)
+        return NULL;
+    struct setup_file *config = setup_plan(setup, setup_config_path(setup, "client.conf"), 0644);
     return config && setup_plan_config(setup, config, settings, "store", store) == 0 ? password : NULL;
 }
 

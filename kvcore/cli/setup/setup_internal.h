@@ -30,7 +30,7 @@
 #define SETUP_SECOND_SETTING "second-password-file = \"" SETUP_PASSWORD_FILE ".second\""
 #define SETUP_DIR_DEFAULT    "kvfs-setup"
 
-enum { SETUP_FILES_MAX = MEMBERS_MAX + 8 };
+enum { SETUP_FILES_MAX = MEMBERS_MAX + 8, SETUP_DAYS_MAX = 3650 };
 
 /* The stages of setup_remote.c. The numbers are stored. */
 enum rotation { ROTATION_NONE, ROTATION_ACCEPT, ROTATION_CLIENTS, ROTATION_SWITCH, ROTATION_WITHDRAW };
@@ -46,7 +46,7 @@ struct bundle {
 
     const char *shards; /* the lists of further shards, separated by spaces; a server gets only its own. May be NULL. */
     const char *second_password; /* also accepted during a rotation, or NULL */
-    const char *replaces;        /* fingerprints of the store's earlier passwords, CAs and lists of servers, or NULL */
+    const char *replaces;        /* fingerprints of earlier passwords, CAs, server lists and "removed HOST", or NULL */
     int rotation;                /* enum rotation; only in store.json */
     const char *user;            /* in a team's bundle, the user that `password` belongs to; otherwise NULL */
 };
@@ -134,6 +134,8 @@ void setup_replace_shard(struct setup *setup, const char *old_list, const char *
  * later passwords, so an outdated one cannot undo a rotation. White space is ignored. */
 void setup_allow_replacing(struct setup *setup, const char *text);
 bool setup_may_replace(struct setup *setup, const char *text);
+/* Returns whether setup_allow_replacing has recorded both texts, and `text` later than `other`. */
+bool setup_is_newer(struct setup *setup, const char *text, const char *other);
 int setup_check_cache(struct setup *setup, const char *size);
 const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle);
 /* Requires only `servers`. `name` is for messages. */

@@ -175,6 +175,18 @@ static const char *issue_identity(struct setup *setup, const char *ca_identity, 
     return NULL;
 }
 
+/* Returns the CA that signs a server's next certificate. The new CA of a rotation normally waits until all hosts trust
+ * it. An expired certificate cannot wait, because the old CA may have expired too, or lost its key. */
+static const char *choose_ca(struct setup *setup, const struct bundle *common, const char *identity)
+{
+    const char *new_ca = setup->bundle.identity;
+    struct errmsg errmsg;
+    bool uses_new_ca =
+        new_ca && identity &&
+        (authority_has_signed(new_ca, identity) || authority_check(common->ca, identity, &errmsg) == -EKEYEXPIRED);
+    return uses_new_ca ? new_ca : common->identity;
+}
+
 /* `common` has the old password first, and the identity of the signing CA. `entry` is NULL for the clients' bundle. */
 static int plan_bundle(struct setup *setup, const struct bundle *common, const char *entry, bool renews)
 {
@@ -193,9 +205,9 @@ static int plan_bundle(struct setup *setup, const struct bundle *common, const c
     bundle.identity = entry && old.server && strcmp(old.server, entry) == 0 ? old.identity : NULL;
     if (entry && !setup_list_has(bundle.servers, entry))
         bundle.shards = setup_find_shard(setup, entry);
-    bool is_current = bundle.identity && (!common->identity || authority_has_signed(common->identity, bundle.identity));
-    if (entry && (renews || !is_current) &&
-        !(bundle.identity = issue_identity(setup, common->identity, entry, bundle.identity)))
+    const char *ca = choose_ca(setup, common, bundle.identity);
+    bool is_current = bundle.identity && (!ca || authority_has_signed(ca, bundle.identity));
+    if (entry && (renews || !is_current) && !(bundle.identity = issue_identity(setup, ca, entry, bundle.identity)))
         return -EINVAL;
     file->text = setup_encode_bundle(setup, &bundle);
     return 0;

@@ -93,6 +93,48 @@ static int fetch(struct setup *setup, const char *entry, const char *name, const
     return run_on(setup, entry, setup_format(setup, "cat " SETUP_CONFIG_DIR "/%s", name), NULL, ret_text);
 }
 
+static bool has_expired(struct setup *setup, const char *entry)
+{
+    const char *ca, *identity;
+    struct errmsg errmsg;
+    return fetch(setup, entry, "ca.pem", &ca) == 0 && fetch(setup, entry, "node.pem", &identity) == 0 &&
+           authority_check(ca, identity, &errmsg) == -EKEYEXPIRED;
+}
+
+/* Takes the shards from the cluster's status, because the lists in a server's files may be outdated. Leaves `store`
+ * unchanged if an expired certificate prevents that. */
+static int fetch_shards(struct setup *setup, const char *entry, struct bundle *store)
+{
+    const char *text, *suffix = setup_format(setup, ":%d", KV_PORT_DEFAULT);
+    if (run_on(setup, entry, STORE_KV " cluster status --json", NULL, &text) != 0) {
+        if (!has_expired(setup, entry))
+            return -EIO;
+        setup_report(setup,
+                     "The certificate of %s has expired, so the store cannot list its members. Check that %s has a "
+                     "file for every server.",
+                     entry, setup->dir);
+        return 0;
+    }
+    json_t *status = json_loads(text, 0, NULL);
+    const json_t *shards = json_object_get(status, "shards");
+    store->servers = "";
+    for (size_t i = 0; i < json_array_size(shards); i++) {
+        const json_t *members = json_object_get(json_array_get(shards, i), "members");
+        const char *list = "";
+        for (size_t j = 0; j < json_array_size(members); j++) {
+            const char *address = row_text(json_array_get(members, j), "address"), *port = strrchr(address, ':');
+            size_t len = port && strcmp(port, suffix) == 0 ? (size_t)(port - address) : strlen(address);
+            list = setup_format(setup, "%s%s%.*s", list, j ? "," : "", (int)len, address);
+        }
+        if (i == 0)
+            store->servers = list;
+        else
+            store->shards = store->shards ? setup_format(setup, "%s %s", store->shards, list) : list;
+    }
+    json_decref(status);
+    return 0;
+}
+
 /* --- apply --- */
 
 /* Finds the servers that the operand names, or else all. */
@@ -169,9 +211,10 @@ static int reset_server(struct setup *setup, const char *entry)
     const struct setup_file *ca = setup_plan(setup, setup_dir_path(setup, "ca.pem"), 0644);
     setup->file_count = 0;
     const char *command = setup_format(setup, "kv setup reset --server%s", setup->delete_data ? " --delete-data" : "");
-    int status = ca ? fetch(setup, entry, "ca.pem", &installed_ca) : -EINVAL;
-    if (status < 0)
-        return status;
+    const char *print_ca = "sh -c 'test ! -e " SETUP_CA_FILE " || cat " SETUP_CA_FILE "'";
+    int status = ca ? run_on(setup, entry, print_ca, NULL, &installed_ca) : -EINVAL;
+    if (status != 0 && status != SSH_FAILED)
+        return fail_on_host(setup);
     if (status == SSH_FAILED)
         setup_report(setup, "%s is unreachable. If it returns, run `%s` there.", entry, command);
     else if (!ca->text || !authority_has_signed(installed_ca, ca->text))
@@ -181,7 +224,7 @@ static int reset_server(struct setup *setup, const char *entry)
     return 0;
 }
 
-static const char *removal_mark(struct setup *setup, const char *entry)
+static const char *format_removal(struct setup *setup, const char *entry)
 {
     return setup_format(setup, "removed %s", setup_parse_server(entry).host);
 }
@@ -196,12 +239,35 @@ static int remove_server(struct setup *setup, const char *entry, const char *wor
         return -EIO;
     const char *shard = setup_find_shard(setup, entry), *path = setup_bundle_path(setup, entry);
     setup_replace_shard(setup, shard, list_without(setup, shard, entry));
-    setup_allow_replacing(setup, removal_mark(setup, entry));
+    setup_allow_replacing(setup, format_removal(setup, entry));
     if (setup_write_directory(setup, false) < 0)
         return -EINVAL;
     if (unlink(path) < 0 && errno != ENOENT)
         return setup_fail_errno(setup, "remove", path);
     setup_report(setup, "removed %s", path);
+    return 0;
+}
+
+/* The hosts of a further shard may all go once the shard has left the cluster. */
+static int check_further_shards(struct setup *setup, const char *const *entries, int count, const char *working)
+{
+    for (int i = 0; i < count; i++) {
+        const char *shard = setup_find_shard(setup, entries[i]), *remaining = shard, *members[MEMBERS_MAX + 1];
+        struct bundle live = {.servers = shard};
+        for (int j = 0; j < count; j++)
+            if (setup_list_has(remaining, entries[j]))
+                remaining = list_without(setup, remaining, entries[j]);
+        if (strchr(remaining, ','))
+            continue;
+        if (fetch_shards(setup, working, &live) < 0 || setup_split_all_servers(setup, &live, members) < 0)
+            return fail_on_host(setup);
+        for (const char **member = members; *member; member++)
+            if (setup_find_server(setup, *member) && strcmp(setup_find_server(setup, *member), entries[i]) == 0)
+                return errmsg_set(&setup->errmsg, -EINVAL,
+                                  "fewer than two servers would remain in the shard of %s; add the new servers first, "
+                                  "or remove the shard with `kv cluster remove`",
+                                  shard);
+    }
     return 0;
 }
 
@@ -216,7 +282,7 @@ int setup_remove(struct setup *setup)
         const char *entry = setup_find_server(setup, *name);
         if (entry)
             entries[count++] = entry;
-        else if (setup_may_replace(setup, removal_mark(setup, *name)))
+        else if (setup_may_replace(setup, format_removal(setup, *name)))
             setup_report(setup, "%s was removed earlier, and is left as it is.", *name);
         else
             return setup_fail_unknown_server(setup, *name);
@@ -227,7 +293,8 @@ int setup_remove(struct setup *setup)
         return errmsg_set(&setup->errmsg, -EINVAL,
                           "fewer than two servers would remain in the first shard; add the new servers first, or "
                           "uninstall the store with `kv setup reset`");
-    if (count && !(working = find_working_server(setup, remaining)))
+    if ((count && !(working = find_working_server(setup, remaining))) ||
+        check_further_shards(setup, entries, count, working) < 0)
         return -EIO;
     for (int i = 0; i < count; i++)
         if (remove_server(setup, entries[i], working) < 0)
@@ -238,6 +305,34 @@ int setup_remove(struct setup *setup)
 }
 
 /* --- rotate --- */
+
+/* A stage cannot be undone, and would lock out a member that the directory does not list. An interrupted stage has
+ * passed this check already. */
+static int check_servers(struct setup *setup)
+{
+    const char *entries[MEMBERS_MAX + 1];
+    struct bundle live = {.servers = setup->bundle.servers};
+    if (setup->bundle.rotation != ROTATION_NONE && setup->bundle.rotation != ROTATION_CLIENTS)
+        return 0;
+    if (select_servers(setup, NULL, entries) < 0)
+        return -EINVAL;
+    for (const char **entry = entries; *entry; entry++)
+        if (run_on(setup, *entry, "test -d /run/systemd/system", NULL, NULL) != 0)
+            return errmsg_set(&setup->errmsg, -EIO,
+                              "%s, so nothing was changed. A rotation needs ssh and systemd on every server; without "
+                              "them, see \"Changing the password\" in the manual's security.md",
+                              setup->errmsg.text);
+    if ((entries[1] && fetch_shards(setup, entries[0], &live) < 0) ||
+        setup_split_all_servers(setup, &live, entries) < 0)
+        return fail_on_host(setup);
+    for (const char **entry = entries; *entry; entry++)
+        if (!setup_find_server(setup, *entry))
+            return errmsg_set(&setup->errmsg, -ESTALE,
+                              "the store's member %s is missing from %s, so nothing was changed. Use the current setup "
+                              "directory, or create one with `kv setup init --from`",
+                              *entry, setup->dir);
+    return 0;
+}
 
 static int enter_stage(struct setup *setup, enum rotation stage)
 {
@@ -258,7 +353,7 @@ static int finish_rotation(struct setup *setup)
         setup_report(setup, "No rotation is in progress.");
         return 0;
     }
-    if ((store->rotation != ROTATION_WITHDRAW && enter_stage(setup, ROTATION_SWITCH) < 0) ||
+    if (check_servers(setup) < 0 || (store->rotation != ROTATION_WITHDRAW && enter_stage(setup, ROTATION_SWITCH) < 0) ||
         enter_stage(setup, ROTATION_WITHDRAW) < 0)
         return -EIO;
     bool has_new_ca = store->identity;
@@ -280,6 +375,8 @@ int setup_rotate(struct setup *setup)
         return finish_rotation(setup);
     if (store->rotation >= ROTATION_SWITCH)
         return errmsg_set(&setup->errmsg, -EBUSY, "a rotation is incomplete; repeat `kv setup rotate --finish` first");
+    if (check_servers(setup) < 0)
+        return -EIO;
     if (!store->second_password)
         store->second_password = setup_generate_password(setup);
     if (setup->rotates_ca && !store->identity && !(store->identity = setup_generate_ca(setup)))
@@ -291,42 +388,31 @@ int setup_rotate(struct setup *setup)
     if (setup->team_files)
         setup_report(setup, "Do not give that file to a team's hosts. Install the team's own file there:%s",
                      setup->team_files);
-    setup_report(setup, "Then run: kv setup rotate --finish%s", setup_dir_option(setup));
+    setup_report(setup, "Then run: kv setup rotate --finish%s%s%s%s", setup_dir_option(setup),
+                 setup->days == SETUP_DAYS_MAX ? "" : setup_format(setup, " --days %d", setup->days),
+                 strcmp(setup->ssh_user, "root") == 0 ? "" : setup_format(setup, " --ssh-user %s", setup->ssh_user),
+                 setup->skip_host_check ? " --skip-host-check" : "");
     return 0;
 }
 
 /* --- init --from --- */
 
-/* Takes the shards from the cluster's status, because the lists in a server's files may be outdated. */
-static int fetch_shards(struct setup *setup)
-{
-    struct bundle *store = &setup->bundle;
-    const char *text, *suffix = setup_format(setup, ":%d", KV_PORT_DEFAULT);
-    if (run_on(setup, setup->from, STORE_KV " cluster status --json", NULL, &text) != 0)
-        return -EIO;
-    json_t *status = json_loads(text, 0, NULL);
-    const json_t *shards = json_object_get(status, "shards");
-    store->servers = "";
-    for (size_t i = 0; i < json_array_size(shards); i++) {
-        const json_t *members = json_object_get(json_array_get(shards, i), "members");
-        const char *list = "";
-        for (size_t j = 0; j < json_array_size(members); j++) {
-            const char *address = row_text(json_array_get(members, j), "address"), *port = strrchr(address, ':');
-            size_t len = port && strcmp(port, suffix) == 0 ? (size_t)(port - address) : strlen(address);
-            list = setup_format(setup, "%s%s%.*s", list, j ? "," : "", (int)len, address);
-        }
-        if (i == 0)
-            store->servers = list;
-        else
-            store->shards = store->shards ? setup_format(setup, "%s %s", store->shards, list) : list;
-    }
-    json_decref(status);
-    return 0;
-}
-
 static const char *first_line(struct setup *setup, const char *text)
 {
     return setup_take(setup, strndup(text, strcspn(text, "\r\n")));
+}
+
+/* Returns a value that has no spaces, without its quotes, or "". The operator may have edited the line. */
+static const char *find_simple_value(struct setup *setup, const char *config, const char *name)
+{
+    const char *prefix = setup_format(setup, "\n%s", name);
+    for (const char *at = config; (at = strstr(at, prefix));) {
+        at += strlen(prefix);
+        size_t skipped = strspn(at, " \t=\"'");
+        if (skipped)
+            return setup_take(setup, strndup(at + skipped, strcspn(at + skipped, " \t\r\n\"'#")));
+    }
+    return "";
 }
 
 static int fetch_store(struct setup *setup, struct bundle *common)
@@ -344,14 +430,12 @@ static int fetch_store(struct setup *setup, struct bundle *common)
         store->second_password = common->second_password = first_line(setup, second);
         store->rotation = ROTATION_ACCEPT;
     }
-    const char *prefix = "\nmaxmemory = ", *size = strstr(config, prefix);
-    if (size && strstr(config, "\nmaxmemory-policy = allkeys-lru"))
-        store->cache = common->cache = first_line(setup, size + strlen(prefix));
-    if (strstr(config, "\nmembers"))
-        return fetch_shards(setup);
+    const char *size = find_simple_value(setup, config, "maxmemory");
+    if (*size && strcmp(find_simple_value(setup, config, "maxmemory-policy"), "allkeys-lru") == 0)
+        store->cache = common->cache = size;
     const char *address = setup_find_setting(setup, client, "store"), *scheme_end = strstr(address, "://");
     store->servers = scheme_end ? scheme_end + strlen("://") : address;
-    return 0;
+    return strstr(config, "\nmembers") ? fetch_shards(setup, setup->from, store) : 0;
 }
 
 /* Recreates everything but the CA's key, which no server has. */
@@ -383,6 +467,10 @@ int setup_recover(struct setup *setup)
     if (!setup_plan_exact(setup, setup_dir_path(setup, "store.json"), 0600, setup_encode_bundle(setup, store)) ||
         setup_commit(setup) < 0)
         return -EINVAL;
+    setup_report(setup,
+                 "A new CA locks out each team whose file is missing. %s, run `kv user remove NAME` and `kv setup team "
+                 "NAME` for each team. On its hosts, run `kv setup reset`, and install the new file.",
+                 store->rotation ? "After the rotation" : "Before the rotation");
     setup_report(setup, "No server has the CA's key. Next, replace the CA: kv setup rotate --ca%s",
                  setup_dir_option(setup));
     if (store->rotation)
