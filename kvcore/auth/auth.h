@@ -144,8 +144,8 @@ struct auth_requirements {
 void auth_conn_init_external(struct auth *auth, struct auth_conn *client, struct conn *conn);
 struct auth_requirements auth_requirements_of(const struct auth_conn *client);
 
-/* `rc` is 0, KV_NOAUTH, KV_BUSY if the login is throttled, or -ENOMEM. `user` is borrowed for the call, and is NULL for
- * the main password. */
+/* `rc` is 0, KV_NOAUTH, KV_BUSY if the login is throttled, -EAGAIN until the saved users are fetched, or -ENOMEM.
+ * `user` is borrowed for the call, and is NULL for the main password. */
 typedef void auth_on_checked(struct auth_conn *client, int rc, const struct user *user);
 
 /* Checks the password of a user, or the main password if `name` is empty. on_checked fires once, possibly inside this

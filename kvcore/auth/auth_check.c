@@ -387,6 +387,14 @@ static void continue_later(struct password_check *check)
 static void start_external(struct auth_conn *client, struct bytes name, struct bytes password, bool admits,
                            auth_on_checked *on_checked)
 {
+    const struct saved_users *saved = client->auth->saved_users;
+    bool is_pending = saved && saved->is_pending; /* read first, because the owner clears it after it has the users */
+    if (name.len && !client->is_authenticated)
+        auth_refresh_users(client->auth);
+    if (name.len && is_pending && !client->auth->saved_table) {
+        on_checked(client, -EAGAIN, NULL);
+        return;
+    }
     struct password_check *check = check_new(client, name, password);
     if (!check) {
         on_checked(client, -ENOMEM, NULL);

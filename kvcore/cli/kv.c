@@ -319,7 +319,7 @@ static const struct command commands[] = {
      "  import               save the settings and users of an export, from standard input\n\n"
      "If -s names a node, the command reaches every member of its shard or cluster. If it names a sentinel, the\n"
      "command reaches all sentinels. At a proxy, it reaches only that proxy.\n\n"
-     "  --save    with set: keep the values across restarts, on all present and future members\n"
+     "  --save    with set: keep the values across restarts, on a single server or in a store with sentinels\n"
      "  --node    reach only the daemon that -s names\n",
      run_config},
     {"user", "ACTION [NAME [PERMISSION...]]", "Manage the store's users, without a restart",

@@ -109,10 +109,12 @@ static void on_login(struct auth_conn *client, int rc, const struct user *user)
     }
     if (rc == KV_NOAUTH)
         request_login(request, "the user or the password is wrong\n");
+    else if (rc == -EAGAIN)
+        reject(request, 503, "Retry-After", "1", "this server has not fetched the store's users yet\n");
     else if (rc < 0)
         reject(request, 429, "Retry-After", "1", "too many wrong passwords from this address; try again\n");
     else if (!observation_is_allowed(user))
-        reject(request, 403, NULL, NULL, "this user may not monitor the store: add `monitor` in the users file\n");
+        reject(request, 403, NULL, NULL, "this user may not monitor the store: it lacks the permission `monitor`\n");
     else
         call_route(request);
 }

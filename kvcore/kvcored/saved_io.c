@@ -142,9 +142,16 @@ static int adopt(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
     return rc;
 }
 
+static uint64_t cluster_of(const struct saved_io *io)
+{
+    const struct slot_map *map = io->replication->engine->store.state.ownership.map;
+    return map ? map->cluster : 0;
+}
+
 static int adopt_from_register(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
 {
-    bool is_current = saved_state_version(value).generation && !saved_state_is_ahead(buf_bytes(&io->text), value);
+    bool is_current =
+        saved_state_is_for(value, cluster_of(io)) && !saved_state_is_ahead(buf_bytes(&io->text), value, cluster_of(io));
     int rc = is_current ? adopt(io, value, errmsg) : 0;
     io->users.is_pending = false;
     start_write(io);
@@ -179,15 +186,42 @@ static const struct sentinel_group *find_register(const struct saved_io *io, cha
     return has_update && replication->sentinel_group.sentinels.count ? &replication->sentinel_group : &map->group;
 }
 
-/* A shard that is added to a cluster must not bring its settings to the others. */
+static bool is_in_first_shard(const struct saved_io *io)
+{
+    const struct slot_ownership *ownership = &io->replication->engine->store.state.ownership;
+    const struct slot_map *map = ownership->map;
+    return map ? map->shard_count && map->shards[0].number == ownership->number : !awaits_map(io);
+}
+
 static bool may_fill_register(const struct saved_io *io)
 {
     const struct member *member = &io->replication->member;
-    const struct slot_ownership *ownership = &io->replication->engine->store.state.ownership;
-    bool is_first = ownership->map
-                        ? ownership->map->shard_count && ownership->map->shards[0].number == ownership->number
-                        : !awaits_map(io);
-    return is_first && (member->in_shard ? member_is_primary(member) : !config_of(io)->sub_replica);
+    return is_in_first_shard(io) && (member->in_shard ? member_is_primary(member) : !config_of(io)->sub_replica);
+}
+
+static bool is_replicated(const struct saved_io *io)
+{
+    const struct member *member = &io->replication->member;
+    return io->replication->senders.first ||
+           (member->in_shard && (member->file.is_sub || member->file.membership.config.count > 1));
+}
+
+/* The users of a node's previous store must not get access to its new one. */
+static void discard_foreign_copy(struct saved_io *io)
+{
+    struct errmsg errmsg;
+    bool is_foreign =
+        io->joins != io->replication->joins ||
+        (cluster_of(io) && !is_in_first_shard(io) && !saved_state_is_for(buf_bytes(&io->text), cluster_of(io)));
+    if (is_foreign && io->text.len) {
+        log_warning("discarding the saved settings and users, because this node has joined another store");
+        if (adopt(io, bytes_of(""), &errmsg) < 0)
+            log_error("cannot discard them: %s", errmsg.text);
+        io->due_ms = 0;
+        start_write(io);
+    }
+    if (!io->text.len)
+        io->joins = io->replication->joins;
 }
 
 static peers_on_reply on_value;
@@ -224,25 +258,37 @@ static bool is_running(const struct saved_io *io)
            !engine_is_loading(io->replication->engine);
 }
 
+/* Writes the next generation of the copy, which names the node's present cluster. */
+static void fill_register(struct saved_io *io, const struct register_value *stored)
+{
+    struct buf text = {0}, next = {0};
+    if (saved_state_edit(buf_bytes(&io->text), bytes_of(""), cluster_of(io), &text) == 0 &&
+        store_register_set_saved(stored->bytes, buf_bytes(&text), &next) == 0)
+        call_register(io, &(struct register_value){stored->version + 1, random_nonzero(), buf_bytes(&next)});
+    buf_close(&text);
+    buf_close(&next);
+}
+
 static void on_value(void *user, const struct kv_reply *reply)
 {
     struct saved_io *io = user;
     struct register_value stored;
     struct errmsg errmsg;
-    struct buf next = {0};
+    char name[REGISTER_NAME_BYTES];
     io->is_calling = false;
     if (!is_running(io) || reply->error || register_value_decode(kv_reply_bytes(reply), &stored) < 0) {
         io->due_ms = clock_now_ms() + (++io->failed_calls % SENTINELS_MAX ? TICK_MS : READ_MS / 2);
         return;
     }
-    if (!saved_state_version(stored.bytes).generation && io->unused_reads++ < QUICK_READS)
+    discard_foreign_copy(io);
+    if (!find_register(io, name) || strcmp(name, io->call_name) != 0)
+        return;
+    if (!saved_state_is_for(stored.bytes, cluster_of(io)) && io->unused_reads++ < QUICK_READS)
         io->due_ms = 0; /* in a new cluster, the first shard is about to fill the register */
     if (adopt_from_register(io, stored.bytes, &errmsg) < 0)
         log_error("cannot apply the saved settings and users: %s", errmsg.text);
-    if (saved_state_is_ahead(buf_bytes(&io->text), stored.bytes) && may_fill_register(io) &&
-        store_register_set_saved(stored.bytes, buf_bytes(&io->text), &next) == 0)
-        call_register(io, &(struct register_value){stored.version + 1, random_nonzero(), buf_bytes(&next)});
-    buf_close(&next);
+    if (saved_state_is_ahead(buf_bytes(&io->text), stored.bytes, cluster_of(io)) && may_fill_register(io))
+        fill_register(io, &stored);
 }
 
 static void on_tick(uv_timer_t *timer)
@@ -251,10 +297,21 @@ static void on_tick(uv_timer_t *timer)
     char name[REGISTER_NAME_BYTES];
     start_write(io);
     auth_refresh_users(io->auth); /* in case memory was short */
-    if (is_running(io) && !io->is_calling && find_register(io, name) &&
-        (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||
-         io->call_epoch != io->replication->member.shard.epoch))
-        call_register(io, NULL);
+    if (!is_running(io))
+        return;
+    discard_foreign_copy(io);
+    if (find_register(io, name)) {
+        if (!io->is_calling && (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||
+                                io->call_epoch != io->replication->member.shard.epoch))
+            call_register(io, NULL);
+    } else if (io->replication->member.in_shard) {
+        io->users.is_pending = false;
+        if (io->text.len && is_replicated(io) && !io->has_warned_of_replicas) {
+            log_warning("new replicas lack this node's saved settings and users, which cannot change until the shard "
+                        "has sentinels; see `kv cluster create`");
+            io->has_warned_of_replicas = true;
+        }
+    }
 }
 
 /* --- actions of the operation `config` --- */
@@ -272,6 +329,7 @@ static void add_state(const struct saved_io *io, struct kv_fields *fields)
     fields_bytes(fields, "sentinels", bytes_of(sentinels));
     fields_bytes(fields, "register", bytes_of(group ? name : ""));
     fields_number(fields, "registers_id", group ? group->registers_id : 0);
+    fields_number(fields, "cluster", cluster_of(io));
     fields_number(fields, "fills_register", may_fill_register(io));
     fields_number(fields, "has_password", auth->password[0] != 0);
     fields_number(fields, "has_users_file", auth->users_path[0] != 0);
@@ -301,9 +359,13 @@ static int check_changes(struct saved_io *io, struct bytes changes, struct errms
     return rc;
 }
 
-/* Without sentinels the file is the original, so it is on disk before the change applies. */
+/* On a single server the file is the original, so it is on disk before the change applies. */
 static int save_locally(struct saved_io *io, struct bytes text, struct errmsg *errmsg)
 {
+    if (is_replicated(io))
+        return errmsg_set(
+            errmsg, -EINVAL,
+            "a shard with replicas needs sentinels to save settings and users; `kv cluster create A,B,C` starts them");
     if (!config_of(io)->dir[0])
         return errmsg_set(errmsg, -EINVAL, "saving needs a data directory: start the node with --dir");
     if (io->is_writing || saved_state_version(text).generation <= saved_state_version(buf_bytes(&io->text)).generation)
@@ -325,6 +387,7 @@ static int execute(struct live_config_extension *extension, struct bytes action,
     if (!is_running(io) || (!has_register && !io->replication->member.in_shard &&
                             (io->replication->is_joining || config_of(io)->members[0])))
         return errmsg_set(errmsg, -EBUSY, "the node is loading its data, or has not joined its store yet");
+    discard_foreign_copy(io);
     if (bytes_equal(action, bytes_of("saved-check")))
         return check_changes(io, value, errmsg);
     if (bytes_equal(action, bytes_of("saved-put")))

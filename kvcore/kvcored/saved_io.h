@@ -2,10 +2,11 @@
  *
  * `kv` changes the sentinels' register, and then sends the new text to every member. A member that has missed it reads
  * the register when it starts, in each new epoch, and every few seconds. The copy is a file in the data directory, so
- * it applies from the start and while the sentinels are down. Without sentinels, the copies are all there is.
+ * it applies from the start and while the sentinels are down. A single server has only its copy.
  *
  * A register in which nothing has been saved does not replace a copy. The primary of the first shard writes its copy
- * there instead, so a single server keeps its users when it grows into a replicated store.
+ * there instead, so a single server keeps its users when it grows into a replicated store. A node that joins a shard,
+ * or a cluster as a further shard, discards its copy.
  */
 #ifndef KV_KVCORED_SAVED_IO_H
 #define KV_KVCORED_SAVED_IO_H
@@ -26,6 +27,8 @@ struct saved_io {
     struct replication *replication; /* NULL until saved_io_start */
     struct auth *auth;
     uv_timer_t timer;
+    unsigned joins; /* the last value of replication->joins */
+    bool has_warned_of_replicas;
     /* Reading the register: */
     bool is_calling;
     int64_t due_ms;

@@ -14,7 +14,10 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     /* An earlier release, another proxy, or a login without admin=/. */
     bool is_unsupported =
         reply->error == -EINVAL || reply->error == -ENOSYS || reply->error == -ENOTSUP || reply->error == -EACCES;
-    bool has_users = !reply->error && saved_users_set(&fetch->users, kv_reply_text(reply, "text")) >= 0;
+    bool node_uses_them =
+        !reply->error && kv_reply_number(reply, "has_password") && !kv_reply_number(reply, "has_users_file");
+    bool has_users = !reply->error &&
+                     saved_users_set(&fetch->users, node_uses_them ? kv_reply_text(reply, "text") : bytes_of("")) >= 0;
     if (has_users || is_unsupported)
         fetch->users.is_pending = false;
     fetch->failures += !has_users;

@@ -69,6 +69,8 @@ static void complete_login(struct redis_conn *redis, int rc)
     struct resp_writer writer = redis_writer(redis, redis_reply_begin(redis, login->id));
     if (rc == KV_BUSY)
         resp_write_error(&writer, "TRYAGAIN too many wrong passwords from this address; try again");
+    else if (rc == -EAGAIN)
+        resp_write_error(&writer, "TRYAGAIN this server has not fetched the store's users yet");
     else if (rc < 0)
         resp_write_error(&writer, "WRONGPASS invalid username-password pair or user is disabled.");
     else if (login->hello_version)

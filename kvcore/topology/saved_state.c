@@ -67,10 +67,18 @@ struct saved_version saved_state_version(struct bytes text)
     return (struct saved_version){0};
 }
 
-bool saved_state_is_ahead(struct bytes copy, struct bytes stored)
+bool saved_state_is_for(struct bytes text, uint64_t cluster)
 {
-    struct saved_version own = saved_state_version(copy), other = saved_state_version(stored);
-    return own.generation > other.generation && (!other.generation || own.lineage == other.lineage);
+    struct saved_version version = saved_state_version(text);
+    return version.generation && (!cluster || version.cluster == cluster);
+}
+
+bool saved_state_is_ahead(struct bytes copy, struct bytes stored, uint64_t cluster)
+{
+    uint64_t generation = saved_state_version(copy).generation;
+    if (!saved_state_is_for(stored, cluster))
+        return generation > 0;
+    return saved_state_is_for(copy, cluster) && generation > saved_state_version(stored).generation;
 }
 
 int saved_state_extract(struct bytes value, struct buf *out)
@@ -95,10 +103,10 @@ static int append_unless_replaced(const struct saved_entry *entry, struct bytes 
     return is_kept ? buf_append(out, entry->line.data, entry->line.len) : 0;
 }
 
-int saved_state_edit(struct bytes text, struct bytes changes, uint64_t lineage, struct buf *out)
+int saved_state_edit(struct bytes text, struct bytes changes, uint64_t cluster, struct buf *out)
 {
     struct saved_entry entry;
-    int rc = buf_printf(out, "saved %016llx %llu\n", (unsigned long long)lineage,
+    int rc = buf_printf(out, "saved %016llx %llu\n", (unsigned long long)cluster,
                         (unsigned long long)saved_state_version(text).generation + 1);
     while (rc == 0 && saved_state_next(&text, &entry))
         rc = append_unless_replaced(&entry, changes, out);

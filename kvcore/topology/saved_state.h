@@ -5,8 +5,8 @@
  *     user app $y$j9T$... write=app
  *
  * The sentinels keep these lines in a register (store_register.h), and each node keeps a copy. The first line has the
- * lineage and the generation. Each change increments the generation. A change without sentinels also starts a new
- * lineage, so that it cannot override the register when the node rejoins a store.
+ * id of the cluster for which they were saved, or 0, and the generation, which each change increments. The id keeps
+ * one cluster from using the lines of another, which a node or the sentinels may still have.
  *
  * A line without a newline may be truncated, and is ignored: `read=/srv` must not be read as `read=/`.
  */
@@ -24,7 +24,7 @@ struct saved_entry {
 };
 
 struct saved_version {
-    uint64_t lineage, generation; /* both 0 if nothing has ever been saved */
+    uint64_t cluster, generation; /* both 0 if nothing has ever been saved */
 };
 
 /* Takes the next line from `rest`. Returns false at the end. */
@@ -36,8 +36,10 @@ bool saved_entry_is(const struct saved_entry *entry, const char *kind);
 bool saved_entry_is_state(const struct saved_entry *entry);
 
 struct saved_version saved_state_version(struct bytes text);
+/* Returns whether something was saved in `text` for this cluster. A `cluster` of 0 matches any. */
+bool saved_state_is_for(struct bytes text, uint64_t cluster);
 /* Returns whether a node's copy has changes that the register lacks, as after a single server has got sentinels. */
-bool saved_state_is_ahead(struct bytes copy, struct bytes stored);
+bool saved_state_is_ahead(struct bytes copy, struct bytes stored, uint64_t cluster);
 
 /* The functions below append to `out`, and return -ENOMEM on failure. */
 
@@ -45,6 +47,6 @@ bool saved_state_is_ahead(struct bytes copy, struct bytes stored);
 int saved_state_extract(struct bytes value, struct buf *out);
 /* Appends the next generation of `text`. Each line of `changes` adds or replaces an entry, or removes it if its kind
  * begins with '-', as in "-user app". */
-int saved_state_edit(struct bytes text, struct bytes changes, uint64_t lineage, struct buf *out);
+int saved_state_edit(struct bytes text, struct bytes changes, uint64_t cluster, struct buf *out);
 
 #endif

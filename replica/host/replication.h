@@ -111,6 +111,7 @@ struct replication {
     struct member_host host;
     struct member member;
     bool is_joining; /* the node is not in a shard yet, and is trying to join one */
+    unsigned joins;  /* how often this process has joined a shard as a replica */
     struct senders senders;
     struct primary_link *primary_link; /* NULL unless this node replicates from another */
     struct peers peers;

@@ -70,6 +70,7 @@ static const char *on_sync_reply(struct primary_link *link, struct sync_reply *s
         engine_demote(replication->engine, replication_primary_address(replication));
         replication->server.close_clients(replication->server.user);
         replication->is_joining = false;
+        replication->joins++;
         suspension_end(&replication->suspension);
     } else if (sync_reply->membership.shard != replication->member.file.membership.shard) {
         return "the primary belongs to another shard now";

@@ -6,6 +6,7 @@ load ../lib/expect
 load ../lib/shard
 load ../lib/cluster
 load ../lib/proxy
+load ../lib/sentinel
 
 setup() {
     local name
@@ -100,4 +101,94 @@ is_rejected() { ! as "$@" >"$T/rejected" 2>&1 && grep -q NOAUTH "$T/rejected"; }
     [ "$(kv user list | wc -l)" = 3 ]
     wait_until grep -q '^user web' "$T/b/saved.conf"
     grep -q '^user app' "$T/b/saved.conf"
+}
+
+# start_with_user NAME USER: starts a single server that has saved this user and a limit.
+start_with_user() {
+    start_node "$1" --password-file "$T/password"
+    KV_STORE=kv://$(address_of "$1") add_user "$2" admin=/
+    on "$1" config set --save maxmemory 64mb
+}
+
+lacks_saved_values() { user_count_is "$1" 0 && [ ! -s "$T/$1/saved.conf" ] && ! limit_is "$1" 64; }
+
+@test "a node that joins another shard or cluster discards its saved values" {
+    start_node a --password-file "$T/password"
+    start_with_user b old
+    start_with_user c old
+    KV_STORE=kv://$(address_of a)
+    on b replicaof --force "$(address_of a)"
+    WAIT_S=10 wait_until lacks_saved_values b
+    wait_until in_sync a b
+    kv cluster create "$(address_of a),$(address_of b)" "$(address_of c)"
+    wait_until lacks_saved_values c
+    is '' kv config export
+}
+
+@test "saving fails on replicas without sentinels and on independent nodes, and works once there are sentinels" {
+    start_with_user a app
+    start_node c --password-file "$T/password"
+    KV_STORE=kv://$(address_of a)
+    exits 4 'name one of them' kv -s "kv+hash://$(address_of a),$(address_of c)" config set --save maxmemory 32mb
+    start_node b --password-file "$T/password" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    exits 4 'needs sentinels' kv user remove app
+    wait_until grep -q 'new replicas lack' "$T/a.log"
+    exits 0 '^user app' on b config export
+    kv config set keep-snapshots 7
+    kv config reset keep-snapshots
+    exits 0 '^all +keep-snapshots +live +2 ' kv config get keep-snapshots
+    kv cluster create "$(address_of a),$(address_of b)"
+    wait_until user_count_is b 1
+    kv user remove app
+    user_count_is b 0
+}
+
+@test "a change after a cluster is dissolved outlasts the next cluster on the same sentinels" {
+    local name
+    setup_sentinel_addresses
+    for name in s1 s2 s3; do
+        printf '%s\n' "listen = {$(address_of $name)}" "dir = \"$T/$name\"" "sentinels = {$SENTINELS}" \
+            "password-file = \"$T/password\"" >"$T/$name.conf"
+    done
+    start_sentinel s1 s2 s3
+    start_with_user a app
+    KV_STORE=kv://$(address_of a)
+    kv cluster create --sentinels "$SENTINELS" "$(address_of a)"
+    add_user web write=web
+    kv cluster dissolve
+    kv user remove app
+    kv cluster create --sentinels "$SENTINELS" "$(address_of a)"
+    [ "$(kv user list | awk 'NR > 1 { print $1 }')" = web ]
+    kv cluster dissolve
+    start_node b --password-file "$T/password"
+    on b cluster create --sentinels "$SENTINELS" "$(address_of b)"
+    is '' on b config export
+}
+
+@test "a member with another password does not prevent the removal of a user" {
+    start_members a b c
+    wait_until is_healthy
+    add_user app write=app
+    kill_node c
+    echo another >"$T/password"
+    start_members c
+    KV_STORE=kv://$(address_of a),$(address_of b)
+    wait_until kv set key 1
+    exits 0 'is not available' kv user remove app
+    user_count_is a 0
+}
+
+@test "a proxy has only the users that its node uses, and defers a Redis login until it knows them" {
+    local redis=(redis-cli --no-auth-warning -h 127.0.0.1)
+    start_with_user a app
+    stop_node a
+    start_proxy p --password-file "$T/password" "kv://:sesame@$(address_of a)"
+    redis+=(-p "${NODE_PORT[p]}" auth app app-password)
+    "${redis[@]}" | grep TRYAGAIN
+    echo first | kv passwd -f "$T/users" other read=/
+    start_node a --password-file "$T/password" --users-file "$T/users"
+    has_fetched() { "${redis[@]}" >"$T/reply" && ! grep -q 'not fetched' "$T/reply"; }
+    wait_until has_fetched
+    grep WRONGPASS "$T/reply"
 }

@@ -117,8 +117,9 @@ EOF
 
 @test "bad arguments get the errors that Redis gives" {
     is_long
-    start_redis_node
+    start_redis_node --slowlog-threshold 1h
     start_real_redis
+    redis-cli -s "$REAL_REDIS" config set slowlog-log-slower-than -1
     printf '%s\n' 'client id x' 'client setname "a b"' 'client list type foo' 'client list id x' 'client list id 0' \
         'client list foo' 'client list id' 'client kill 192.0.2.1:5' 'client kill id 999' 'client kill id 0' \
         'client kill type foo' 'client kill type pubsub' 'client kill skipme x' 'client kill a b c' 'config get' \

@@ -51,6 +51,9 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     KV_PASSWORD=second exits 4 EACCES kv --user app set app/key 2
     KV_PASSWORD=second exits 4 EACCES kv --user app config export
     exits 0 "^app +'read=app monitor'$" kv user list
+    echo third | kv user add boss admin=/
+    KV_PASSWORD=third exits 4 'its own login' kv --user boss user remove boss
+    kv user remove boss
     kv config export >"$T/export"
     echo second | kv user add app read=app monitor
     kv config export | cmp - "$T/export" # the same hash, so no connection closes
@@ -59,6 +62,11 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     exits 1 'no such user' kv user remove app
     exits 4 'invalid user' sh -c 'echo user app plain read=/ | kv config import'
     kv config import <"$T/export"
+    kv config import <"$T/data/saved.conf"
+    mkdir "$T/dumps" && touch "$T"/dumps/kvfs-20010101T030000Z.{dump,saved}
+    KEEP=1 DIRECTORY=$T/dumps "$KV_TOP/scripts/nightly-dump"
+    cat "$T"/dumps/*.saved | cmp - "$T/export"
+    [ "$(ls -A "$T/dumps" | wc -l)" = 2 ]
     kill_server
     start_store
     KV_PASSWORD=second is 1 kv --user app get app/key

@@ -2,7 +2,7 @@
  *
  * A change has three steps: every member checks it, the sentinels store it with a compare-and-swap, and every member
  * receives the new text. A member that is down reads the register when it returns. Without sentinels nothing would
- * inform it, so all members must be up.
+ * inform it, so only a single server can then save.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -19,11 +19,11 @@ struct saved_run {
     struct config_run config;
     struct register_request request; /* without a name if there are no sentinels */
     struct register_value stored;    /* borrowed until the next call */
-    struct buf newest_copy;
+    uint64_t cluster;
     struct buf first_copy; /* of the node that fills an unused register */
     struct buf text;
     json_t *absent; /* by the name of each member that takes no part: the reason */
-    bool has_old_member, has_first_copy;
+    bool has_old_member, has_first_copy, has_any_copy;
     const char *without_users, *without_users_reason; /* a member that ignores saved users, or NULL */
 };
 
@@ -38,9 +38,9 @@ static void record_member(struct saved_run *run, const char *name, const struct 
     struct sentinel_group *group = &run->config.admin.sentinel_group;
     char sentinels[SENTINELS_MAX * MEMBER_ADDRESS_BYTES];
     struct bytes text = kv_reply_text(row, "text");
-    if (saved_state_version(text).generation >= saved_state_version(buf_bytes(&run->newest_copy)).generation)
-        assign(&run->newest_copy, text);
-    if (kv_reply_number(row, "fills_register")) {
+    run->has_any_copy |= text.len > 0;
+    if (kv_reply_number(row, "fills_register") ||
+        (config_run_count(&run->config) == 1 && !kv_reply_text(row, "register").len)) {
         assign(&run->first_copy, text);
         run->has_first_copy = true;
     }
@@ -50,8 +50,11 @@ static void record_member(struct saved_run *run, const char *name, const struct 
                                         ? "takes its users from users-file: change that with `kv passwd -f`"
                                         : "has no password, so every client has full access: set password-file";
     }
-    if (run->request.name[0] || !kv_reply_text(row, "register").len)
+    /* A new replica knows its cluster, and so the right register, only after its full sync. */
+    if (run->cluster || !kv_reply_text(row, "register").len)
         return;
+    run->cluster = kv_reply_number(row, "cluster");
+    group->sentinels.count = 0;
     reply_text(row, "register", run->request.name, sizeof run->request.name);
     group->registers_id = kv_reply_number(row, "registers_id");
     const char *rest = reply_text(row, "sentinels", sentinels, sizeof sentinels);
@@ -76,8 +79,10 @@ static int query_members(struct saved_run *run)
         run->has_old_member |= is_old;
         if (!reply->error && rows_next(reply, &at, &row))
             record_member(run, name, &row);
-        else if (count > 1 && (is_old || reply->error == -EBUSY || cli_is_unreachable(reply->error)))
-            json_object_set_new(run->absent, name, json_string(is_old ? "needs an upgrade" : "is not available"));
+        else if (count > 1 && reply->error != -EACCES)
+            json_object_set_new(run->absent, name,
+                                is_old ? json_string("needs an upgrade")
+                                       : json_sprintf("is not available (%s)", error_text(reply->error)));
         else
             return cli_worst(EXIT_FAILED, config_run_report(&run->config, i, reply));
     }
@@ -109,11 +114,12 @@ static int call_register(struct saved_run *run)
                   admin->last_error);
         return EXIT_UNREACHABLE;
     }
-    if (!run->has_first_copy && !saved_state_version(run->stored.bytes).generation && run->newest_copy.len) {
+    bool is_used = saved_state_is_for(run->stored.bytes, run->cluster);
+    if (!run->has_first_copy && !is_used && run->has_any_copy) {
         cli_error(admin->cli, "the primary has not given its saved values to the sentinels yet; try again");
         return EXIT_FAILED;
     }
-    bool is_unfilled = saved_state_is_ahead(buf_bytes(&run->first_copy), run->stored.bytes);
+    bool is_unfilled = !is_used || saved_state_is_ahead(buf_bytes(&run->first_copy), run->stored.bytes, run->cluster);
     run->text.len = 0;
     CHECK(saved_state_extract(is_unfilled ? buf_bytes(&run->first_copy) : run->stored.bytes, &run->text) == 0);
     return EXIT_OK;
@@ -123,20 +129,26 @@ static int open_run(struct saved_run *run, struct cli *cli)
 {
     *run = (struct saved_run){.absent = json_object()};
     int exit_code = config_run_open(&run->config, cli, false);
+    if (exit_code == EXIT_OK && cli->address.by_hash) {
+        cli_error(cli, "the nodes of kv+hash:// have separate saved settings and users: name one of them with -s");
+        return EXIT_FAILED;
+    }
     if (exit_code == EXIT_OK)
         exit_code = query_members(run);
     if (exit_code != EXIT_OK || run->request.name[0])
         return exit_code == EXIT_OK ? call_register(run) : exit_code;
-    assign(&run->text, buf_bytes(&run->newest_copy));
-    report_absent(run, "; without sentinels, the command needs every member");
-    return json_object_size(run->absent) ? EXIT_FAILED : EXIT_OK;
+    assign(&run->text, buf_bytes(&run->first_copy));
+    if (run->has_first_copy)
+        return EXIT_OK;
+    report_absent(run, "");
+    cli_error(cli, "cannot reach the primary or the sentinels, which have the saved values; see `kv replicas`");
+    return EXIT_FAILED;
 }
 
 static void close_run(struct saved_run *run)
 {
     config_run_close(&run->config);
     json_decref(run->absent);
-    buf_close(&run->newest_copy);
     buf_close(&run->first_copy);
     buf_close(&run->text);
 }
@@ -154,6 +166,12 @@ int saved_read(struct cli *cli, struct buf *out)
 
 static int check_members(struct saved_run *run, const struct saved_change *change)
 {
+    if (!run->request.name[0] && config_run_count(&run->config) > 1) {
+        cli_error(
+            run->config.cli,
+            "a shard with replicas needs sentinels to save settings and users; `kv cluster create A,B,C` starts them");
+        return EXIT_FAILED;
+    }
     if (change->needs_users && run->without_users) {
         cli_error(run->config.cli, "%s %s", run->without_users, run->without_users_reason);
         return EXIT_FAILED;
@@ -177,20 +195,33 @@ static int check_lines(struct saved_run *run, struct bytes lines)
     return EXIT_OK;
 }
 
+/* The nodes would close this command's connections before it has their replies. */
+static int check_own_user(const struct saved_run *run, struct bytes next)
+{
+    const char *name = run->config.cli->address.login.user;
+    struct saved_entry before, after;
+    if (!name[0] || !saved_state_find(buf_bytes(&run->text), "user", bytes_of(name), &before) ||
+        (saved_state_find(next, "user", bytes_of(name), &after) && bytes_equal(before.value, after.value)))
+        return EXIT_OK;
+    cli_error(run->config.cli, "%s cannot change its own login: use the node's password, or another user with admin=/",
+              name);
+    return EXIT_FAILED;
+}
+
 /* Leaves the new text in run->text. Sets *ret_is_done unless another command has changed the register first. */
 static int try_change(struct saved_run *run, struct saved_change *change, bool *ret_is_done)
 {
     struct buf text = {0}, value = {0};
-    uint64_t lineage = run->request.name[0] ? saved_state_version(buf_bytes(&run->text)).lineage : 0;
     int exit_code = change->prepare ? change->prepare(change, run->config.cli, buf_bytes(&run->text)) : EXIT_OK;
     if (exit_code != EXIT_OK)
         return exit_code;
-    CHECK(saved_state_edit(buf_bytes(&run->text), buf_bytes(&change->lines), lineage ? lineage : random_nonzero(),
-                           &text) == 0);
+    CHECK(saved_state_edit(buf_bytes(&run->text), buf_bytes(&change->lines), run->cluster, &text) == 0);
     int rc = store_register_set_saved(run->stored.bytes, buf_bytes(&text), &value);
     if (rc < 0)
         cli_error(run->config.cli, "%s", store_register_error_text(rc));
-    exit_code = rc < 0 ? EXIT_FAILED : check_lines(run, buf_bytes(&change->lines));
+    exit_code = rc < 0 ? EXIT_FAILED : check_own_user(run, buf_bytes(&text));
+    if (exit_code == EXIT_OK)
+        exit_code = check_lines(run, buf_bytes(&change->lines));
     assign(&run->text, buf_bytes(&text));
     run->request.expected = run->stored.version;
     run->request.value = (struct register_value){run->stored.version + 1, random_nonzero(), buf_bytes(&value)};
@@ -227,7 +258,7 @@ static int apply_settings(struct saved_run *run, size_t index, struct bytes line
 static int distribute(struct saved_run *run, struct bytes lines)
 {
     int exit_code = EXIT_OK;
-    for (size_t i = 0; i < config_run_count(&run->config) && (exit_code == EXIT_OK || run->request.name[0]); i++) {
+    for (size_t i = 0; i < config_run_count(&run->config); i++) {
         if (is_absent(run, i))
             continue;
         const struct kv_reply *reply = config_run_call(&run->config, i, "saved-put", buf_bytes(&run->text));
@@ -237,21 +268,45 @@ static int distribute(struct saved_run *run, struct bytes lines)
     report_absent(run, "; it applies the change afterwards");
     if (exit_code != EXIT_OK && run->request.name[0])
         cli_error(run->config.cli, "the change is saved; each member applies it when it reaches the sentinels");
-    else if (exit_code != EXIT_OK && config_run_count(&run->config) > 1)
-        cli_error(run->config.cli, "the members may now differ; repeat the command when the error is resolved");
     return run->has_old_member ? cli_worst(exit_code, EXIT_FAILED) : exit_code;
+}
+
+/* Returns whether the change is a `reset` of settings that are not saved. */
+static bool resets_only_temporary(const struct saved_run *run, struct bytes lines)
+{
+    bool is_temporary = lines.len > 0;
+    for (struct saved_entry entry; saved_state_next(&lines, &entry);)
+        is_temporary &=
+            saved_entry_is(&entry, "-set") && !saved_state_find(buf_bytes(&run->text), "set", entry.name, NULL);
+    return is_temporary;
+}
+
+static int reset_temporary(struct saved_run *run, struct bytes lines)
+{
+    int exit_code = check_lines(run, lines);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    for (size_t i = 0; i < config_run_count(&run->config); i++)
+        exit_code = cli_worst(exit_code, is_absent(run, i) ? EXIT_UNREACHABLE : apply_settings(run, i, lines));
+    report_absent(run, ", and may keep its temporary value");
+    return exit_code;
+}
+
+static int save_change(struct saved_run *run, struct saved_change *change)
+{
+    int exit_code = check_members(run, change);
+    for (bool is_done = false; exit_code == EXIT_OK && !is_done;)
+        exit_code = try_change(run, change, &is_done);
+    return exit_code == EXIT_OK ? distribute(run, buf_bytes(&change->lines)) : exit_code;
 }
 
 int saved_write(struct cli *cli, struct saved_change *change)
 {
     struct saved_run run;
+    struct bytes lines = buf_bytes(&change->lines);
     int exit_code = open_run(&run, cli);
     if (exit_code == EXIT_OK)
-        exit_code = check_members(&run, change);
-    for (bool is_done = false; exit_code == EXIT_OK && !is_done;)
-        exit_code = try_change(&run, change, &is_done);
-    if (exit_code == EXIT_OK)
-        exit_code = distribute(&run, buf_bytes(&change->lines));
+        exit_code = resets_only_temporary(&run, lines) ? reset_temporary(&run, lines) : save_change(&run, change);
     close_run(&run);
     buf_close(&change->lines);
     return exit_code;
@@ -280,7 +335,7 @@ int saved_import(struct cli *cli)
     struct bytes rest = buf_bytes(&change.lines);
     while (rc == 0 && saved_state_next(&rest, &entry)) {
         bool is_entry = saved_entry_is(&entry, "set") || saved_entry_is(&entry, "user");
-        rc = is_entry || entry.line.len == 1 || entry.line.data[0] == '#' ? 0 : -EPROTO;
+        rc = saved_entry_is_state(&entry) || entry.line.len == 1 || entry.line.data[0] == '#' ? 0 : -EPROTO;
         count += is_entry;
         line++;
     }

@@ -44,11 +44,13 @@ static void copy_is_ahead_only_of_an_unused_register_or_its_own_past(void **stat
 {
     const struct bytes copy = bytes_of("saved a 5\n");
     (void)state;
-    assert_true(saved_state_is_ahead(copy, bytes_of("kvfs-store 1\nremoved 5 c:1\n")));
-    assert_true(saved_state_is_ahead(copy, bytes_of("saved a 4\n")));
-    assert_false(saved_state_is_ahead(copy, bytes_of("saved a 5\n")));
-    assert_false(saved_state_is_ahead(copy, bytes_of("saved b 1\n")));
-    assert_false(saved_state_is_ahead(bytes_of(""), bytes_of("")));
+    assert_true(saved_state_is_ahead(copy, bytes_of("kvfs-store 1\nremoved 5 c:1\n"), 0xa));
+    assert_true(saved_state_is_ahead(copy, bytes_of("saved a 4\n"), 0xa));
+    assert_false(saved_state_is_ahead(copy, bytes_of("saved a 5\n"), 0xa));
+    assert_false(saved_state_is_ahead(copy, bytes_of("saved b 1\n"), 0xb));
+    assert_true(saved_state_is_ahead(copy, bytes_of("saved b 9\n"), 0xc)); /* left by a dissolved cluster */
+    assert_true(saved_state_is_ahead(copy, bytes_of("saved 0 4\n"), 0));
+    assert_false(saved_state_is_ahead(bytes_of(""), bytes_of(""), 0));
 }
 
 static bool monitor_may_read(const char *name)
