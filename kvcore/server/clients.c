@@ -91,10 +91,10 @@ static void after_detach(struct server *server)
         clients_start_session_timer(server);
 }
 
-void server_close_clients(struct server *server)
+void server_close_clients(struct server *server, bool only_resumable)
 {
     for (struct client_conn *client = LIST_FIRST(&server->clients); client; client = LIST_NEXT(client, list))
-        if (client->session && !client->conn.internal) {
+        if (client->session && (only_resumable ? client->session->resumable != NULL : !client->conn.internal)) {
             conn_close(&client->conn, -ECANCELED); /* with an error, so that nothing more is flushed */
             detach_client(client);
         }

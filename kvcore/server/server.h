@@ -52,8 +52,8 @@ void server_lease_restored(struct server *server);
 
 /* Closes all client connections immediately, without sending pending replies. Call this when the node stops being the
  * primary. Afterwards no session of the store has a connection. Connections that the service has marked as internal
- * stay open. */
-void server_close_clients(struct server *server);
+ * stay open. With `only_resumable`, closes instead those that have a resumable session, internal or not. */
+void server_close_clients(struct server *server, bool only_resumable);
 
 /* Returns the listeners, to which the caller adds addresses. server_free closes them. */
 struct listeners *server_listeners(struct server *server);

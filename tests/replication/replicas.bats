@@ -420,3 +420,22 @@ cannot_join() {
     fails grep 'warning.*knows of none' "$T/c.log"
     /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "kv://$(address_of a)" moved_cause no_primary
 }
+
+@test "a node becomes the primary again while a session that has sent an admin command is still connected" {
+    is_long
+    start_shard a b
+    /usr/bin/python3 - "$KV_TOP/tests/lib" "$(address_of a)" "$(address_of b)" <<'PYTHON'
+import re, subprocess, sys
+sys.path.insert(0, sys.argv[1])
+from raw_client import RawClient
+client = RawClient("kv://" + sys.argv[2])
+client.call("hello", {"session": 0})
+client.call("replicas")
+kv = ["kv", "-s", "kv://" + ",".join(sys.argv[2:]), "--timeout", "5s"]
+for target in reversed(sys.argv[2:]):
+    while not re.search(f"{target} +primary +serving", subprocess.run([*kv, "replicas"], capture_output=True, text=True).stdout):
+        subprocess.run([*kv, "failover", target])
+        RawClient("kv://" + sys.argv[2])  # fails if the node has crashed
+PYTHON
+    wait_until in_sync a b
+}

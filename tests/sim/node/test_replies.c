@@ -191,7 +191,7 @@ static void a_step_down_closes_clients_immediately_without_replies(void **state)
     server_pause_replies(f.node.server, true);
     node_sim_step(&f.node);
     assert_int_equal(store->state.index, 3);
-    server_close_clients(f.node.server);
+    server_close_clients(f.node.server, false);
     assert_int_equal(store->session_count, 2); /* the member's session, and the disconnected client's */
     assert_true(sessions_any_disconnected(&store->state.sessions));
     server_pause_replies(f.node.server, false);
@@ -204,7 +204,7 @@ static void on_last_message(struct service *service, struct conn *conn, const st
 {
     on_message(service, conn, message);
     conn->internal = false;
-    server_close_clients(f.node.server);
+    server_close_clients(f.node.server, false);
 }
 
 static void a_client_whose_message_makes_the_node_step_down_is_closed_too(void **state)
@@ -618,7 +618,7 @@ static void a_promoted_replica_serves_all_clients(void **state)
     assert_int_equal(call(&f.client, hello), 0);
     assert_string_equal(hello_field(&f.client, "role"), ""); /* the node is not in a shard yet */
     become_replica("b:7400");
-    server_close_clients(f.node.server);
+    server_close_clients(f.node.server, false);
     client_sim_close(&f.client);
     client_sim_open(&f.client, &f.node);
     expect_moved(hello, "b:7400");
