@@ -36,9 +36,10 @@ always used the release's name, and set no annotation kvfs/chart. The result is 
 {{- end }}
 {{- end }}
 {{- range $store, $chart := $stores }}
-{{- if not (or (hasKey $stores $name) (and $chart $isChosen)) }}
+{{- $mayAdd := or (ne $chart "") (ne $store $.Release.Name) }}
+{{- if not (or (hasKey $stores $name) (and $mayAdd $isChosen)) }}
 {{- fail (printf "the store %s would start empty; set `fullnameOverride` to %s to keep the release's data, or %s" $name $store
-                 (ternary "to a new name to add a store" (printf "delete the claims data-%s-*" $store) (ne $chart ""))) }}
+                 (ternary "to a new name to add a store" (printf "delete the claims data-%s-*" $store) $mayAdd)) }}
 {{- end }}
 {{- end }}
 {{- if gt (len $name) 52 }}
