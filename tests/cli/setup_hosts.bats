@@ -204,7 +204,8 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
         start_host $host
         installs 0 wrote $host $host.server setup server --no-start
         openssl x509 -in $host/kvfs/node.pem -key $host/kvfs/node.pem -x509toreq -copy_extensions copy |
-            openssl x509 -req -CA kvfs-setup/ca.key -copy_extensions copy -days -1 >expired.pem
+            openssl x509 -req -CA kvfs-setup/ca.key -copy_extensions copy -days 0 >expired.pem
+        wait_until fails openssl verify -CAfile kvfs-setup/ca.key expired.pem
         openssl pkey -in $host/kvfs/node.pem >>expired.pem
         cp expired.pem $host/kvfs/node.pem
     done

@@ -65,7 +65,7 @@ refuses() {
     refuses admin 'data and settings of another store' "$install"
     run_on admin "ssh root@a kv setup reset --server | grep -F 'reset --server --delete-data' &&
         ssh root@a kv setup reset --server --delete-data && $install"
-    refuses admin 'first run `kv setup reset --delete-data`' 'ssh root@a kv setup server <kvfs-setup/a.server'
+    refuses admin 'present store with `kv setup reset --delete-data`' 'ssh root@a kv setup server <kvfs-setup/a.server'
 }
 
 @test "--private protects the password although another line of fstab remains" {

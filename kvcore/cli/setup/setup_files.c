@@ -59,8 +59,8 @@ int setup_fail_conflict(struct setup *setup, const char *path)
         access(setup_config_path(setup, "client.conf"), F_OK) == 0)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s belongs to another store, or the input is older than a rotation, so no file was changed. "
-                          "To mount a further store, use `kv setup "
-                          "client --as NAME`. To replace that store, first run `kv setup reset%s%s`",
+                          "If the input is for another store, mount it with `kv setup client --as NAME`, or give up "
+                          "the present store with `kv setup reset%s%s`",
                           path,
                           setup->name                              ? " --as "
                           : access(SETUP_IDENTITY_FILE, F_OK) == 0 ? " --delete-data"

@@ -138,6 +138,9 @@ static int add_new_credentials(struct setup *setup, struct bundle *bundle)
     if (!ca)
         return -EINVAL;
     setup_allow_replacing(setup, bundle->ca);
+    const char *second_ca = strstr(bundle->ca + 1, "-----BEGIN CERTIFICATE");
+    if (second_ca) /* `init --from` has found an unfinished rotation, which some hosts have not begun */
+        setup_allow_replacing(setup, setup_format(setup, "%.*s", (int)(second_ca - bundle->ca), bundle->ca));
     bundle->ca = setup_format(setup, "%s%s", bundle->ca, ca);
     setup_allow_replacing(setup, bundle->ca);
     if (store->rotation == ROTATION_SWITCH)
@@ -181,9 +184,10 @@ static const char *choose_ca(struct setup *setup, const struct bundle *common, c
 {
     const char *new_ca = setup->bundle.identity;
     struct errmsg errmsg;
-    bool uses_new_ca =
-        new_ca && identity &&
-        (authority_has_signed(new_ca, identity) || authority_check(common->ca, identity, &errmsg) == -EKEYEXPIRED);
+    if (!identity)
+        return common->identity ? common->identity : new_ca;
+    bool uses_new_ca = new_ca && (authority_has_signed(new_ca, identity) ||
+                                  authority_check(common->ca, identity, &errmsg) == -EKEYEXPIRED);
     return uses_new_ca ? new_ca : common->identity;
 }
 

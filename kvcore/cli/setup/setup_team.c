@@ -77,7 +77,7 @@ static int check_owner(struct setup *setup, const char *name)
     }
     if (!S_ISDIR(attrs[1].mode))
         return errmsg_set(&setup->errmsg, -EEXIST, "%s in the store is not a directory; choose another name", name);
-    if (attrs[1].uid != attrs[0].uid)
+    if (attrs[1].uid && attrs[1].uid != attrs[0].uid)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s in the store belongs to the user ID %u; choose another name, or check its contents and "
                           "change its owner to %u",
