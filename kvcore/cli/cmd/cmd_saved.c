@@ -104,6 +104,14 @@ static void report_absent(const struct saved_run *run, const char *consequence)
     }
 }
 
+/* A single server keeps its copy when it gets a replica, and that replica may have become the primary since. */
+static int fail_without_first_copy(const struct saved_run *run)
+{
+    cli_error(run->config.cli, "a member has saved values that the primary and the sentinels lack; try again, or make "
+                               "the member with saved.conf the primary (`kv failover`)");
+    return EXIT_FAILED;
+}
+
 /* Sends run->request to the sentinels, and sets run->text to the current text. */
 static int call_register(struct saved_run *run)
 {
@@ -115,10 +123,8 @@ static int call_register(struct saved_run *run)
         return EXIT_UNREACHABLE;
     }
     bool is_used = saved_state_is_for(run->stored.bytes, run->cluster);
-    if (!run->has_first_copy && !is_used && run->has_any_copy) {
-        cli_error(admin->cli, "the primary has not given its saved values to the sentinels yet; try again");
-        return EXIT_FAILED;
-    }
+    if (!run->first_copy.len && !is_used && run->has_any_copy)
+        return fail_without_first_copy(run);
     bool is_unfilled = !is_used || saved_state_is_ahead(buf_bytes(&run->first_copy), run->stored.bytes, run->cluster);
     run->text.len = 0;
     CHECK(saved_state_extract(is_unfilled ? buf_bytes(&run->first_copy) : run->stored.bytes, &run->text) == 0);
@@ -139,7 +145,7 @@ static int open_run(struct saved_run *run, struct cli *cli)
         return exit_code == EXIT_OK ? call_register(run) : exit_code;
     assign(&run->text, buf_bytes(&run->first_copy));
     if (run->has_first_copy)
-        return EXIT_OK;
+        return !run->first_copy.len && run->has_any_copy ? fail_without_first_copy(run) : EXIT_OK;
     report_absent(run, "");
     cli_error(cli, "cannot reach the primary or the sentinels, which have the saved values; see `kv replicas`");
     return EXIT_FAILED;
