@@ -36,7 +36,7 @@ always used the release's name, and set no annotation kvfs/chart. The result is 
 {{- end }}
 {{- end }}
 {{- range $store, $chart := $stores }}
-{{- $mayAdd := or (ne $chart "") (ne $store $.Release.Name) }}
+{{- $mayAdd := or (ne $chart "") (and (contains "/charts/" $.Template.BasePath) (ne $store $.Release.Name)) }}
 {{- if not (or (hasKey $stores $name) (and $mayAdd $isChosen)) }}
 {{- fail (printf "the store %s would start empty; set `fullnameOverride` to %s to keep the release's data, or %s" $name $store
                  (ternary "to a new name to add a store" (printf "delete the claims data-%s-*" $store) $mayAdd)) }}
