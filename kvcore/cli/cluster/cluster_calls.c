@@ -406,10 +406,11 @@ const struct kv_reply *cluster_call_sentinels(struct cluster_admin *admin, const
     const struct kv_reply *reply = NULL;
     char busy_error[CLUSTER_ERROR_BYTES] = "", all[ERROR_TEXT_BYTES];
     do {
-        for (uint32_t i = 0; i < list->count; i++, admin->preferred_sentinel++) {
+        for (uint32_t i = 0, rejections = 0; i < list->count; i++, admin->preferred_sentinel++) {
             reply = cluster_call(admin, list->addresses[admin->preferred_sentinel % list->count], request,
                                  CLUSTER_QUERY_MS);
-            if (!reply->error || is_permanent_error(reply->error))
+            rejections += is_permanent_error(reply->error); /* a minority may have another password or certificate */
+            if (!reply->error || rejections > list->count / 2)
                 return reply;
             if (reply->error == KV_BUSY)
                 memcpy(busy_error, admin->last_error, sizeof busy_error);
