@@ -180,6 +180,8 @@ int live_config_reload(struct live_config *live, const struct config_listener *l
         rc = merge(&change, loaded, listener, errmsg);
     if (rc < 0)
         log_error("cannot reload the configuration, so nothing has changed: %s", errmsg->text);
+    if (live->extension)
+        live->extension->on_reloaded(live->extension, rc == 0);
     free(loaded);
     free(change.next);
     return rc;

@@ -17,6 +17,8 @@ struct live_config_extension {
                    struct kv_fields *fields, struct errmsg *errmsg);
     /* Names the origin of the running value in the row `index` of settings_list. */
     const char *(*source_of)(struct live_config_extension *extension, size_t index);
+    /* Called at the end of each reload. A rejected one must leave no trace of what `load` has read. */
+    void (*on_reloaded)(struct live_config_extension *extension, bool is_accepted);
 };
 
 struct live_config {

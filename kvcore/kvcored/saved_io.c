@@ -10,7 +10,7 @@
 
 #define COPY_NAME "saved.conf"
 
-enum { TICK_MS = 250, READ_MS = 5000, QUICK_READS = 3 };
+enum { TICK_MS = 250, READ_MS = 5000, UNSYNCED_READ_MS = 1000, QUICK_READS = 3 };
 
 static struct config *config_of(const struct saved_io *io) { return io->live->config; }
 
@@ -79,7 +79,9 @@ static void start_write(struct saved_io *io)
         return;
     io->work_text.len = 0;
     io->work.data = io;
-    io->is_writing = buf_append(&io->work_text, io->text.data, io->text.len) == 0 &&
+    /* A text without a generation is provisional (saved_state_select). */
+    size_t len = saved_state_version(buf_bytes(&io->text)).generation ? io->text.len : 0;
+    io->is_writing = buf_append(&io->work_text, io->text.data, len) == 0 &&
                      uv_queue_work(io->replication->loop, &io->work, run_write, on_written) == 0;
     io->is_dirty = !io->is_writing;
 }
@@ -137,6 +139,7 @@ static int adopt(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
         io->text = text;
         text = before;
         io->is_dirty = true;
+        start_write(io);
     }
     buf_close(&text);
     return rc;
@@ -148,16 +151,6 @@ static uint64_t cluster_of(const struct saved_io *io)
     return map ? map->cluster : 0;
 }
 
-static int adopt_from_register(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
-{
-    bool is_current =
-        saved_state_is_for(value, cluster_of(io)) && !saved_state_is_ahead(buf_bytes(&io->text), value, cluster_of(io));
-    int rc = is_current ? adopt(io, value, errmsg) : 0;
-    io->users.is_pending = false;
-    start_write(io);
-    return rc;
-}
-
 /* --- the register --- */
 
 /* A cluster's sentinels monitor a new shard before that has the slot map. */
@@ -165,6 +158,22 @@ static bool awaits_map(const struct saved_io *io)
 {
     const char *name = io->replication->member.file.membership.group.name;
     return config_of(io)->members[0] && (!name[0] || strncmp(name, "shard-", strlen("shard-")) == 0);
+}
+
+/* An emptied member learns from its data whether its shard is in a cluster, and in which. */
+static bool knows_store(const struct saved_io *io)
+{
+    return cluster_of(io) || (!awaits_map(io) && engine_log_end(io->replication->engine).index);
+}
+
+static int adopt_from_register(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
+{
+    struct buf text = {0};
+    int rc = saved_state_select(buf_bytes(&io->text), value, cluster_of(io), knows_store(io), &text);
+    rc = rc < 0 ? errmsg_set(errmsg, rc, "out of memory") : adopt(io, buf_bytes(&text), errmsg);
+    io->users.is_pending = !knows_store(io) && !saved_state_version(buf_bytes(&io->text)).generation;
+    buf_close(&text);
+    return rc;
 }
 
 /* Returns the sentinels, or NULL if there are none. Shards that share their sentinels without being a cluster are
@@ -199,26 +208,21 @@ static bool may_fill_register(const struct saved_io *io)
     return is_in_first_shard(io) && (member->in_shard ? member_is_primary(member) : !config_of(io)->sub_replica);
 }
 
-static bool is_replicated(const struct saved_io *io)
-{
-    const struct member *member = &io->replication->member;
-    return io->replication->senders.first ||
-           (member->in_shard && (member->file.is_sub || member->file.membership.config.count > 1));
-}
-
 /* The users of a node's previous store must not get access to its new one. */
 static void discard_foreign_copy(struct saved_io *io)
 {
     struct errmsg errmsg;
+    struct saved_version version = saved_state_version(buf_bytes(&io->text));
+    uint64_t detached_from = io->replication->engine->store.state.ownership.detached_from;
     bool is_foreign =
         io->joins != io->replication->joins ||
-        (cluster_of(io) && !is_in_first_shard(io) && !saved_state_is_for(buf_bytes(&io->text), cluster_of(io)));
+        (version.generation && version.cluster != cluster_of(io) &&
+         ((cluster_of(io) && !is_in_first_shard(io)) || (detached_from && version.cluster == detached_from)));
     if (is_foreign && io->text.len) {
-        log_warning("discarding the saved settings and users, because this node has joined another store");
+        log_warning("discarding the saved settings and users, because they belong to this node's previous store");
         if (adopt(io, bytes_of(""), &errmsg) < 0)
             log_error("cannot discard them: %s", errmsg.text);
         io->due_ms = 0;
-        start_write(io);
     }
     if (!io->text.len)
         io->joins = io->replication->joins;
@@ -243,7 +247,8 @@ static void call_register(struct saved_io *io, const struct register_value *next
         io->unused_reads = 0;
     strcpy(io->call_name, request.name);
     io->call_epoch = io->replication->member.shard.epoch;
-    io->due_ms = clock_now_ms() + READ_MS;
+    io->call_cluster = cluster_of(io);
+    io->due_ms = clock_now_ms() + (knows_store(io) ? READ_MS : UNSYNCED_READ_MS);
     io->is_calling =
         register_request_encode(&bytes, &request) == 0 &&
         peers_call(&io->replication->peers, group->sentinels.addresses[io->failed_calls % group->sentinels.count],
@@ -301,14 +306,15 @@ static void on_tick(uv_timer_t *timer)
         return;
     discard_foreign_copy(io);
     if (find_register(io, name)) {
-        if (!io->is_calling && (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||
-                                io->call_epoch != io->replication->member.shard.epoch))
+        if (!io->is_calling &&
+            (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||
+             io->call_epoch != io->replication->member.shard.epoch || io->call_cluster != cluster_of(io)))
             call_register(io, NULL);
-    } else if (io->replication->member.in_shard) {
+    } else if (io->replication->member.in_shard || !config_of(io)->members[0]) {
         io->users.is_pending = false;
-        if (io->text.len && is_replicated(io) && !io->has_warned_of_replicas) {
-            log_warning("new replicas lack this node's saved settings and users, which cannot change until the shard "
-                        "has sentinels; see `kv cluster create`");
+        if (io->text.len && io->replication->senders.first && !io->has_warned_of_replicas) {
+            log_warning("without sentinels, new replicas lack the saved settings and users until you run `kv config "
+                        "export | kv config import`");
             io->has_warned_of_replicas = true;
         }
     }
@@ -330,7 +336,6 @@ static void add_state(const struct saved_io *io, struct kv_fields *fields)
     fields_bytes(fields, "register", bytes_of(group ? name : ""));
     fields_number(fields, "registers_id", group ? group->registers_id : 0);
     fields_number(fields, "cluster", cluster_of(io));
-    fields_number(fields, "fills_register", may_fill_register(io));
     fields_number(fields, "has_password", auth->password[0] != 0);
     fields_number(fields, "has_users_file", auth->users_path[0] != 0);
 }
@@ -359,23 +364,31 @@ static int check_changes(struct saved_io *io, struct bytes changes, struct errms
     return rc;
 }
 
-/* On a single server the file is the original, so it is on disk before the change applies. */
-static int save_locally(struct saved_io *io, struct bytes text, struct errmsg *errmsg)
+/* The generation makes this a compare-and-swap, as on the register. */
+static int adopt_without_register(struct saved_io *io, struct bytes text, struct errmsg *errmsg)
 {
-    if (is_replicated(io))
-        return errmsg_set(
-            errmsg, -EINVAL,
-            "a shard with replicas needs sentinels to save settings and users; `kv cluster create A,B,C` starts them");
+    if (io->replication->member.in_shard && io->replication->member.file.is_sub)
+        return errmsg_set(errmsg, -EINVAL,
+                          "a sub-replica needs sentinels to save settings and users; to remove all of them, stop it "
+                          "and delete its " COPY_NAME);
     if (!config_of(io)->dir[0])
         return errmsg_set(errmsg, -EINVAL, "saving needs a data directory: start the node with --dir");
-    if (io->is_writing || saved_state_version(text).generation <= saved_state_version(buf_bytes(&io->text)).generation)
+    if (text.len > REGISTER_VALUE_BYTES_MAX)
+        return errmsg_set(errmsg, -EINVAL, "the saved settings and users are too large");
+    if (saved_state_version(text).generation <= saved_state_version(buf_bytes(&io->text)).generation &&
+        !bytes_equal(text, buf_bytes(&io->text)))
         return errmsg_set(errmsg, -EINVAL, "another command has just saved a change: try again");
-    int rc = text.len > REGISTER_VALUE_BYTES_MAX ? -EFBIG : write_copy(io->dir, text);
-    if (rc < 0)
-        return errmsg_set(errmsg, -EINVAL, "cannot write " COPY_NAME ": %s", error_text(rc));
-    rc = adopt(io, text, errmsg);
-    io->is_dirty = false;
-    return rc;
+    return adopt(io, text, errmsg);
+}
+
+static int check_written(const struct saved_io *io, struct errmsg *errmsg)
+{
+    if (!io->is_writing && io->logged_rc < 0)
+        return errmsg_set(errmsg, -EINVAL,
+                          "the change applies, but a restart would undo it: cannot write " COPY_NAME
+                          " (%s); the node keeps trying",
+                          error_text(io->logged_rc));
+    return io->is_writing || io->is_dirty ? errmsg_set(errmsg, -EBUSY, "the node is still writing " COPY_NAME) : 0;
 }
 
 static int execute(struct live_config_extension *extension, struct bytes action, struct bytes value,
@@ -384,14 +397,17 @@ static int execute(struct live_config_extension *extension, struct bytes action,
     struct saved_io *io = (struct saved_io *)extension;
     char name[REGISTER_NAME_BYTES];
     bool has_register = is_running(io) && find_register(io, name);
-    if (!is_running(io) || (!has_register && !io->replication->member.in_shard &&
-                            (io->replication->is_joining || config_of(io)->members[0])))
+    bool is_joining = is_running(io) && !io->replication->member.in_shard &&
+                      (io->replication->is_joining || config_of(io)->members[0]);
+    if (!is_running(io) || (has_register ? !knows_store(io) : is_joining))
         return errmsg_set(errmsg, -EBUSY, "the node is loading its data, or has not joined its store yet");
     discard_foreign_copy(io);
     if (bytes_equal(action, bytes_of("saved-check")))
         return check_changes(io, value, errmsg);
     if (bytes_equal(action, bytes_of("saved-put")))
-        return has_register ? adopt_from_register(io, value, errmsg) : save_locally(io, value, errmsg);
+        return has_register ? adopt_from_register(io, value, errmsg) : adopt_without_register(io, value, errmsg);
+    if (bytes_equal(action, bytes_of("saved-written")))
+        return check_written(io, errmsg);
     if (bytes_equal(action, bytes_of("saved-apply")))
         return apply_settings(io, buf_bytes(&io->text), value, errmsg);
     if (!bytes_equal(action, bytes_of("saved-get")))
@@ -408,6 +424,17 @@ static const char *source_of(struct live_config_extension *extension, size_t ind
 
 /* --- lifecycle --- */
 
+static void on_reloaded(struct live_config_extension *extension, bool is_accepted)
+{
+    struct saved_io *io = (struct saved_io *)extension;
+    if (is_accepted) {
+        io->accepted_base = io->settings.base;
+    } else {
+        io->settings.base = io->accepted_base;
+        saved_settings_combine(&io->settings, buf_bytes(&io->text));
+    }
+}
+
 void saved_io_reload(struct saved_io *io, struct config *loaded)
 {
     io->settings.base = *loaded;
@@ -418,7 +445,8 @@ void saved_io_reload(struct saved_io *io, struct config *loaded)
 void saved_io_init(struct saved_io *io, struct live_config *live)
 {
     struct config *config = live->config;
-    io->extension = (struct live_config_extension){execute, source_of};
+    io->extension = (struct live_config_extension){execute, source_of, on_reloaded};
+    io->accepted_base = *config;
     io->live = live;
     memcpy(io->dir, config->dir, sizeof io->dir);
     live->extension = &io->extension;
@@ -447,6 +475,8 @@ void saved_io_start(struct saved_io *io, struct replication *replication, struct
 
 void saved_io_stop(struct saved_io *io)
 {
+    if (is_running(io))
+        discard_foreign_copy(io); /* the next start may not know that the copy is foreign */
     if (io->replication && !uv_is_closing((uv_handle_t *)&io->timer))
         uv_close((uv_handle_t *)&io->timer, NULL);
 }

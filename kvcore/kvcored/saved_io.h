@@ -2,11 +2,12 @@
  *
  * `kv` changes the sentinels' register, and then sends the new text to every member. A member that has missed it reads
  * the register when it starts, in each new epoch, and every few seconds. The copy is a file in the data directory, so
- * it applies from the start and while the sentinels are down. A single server has only its copy.
+ * it applies from the start and while the sentinels are down. Without sentinels only the copies exist, and `kv` keeps
+ * them equal.
  *
  * A register in which nothing has been saved does not replace a copy. The primary of the first shard writes its copy
- * there instead, so a single server keeps its users when it grows into a replicated store. A node that joins a shard,
- * or a cluster as a further shard, discards its copy.
+ * there instead, so a single server keeps its users when it grows into a replicated store. A node discards its copy
+ * when it joins a shard, joins a cluster as a further shard, or is detached from a cluster.
  */
 #ifndef KV_KVCORED_SAVED_IO_H
 #define KV_KVCORED_SAVED_IO_H
@@ -22,6 +23,7 @@ struct saved_io {
     struct live_config_extension extension; /* must be first */
     struct live_config *live;
     struct saved_settings settings;
+    struct config accepted_base; /* settings.base before the reload that is in progress */
     struct saved_users users;
     struct buf text;
     struct replication *replication; /* NULL until saved_io_start */
@@ -32,7 +34,7 @@ struct saved_io {
     /* Reading the register: */
     bool is_calling;
     int64_t due_ms;
-    uint64_t call_epoch;
+    uint64_t call_epoch, call_cluster;
     char call_name[REGISTER_NAME_BYTES];
     unsigned unused_reads; /* of the register `call_name`, while nothing was saved there */
     unsigned failed_calls; /* selects the sentinel */

@@ -90,6 +90,18 @@ int saved_state_extract(struct bytes value, struct buf *out)
     return rc;
 }
 
+int saved_state_select(struct bytes copy, struct bytes stored, uint64_t cluster, bool knows_store, struct buf *out)
+{
+    if (knows_store ? saved_state_is_ahead(copy, stored, cluster) : saved_state_version(copy).generation > 0)
+        return saved_state_extract(copy, out);
+    int rc = 0;
+    bool is_usable = saved_state_is_for(stored, cluster);
+    for (struct saved_entry entry; rc == 0 && is_usable && saved_state_next(&stored, &entry);)
+        if (knows_store ? saved_entry_is_state(&entry) : saved_entry_is(&entry, "set"))
+            rc = buf_append(out, entry.line.data, entry.line.len);
+    return rc;
+}
+
 static bool is_replaced(const struct saved_entry *entry, struct bytes changes)
 {
     bool is_user = saved_entry_is(entry, "user");

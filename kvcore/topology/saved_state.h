@@ -45,6 +45,9 @@ bool saved_state_is_ahead(struct bytes copy, struct bytes stored, uint64_t clust
 
 /* Appends the lines of a register's value that are saved state. */
 int saved_state_extract(struct bytes value, struct buf *out);
+/* Appends the text that a node uses after it has read the register `stored`. A node that does not know its store yet
+ * takes only the settings, which its full sync may need, because the register may be that of an earlier store. */
+int saved_state_select(struct bytes copy, struct bytes stored, uint64_t cluster, bool knows_store, struct buf *out);
 /* Appends the next generation of `text`. Each line of `changes` adds or replaces an entry, or removes it if its kind
  * begins with '-', as in "-user app". */
 int saved_state_edit(struct bytes text, struct bytes changes, uint64_t cluster, struct buf *out);

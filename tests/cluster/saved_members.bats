@@ -125,26 +125,63 @@ lacks_saved_values() { user_count_is "$1" 0 && [ ! -s "$T/$1/saved.conf" ] && ! 
     is '' kv config export
 }
 
-@test "saving fails on replicas without sentinels and on independent nodes, and works once there are sentinels" {
+@test "a detached node discards the cluster's values, and the last shard keeps them" {
     start_with_user a app
-    start_node c --password-file "$T/password"
+    start_node b --password-file "$T/password"
     KV_STORE=kv://$(address_of a)
-    exits 4 'name one of them' kv -s "kv+hash://$(address_of a),$(address_of c)" config set --save maxmemory 32mb
-    start_node b --password-file "$T/password" --replica-of "$(address_of a)"
-    wait_until in_sync a b
-    exits 4 'needs sentinels' kv user remove app
-    wait_until grep -q 'new replicas lack' "$T/a.log"
-    exits 0 '^user app' on b config export
-    kv config set keep-snapshots 7
-    kv config reset keep-snapshots
-    exits 0 '^all +keep-snapshots +live +2 ' kv config get keep-snapshots
-    kv cluster create "$(address_of a),$(address_of b)"
+    kv cluster create "$(address_of a)" "$(address_of b)"
     wait_until user_count_is b 1
-    kv user remove app
-    user_count_is b 0
+    kv cluster remove 2
+    on b cluster dissolve
+    wait_until lacks_saved_values b
+    KV_STORE=kv://$(address_of b) add_user own read=/
+    kill_node b
+    start_node b --password-file "$T/password"
+    exits 0 '^user own' on b config export
+    kv cluster dissolve
+    exits 0 '^user app' kv config export
 }
 
-@test "a change after a cluster is dissolved outlasts the next cluster on the same sentinels" {
+@test "a shard without sentinels saves while every member is up, and keeps its values when it gets sentinels" {
+    start_with_user a app
+    KV_STORE=kv://$(address_of a)
+    add_user web write=web
+    start_node b --password-file "$T/password" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    wait_until grep -q 'new replicas lack' "$T/a.log"
+    kv failover
+    wait_until is_primary b
+    exits 1 'no such user' kv user remove nobody
+    user_count_is b 2
+    kv user remove web
+    user_count_is a 1
+    user_count_is b 1
+    kill_node a
+    KV_STORE=kv://$(address_of b)
+    exits 4 'kv forget' kv user remove app
+    user_count_is b 1
+    start_node a --password-file "$T/password"
+    wait_until in_sync b a
+    kv cluster create "$(address_of b),$(address_of a)"
+    kv user remove app
+    user_count_is a 0
+    limit_is a 64
+}
+
+@test "reset and export reach each of several independent nodes" {
+    start_with_user a app
+    start_with_user b web
+    KV_STORE=kv+hash://$(address_of a),$(address_of b)
+    exits 4 'name one of them' kv config set --save maxmemory 32mb
+    kv config set keep-snapshots 7
+    kv config reset keep-snapshots maxmemory
+    exits 0 '^all +keep-snapshots +live +2 ' kv config get keep-snapshots
+    kv config export >"$T/export"
+    is "$(printf '%s\n' "node $(address_of a)" 'user app' "node $(address_of b)" 'user web')" cut -d ' ' -f 1,2 "$T/export"
+    exits 4 'at that node alone' sh -c 'on a config import <"$1"' - "$T/export"
+}
+
+start_separate_sentinels() {
     local name
     setup_sentinel_addresses
     for name in s1 s2 s3; do
@@ -152,6 +189,29 @@ lacks_saved_values() { user_count_is "$1" 0 && [ ! -s "$T/$1/saved.conf" ] && ! 
             "password-file = \"$T/password\"" >"$T/$name.conf"
     done
     start_sentinel s1 s2 s3
+}
+
+@test "one sentinel with another password does not prevent the removal of a user" {
+    local name
+    start_separate_sentinels
+    start_with_user a app
+    KV_STORE=kv://$(address_of a)
+    kv cluster create --sentinels "$SENTINELS" "$(address_of a)"
+    for name in s1 s2 s3; do
+        add_user web write=web
+        stop_node $name
+        echo another >"$T/password"
+        start_sentinel $name
+        kv user remove web
+        user_count_is a 1
+        stop_node $name
+        echo sesame >"$T/password"
+        start_sentinel $name
+    done
+}
+
+@test "a change after a cluster is dissolved outlasts the next cluster on the same sentinels" {
+    start_separate_sentinels
     start_with_user a app
     KV_STORE=kv://$(address_of a)
     kv cluster create --sentinels "$SENTINELS" "$(address_of a)"

@@ -102,3 +102,27 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     exits 4 'has no password' sh -c 'echo first | kv user add app read=/'
     exits 4 'needs a data directory' kv config set --save maxmemory 16mb
 }
+
+@test "a rejected reload does not change what reset restores" {
+    echo sesame >"$T/password"
+    printf '%s\n' 'maxmemory = 8mb' 'persistence = none' >"$T/conf"
+    export KV_PASSWORD=sesame
+    start_store
+    printf '%s\n' 'maxmemory = 16mb' 'persistence = none' >"$T/conf"
+    kv config reload
+    printf '%s\n' 'maxmemory = 32mb' 'min-in-sync = 2' >"$T/conf"
+    exits 4 'needs a log' kv config reload
+    setting_is maxmemory 16mb file
+    kv config reset maxmemory
+    setting_is maxmemory 16mb file
+}
+
+@test "a user loses access although the copy cannot be written, and the command reports that" {
+    setup_store
+    echo first | kv user add app write=app
+    mkdir "$T/data/saved.conf.tmp"
+    exits 4 'a restart would undo it' kv user remove app
+    KV_PASSWORD=first exits 4 NOAUTH kv --user app ping
+    rmdir "$T/data/saved.conf.tmp"
+    wait_until fails grep -q '^user' "$T/data/saved.conf"
+}

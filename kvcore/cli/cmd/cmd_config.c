@@ -41,8 +41,7 @@ static size_t add_listed(struct config_run *run, json_t *rows)
     return count;
 }
 
-/* Adds the current members of the shard that has these addresses, or the addresses themselves if none lists any. */
-static void add_shard(struct config_run *run, const char *addresses)
+void config_run_add_shard(struct config_run *run, const char *addresses)
 {
     char address[MEMBER_ADDRESS_BYTES];
     for (const char *rest = addresses; addresses_next(&rest, address);)
@@ -58,7 +57,7 @@ static void add_independent_nodes(struct config_run *run)
     char address[MEMBER_ADDRESS_BYTES];
     cluster_format_addresses(&run->cli->address, &all);
     for (const char *rest = all.data; addresses_next(&rest, address);)
-        add_shard(run, address);
+        config_run_add_shard(run, address);
     buf_close(&all);
 }
 
@@ -100,7 +99,7 @@ static int find_targets(struct config_run *run)
     if (!reply->error && reply->count && slot_map_decode(reply->pieces[0], &map) == 0 && map->shard_count > 1) {
         json_array_clear(run->targets);
         for (uint32_t i = 0; i < map->shard_count; i++)
-            add_shard(run, map->shards[i].addresses);
+            config_run_add_shard(run, map->shards[i].addresses);
     }
     slot_map_free(map);
     if (json_array_size(run->targets) == 1)
@@ -338,7 +337,7 @@ static int execute_and_print(struct config_run *run, const char *action, struct 
 /* Executes `set --save` and `reset`. */
 static int save_settings(struct cli *cli, const struct args *args, bool is_reset)
 {
-    struct saved_change change = {0};
+    struct saved_change change = {.is_reset = is_reset};
     if (is_reset)
         args_expect(args, 2, -1);
     for (int i = 1; i < args->count; i += is_reset ? 1 : 2)

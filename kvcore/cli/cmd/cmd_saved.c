@@ -2,7 +2,7 @@
  *
  * A change has three steps: every member checks it, the sentinels store it with a compare-and-swap, and every member
  * receives the new text. A member that is down reads the register when it returns. Without sentinels nothing would
- * inform it, so only a single server can then save.
+ * inform it, so every member must then be up, and the newest copy takes the place of the register.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -15,15 +15,17 @@
 #include <stdio.h>
 #include <unistd.h>
 
+enum { WRITE_POLL_MS = 2 };
+
 struct saved_run {
     struct config_run config;
     struct register_request request; /* without a name if there are no sentinels */
     struct register_value stored;    /* borrowed until the next call */
     uint64_t cluster;
-    struct buf first_copy; /* of the node that fills an unused register */
+    struct buf newest_copy; /* among the members */
     struct buf text;
     json_t *absent; /* by the name of each member that takes no part: the reason */
-    bool has_old_member, has_first_copy, has_any_copy;
+    bool has_old_member, has_copy, copies_differ;
     const char *without_users, *without_users_reason; /* a member that ignores saved users, or NULL */
 };
 
@@ -38,19 +40,18 @@ static void record_member(struct saved_run *run, const char *name, const struct 
     struct sentinel_group *group = &run->config.admin.sentinel_group;
     char sentinels[SENTINELS_MAX * MEMBER_ADDRESS_BYTES];
     struct bytes text = kv_reply_text(row, "text");
-    run->has_any_copy |= text.len > 0;
-    if (kv_reply_number(row, "fills_register") ||
-        (config_run_count(&run->config) == 1 && !kv_reply_text(row, "register").len)) {
-        assign(&run->first_copy, text);
-        run->has_first_copy = true;
-    }
+    run->copies_differ |= run->has_copy && !bytes_equal(text, buf_bytes(&run->newest_copy));
+    if (!run->has_copy ||
+        saved_state_version(text).generation > saved_state_version(buf_bytes(&run->newest_copy)).generation)
+        assign(&run->newest_copy, text);
+    run->has_copy = true;
     if (kv_reply_number(row, "has_users_file") || !kv_reply_number(row, "has_password")) {
         run->without_users = name;
         run->without_users_reason = kv_reply_number(row, "has_password")
                                         ? "takes its users from users-file: change that with `kv passwd -f`"
                                         : "has no password, so every client has full access: set password-file";
     }
-    /* A new replica knows its cluster, and so the right register, only after its full sync. */
+    /* A replica that lags may not know yet that its shard has joined a cluster. */
     if (run->cluster || !kv_reply_text(row, "register").len)
         return;
     run->cluster = kv_reply_number(row, "cluster");
@@ -104,14 +105,6 @@ static void report_absent(const struct saved_run *run, const char *consequence)
     }
 }
 
-/* A single server keeps its copy when it gets a replica, and that replica may have become the primary since. */
-static int fail_without_first_copy(const struct saved_run *run)
-{
-    cli_error(run->config.cli, "a member has saved values that the primary and the sentinels lack; try again, or make "
-                               "the member with saved.conf the primary (`kv failover`)");
-    return EXIT_FAILED;
-}
-
 /* Sends run->request to the sentinels, and sets run->text to the current text. */
 static int call_register(struct saved_run *run)
 {
@@ -122,20 +115,20 @@ static int call_register(struct saved_run *run)
                   admin->last_error);
         return EXIT_UNREACHABLE;
     }
-    bool is_used = saved_state_is_for(run->stored.bytes, run->cluster);
-    if (!run->first_copy.len && !is_used && run->has_any_copy)
-        return fail_without_first_copy(run);
-    bool is_unfilled = !is_used || saved_state_is_ahead(buf_bytes(&run->first_copy), run->stored.bytes, run->cluster);
+    struct bytes copy = buf_bytes(&run->newest_copy);
     run->text.len = 0;
-    CHECK(saved_state_extract(is_unfilled ? buf_bytes(&run->first_copy) : run->stored.bytes, &run->text) == 0);
+    CHECK(saved_state_select(copy, run->stored.bytes, run->cluster, true, &run->text) == 0);
     return EXIT_OK;
 }
 
-static int open_run(struct saved_run *run, struct cli *cli)
+/* `node` is NULL, or one of the nodes of kv+hash://, each of which is a store of its own. */
+static int open_run(struct saved_run *run, struct cli *cli, const char *node)
 {
     *run = (struct saved_run){.absent = json_object()};
-    int exit_code = config_run_open(&run->config, cli, false);
-    if (exit_code == EXIT_OK && cli->address.by_hash) {
+    int exit_code = config_run_open(&run->config, cli, cli->address.by_hash);
+    if (node) {
+        config_run_add_shard(&run->config, node);
+    } else if (cli->address.by_hash) {
         cli_error(cli, "the nodes of kv+hash:// have separate saved settings and users: name one of them with -s");
         return EXIT_FAILED;
     }
@@ -143,11 +136,11 @@ static int open_run(struct saved_run *run, struct cli *cli)
         exit_code = query_members(run);
     if (exit_code != EXIT_OK || run->request.name[0])
         return exit_code == EXIT_OK ? call_register(run) : exit_code;
-    assign(&run->text, buf_bytes(&run->first_copy));
-    if (run->has_first_copy)
-        return !run->first_copy.len && run->has_any_copy ? fail_without_first_copy(run) : EXIT_OK;
+    assign(&run->text, buf_bytes(&run->newest_copy));
+    if (run->has_copy)
+        return EXIT_OK;
     report_absent(run, "");
-    cli_error(cli, "cannot reach the primary or the sentinels, which have the saved values; see `kv replicas`");
+    cli_error(cli, "cannot reach a member that has the saved values; see `kv replicas`");
     return EXIT_FAILED;
 }
 
@@ -155,14 +148,30 @@ static void close_run(struct saved_run *run)
 {
     config_run_close(&run->config);
     json_decref(run->absent);
-    buf_close(&run->first_copy);
+    buf_close(&run->newest_copy);
     buf_close(&run->text);
+}
+
+/* Calls `act` for the store, or for each node of kv+hash://. */
+static int for_each_store(struct cli *cli, struct saved_change *change,
+                          int (*act)(struct cli *cli, const char *node, struct saved_change *change))
+{
+    struct buf nodes = {0};
+    char node[MEMBER_ADDRESS_BYTES];
+    int exit_code = EXIT_OK;
+    if (!cli->address.by_hash)
+        return act(cli, NULL, change);
+    cluster_format_addresses(&cli->address, &nodes);
+    for (const char *rest = nodes.data; addresses_next(&rest, node);)
+        exit_code = cli_worst(exit_code, act(cli, node, change));
+    buf_close(&nodes);
+    return exit_code;
 }
 
 int saved_read(struct cli *cli, struct buf *out)
 {
     struct saved_run run;
-    int exit_code = open_run(&run, cli);
+    int exit_code = open_run(&run, cli, NULL);
     assign(out, buf_bytes(&run.text));
     close_run(&run);
     return exit_code;
@@ -172,10 +181,11 @@ int saved_read(struct cli *cli, struct buf *out)
 
 static int check_members(struct saved_run *run, const struct saved_change *change)
 {
-    if (!run->request.name[0] && config_run_count(&run->config) > 1) {
-        cli_error(
-            run->config.cli,
-            "a shard with replicas needs sentinels to save settings and users; `kv cluster create A,B,C` starts them");
+    if (!run->request.name[0] && json_object_size(run->absent)) {
+        report_absent(run, "");
+        cli_error(run->config.cli,
+                  "nothing has changed, because a shard without sentinels needs every member for that: "
+                  "start or upgrade that member, or remove it with `kv forget`");
         return EXIT_FAILED;
     }
     if (change->needs_users && run->without_users) {
@@ -261,15 +271,33 @@ static int apply_settings(struct saved_run *run, size_t index, struct bytes line
     return EXIT_OK;
 }
 
+/* Without sentinels the file is the original, so the command waits until it is on disk. */
+static const struct kv_reply *put_text(struct saved_run *run, size_t index)
+{
+    int64_t deadline_ms = cluster_deadline(&run->config.admin);
+    const struct kv_reply *reply = config_run_call(&run->config, index, "saved-put", buf_bytes(&run->text));
+    if (reply->error || run->request.name[0])
+        return reply;
+    do
+        reply = config_run_call(&run->config, index, "saved-written", bytes_of(""));
+    while (reply->error == -EBUSY && cluster_pause(&run->config.admin, WRITE_POLL_MS, deadline_ms));
+    return reply;
+}
+
 static int distribute(struct saved_run *run, struct bytes lines)
 {
     int exit_code = EXIT_OK;
     for (size_t i = 0; i < config_run_count(&run->config); i++) {
         if (is_absent(run, i))
             continue;
-        const struct kv_reply *reply = config_run_call(&run->config, i, "saved-put", buf_bytes(&run->text));
+        const struct kv_reply *reply = put_text(run, i);
         exit_code = cli_worst(exit_code,
                               reply->error ? config_run_report(&run->config, i, reply) : apply_settings(run, i, lines));
+        /* Of two concurrent commands, only the one that the first member has accepted may continue. */
+        if (exit_code != EXIT_OK && !run->request.name[0] && config_run_count(&run->config) > 1) {
+            cli_error(run->config.cli, "the members may now differ; repeat the command when that error is resolved");
+            return exit_code;
+        }
     }
     report_absent(run, "; it applies the change afterwards");
     if (exit_code != EXIT_OK && run->request.name[0])
@@ -301,36 +329,51 @@ static int reset_temporary(struct saved_run *run, struct bytes lines)
 static int save_change(struct saved_run *run, struct saved_change *change)
 {
     int exit_code = check_members(run, change);
+    /* This comes first, so that repeating an interrupted `kv user remove` completes it. */
+    if (exit_code == EXIT_OK && !run->request.name[0] && run->copies_differ)
+        exit_code = distribute(run, bytes_of(""));
     for (bool is_done = false; exit_code == EXIT_OK && !is_done;)
         exit_code = try_change(run, change, &is_done);
     return exit_code == EXIT_OK ? distribute(run, buf_bytes(&change->lines)) : exit_code;
 }
 
-int saved_write(struct cli *cli, struct saved_change *change)
+static int write_store(struct cli *cli, const char *node, struct saved_change *change)
 {
     struct saved_run run;
     struct bytes lines = buf_bytes(&change->lines);
-    int exit_code = open_run(&run, cli);
+    int exit_code = open_run(&run, cli, node);
     if (exit_code == EXIT_OK)
         exit_code = resets_only_temporary(&run, lines) ? reset_temporary(&run, lines) : save_change(&run, change);
     close_run(&run);
+    return exit_code;
+}
+
+int saved_write(struct cli *cli, struct saved_change *change)
+{
+    int exit_code = change->is_reset ? for_each_store(cli, change, write_store) : write_store(cli, NULL, change);
     buf_close(&change->lines);
     return exit_code;
 }
 
 /* --- export and import --- */
 
-int saved_export(struct cli *cli)
+/* `import` rejects the line `node`, so it cannot merge the users of separate stores. */
+static int export_store(struct cli *cli, const char *node, struct saved_change *unused)
 {
-    struct buf text = {0};
+    struct saved_run run;
     struct saved_entry entry;
-    int exit_code = saved_read(cli, &text);
-    for (struct bytes rest = buf_bytes(&text); exit_code == EXIT_OK && saved_state_next(&rest, &entry);)
+    int exit_code = open_run(&run, cli, node);
+    (void)unused;
+    for (struct bytes rest = buf_bytes(&run.text); exit_code == EXIT_OK && saved_state_next(&rest, &entry);)
         if (!saved_entry_is(&entry, "saved"))
             fwrite(entry.line.data, 1, entry.line.len, stdout);
-    buf_close(&text);
+        else if (node)
+            printf("node %s\n", node);
+    close_run(&run);
     return exit_code;
 }
+
+int saved_export(struct cli *cli) { return for_each_store(cli, NULL, export_store); }
 
 int saved_import(struct cli *cli)
 {
@@ -345,7 +388,9 @@ int saved_import(struct cli *cli)
         count += is_entry;
         line++;
     }
-    if (rc == -EPROTO)
+    if (rc == -EPROTO && saved_entry_is(&entry, "node"))
+        cli_error(cli, "this is an export of kv+hash://: import the lines below each `node` line at that node alone");
+    else if (rc == -EPROTO)
         cli_error(cli, "line %zu is neither `set NAME VALUE` nor `user NAME HASH PERMISSION...`", line);
     else if (rc < 0)
         cli_error(cli, "cannot read standard input: %s", error_text(rc));

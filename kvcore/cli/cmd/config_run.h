@@ -16,6 +16,8 @@ struct config_run {
 
 /* Finds the daemons. Close `run` also after a failure. */
 int config_run_open(struct config_run *run, struct cli *cli, bool is_one_node);
+/* Adds the current members of the shard that has these addresses, or the addresses themselves if none lists any. */
+void config_run_add_shard(struct config_run *run, const char *addresses);
 void config_run_close(struct config_run *run);
 
 size_t config_run_count(const struct config_run *run);
@@ -30,6 +32,7 @@ struct saved_change {
     /* If set, fills `lines` from the current text. Called again if another command saves a change first. */
     int (*prepare)(struct saved_change *change, struct cli *cli, struct bytes text);
     bool needs_users; /* fail unless all members use the saved users */
+    bool is_reset;    /* applies to each node of kv+hash://, as a temporary `set` does */
 };
 
 /* Appends the store's saved text to `out`. */

@@ -53,6 +53,30 @@ static void copy_is_ahead_only_of_an_unused_register_or_its_own_past(void **stat
     assert_false(saved_state_is_ahead(bytes_of(""), bytes_of(""), 0));
 }
 
+static void assert_selected(const char *copy, const char *stored, uint64_t cluster, bool knows_store,
+                            const char *expected)
+{
+    struct buf out = {0};
+    assert_int_equal(saved_state_select(bytes_of(copy), bytes_of(stored), cluster, knows_store, &out), 0);
+    assert_text(&out, expected);
+}
+
+static void emptied_member_takes_no_users_until_it_knows_its_cluster(void **state)
+{
+    const char *stored = "kvfs-store 1\nsaved a 9\nset maxmemory 1gb\nuser old x\n", *settings = "set maxmemory 1gb\n";
+    (void)state;
+    assert_selected("", stored, 0, false, settings);
+    assert_selected(settings, stored, 0xa, true, strchr(stored, '\n') + 1);
+    assert_selected(settings, stored, 0xb, true, ""); /* the cluster a has been dissolved */
+    assert_selected("saved b 1\nuser new y\n", stored, 0, false, "saved b 1\nuser new y\n");
+}
+
+static void late_reply_does_not_restore_a_removed_user(void **state)
+{
+    (void)state;
+    assert_selected("saved a 5\n", "saved a 4\nuser old x\n", 0xa, true, "saved a 5\n");
+}
+
 static bool monitor_may_read(const char *name)
 {
     struct register_request request = {0};
@@ -79,6 +103,8 @@ int main(void)
         cmocka_unit_test(edit_replaces_and_removes_entries_by_kind_and_name),
         cmocka_unit_test(register_keeps_its_other_lines),
         cmocka_unit_test(copy_is_ahead_only_of_an_unused_register_or_its_own_past),
+        cmocka_unit_test(emptied_member_takes_no_users_until_it_knows_its_cluster),
+        cmocka_unit_test(late_reply_does_not_restore_a_removed_user),
         cmocka_unit_test(monitor_cannot_read_password_hashes),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
