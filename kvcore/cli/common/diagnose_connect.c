@@ -72,8 +72,7 @@ static bool report_without_socket(const char *directory)
     if (in_use)
         fprintf(stderr,
                 "kv: a process has locked %s but has no socket there. If it is starting or stopping, try again. If its "
-                "log shows that it could not create the socket, use the mount or the address that kvcored printed at "
-                "startup, such as -s kv://127.0.0.1:7400\n",
+                "log shows that it could not create the socket, use the mount, or name the server with -s kv://HOST\n",
                 directory);
     return in_use;
 }

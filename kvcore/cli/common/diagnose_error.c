@@ -139,7 +139,8 @@ const char *diagnose_error_advice(enum kv_op op, const char *key, int code)
 {
     switch (code) {
     case KV_NOAUTH:
-        return "give the password with --password-file, $KV_PASSWORD or in the address, and a user name with --user";
+        return "give the password with --password-file, $KV_PASSWORD or in the address, and a user name with --user; "
+               "the password of client.conf applies only to the host names in that file";
     case -EACCES:
         return "kv whoami shows this user's permissions";
     case KV_READONLY:
