@@ -286,7 +286,7 @@ static const struct command commands[] = {
      "  reset                as root: unmount, stop the services, and remove this host's credentials; with --dir,\n"
      "                       remove that directory instead\n\n"
      "  --dir DIR            the directory for these files (default: kvfs-setup)\n"
-     "  --days N             init, add, renew, rotate: how long new certificates are valid (default: 3650)\n"
+     "  --days N             init, add, renew, rotate: the lifetime of new and later certificates (at first 3650)\n"
      "  --ssh-user USER      init --from, apply, remove, rotate: log in as USER instead of root, and use sudo\n"
      "  --from HOST          init: recreate a lost directory from the running store of HOST\n"
      "  --shard              add: the servers form a further shard, for `kv cluster add`\n"

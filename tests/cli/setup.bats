@@ -56,8 +56,29 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
     is a,b,c,d jq -r .servers kvfs-setup/a.server
     identity a | cmp - old.pem
     fails verifies a -attime $((EPOCHSECONDS + 2 * 86400))
-    exits 0 'kept kvfs-setup/client' kv setup renew
+    exits 0 'kept kvfs-setup/client' kv setup renew --days 3650
     verifies a -attime $((EPOCHSECONDS + 3649 * 86400))
+}
+
+# lasts HOST DAYS
+lasts() {
+    verifies "$1" -attime $((EPOCHSECONDS + ($2 - 1) * 86400))
+    fails verifies "$1" -attime $((EPOCHSECONDS + ($2 + 1) * 86400))
+}
+
+@test "later certificates get the last --days" {
+    simulate_ssh
+    kv setup init a,b
+    lasts a 3650
+    kv setup add --days 30 c
+    kv setup add d
+    lasts d 30
+    kv setup renew
+    lasts a 30
+    echo a,b >members
+    kv setup rotate --ca --days 9
+    kv setup rotate --finish
+    lasts a 9
 }
 
 @test "further names stay in a certificate until --name changes them" {
@@ -157,7 +178,55 @@ END
     exits 4 'failed on d' kv setup remove d,e,f
     rm d.1
     kv setup remove d,e,f
-    is 3 grep -c reset ssh.log
+    is 3 grep -c 'reset --server$' ssh.log
+}
+
+@test "remove stops at the first host that fails, and deletes data only if told to" {
+    simulate_ssh
+    kv setup init a,b,c,d
+    kv setup apply
+    touch c.1
+    exits 4 'failed on c' kv setup remove --delete-data c,d
+    fails grep -E "reset|'d'" ssh.log
+    rm c.1
+    kv setup remove --delete-data c
+    kv setup remove d
+    is $'root@c kv setup reset --server --delete-data\nroot@d kv setup reset --server' grep reset ssh.log
+}
+
+# stops_and_completes FILE ARGUMENT...: kv setup fails to write FILE, and is then repeated. A command that is killed
+# there leaves the temporary file.
+stops_and_completes() {
+    local temp=kvfs-setup/$1.kv-setup.tmp
+    mkdir -p "$temp"
+    exits 4 "cannot write .*kvfs-setup/$1:" kv setup "${@:2}"
+    rmdir "$temp"
+    echo secret >"$temp"
+    kv setup "${@:2}"
+    [ ! -e "$temp" ]
+}
+
+@test "a repeated command completes the directory after a stop at any file" {
+    is_long
+    simulate_ssh
+    echo a,b >members
+    for file in store.json password ca.key ca.pem b.server client; do
+        rm -rf kvfs-setup
+        stops_and_completes $file init a,b
+        kv setup rotate --ca
+        stops_and_completes $file rotate --finish
+        passwords_are b.input "$(<kvfs-setup/password)" null
+        verifies b
+    done
+    for file in store.json b.server client; do
+        stops_and_completes $file add c
+        is a,b,c jq -r .servers kvfs-setup/client
+        stops_and_completes $file remove c
+        is a,b jq -r .servers kvfs-setup/client
+        [ ! -e kvfs-setup/c.server ]
+    done
+    rm kvfs-setup/*
+    exits 0 'removed kvfs-setup$' kv setup reset --dir kvfs-setup
 }
 
 @test "a rotation changes nothing if it would miss a server" {
@@ -194,9 +263,11 @@ passwords_are() { is "$2 $3" jq -r '"\(.password) \(.second_password)"' "$1"; }
     passwords_are kvfs-setup/client "$old" "$new"
     exits 4 'repeat `kv setup rotate`' kv setup rotate --finish
     rm b.drops
-    exits 0 'finish --days 9 --ssh-user ann$' kv setup rotate --days 9 --ssh-user ann
+    exits 0 'finish --ssh-user ann$' kv setup rotate --ssh-user ann
     passwords_are b.input "$old" "$new"
     passwords_are kvfs-setup/client "$new" "$old"
+    is "$old" cat kvfs-setup/password
+    jq -r .ca b.input | grep -Fe "$(tail -n 3 before/ca.pem | head -n 1)"
     is "$(jq .identity before/b.server)" jq .identity b.input
     touch b.drops
     exits 4 'cannot reach root@b' kv setup rotate --finish

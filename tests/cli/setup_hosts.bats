@@ -131,6 +131,8 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     kv setup renew
     on-a kv config set maxmemory 128mb
     installs 4 'maxmemory is temporarily' a a.server setup server
+    installs 4 'maxmemory is temporarily' a a.server setup server --no-start
+    exits 4 'only to the host names in that file' on-a kv -s kv://127.0.0.1 ls
     on-a kv config reload
     installs 0 'kept /etc/kvfs/kvcored.conf' a a.server setup server
     new=$(served_serial)
@@ -147,7 +149,8 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     simulate_ssh
     mv kvfs-setup lost
     kv setup init --from a
-    diff -r -x ca.key lost kvfs-setup
+    diff -r -x ca.key -x store.json lost kvfs-setup
+    is "$(jq 'del(.days)' lost/store.json)" jq . kvfs-setup/store.json
     exits 4 'ca.key is missing' kv setup renew
     kv setup rotate --ca
     on-x kv set old 1
@@ -180,6 +183,72 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     installs 4 'has withdrawn' a ../middle/a.server setup server
     installs 4 'has withdrawn' a ../middle/client setup client /run/kv
     kv setup rotate
+}
+
+@test "a directory that is recovered during --finish serves a client that has missed the rotation" {
+    kv setup init a
+    start_server_host a
+    start_host x
+    installs 0 '^mounted' x client setup client /run/kv
+    simulate_ssh
+    kv setup rotate
+    mkdir kvfs-setup/password.kv-setup.tmp
+    exits 4 'cannot write' kv setup rotate --finish
+    rm -r kvfs-setup
+    kv setup init --from a
+    kv setup rotate
+    installs 0 'kept the mount' x client setup client /run/kv
+    [ ! -e x/kvfs/password.second ]
+    kv setup rotate --finish
+    on-x kv set key value
+}
+
+@test "a host gets both passwords of a rotation after a stop at either file" {
+    kv setup init a
+    start_server_host a
+    simulate_ssh
+    kv setup rotate
+    start_host x
+    for file in password password.second; do
+        rm -f x/kvfs/password.second
+        cp kvfs-setup/password x/kvfs
+        mkdir x/kvfs/$file.kv-setup.tmp
+        installs 4 "cannot write /etc/kvfs/$file:" x client setup client /run/kv
+        rmdir x/kvfs/$file.kv-setup.tmp
+        installs 0 ' at /run/kv' x client setup client /run/kv
+        cmp x/kvfs/password a/kvfs/password.second
+        cmp x/kvfs/password.second a/kvfs/password
+    done
+}
+
+@test "a team's host takes a new password from its file, but not a withdrawn one" {
+    kv setup init a
+    start_server_host a
+    start_host x
+    local team=(on-a kv setup team web --dir "$T/kvfs-setup")
+    "${team[@]}"
+    installs 0 '^mounted' x web.client setup client --private /run/kv
+    on-x touch /run/kv/web/before
+    on-a kv user remove web
+    fails on-x touch /run/kv/web/between
+    mv kvfs-setup/{web.client,outdated}
+    "${team[@]}"
+    installs 0 'wrote /etc/kvfs/password' x web.client setup client --private /run/kv
+    installs 4 'use the current web.client' x outdated setup client --private /run/kv
+    wait_until on-x touch /run/kv/web/after
+    is $'after\nbefore' on-x ls /run/kv/web
+}
+
+@test "a reset keeps a line that the user has copied in fstab" {
+    kv setup init a
+    start_server_host a
+    start_host x
+    installs 0 '^mounted' x client setup client '/run/a b'
+    line=$(sed -n 's,/run/a.040b,/run/a,p' x/fstab)
+    echo "$line" >>x/fstab
+    exits 0 'kept the mount at /run/a,' on-x kv setup reset
+    is "$line" grep kvfs x/fstab
+    [ -e x/kvfs/password ]
 }
 
 @test "a recovered directory serves a client that still has the CA and the password before the last rotation" {

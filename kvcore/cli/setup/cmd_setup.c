@@ -154,7 +154,7 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     parse_server_options(setup, &args, given);
     setup->operand = args.count > 1 ? args.operands[1] : setup->from;
     setup->dir = given['D'] ? given['D'] : SETUP_DIR_DEFAULT;
-    setup->days = given['d'] ? (int)args_integer(&args, "--days", given['d'], 1, SETUP_DAYS_MAX) : SETUP_DAYS_MAX;
+    setup->days = given['d'] ? (int)args_integer(&args, "--days", given['d'], 1, SETUP_DAYS_MAX) : 0;
     setup->cache = given['c'];
     setup->group = given['g'];
     setup->root_only = given['r'] || given['p'];

@@ -186,9 +186,10 @@ const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle
                              bundle->cache, "server", bundle->server, "password", bundle->password, "ca", bundle->ca,
                              "identity", bundle->identity);
     CHECK(json_object_update_new(json,
-                                 json_pack("{ss* ss* ss* ss* so*}", "user", bundle->user, "shards", bundle->shards,
+                                 json_pack("{ss* ss* ss* ss* so* so*}", "user", bundle->user, "shards", bundle->shards,
                                            "second_password", bundle->second_password, "replaces", bundle->replaces,
-                                           "rotation", bundle->rotation ? json_integer(bundle->rotation) : NULL)) == 0);
+                                           "rotation", bundle->rotation ? json_integer(bundle->rotation) : NULL, "days",
+                                           bundle->days ? json_integer(bundle->days) : NULL)) == 0);
     const char *text = setup_take(setup, json_dumps(json, JSON_INDENT(2)));
     json_decref(json);
     return setup_format(setup, "%s\n", text);
@@ -204,10 +205,12 @@ int setup_decode_bundle(struct setup *setup, const char *name, const char *text,
     if (format > BUNDLE_FORMAT)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s is from a newer release; upgrade kvfs on this host", name);
     if (format < BUNDLE_FORMAT_0_3 ||
-        json_unpack(json, "{s?s s?s s?s s?s s?i}", "user", &bundle.user, "shards", &bundle.shards, "second_password",
-                    &bundle.second_password, "replaces", &bundle.replaces, "rotation", &bundle.rotation) < 0 ||
-        bundle.rotation < ROTATION_NONE || bundle.rotation > ROTATION_WITHDRAW ||
-        (bundle.rotation && !bundle.second_password) || (bundle.user && !consists_of(bundle.user, ALPHANUMERIC "_-")) ||
+        json_unpack(json, "{s?s s?s s?s s?s s?i s?i}", "user", &bundle.user, "shards", &bundle.shards,
+                    "second_password", &bundle.second_password, "replaces", &bundle.replaces, "rotation",
+                    &bundle.rotation, "days", &bundle.days) < 0 ||
+        bundle.days < 0 || bundle.days > SETUP_DAYS_MAX || bundle.rotation < ROTATION_NONE ||
+        bundle.rotation > ROTATION_WITHDRAW || (bundle.rotation && !bundle.second_password) ||
+        (bundle.user && !consists_of(bundle.user, ALPHANUMERIC "_-")) ||
         json_unpack(json, "{ss s?s s?s s?s s?s s?s}", "servers", &bundle.servers, "cache", &bundle.cache, "server",
                     &bundle.server, "password", &bundle.password, "ca", &bundle.ca, "identity", &bundle.identity) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s is not a complete file from `kv setup init`", name);

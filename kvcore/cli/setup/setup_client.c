@@ -201,14 +201,19 @@ static const char *escape_field(struct setup *setup, const char *text)
     return field;
 }
 
+const char *setup_format_mount_record(struct setup *setup, const char *dir)
+{
+    return setup_format(setup, "# kv setup reset removes the mount at %s from fstab.", escape_field(setup, dir));
+}
+
 static int append_to_fstab(struct setup *setup, const struct client_mount *mount, const char *options)
 {
     struct setup_file *file = setup_plan(setup, FSTAB, 0644);
     if (!file)
         return -EINVAL;
-    const char *old = file->text ? file->text : "";
-    file->text = setup_format(setup, "%s%s%s %s kvfs %s 0 0\n", old, *old && old[strlen(old) - 1] != '\n' ? "\n" : "",
-                              mount->store, escape_field(setup, mount->dir), options);
+    const char *line =
+        setup_format(setup, "%s %s kvfs %s 0 0\n", mount->store, escape_field(setup, mount->dir), options);
+    file->text = setup_append_line(setup, file->text ? file->text : "", line);
     return setup_commit(setup);
 }
 
@@ -313,14 +318,18 @@ int setup_install_client(struct setup *setup)
     if (!password || (setup->redis && setup_plan_proxy(setup, &proxy_config) < 0) ||
         prepare_mount_point(setup, &mount) < 0)
         return -EINVAL;
+    /* A mark in fstab itself would be copied with the line. */
+    struct setup_file *config = password + 1;
+    const char *record = setup_format_mount_record(setup, mount.dir);
+    if (!strstr(config->text, record))
+        config->text = setup_append_line(setup, config->text, setup_format(setup, "%s\n", record));
     /* A later command keeps a mode that the user has set, but --private promises that only root has the password. */
     if (!mount.fstab_has_store || !password->old_text || setup->is_private) {
         password->mode = mount.password_mode;
         password->gid = mount.gid;
     }
     bool is_public = (password->mode | mount.password_mode) & S_IROTH; /* through the password, or the mount */
-    if (setup_commit(setup) < 0 || setup_install_second_password(setup) < 0 ||
-        (mount.was_installed && setup_reload_proxy(setup) < 0))
+    if (setup_commit_credentials(setup) < 0 || (mount.was_installed && setup_reload_proxy(setup) < 0))
         return -EINVAL;
     const char *scope = user ? "the team's files" : "the store";
     if (is_public)

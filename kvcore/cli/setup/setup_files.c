@@ -12,6 +12,8 @@
 #include <sys/file.h>
 #include <unistd.h>
 
+#define TEMP_SUFFIX ".kv-setup.tmp"
+
 enum { TEXT_BYTES_MAX = 1 << 20 };
 
 const char *setup_take(struct setup *setup, char *text)
@@ -182,13 +184,15 @@ static int sync_dir(struct setup *setup, const char *dir)
     return rc;
 }
 
-/* If the path is a symbolic link, replaces its target. */
+/* If the path is a symbolic link, replaces its target. The temporary file has a fixed name, so a repeated command
+ * removes the copy of a password or key that an interrupted one has left. */
 static int replace_file(struct setup *setup, const struct setup_file *file)
 {
-    char resolved[PATH_MAX], temp[PATH_MAX + 8];
+    char resolved[PATH_MAX], temp[PATH_MAX + sizeof TEMP_SUFFIX];
     const char *path = realpath(file->path, resolved) ? resolved : file->path;
-    snprintf(temp, sizeof temp, "%s.XXXXXX", path);
-    int fd = mkostemp(temp, O_CLOEXEC);
+    snprintf(temp, sizeof temp, "%s" TEMP_SUFFIX, path);
+    unlink(temp);
+    int fd = open(temp, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return setup_fail_errno(setup, "write", path);
     bool ok = dprintf(fd, "%s", file->text) == (int)strlen(file->text) &&
@@ -201,9 +205,9 @@ static int replace_file(struct setup *setup, const struct setup_file *file)
     return rc;
 }
 
-int setup_commit(struct setup *setup)
+static int commit_from(struct setup *setup, int first)
 {
-    for (int i = 0; i < setup->file_count; i++) {
+    for (int i = first; i < setup->file_count; i++) {
         const struct setup_file *file = &setup->files[i];
         bool has_text = file->old_text && strcmp(file->old_text, file->text) == 0;
         bool is_current = has_text && file->mode == (file->old.st_mode & 07777) && file->gid == file->old.st_gid;
@@ -213,6 +217,10 @@ int setup_commit(struct setup *setup)
         const char *change = has_text ? "changed the permissions of" : "wrote";
         setup_report(setup, "%s %s", is_current ? "kept" : change, file->path);
     }
-    setup->file_count = 0;
+    setup->file_count = first;
     return 0;
 }
+
+int setup_commit(struct setup *setup) { return commit_from(setup, 0); }
+
+int setup_commit_last(struct setup *setup) { return commit_from(setup, setup->file_count - 1); }

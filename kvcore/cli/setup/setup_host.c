@@ -129,29 +129,55 @@ static int check_user(struct setup *setup, const char *password_path)
 }
 
 /* Rejects the bundle of a rotation that this host has finished, or that competes with another. Only --finish leaves a
- * host with the new password and without password.second. On a mere client, that file may be from any earlier rotation.
- */
+ * server with the new password and without password.second. On a mere client, that file may be from any earlier
+ * rotation. */
 static int check_rotation(struct setup *setup, const char *installed)
 {
-    const struct bundle *bundle = &setup->bundle;
+    struct bundle *bundle = &setup->bundle;
     if (!bundle->second_password || !installed || setup->name)
         return 0;
     const struct setup_file *second = setup_plan(setup, setup_config_path(setup, "password.second"), 0600);
     setup->file_count--;
     if (!second)
         return -EINVAL;
-    if (!second->text && (setup_is_newer(setup, installed, bundle->password) ||
-                          setup_is_newer(setup, installed, bundle->second_password)))
+    bool is_server = access(SETUP_IDENTITY_FILE, F_OK) == 0 || bundle->server;
+    /* `init --from` cannot tell which password is newer, so its rotation may return to the one that a client still has.
+     * That client needs no second password, and must not get a withdrawn one from an outdated bundle. */
+    if (!second->text && !is_server && setup_is_newer(setup, installed, bundle->second_password) &&
+        !setup_is_newer(setup, installed, bundle->password))
+        bundle->second_password = NULL;
+    else if (!second->text && (setup_is_newer(setup, installed, bundle->password) ||
+                               setup_is_newer(setup, installed, bundle->second_password)))
         return errmsg_set(&setup->errmsg, -ESTALE,
                           "the input has a password that this host has withdrawn, so no file was changed; use the "
                           "current file from the setup directory");
-    if (second->text && access(setup_config_path(setup, "node.pem"), F_OK) == 0 &&
-        !setup_may_replace(setup, second->text) &&
+    if (second->text && access(SETUP_IDENTITY_FILE, F_OK) == 0 && !setup_may_replace(setup, second->text) &&
         strcmp(second->text, setup_format(setup, "%s\n", bundle->second_password)) != 0)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s is from another rotation, so no file was changed. Use the setup directory that started "
                           "it, or create one with `kv setup init --from` and this host",
                           second->path);
+    return 0;
+}
+
+/* A team gets a new password with a new bundle, which does not know the earlier one. Only the store can tell which of
+ * the two is current. If it does not reply, the bundle is installed, and the current one can replace it later. */
+static int allow_new_team_password(struct setup *setup, const char *password_path)
+{
+    const struct kv_reply *reply;
+    const char *user = setup->bundle.user, *config = setup_read_text(setup, setup_config_path(setup, "client.conf"));
+    const char *installed = setup_read_text(setup, password_path);
+    if (!config || !installed)
+        return -EINVAL;
+    if (!strstr(config, SETUP_CONFIG_HEADER) || strstr(installed, setup->bundle.password))
+        return 0;
+    if (setup_call(setup, setup_format(setup, "kvs://%s@%s", user, setup->bundle.servers),
+                   &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, false, &reply) == KV_NOAUTH)
+        return errmsg_set(&setup->errmsg, -ESTALE,
+                          "the store rejects the password in the input, so no file was changed; use the current "
+                          "%s.client from the setup directory",
+                          user);
+    setup_allow_replacing(setup, installed);
     return 0;
 }
 
@@ -164,7 +190,8 @@ struct setup_file *setup_plan_credentials(struct setup *setup)
     if (setup->bundle.user)
         settings = setup_format(setup, "%suser = \"%s\"\n", settings, setup->bundle.user);
     if (setup_mkdir(setup, setup->config_dir, 0755) < 0 || setup_lock(setup, setup->config_dir) < 0 ||
-        !plan_credential(setup, ca_path, 0644, setup->bundle.ca) || check_user(setup, password_path) < 0)
+        !plan_credential(setup, ca_path, 0644, setup->bundle.ca) || check_user(setup, password_path) < 0 ||
+        (setup->bundle.user && allow_new_team_password(setup, password_path) < 0))
         return NULL;
     struct setup_file *password =
         plan_credential(setup, password_path, 0600, setup_format(setup, "%s\n", setup->bundle.password));
@@ -195,26 +222,27 @@ static int plan_second_setting(struct setup *setup, const char *name)
     return 0;
 }
 
-/* A daemon does not start if its setting names a missing file, so the file is written first and removed last. */
-int setup_install_second_password(struct setup *setup)
+/* password.second is written first and removed last. A daemon does not start if its setting names a missing file, and
+ * check_rotation takes the new password without that file for a finished rotation. */
+int setup_commit_credentials(struct setup *setup)
 {
     const char *path = setup_config_path(setup, "password.second"), *password = setup->bundle.second_password;
     if (setup->name) /* a further store has no daemons on this host */
-        return 0;
+        return setup_commit(setup);
     struct setup_file *file = setup_plan(setup, path, 0600);
     if (!file)
         return -EINVAL;
-    if (password) {
-        file->text = setup_format(setup, "%s\n", password);
-    } else {
-        setup->file_count--;
-        if (!file->text || !setup_may_replace(setup, file->text))
-            return 0;
-    }
-    if (plan_second_setting(setup, "kvcored.conf") < 0 || plan_second_setting(setup, "kvproxy.conf") < 0 ||
-        setup_commit(setup) < 0)
-        return -EINVAL;
+    bool withdraws = !password && file->text && setup_may_replace(setup, file->text);
     if (password)
+        file->text = setup_format(setup, "%s\n", password);
+    else
+        setup->file_count--;
+    if ((password && setup_commit_last(setup) < 0) || setup_commit(setup) < 0)
+        return -EINVAL;
+    if ((password || withdraws) && (plan_second_setting(setup, "kvcored.conf") < 0 ||
+                                    plan_second_setting(setup, "kvproxy.conf") < 0 || setup_commit(setup) < 0))
+        return -EINVAL;
+    if (!withdraws)
         return 0;
     if (unlink(path) < 0)
         return setup_fail_errno(setup, "remove", path);

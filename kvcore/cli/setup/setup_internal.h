@@ -48,6 +48,7 @@ struct bundle {
     const char *second_password; /* also accepted during a rotation, or NULL */
     const char *replaces;        /* fingerprints of earlier passwords, CAs, server lists and "removed HOST", or NULL */
     int rotation;                /* enum rotation; only in store.json */
+    int days;                    /* the last --days, or 0; only in store.json */
     const char *user;            /* in a team's bundle, the user that `password` belongs to; otherwise NULL */
 };
 
@@ -63,7 +64,7 @@ struct setup_file {
 struct setup {
     struct cli *cli;
     const char *operand, *dir, *cache, *group;
-    int days;
+    int days; /* 0 without --days */
     bool root_only, redis, no_start, skip_host_check;
 
     const char *name;       /* of --as; NULL for the host's first store */
@@ -111,6 +112,8 @@ struct setup_file *setup_plan_exact(struct setup *setup, const char *path, mode_
 int setup_fail_conflict(struct setup *setup, const char *path);
 /* Writes the planned files in order, and empties the plan. */
 int setup_commit(struct setup *setup);
+/* Writes only the file that was planned last, and removes it from the plan. */
+int setup_commit_last(struct setup *setup);
 
 /* --- setup_bundle.c --- */
 
@@ -162,10 +165,10 @@ const char *setup_generate_ca(struct setup *setup);
 const char *setup_config_path(struct setup *setup, const char *name);
 /* Reads setup->bundle from standard input, and checks that the caller is root. */
 int setup_receive_bundle(struct setup *setup, bool is_server);
-/* Plans the CA, the password and client.conf. Returns the password's file, or NULL with a message. */
+/* Plans the CA, the password and client.conf, in that order. Returns the password's file, or NULL with a message. */
 struct setup_file *setup_plan_credentials(struct setup *setup);
-/* Writes or removes password.second, and its setting in the daemons' files. The plan must be empty. */
-int setup_install_second_password(struct setup *setup);
+/* Commits the plan. Also writes or removes password.second, and its setting in the daemons' files. */
+int setup_commit_credentials(struct setup *setup);
 /* `line` includes its newline. */
 const char *setup_append_line(struct setup *setup, const char *text, const char *line);
 /* Gives a new configuration file `settings`. In one that kv setup has written, only updates the server list in the
@@ -182,6 +185,11 @@ int setup_run(struct setup *setup, const char *const *argv);
  * the timeout. The reply is borrowed until the next call. */
 int setup_call(struct setup *setup, const char *store, const struct kv_request *request, bool waits,
                const struct kv_reply **ret_reply);
+
+/* --- setup_client.c --- */
+
+/* Returns the comment by which client.conf records a mount point of kv setup client, without a newline. */
+const char *setup_format_mount_record(struct setup *setup, const char *dir);
 
 /* --- setup_redis.c --- */
 

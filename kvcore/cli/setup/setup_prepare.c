@@ -1,6 +1,6 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
- *   store.json     the servers, the cache size, and the state of a rotation (setup_remote.c)
+ *   store.json     the servers, the cache size, the certificates' lifetime, and a rotation's state (setup_remote.c)
  *   password
  *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated
  *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.
@@ -172,7 +172,8 @@ static const char *issue_identity(struct setup *setup, const char *ca_identity, 
         return NULL;
     for (const char **host = hosts; *host; host++)
         *host = setup_format(setup, "%s", setup_parse_server(*host).host);
-    if (authority_issue(ca_identity, hosts, names ? NULL : previous, setup->days, &pem, &setup->errmsg) == 0)
+    int days = setup->bundle.days ? setup->bundle.days : SETUP_DAYS_MAX;
+    if (authority_issue(ca_identity, hosts, names ? NULL : previous, days, &pem, &setup->errmsg) == 0)
         return setup_take(setup, pem);
     errmsg_append(&setup->errmsg, "; use --days, or replace the CA with `kv setup rotate --ca`");
     return NULL;
@@ -227,6 +228,8 @@ int setup_write_directory(struct setup *setup, bool renews)
         plan_password(setup, !file->old_text, &common) < 0 || plan_ca(setup, !file->old_text, &common) < 0 ||
         (store->rotation && store->rotation != ROTATION_WITHDRAW && add_new_credentials(setup, &common) < 0))
         return -EINVAL;
+    if (setup->days)
+        setup->bundle.days = setup->days;
     common.replaces = store->replaces;
     file->text = setup_encode_bundle(setup, store);
     for (const char **entry = entries; *entry; entry++)

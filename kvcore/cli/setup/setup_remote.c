@@ -229,7 +229,7 @@ static const char *format_removal(struct setup *setup, const char *entry)
     return setup_format(setup, "removed %s", setup_parse_server(entry).host);
 }
 
-/* The directory changes last, so that a repeated command repeats every step. */
+/* store.json changes last, so that a repeated command repeats every step on the hosts. */
 static int remove_server(struct setup *setup, const char *entry, const char *working)
 {
     int status = run_on(setup, working, setup_format(setup, STORE_KV " member remove '%s'", entry), NULL, NULL);
@@ -238,14 +238,13 @@ static int remove_server(struct setup *setup, const char *entry, const char *wor
     if (reset_server(setup, entry) < 0)
         return -EIO;
     const char *shard = setup_find_shard(setup, entry), *path = setup_bundle_path(setup, entry);
+    if (unlink(path) == 0)
+        setup_report(setup, "removed %s", path);
+    else if (errno != ENOENT)
+        return setup_fail_errno(setup, "remove", path);
     setup_replace_shard(setup, shard, list_without(setup, shard, entry));
     setup_allow_replacing(setup, format_removal(setup, entry));
-    if (setup_write_directory(setup, false) < 0)
-        return -EINVAL;
-    if (unlink(path) < 0 && errno != ENOENT)
-        return setup_fail_errno(setup, "remove", path);
-    setup_report(setup, "removed %s", path);
-    return 0;
+    return setup_write_directory(setup, false);
 }
 
 /* The hosts of a further shard may all go once the shard has left the cluster. */
@@ -299,6 +298,8 @@ int setup_remove(struct setup *setup)
     for (int i = 0; i < count; i++)
         if (remove_server(setup, entries[i], working) < 0)
             return -EIO;
+    if (!count && setup_write_directory(setup, false) < 0) /* an interrupted command may have written only store.json */
+        return -EINVAL;
     setup_report(setup,
                  "A removed host has known the password. If you no longer trust it, run `kv setup rotate --ca`.");
     return 0;
@@ -388,8 +389,7 @@ int setup_rotate(struct setup *setup)
     if (setup->team_files)
         setup_report(setup, "Do not give that file to a team's hosts. Install the team's own file there:%s",
                      setup->team_files);
-    setup_report(setup, "Then run: kv setup rotate --finish%s%s%s%s", setup_dir_option(setup),
-                 setup->days == SETUP_DAYS_MAX ? "" : setup_format(setup, " --days %d", setup->days),
+    setup_report(setup, "Then run: kv setup rotate --finish%s%s%s", setup_dir_option(setup),
                  strcmp(setup->ssh_user, "root") == 0 ? "" : setup_format(setup, " --ssh-user %s", setup->ssh_user),
                  setup->skip_host_check ? " --skip-host-check" : "");
     return 0;
@@ -469,10 +469,11 @@ int setup_recover(struct setup *setup)
         return -EINVAL;
     setup_report(setup,
                  "A new CA locks out each team whose file is missing. %s, run `kv user remove NAME` and `kv setup team "
-                 "NAME` for each team. On its hosts, run `kv setup reset`, and install the new file.",
+                 "NAME` for each team, and install the new file on its hosts.",
                  store->rotation ? "After the rotation" : "Before the rotation");
     setup_report(setup, "No server has the CA's key. Next, replace the CA: kv setup rotate --ca%s",
                  setup_dir_option(setup));
+    setup_report(setup, "Add --days there if the certificates should not last %d days.", SETUP_DAYS_MAX);
     if (store->rotation)
         setup_report(setup, "That continues an unfinished rotation. Afterwards, rotate again to get a new password.");
     return 0;

@@ -109,7 +109,8 @@ static int unmount(struct setup *setup, const char *dir)
     return 0;
 }
 
-static int remove_mounts(struct setup *setup)
+/* `config` is the text of client.conf. */
+static int remove_mounts(struct setup *setup, const char *config)
 {
     const char *rest = setup_read_text(setup, SETUP_FSTAB), *kept = "";
     bool has_changed = false;
@@ -118,9 +119,16 @@ static int remove_mounts(struct setup *setup)
     while (*rest) {
         const char *line = setup_format(setup, "%.*s", (int)strcspn(rest, "\n") + 1, rest);
         const char *dir = parse_own_line(setup, line);
+        if (dir && !strstr(config, setup_format_mount_record(setup, dir))) {
+            setup_report(setup,
+                         "kept the mount at %s, which you or release 0.3.0 added to " SETUP_FSTAB
+                         "; to remove it, unmount it, delete its line, and repeat the command",
+                         dir);
+            dir = NULL;
+        }
         if (dir && unmount(setup, dir) < 0)
             return -EBUSY;
-        if (dir) /* the user may have written or edited it */
+        if (dir) /* the user may have edited it */
             setup_report(setup, "removing from " SETUP_FSTAB ": %.*s", (int)strcspn(line, "\n"), line);
         has_changed |= dir != NULL;
         kept = dir ? kept : setup_format(setup, "%s%s", kept, line);
@@ -216,10 +224,11 @@ static int reset_server(struct setup *setup, const char *config, const char *dat
                      setup->server_only ? " --server" : "");
         return 0;
     }
-    int rc = remove_config(setup, "kvcored.conf");
-    if (rc == 0 && renameat2(AT_FDCWD, setup_format(setup, "%s.orig", path), AT_FDCWD, path, RENAME_NOREPLACE) == 0)
-        setup_report(setup, "restored the default %s", path);
-    return rc;
+    struct stat file;
+    if (lstat(path, &file) < 0 || !S_ISREG(file.st_mode) || rename(setup_format(setup, "%s.orig", path), path) < 0)
+        return remove_config(setup, "kvcored.conf");
+    setup_report(setup, "restored the default %s", path);
+    return 0;
 }
 
 /* Returns whether a line that is not a comment names the password or the CA. A mount without its own password takes
@@ -256,11 +265,7 @@ static int remove_credentials(struct setup *setup, bool has_own_server)
                      setup->config_dir);
         return 0;
     }
-    if (remove_config(setup, CREDENTIAL_FILES) < 0 || remove_config(setup, "client.conf") < 0)
-        return -EIO;
-    if (setup->name && rmdir(setup->config_dir) == 0)
-        setup_report(setup, "removed %s", setup->config_dir);
-    return 0;
+    return remove_config(setup, CREDENTIAL_FILES) < 0 ? -EIO : remove_config(setup, "client.conf");
 }
 
 /* Returns the text of a file that kv setup has written, "" for any other, or NULL with a message. */
@@ -309,14 +314,16 @@ static int reset_host(struct setup *setup)
         return -EINVAL;
     if (!*client && !*proxy && !*server)
         setup_report(setup, "%s has no configuration from kv setup, so nothing was removed.", setup->config_dir);
-    if (*client && !setup->server_only && remove_mounts(setup) < 0)
+    if (*client && !setup->server_only && remove_mounts(setup, client) < 0)
         return -EIO;
     if (*proxy && !setup->server_only &&
         (disable_service(setup, "kvproxy") < 0 || remove_config(setup, "kvproxy.conf") < 0))
         return -EIO;
-    if (*server && reset_server(setup, server, data_dir) < 0)
+    if ((*server && reset_server(setup, server, data_dir) < 0) || (*client && remove_credentials(setup, *server) < 0))
         return -EIO;
-    return *client ? remove_credentials(setup, *server) : 0;
+    if (setup->name && rmdir(setup->config_dir) == 0)
+        setup_report(setup, "removed %s", setup->config_dir);
+    return 0;
 }
 
 /* The user may have put other files into the directory, also those of another store. */
@@ -354,6 +361,10 @@ static int reset_directory(struct setup *setup)
     }
     if (setup_lock(setup, setup->dir) < 0)
         return -EBUSY;
+    if (rmdir(setup->dir) == 0) { /* an interrupted command may have removed all files */
+        setup_report(setup, "removed %s", setup->dir);
+        return 0;
+    }
     const char *path = setup_config_path(setup, "store.json"), *store = setup_read_text(setup, path);
     const char *ca = setup_read_text(setup, setup_config_path(setup, "ca.pem"));
     if (store && !*store)

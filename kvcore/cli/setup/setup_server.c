@@ -154,12 +154,13 @@ static int plan_identity(struct setup *setup)
     return 0;
 }
 
-/* A reload or a restart would revert such a setting: a cache that `kv config set` has enlarged would evict files. */
+/* A reload or a restart would revert such a setting: a cache that `kv config set` has enlarged would evict files.
+ * After --no-start, the operator reloads or restarts the node, with the same result. */
 static int check_temporary_settings(struct setup *setup, int port)
 {
     const struct kv_request request = {.op = KV_OP_CONFIG, .name = bytes_of("get"), .value = bytes_of("*")};
     const struct kv_reply *reply;
-    if (setup->no_start || access(IDENTITY_FILE, F_OK) < 0 ||
+    if (access(IDENTITY_FILE, F_OK) < 0 ||
         setup_call(setup, setup_format(setup, "kvs://127.0.0.1:%d", port), &request, false, &reply) < 0)
         return 0; /* the node is not running */
     json_t *rows = rows_json(reply);
@@ -167,7 +168,7 @@ static int check_temporary_settings(struct setup *setup, int port)
     const char *name = row ? row_text(row, "name") : NULL;
     if (name)
         errmsg_set(&setup->errmsg, -EBUSY,
-                   "%s is temporarily %s, which this command would revert, so no file was changed. Keep the value with "
+                   "%s is temporarily %s, which a reload would revert, so no file was changed. Keep the value with "
                    "`kv config set --save %s %s`, or revert it with `kv config reload`",
                    name, row_text(row, "value"), name, row_text(row, "value"));
     int rc = name ? -EBUSY : 0;
@@ -210,8 +211,7 @@ int setup_install_server(struct setup *setup)
     struct address address = setup_parse_server(setup->bundle.server);
     if (check_host(setup, address.host) < 0 || check_kept_data(setup) < 0 || !setup_plan_credentials(setup) ||
         plan_identity(setup) < 0 || plan_config(setup, address.port, &has_new_config) < 0 ||
-        check_temporary_settings(setup, address.port) < 0 || setup_commit(setup) < 0 ||
-        setup_install_second_password(setup) < 0 ||
+        check_temporary_settings(setup, address.port) < 0 || setup_commit_credentials(setup) < 0 ||
         SETUP_RUN(setup, "kvcored", "--config", CONFIG_FILE, "--check-config") < 0)
         return -EINVAL;
     if (unlink(SETUP_DATA_CA_FILE) < 0 && errno != ENOENT)
