@@ -312,7 +312,7 @@ check-containers: $(PROGRAMS)
 .PHONY: check-members
 check-members:
 	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes \
-		TESTS='$(strip tests/cluster/saved_members.bats \
+		TESTS='$(strip tests/cluster/saved_members.bats tests/cli/setup_repairs.bats \
 		tests/docs/members.bats tests/docs/clients.bats tests/released/upgrade_setup.bats)' check
 
 .PHONY: check-systemd

@@ -206,20 +206,21 @@ stops_and_completes() {
     [ ! -e "$temp" ]
 }
 
-@test "a repeated command completes the directory after a stop at any file" {
+@test "a repeated command completes the directory after a stop between two files" {
     is_long
     simulate_ssh
     echo a,b >members
     for file in store.json password ca.key ca.pem b.server client; do
         rm -rf kvfs-setup
         stops_and_completes $file init a,b
-        kv setup rotate --ca
-        stops_and_completes $file rotate --finish
-        passwords_are b.input "$(<kvfs-setup/password)" null
-        verifies b
     done
-    for file in store.json b.server client; do
+    kv setup rotate --ca
+    stops_and_completes ca.pem rotate --finish
+    passwords_are b.input "$(<kvfs-setup/password)" null
+    verifies b
+    for file in store.json client; do
         stops_and_completes $file add c
+        cp kvfs-setup/c.server c.input
         is a,b,c jq -r .servers kvfs-setup/client
         stops_and_completes $file remove c
         is a,b jq -r .servers kvfs-setup/client

@@ -139,6 +139,8 @@ void setup_allow_replacing(struct setup *setup, const char *text);
 bool setup_may_replace(struct setup *setup, const char *text);
 /* Returns whether setup_allow_replacing has recorded both texts, and `text` later than `other`. */
 bool setup_is_newer(struct setup *setup, const char *text, const char *other);
+/* Returns the text by which setup_allow_replacing records the removal of a server. */
+const char *setup_format_removal(struct setup *setup, const char *entry);
 int setup_check_cache(struct setup *setup, const char *size);
 const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle);
 /* Requires only `servers`. `name` is for messages. */

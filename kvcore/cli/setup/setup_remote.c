@@ -224,11 +224,6 @@ static int reset_server(struct setup *setup, const char *entry)
     return 0;
 }
 
-static const char *format_removal(struct setup *setup, const char *entry)
-{
-    return setup_format(setup, "removed %s", setup_parse_server(entry).host);
-}
-
 /* store.json changes last, so that a repeated command repeats every step on the hosts. */
 static int remove_server(struct setup *setup, const char *entry, const char *working)
 {
@@ -243,7 +238,7 @@ static int remove_server(struct setup *setup, const char *entry, const char *wor
     else if (errno != ENOENT)
         return setup_fail_errno(setup, "remove", path);
     setup_replace_shard(setup, shard, list_without(setup, shard, entry));
-    setup_allow_replacing(setup, format_removal(setup, entry));
+    setup_allow_replacing(setup, setup_format_removal(setup, entry));
     return setup_write_directory(setup, false);
 }
 
@@ -281,7 +276,7 @@ int setup_remove(struct setup *setup)
         const char *entry = setup_find_server(setup, *name);
         if (entry)
             entries[count++] = entry;
-        else if (setup_may_replace(setup, format_removal(setup, *name)))
+        else if (setup_may_replace(setup, setup_format_removal(setup, *name)))
             setup_report(setup, "%s was removed earlier, and is left as it is.", *name);
         else
             return setup_fail_unknown_server(setup, *name);
@@ -458,9 +453,16 @@ int setup_recover(struct setup *setup)
     for (const char **entry = entries; *entry; entry++) {
         bundle.server = *entry;
         bundle.shards = setup_list_has(bundle.servers, *entry) ? NULL : setup_find_shard(setup, *entry);
-        if (fetch(setup, *entry, "node.pem", &bundle.identity) != 0)
+        const char *config;
+        if (fetch(setup, *entry, "node.pem", &bundle.identity) != 0 ||
+            fetch(setup, *entry, "kvcored.conf", &config) != 0)
             return errmsg_set(&setup->errmsg, -EIO, "%s; if that server is lost, first run `kv member remove %s` on %s",
                               setup->errmsg.text, *entry, setup->from);
+        /* The store reports its members in another order, and a shard forms again only if all lists are equal. */
+        const char *members = setup_find_setting(setup, config, "members");
+        if (*members && strcmp(members, setup_find_shard(setup, *entry)) != 0)
+            setup_allow_replacing(setup, members);
+        bundle.replaces = store->replaces;
         if (!setup_plan_exact(setup, setup_bundle_path(setup, *entry), 0600, setup_encode_bundle(setup, &bundle)))
             return -EINVAL;
     }

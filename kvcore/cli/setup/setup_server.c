@@ -107,8 +107,15 @@ static int check_default_store_is_empty(struct setup *setup)
 static int check_kept_data(struct setup *setup)
 {
     const char *ca = setup_read_text(setup, SETUP_DATA_CA_FILE);
-    if (!ca || !*ca || authority_has_signed(setup->bundle.ca, ca) || setup_may_replace(setup, ca))
+    if (!ca || !*ca)
         return ca ? 0 : -EINVAL;
+    if (setup_may_replace(setup, setup_format_removal(setup, setup->bundle.server)))
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "a removed member cannot rejoin with its data, so no file was changed. Delete the data with "
+                          "`kv setup reset --server --delete-data`. If this host has rejoined since its removal, "
+                          "remove " SETUP_DATA_CA_FILE " instead");
+    if (authority_has_signed(setup->bundle.ca, ca) || setup_may_replace(setup, ca))
+        return 0;
     return errmsg_set(
         &setup->errmsg, -EEXIST,
         "this host has the data and settings of another store, so no file was changed. Delete them with "

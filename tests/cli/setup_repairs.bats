@@ -1,0 +1,90 @@
+#!/usr/bin/env bats
+# kv setup after an interruption, a removal or a loss. Runs only in make check-members.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/network
+load setup_hosts
+
+@test "a directory that is recovered during --finish serves a client that has missed the rotation" {
+    kv setup init a
+    start_server_host a
+    start_host x
+    installs 0 '^mounted' x client setup client /run/kv
+    simulate_ssh
+    kv setup rotate
+    mkdir kvfs-setup/password.kv-setup.tmp
+    exits 4 'cannot write' kv setup rotate --finish
+    rm -r kvfs-setup
+    kv setup init --from a
+    kv setup rotate
+    installs 0 'kept the mount' x client setup client /run/kv
+    [ ! -e x/kvfs/password.second ]
+    kv setup rotate --finish
+    on-x kv set key value
+}
+
+@test "a host gets both passwords of a rotation after a stop at either file" {
+    kv setup init a
+    start_server_host a
+    simulate_ssh
+    kv setup rotate
+    start_host x
+    for file in password password.second; do
+        rm -f x/kvfs/password.second
+        cp kvfs-setup/password x/kvfs
+        mkdir x/kvfs/$file.kv-setup.tmp
+        installs 4 "cannot write /etc/kvfs/$file:" x client setup client /run/kv
+        rmdir x/kvfs/$file.kv-setup.tmp
+        installs 0 ' at /run/kv' x client setup client /run/kv
+        cmp x/kvfs/password a/kvfs/password.second
+        cmp x/kvfs/password.second a/kvfs/password
+    done
+}
+
+@test "a team's host takes a new password from its file, but not a withdrawn one" {
+    kv setup init a
+    start_server_host a
+    start_host x
+    local team=(on-a kv setup team web --dir "$T/kvfs-setup")
+    "${team[@]}"
+    installs 0 '^mounted' x web.client setup client --private /run/kv
+    on-x touch /run/kv/web/before
+    on-a kv user remove web
+    fails on-x touch /run/kv/web/between
+    mv kvfs-setup/{web.client,outdated}
+    "${team[@]}"
+    installs 0 'wrote /etc/kvfs/password' x web.client setup client --private /run/kv
+    installs 4 'use the current web.client' x outdated setup client --private /run/kv
+    wait_until on-x touch /run/kv/web/after
+    is $'after\nbefore' on-x ls /run/kv/web
+}
+
+@test "a recovered directory gives all members the same list" {
+    kv setup init a,b:7401
+    for host in a b; do
+        start_host $host
+        installs 0 wrote $host $host.server setup server --no-start
+    done
+    simulate_ssh
+    echo '{"shards": [{"members": [{"address": "b:7401"}, {"address": "a:7400"}]}]}' >status
+    sed -i "1a case \$3 in *'status --json') exec cat $T/status ;; esac" network/ssh
+    rm -r kvfs-setup
+    kv setup init --from a
+    kv setup apply --no-start
+    is 'members = "b:7401,a"' sh -c 'grep -h ^members ?/kvfs/kvcored.conf | uniq'
+}
+
+@test "a removed member is not installed again with its data" {
+    kv setup init a,b,c
+    start_host c
+    installs 0 wrote c c.server setup server --no-start
+    on-c sh -c 'mkdir /var/lib/kvfs; touch /var/lib/kvfs/node.conf'
+    simulate_ssh
+    sed -i '1a [ "$2" = root@c ] || exit 0' network/ssh
+    exits 0 "kept the node's data" kv setup remove c
+    kv setup add --shard c,d
+    exits 4 'cannot rejoin with its data' kv setup apply --no-start c
+    on-c kv setup reset --server --delete-data
+    kv setup apply --no-start c
+}
