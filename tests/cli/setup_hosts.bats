@@ -399,6 +399,15 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     is 755 on-a stat -c %a /run/kv
 }
 
+@test "a reset without --delete-data keeps the data" {
+    kv setup init a
+    start_host a
+    installs 0 wrote a a.server setup server --no-start
+    on-a sh -c 'mkdir /var/lib/kvfs; touch /var/lib/kvfs/node.conf /var/lib/kvfs/log-1.aof'
+    on-a kv setup reset
+    is $'log-1.aof\nnode.conf' on-a ls /var/lib/kvfs
+}
+
 @test "a reset deletes only the node's own files, and follows no link" {
     local reset=(on-a kv setup reset --server --delete-data)
     kv setup init a
