@@ -170,7 +170,7 @@ help:
 	@echo 'make check-systemd   run the tutorial, power failures and reboots on hosts that boot systemd'
 	@echo 'make check-members   change the members of a store under load, upgrade it, and kill its primary'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
-	@echo '                     ON="run install container oldest aarch64" selects parts'
+	@echo '                     ON="run deb install container oldest aarch64" selects parts'
 	@echo 'make check-containers  test the Compose file and the Helm chart (ON="compose kubernetes")'
 
 run: all
