@@ -18,12 +18,13 @@ eventually() {
     done
 }
 
-# The two versions of the image differ only in their IDs, which is enough for an upgrade to replace each container.
+# Versions 1 and 2 of the image differ only in their IDs, which is enough for an upgrade to replace each container.
 start_docker() {
     start_daemon dockerd --data-root /data/docker --iptables=false --bridge none --oom-score-adjust 0
     eventually docker info
     docker import -c 'ENV PATH=/bin VERSION=1' image.tar kvfs:1
     docker import -c 'ENV PATH=/bin VERSION=2' image.tar kvfs:2
+    docker import -c 'ENV PATH=/bin VERSION=0.3.0' image-0.3.0.tar kvfs:0.3.0
 } >/dev/null
 
 start_control_plane() {
@@ -69,7 +70,7 @@ END
     docker import -c 'ENTRYPOINT ["/bin/catatonit", "-P"]' image.tar pause:1
     start_daemon containerd --config containerd.toml --root /data/containerd
     eventually ctr version
-    docker save kvfs:1 kvfs:2 pause:1 | ctr --namespace k8s.io images import -
+    docker save kvfs:1 kvfs:2 kvfs:0.3.0 pause:1 | ctr --namespace k8s.io images import -
 }
 
 start_kubelet() {

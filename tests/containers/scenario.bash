@@ -83,8 +83,16 @@ restore_under_the_application() {
     in_writer sh -c 'echo old >/data/saved'
     in_node kv dump - >kvfs.dump 2>dump.log
     [ -z "$(grep warning dump.log)" ]
+    in_node sh -c 'TMPDIR=/ kv dump - >/dev/null' 2>&1 | grep 'warning: this dump is not a point-in-time copy'
     in_writer sh -c 'echo new >/data/saved && echo new >/data/later'
     in_node kv load --replace - <kvfs.dump
     prints '^old$' in_writer cat /data/saved
     in_writer sh -c 'test ! -e /data/later && echo new >/data/saved'
+}
+
+# expect_restored: the application and Redis clients use a new store with the data of restore_under_the_application.
+expect_restored() {
+    eventually prints '^old$' in_writer cat /data/saved
+    eventually has_all_members
+    eventually prints '^[0-9]+$' redis incr counter
 }
