@@ -263,11 +263,11 @@ static void pause_clients(void *user, bool paused)
         server_pause_requests(daemon->server, paused);
 }
 
-static void close_clients(void *user, bool only_resumable)
+static void close_clients(void *user)
 {
     struct kvcored *daemon = user;
     if (daemon->server)
-        server_close_clients(daemon->server, only_resumable);
+        server_close_clients(daemon->server);
 }
 
 static void on_lease_restored(void *user)

@@ -91,13 +91,15 @@ static void after_detach(struct server *server)
         clients_start_session_timer(server);
 }
 
-void server_close_clients(struct server *server, bool only_resumable)
+void server_close_clients(struct server *server)
 {
-    for (struct client_conn *client = LIST_FIRST(&server->clients); client; client = LIST_NEXT(client, list))
-        if (client->session && (only_resumable ? client->session->resumable != NULL : !client->conn.internal)) {
-            conn_close(&client->conn, -ECANCELED); /* with an error, so that nothing more is flushed */
-            detach_client(client);
-        }
+    for (struct client_conn *client = LIST_FIRST(&server->clients); client; client = LIST_NEXT(client, list)) {
+        if (!client->session || (client->conn.internal && !client->session->resumable))
+            continue;
+        if (!client->conn.internal || client->conn.paused_by_owner) /* nothing would end the pause */
+            conn_close(&client->conn, -ECANCELED);                  /* with an error, so that nothing more is flushed */
+        detach_client(client);
+    }
     after_detach(server);
 }
 

@@ -320,8 +320,8 @@ void server_on_message(struct conn *conn, const struct message *message)
 {
     struct client_conn *client = conn->owner;
     struct server *server = client->server;
-    if (!message_has_request(message)) {
-        conn_close(conn, -EPROTO);
+    if (!message_has_request(message) || !client->session) {
+        conn_close(conn, client->session ? -EPROTO : 0);
         return;
     }
     int64_t now_ns = server->latency.now_ns ? server->latency.now_ns : latency_begin_batch(client);

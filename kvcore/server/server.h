@@ -51,9 +51,11 @@ void server_use_lease(struct server *server, bool (*check_lease)(void *user), vo
 void server_lease_restored(struct server *server);
 
 /* Closes all client connections immediately, without sending pending replies. Call this when the node stops being the
- * primary. Afterwards no session of the store has a connection. Connections that the service has marked as internal
- * stay open. With `only_resumable`, closes instead those that have a resumable session, internal or not. */
-void server_close_clients(struct server *server, bool only_resumable);
+ * primary. Afterwards no resumable session has a connection.
+ *
+ * Connections that the service has marked as internal stay open, so that it can still reply. One that had a resumable
+ * session is closed at its next message. */
+void server_close_clients(struct server *server);
 
 /* Returns the listeners, to which the caller adds addresses. server_free closes them. */
 struct listeners *server_listeners(struct server *server);

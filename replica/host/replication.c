@@ -79,7 +79,7 @@ static void step_down(struct member_host *host)
     log_info("this node is no longer the primary%s%s", primary[0] ? "; the new primary is " : "", primary);
     /* first: only the new primary may log the end of the sessions closed below */
     engine_demote(replication->engine, primary);
-    replication->server.close_clients(replication->server.user, false);
+    replication->server.close_clients(replication->server.user);
     expect_misdirected_clients(replication);
     aof_writer_set_replicated(replication_aof_writer(replication), false);
     replication->server.set_lease_check(replication->server.user, NULL, NULL);
@@ -97,10 +97,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
                   (config->cause == CAUSE_FAILOVER && before.epoch + 1 == replication->member.shard.epoch)))
         reservations_clear_loss(&replication->engine->reservations);
     if (lost && !replication->engine->store.role.is_replica) /* clients must fetch the new write verifier */
-        replication->server.close_clients(replication->server.user, false);
-    /* The step-down has spared the connections of admin commands, but no session may be connected at a promotion. */
-    if (replication->engine->store.role.is_replica)
-        replication->server.close_clients(replication->server.user, true);
+        replication->server.close_clients(replication->server.user);
     int rc = engine_promote(replication->engine, replication->member.shard.epoch, lost, ret_index);
     if (rc < 0)
         return rc;

@@ -31,7 +31,7 @@
 struct replication_server {
     void *user;
     void (*pause)(void *user, bool paused); /* a paused server reads no client requests, but still sends replies */
-    void (*close_clients)(void *user, bool only_resumable);
+    void (*close_clients)(void *user);
     void (*set_lease_check)(void *user, bool (*is_valid)(void *checked), void *checked);
     void (*on_lease_renewed)(void *user);
     void (*on_started)(void *user); /* replication_start has succeeded, and the node has its initial role */

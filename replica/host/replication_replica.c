@@ -68,7 +68,7 @@ static const char *on_sync_reply(struct primary_link *link, struct sync_reply *s
         const struct member_log log = replication_log(replication);
         member_join(&replication->member, &sync_reply->membership, &log, clock_now_ms());
         engine_demote(replication->engine, replication_primary_address(replication));
-        replication->server.close_clients(replication->server.user, false);
+        replication->server.close_clients(replication->server.user);
         replication->is_joining = false;
         replication->joins++;
         suspension_end(&replication->suspension);

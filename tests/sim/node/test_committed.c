@@ -144,7 +144,7 @@ static void step_down(void)
 {
     for (int i = 0; i < CLIENTS; i++)
         poll_reply(&f.users[i]);
-    server_close_clients(f.node.server, false);
+    server_close_clients(f.node.server);
     promote();
     for (int i = 0; i < CLIENTS; i++) {
         assert_false(client_sim_receive(&f.users[i].client));

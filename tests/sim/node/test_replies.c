@@ -191,7 +191,7 @@ static void a_step_down_closes_clients_immediately_without_replies(void **state)
     server_pause_replies(f.node.server, true);
     node_sim_step(&f.node);
     assert_int_equal(store->state.index, 3);
-    server_close_clients(f.node.server, false);
+    server_close_clients(f.node.server);
     assert_int_equal(store->session_count, 2); /* the member's session, and the disconnected client's */
     assert_true(sessions_any_disconnected(&store->state.sessions));
     server_pause_replies(f.node.server, false);
@@ -199,12 +199,25 @@ static void a_step_down_closes_clients_immediately_without_replies(void **state)
     assert_int_equal(call_member(&f.member), 0);
 }
 
+static void a_step_down_detaches_the_resumable_session_of_an_internal_connection(void **state)
+{
+    (void)state;
+    struct store *store = &f.node.engine.store;
+    assert_int_equal(call(&f.member, (struct kv_request){.op = KV_OP_HELLO, .options = KV_OPT_SESSION}), 0);
+    assert_int_equal(call_member(&f.member), 0);
+    server_close_clients(f.node.server);
+    assert_null(sessions_any(&store->state.sessions)->session.connection);
+    assert_false(is_closed(&f.member)); /* the service may still send the reply to a failover */
+    client_sim_send(&f.member, &(struct kv_request){.op = KV_OP_PING});
+    assert_true(is_closed(&f.member));
+}
+
 /* The service may detect, while it handles a message, that the node is no longer primary. */
 static void on_last_message(struct service *service, struct conn *conn, const struct message *message)
 {
     on_message(service, conn, message);
     conn->internal = false;
-    server_close_clients(f.node.server, false);
+    server_close_clients(f.node.server);
 }
 
 static void a_client_whose_message_makes_the_node_step_down_is_closed_too(void **state)
@@ -618,7 +631,7 @@ static void a_promoted_replica_serves_all_clients(void **state)
     assert_int_equal(call(&f.client, hello), 0);
     assert_string_equal(hello_field(&f.client, "role"), ""); /* the node is not in a shard yet */
     become_replica("b:7400");
-    server_close_clients(f.node.server, false);
+    server_close_clients(f.node.server);
     client_sim_close(&f.client);
     client_sim_open(&f.client, &f.node);
     expect_moved(hello, "b:7400");
@@ -638,6 +651,7 @@ int main(void)
         TEST(a_store_request_makes_an_internal_connection_a_client_again),
         TEST(earlier_writes_are_logged_when_a_connection_becomes_internal),
         TEST(a_step_down_closes_clients_immediately_without_replies),
+        TEST(a_step_down_detaches_the_resumable_session_of_an_internal_connection),
         TEST(a_client_whose_message_makes_the_node_step_down_is_closed_too),
         TEST(a_pipeline_gets_replies_up_to_the_commit_index),
         TEST(a_read_waits_for_the_commit_of_the_writes_it_reveals),
