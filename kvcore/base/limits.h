@@ -92,11 +92,11 @@
 #define LEASE_MS_DEFAULT        10000
 #define LEASE_MS_MIN            100
 #define LEASE_MS_MAX            3600000
-#define LEASES_MAX              (4u << 20)   /* total for all sessions; beyond it the oldest are recalled */
+#define LEASES_DEFAULT          (4u << 20)   /* total for all sessions; beyond it the oldest are recalled */
 #define LEASE_THROTTLE_RECALLS  8            /* this many recalls within LEASE_THROTTLE_MS throttle a lease */
 #define LEASE_THROTTLE_MS       1000         /* also how long a throttled lease is not granted */
 #define RECALL_ITEMS_MAX        (1u << 16)   /* invalidations in one recall */
-#define INUSE_BATCH_MS          10           /* how long unlinked inodes are batched for one in-use query */
+#define INUSE_BATCH_MS          10           /* the least time that unlinked inodes are batched for one query */
 #define INUSE_BATCH_INODES_MAX  (1u << 14)   /* inodes in one in-use query */
 #define INUSE_PENDING_BYTES_MAX (128u << 20) /* memory of inodes awaiting that query that counts as free */
 
@@ -218,6 +218,7 @@
 #define TIME_SLICE_MS              2            /* one connection's share of a loop iteration */
 #define CONN_READ_BYTES            65536        /* the loop's shared read buffer */
 #define CONN_OUTPUT_PAUSE_BYTES    (1u << 20)   /* reading pauses while a connection has more unsent output */
+#define LARGE_REPLY_BYTES          (65u << 10)  /* longer replies share a budget (kvcore/server/read_budget.c) */
 #define CONN_BACKLOG_BYTES_MAX     (256u << 20) /* unhandled input of a Redis client that is not reading replies */
 #define INPUT_TOTAL_BYTES_DEFAULT  (1ull << 30) /* incomplete requests of all connections */
 #define OUTPUT_TOTAL_BYTES_DEFAULT (1ull << 30) /* unsent replies of all connections */

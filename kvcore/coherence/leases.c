@@ -10,29 +10,38 @@
 
 enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, THROTTLE_ENTRIES = 4096, THROTTLE_REFUSALS = 3 };
 enum { VICTIM_RECORDS = 64 }; /* the largest holder is determined again after this many push-outs */
+enum { PUSH_OUTS_MAX = 4 };   /* for one grant, so that lowering the limit does not stall the node */
 
 /* One holder's leases on one inode and its entries. The record is in an LRU list while it has leases, and then
  * in its holder's list of ended records. */
 struct lease_record {
     uint64_t inode;
-    uint64_t recall_seq;    /* sequence number of this record's last recall */
     struct hash_set *names; /* hashes of the leased entries, if the inode is a directory */
     uint32_t holder;
-    uint32_t next;         /* next record in the hash chain or the free list */
+    uint32_t next;         /* next record in the inode chain or the free list */
+    uint32_t previous;     /* in the inode chain; the first record points to the last */
+    uint32_t pair_next;    /* next record in the pair chain */
     uint32_t newer, older; /* links in the LRU list or the list of ended records */
     uint32_t holder_next, holder_previous;
-    bool attributes;
+    uint64_t recall_seq : 48; /* sequence number of this record's last recall */
+    bool attributes : 1;
     bool ended : 1;
-    bool is_dir : 1;         /* has had entry leases */
-    bool is_pending_entry;   /* has no leases; `inode` is the entry_key of a pending entry */
-    bool omits_times;        /* the attribute lease is a permission lease */
-    bool is_traversal;       /* the current or last attribute lease is a traversal lease */
-    bool was_recalled_fully; /* an unacknowledged recall covers more than an entry or a traversal lease's times */
-    bool is_subscription;    /* the current or last attribute lease is only a subscription */
-    bool is_linker;          /* see leases_mark_linker */
+    bool is_dir : 1;             /* has had entry leases */
+    bool is_pending_entry : 1;   /* has no leases; `inode` is the entry_key of a pending entry */
+    bool omits_times : 1;        /* the attribute lease is a permission lease */
+    bool is_traversal : 1;       /* the current or last attribute lease is a traversal lease */
+    bool was_recalled_fully : 1; /* an unacknowledged recall covers more than an entry or a traversal lease's times */
+    bool is_subscription : 1;    /* the current or last attribute lease is only a subscription */
+    bool is_linker : 1;          /* see leases_mark_linker */
 };
 
-static_assert(sizeof(struct lease_record) <= 60, "a record and its bucket take 64 bytes");
+/* The first records of two hash chains. */
+struct lease_bucket {
+    uint32_t by_inode; /* the inode chain has all holders of an inode, with the linkers first */
+    uint32_t by_pair;  /* the pair chain is hashed by inode and holder, so it stays short if many share an inode */
+};
+
+static_assert(sizeof(struct lease_record) + sizeof(struct lease_bucket) <= 64, "the memory for one lease");
 
 struct lease_throttle {
     uint64_t key;
@@ -72,22 +81,69 @@ static uint64_t entry_key(const struct leases *leases, uint64_t dir, struct byte
 
 /* --- records --- */
 
-static uint32_t *bucket_of(const struct leases *leases, uint64_t inode)
+static struct lease_bucket *bucket_of(const struct leases *leases, uint64_t key)
 {
-    uint32_t bucket = (uint32_t)mix(inode) & (leases->bucket_count - 1);
+    uint32_t bucket = (uint32_t)mix(key) & (leases->bucket_count - 1);
     return &leases->buckets[bucket < leases->buckets_used ? bucket : bucket - leases->bucket_count / 2];
 }
 
-static void bucket_insert(struct leases *leases, uint32_t index)
+static uint32_t *inode_chain(const struct leases *leases, uint64_t inode)
 {
-    uint32_t *bucket = bucket_of(leases, at(leases, index)->inode);
-    at(leases, index)->next = *bucket;
-    *bucket = index;
+    return &bucket_of(leases, inode)->by_inode;
+}
+
+static uint32_t *pair_chain(const struct leases *leases, uint64_t inode, uint32_t holder)
+{
+    return &bucket_of(leases, mix(inode) + holder)->by_pair;
+}
+
+static void inode_chain_insert(struct leases *leases, uint32_t index)
+{
+    struct lease_record *record = at(leases, index);
+    uint32_t *first = inode_chain(leases, record->inode);
+    bool is_first = !*first || record->is_linker;
+    record->previous = *first ? at(leases, *first)->previous : index;
+    record->next = is_first ? *first : 0;
+    if (*first)
+        at(leases, *first)->previous = index;
+    *(is_first ? first : &at(leases, record->previous)->next) = index;
+}
+
+static void inode_chain_remove(struct leases *leases, uint32_t index)
+{
+    const struct lease_record *record = at(leases, index);
+    uint32_t *first = inode_chain(leases, record->inode);
+    at(leases, record->next ? record->next : *first)->previous = record->previous;
+    *(*first == index ? first : &at(leases, record->previous)->next) = record->next;
+}
+
+static void pair_chain_insert(struct leases *leases, uint32_t index)
+{
+    struct lease_record *record = at(leases, index);
+    uint32_t *first = pair_chain(leases, record->inode, record->holder);
+    record->pair_next = *first;
+    *first = index;
+}
+
+static void pair_chain_remove(struct leases *leases, uint32_t index)
+{
+    const struct lease_record *record = at(leases, index);
+    uint32_t *link = pair_chain(leases, record->inode, record->holder);
+    while (*link != index)
+        link = &at(leases, *link)->pair_next;
+    *link = record->pair_next;
+}
+
+static void set_linker(struct leases *leases, uint32_t index, bool is_linker)
+{
+    inode_chain_remove(leases, index);
+    at(leases, index)->is_linker = is_linker;
+    inode_chain_insert(leases, index);
 }
 
 static bool buckets_resize(struct leases *leases, uint32_t count)
 {
-    uint32_t *buckets = realloc(leases->buckets, count * sizeof *buckets);
+    struct lease_bucket *buckets = realloc(leases->buckets, count * sizeof *buckets);
     if (!buckets)
         return false;
     leases->memory_bytes += (count - (uint64_t)leases->bucket_count) * sizeof *buckets;
@@ -100,11 +156,15 @@ static bool bucket_split(struct leases *leases)
 {
     if (leases->buckets_used == leases->bucket_count && !buckets_resize(leases, leases->bucket_count * 2))
         return false;
-    uint32_t *old = &leases->buckets[leases->buckets_used - leases->bucket_count / 2], index = *old;
-    *old = leases->buckets[leases->buckets_used++] = 0;
-    for (uint32_t next; index; index = next) {
+    struct lease_bucket *split = &leases->buckets[leases->buckets_used - leases->bucket_count / 2], old = *split;
+    *split = leases->buckets[leases->buckets_used++] = (struct lease_bucket){0};
+    for (uint32_t index = old.by_inode, next; index; index = next) {
         next = at(leases, index)->next;
-        bucket_insert(leases, index);
+        inode_chain_insert(leases, index);
+    }
+    for (uint32_t index = old.by_pair, next; index; index = next) {
+        next = at(leases, index)->pair_next;
+        pair_chain_insert(leases, index);
     }
     return true;
 }
@@ -126,9 +186,9 @@ static bool slab_new(struct leases *leases)
 
 static uint32_t record_find(const struct leases *leases, const struct lease_holder *holder, uint64_t inode)
 {
-    uint32_t index = *bucket_of(leases, inode);
+    uint32_t index = *pair_chain(leases, inode, holder->index);
     while (index && (at(leases, index)->inode != inode || at(leases, index)->holder != holder->index))
-        index = at(leases, index)->next;
+        index = at(leases, index)->pair_next;
     return index;
 }
 
@@ -191,7 +251,8 @@ static uint32_t record_new(struct leases *leases, struct lease_holder *holder, u
         at(leases, holder->first)->holder_previous = index;
     holder->first = index;
     leases->record_count++;
-    bucket_insert(leases, index);
+    inode_chain_insert(leases, index);
+    pair_chain_insert(leases, index);
     lru_append(leases, index);
     return index;
 }
@@ -211,16 +272,13 @@ static void record_free(struct leases *leases, uint32_t index)
         record->holder_next;
     if (record->holder_next)
         at(leases, record->holder_next)->holder_previous = record->holder_previous;
-    uint32_t *link = bucket_of(leases, record->inode);
-    while (*link != index)
-        link = &at(leases, *link)->next;
-    *link = record->next;
+    inode_chain_remove(leases, index);
+    pair_chain_remove(leases, index);
     names_drop(leases, record);
     record->next = leases->free;
     leases->free = index;
     leases->record_count--;
     leases->pending_entries -= record->is_pending_entry;
-    record->is_pending_entry = false; /* invalidates the hints of pending_find */
 }
 
 static void adjust_count(struct leases *leases, struct lease_holder *holder, int delta)
@@ -233,7 +291,7 @@ static void adjust_count(struct leases *leases, struct lease_holder *holder, int
 
 int leases_init(struct leases *leases, uint64_t seed, leases_recall_fn *on_recall, void *user)
 {
-    *leases = (struct leases){.max = LEASES_MAX,
+    *leases = (struct leases){.max = LEASES_DEFAULT,
                               .leave_max = SIZE_MAX,
                               .seed = seed,
                               .on_recall = on_recall,
@@ -394,7 +452,7 @@ static uint32_t record_for_grant(struct leases *leases, struct lease_holder *hol
 {
     while (leases->count >= leases->max && leases->abandoned)
         leases_purge(leases, 1);
-    while (leases->count >= leases->max)
+    for (int i = 0; i < PUSH_OUTS_MAX && leases->count >= leases->max; i++)
         push_out(leases);
     uint32_t index = record_find(leases, holder, inode);
     if (!index)
@@ -511,7 +569,7 @@ bool leases_grant_entry(struct leases *leases, struct lease_holder *holder, uint
 
 bool leases_has(const struct leases *leases, uint64_t id)
 {
-    uint32_t index = *bucket_of(leases, id);
+    uint32_t index = *inode_chain(leases, id);
     while (index && (at(leases, index)->inode != id || !at(leases, index)->attributes))
         index = at(leases, index)->next;
     return index;
@@ -530,28 +588,13 @@ bool leases_has_entry(const struct leases *leases, const struct lease_holder *ho
 
 /* --- pending entries --- */
 
-/* Like record_find. One write makes an entry pending for many holders in a row, so the hash chain is walked only once
- * and the results are cached in the holders. */
-static uint32_t pending_find(struct leases *leases, const struct lease_holder *holder, uint64_t key)
-{
-    for (uint32_t index = leases->hinted_key == key ? 0 : *bucket_of(leases, key); index;
-         index = at(leases, index)->next)
-        if (at(leases, index)->inode == key)
-            leases->holders[at(leases, index)->holder]->pending_hint = index;
-    leases->hinted_key = key;
-    const struct lease_record *record = holder->pending_hint ? at(leases, holder->pending_hint) : NULL;
-    bool is_valid = record && record->is_pending_entry && record->inode == key && record->holder == holder->index;
-    return is_valid ? holder->pending_hint : 0;
-}
-
 bool leases_add_pending(struct leases *leases, struct lease_holder *holder, uint64_t dir, struct bytes name,
                         uint64_t recall_seq)
 {
     uint64_t key = entry_key(leases, dir, name);
-    uint32_t index = pending_find(leases, holder, key);
+    uint32_t index = record_find(leases, holder, key);
     if (!index && !(index = record_new(leases, holder, key)))
         return false;
-    holder->pending_hint = index;
     struct lease_record *record = at(leases, index);
     leases->pending_entries += !record->is_pending_entry;
     record->is_pending_entry = true;
@@ -566,7 +609,7 @@ void leases_each_pending(const struct leases *leases, uint64_t dir, struct bytes
     if (!leases->pending_entries)
         return;
     uint64_t key = entry_key(leases, dir, name);
-    for (uint32_t index = *bucket_of(leases, key); index;) {
+    for (uint32_t index = *inode_chain(leases, key); index;) {
         const struct lease_record *record = at(leases, index);
         struct lease_holder *holder = leases->holders[record->holder];
         if (record->inode == key && record->recall_seq > holder->acknowledged)
@@ -579,17 +622,16 @@ bool leases_mark_linker(struct leases *leases, struct lease_holder *holder, uint
 {
     if (!leases_grant(leases, holder, id, true, 0))
         return false;
-    at(leases, record_find(leases, holder, id))->is_linker = true;
+    set_linker(leases, record_find(leases, holder, id), true);
     return true;
 }
 
 struct lease_holder *leases_take_linker(struct leases *leases, uint64_t id, const struct lease_holder *except)
 {
-    for (uint32_t index = *bucket_of(leases, id); index;) {
-        struct lease_record *record = at(leases, index);
-        if (record->inode == id && record->is_linker && leases->holders[record->holder] != except &&
-            !is_abandoned(leases, record)) {
-            record->is_linker = false;
+    for (uint32_t index = *inode_chain(leases, id); index && at(leases, index)->is_linker;) {
+        const struct lease_record *record = at(leases, index);
+        if (record->inode == id && leases->holders[record->holder] != except && !is_abandoned(leases, record)) {
+            set_linker(leases, index, false);
             return leases->holders[record->holder];
         }
         index = record->next;
@@ -650,7 +692,7 @@ static void recall_all(struct leases *leases, uint32_t index, enum kv_invalidati
 
 void leases_recall_entries(struct leases *leases, uint64_t dir)
 {
-    for (uint32_t index = *bucket_of(leases, dir), next; index; index = next) {
+    for (uint32_t index = *inode_chain(leases, dir), next; index; index = next) {
         next = at(leases, index)->next;
         if (at(leases, index)->inode == dir && at(leases, index)->names)
             recall_all(leases, index, KV_INVAL_NAMES);
@@ -659,7 +701,7 @@ void leases_recall_entries(struct leases *leases, uint64_t dir)
 
 void leases_recall_inode(struct leases *leases, uint64_t id)
 {
-    for (uint32_t index = *bucket_of(leases, id), next; index; index = next) {
+    for (uint32_t index = *inode_chain(leases, id), next; index; index = next) {
         next = at(leases, index)->next;
         if (at(leases, index)->inode == id)
             recall_all(leases, index, KV_INVAL_ALL);
@@ -717,7 +759,7 @@ void leases_recall_except(struct leases *leases, const struct kv_invalidation *c
 {
     uint64_t hash = kv_invalidation_has_name(change) ? hash_of(leases, change->name) : 0;
     CHECK(change->kind != KV_INVAL_ALL);
-    for (uint32_t index = *bucket_of(leases, change->id), next; index; index = next) {
+    for (uint32_t index = *inode_chain(leases, change->id), next; index; index = next) {
         struct lease_record *record = at(leases, index);
         next = record->next;
         leases->steps += record->inode == change->id;

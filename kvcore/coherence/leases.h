@@ -16,7 +16,8 @@
  * There is one record per holder and inode. A leased name is stored only as its seeded 64-bit hash, in a set in the
  * directory's record. A million files cached by one session thus take a million records and a million hashes, or less
  * than 64 bytes per lease. If two names in a directory had the same hash (probability 2^-64 per pair), recalling one
- * would silently end the lease on the other.
+ * would silently end the lease on the other. A second hash chain finds a record by inode and holder, so only a recall
+ * takes longer if an inode has many holders.
  *
  * Pending entries: until a holder acknowledges the recall of a changed entry, it may resolve that name to the old
  * inode. The table stores such an entry as a record without leases, keyed by a hash of directory and name, and frees it
@@ -32,7 +33,7 @@
  * Permission leases: a holder may instead lease a directory without its times, link count and listing. Adding or
  * removing a name does not recall that lease at all. It never replaces an ordinary lease that is still held.
  *
- * Limit: at LEASES_MAX, the holder with the most leases loses those that were granted least recently. Inodes without
+ * Limit: at `max` leases, the holder with the most leases loses those that were granted least recently. Inodes without
  * entry leases go first (KV_INVAL_ATTR), because the holder keeps their names and pages. Once they are only a quarter
  * of its leases, directories go (KV_INVAL_NAMES); otherwise old names would leave no room for the files in use.
  *
@@ -48,6 +49,7 @@
 
 #include "kvcore/rpc/notifications.h"
 
+struct lease_bucket;
 struct lease_throttle;
 struct lease_record;
 
@@ -66,7 +68,6 @@ struct lease_holder {
     uint32_t first;                      /* head of the list of its records */
     struct lease_lru inodes, dirs;       /* its records with leases; `dirs` have had entry leases */
     uint32_t oldest_ended, newest_ended; /* list of its records that only await an acknowledgement */
-    uint32_t pending_hint;               /* its record for leases.hinted_key; may refer to a freed record */
     bool is_abandoned;                   /* a copy that outlives the session until leases_purge has freed its records */
     struct lease_holder *next_abandoned;
 };
@@ -77,7 +78,7 @@ typedef void leases_recall_fn(void *user, struct lease_holder *holder, const str
                               uint64_t recall_seq);
 
 struct leases {
-    size_t max;   /* LEASES_MAX, or less in tests */
+    size_t max;   /* the setting max-leases; may change at any time */
     size_t count; /* number of leases */
     uint64_t granted, recalled, throttled, evicted;
     uint64_t memory_bytes;
@@ -93,12 +94,11 @@ struct leases {
     struct lease_record **slabs; /* all records, addressed by index; index 0 means none */
     uint32_t slab_count, record_count, record_top, free;
     uint32_t pending_entries; /* number of records that are pending entries */
-    uint32_t *buckets;
+    struct lease_bucket *buckets;
     /* Linear hashing: the table grows by splitting one bucket at a time, since rehashing millions of records at once
      * would stall all clients. */
     uint32_t bucket_count; /* allocated buckets; a power of two */
     uint32_t buckets_used; /* buckets in use; more than half of bucket_count */
-    uint64_t hinted_key;   /* the pending entry whose records are cached in each holder's pending_hint */
     uint32_t victim;       /* index of the holder from which a full table recalls */
     struct lease_holder **holders;
     uint32_t holder_count;

@@ -173,6 +173,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
     if (rc == 0 && options->lease_ms) {
         rc = coherence_init(&engine->coherence, options->lease_ms, seed, store.clock);
         engine->coherence.cache_lease_ms = options->cache_lease_ms;
+        engine->coherence.leases.max = options->leases_max ? options->leases_max : LEASES_DEFAULT;
         engine->store.coherence = rc == 0 ? &engine->coherence : NULL;
     }
     if (rc < 0) {

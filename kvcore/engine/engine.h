@@ -35,6 +35,7 @@ struct engine_options {
     struct store_config config;
     uint32_t lease_ms;         /* lease duration; 0 to grant no leases */
     uint32_t cache_lease_ms;   /* 0 to offer no cache lease */
+    uint32_t leases_max;       /* 0 for LEASES_DEFAULT */
     uint64_t history_bytes;    /* size limit of the write history that `watch` reads; 0 for no history */
     bool is_member;            /* the node belongs to a shard, and its store starts as a replica (engine_role.h) */
     bool rejects_cluster_copy; /* loading fails if the directory was copied from a cluster node */

@@ -63,6 +63,8 @@ static int parse_min_in_sync(const struct setting_input *input, struct errmsg *e
 
 /* A mount's safety margin is a fifth of the cache lease, and must cover its CACHE_LEASE_KERNEL_MS. */
 enum { CACHE_LEASE_MS_MIN = 500 };
+/* One listing must fit into the lease table, and its records have 32-bit indexes. */
+enum { LEASES_SETTING_MIN = 100000, LEASES_SETTING_MAX = 1000000000 };
 
 #define FIELD(field) SETTING_FIELD(struct config, field)
 
@@ -119,6 +121,9 @@ static const struct setting rows[] = {
     {"cache-lease", SETTING_DURATION, FIELD(cache_lease_ms), .min = CACHE_LEASE_MS_MIN, .max = LEASE_MS_MAX,
      .initial = CACHE_LEASE_MS_DEFAULT,
      .help = "how long an unresponsive mount can delay writes; never longer than lease"},
+    {"max-leases", SETTING_NUMBER, FIELD(leases_max), .min = LEASES_SETTING_MIN, .max = LEASES_SETTING_MAX,
+     .initial = LEASES_DEFAULT, .flags = SETTING_LIVE,
+     .help = "how many names and inodes all mounts together may cache; each takes up to 64 bytes"},
     {"watch-history", SETTING_SIZE, FIELD(history_bytes), .initial = HISTORY_BYTES_DEFAULT,
      .help = "memory for the recent events that kv watch can replay; 0: none"},
     {DAEMON_SETTING_LOG_LEVEL(struct config)},

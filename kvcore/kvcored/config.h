@@ -23,7 +23,7 @@ struct config {
     struct http_settings http;
     uint32_t connections_max;
     struct store_config store;
-    uint32_t lease_ms, cache_lease_ms;
+    uint32_t lease_ms, cache_lease_ms, leases_max;
     uint64_t history_bytes;              /* 0 disables the history */
     char replica_of[REPLICA_OF_BYTES];   /* comma-separated HOST:PORT of a shard's members, or "" */
     char members[REPLICA_OF_BYTES];      /* likewise, of the nodes that form a store by themselves */

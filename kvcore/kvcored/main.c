@@ -366,6 +366,7 @@ static void apply_config(void *user)
     log_set_level(config->log_level);
     passwords_set(&daemon->passwords, config->auth.password, config->auth.second_password);
     engine_configure(&daemon->engine, &config->store);
+    daemon->engine.coherence.leases.max = config->leases_max;
     replication_set_min_in_sync(&daemon->replication, config->min_in_sync);
     formation_io_apply_min_in_sync(&daemon->formation);
     server_set_connections_max(daemon->server, config->connections_max);
@@ -398,6 +399,7 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
                                     .config = config->store,
                                     .lease_ms = config->lease_ms,
                                     .cache_lease_ms = config->cache_lease_ms,
+                                    .leases_max = config->leases_max,
                                     .rejects_cluster_copy = !config->restored && !has_shard,
                                     .is_member = has_shard || (config->dir[0] && config->replica_of[0]),
                                     .history_bytes = config->history_bytes};

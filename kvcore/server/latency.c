@@ -187,7 +187,7 @@ void latency_log_lease_evictions(struct latency *latency, uint64_t evicted, int6
     if (evicted > latency->evicted_leases) {
         latency->next_table_warning_ms = now_ms + WARNING_INTERVAL_MS;
         log_warning("the lease table is full: recalled %llu leases from the mounts with the most; find them with "
-                    "`kv clients`",
+                    "`kv clients`, or raise max-leases",
                     (unsigned long long)(evicted - latency->evicted_leases));
     }
     latency->evicted_leases = evicted;

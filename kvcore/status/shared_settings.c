@@ -23,6 +23,7 @@ static const struct shared_setting {
     {.name = "keep-history"},
     {.name = "snapshot-at-exit"},
     {.name = "cache-lease"},
+    {.name = "max-leases"},
     {.name = "watch-history"},
     {.name = "max-connections"},
     {.name = "tls-protocols"},

@@ -18,7 +18,7 @@ _kvcored() {
         ;;
     --slowlog-threshold | --slowlog-max-len) ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
-        --cache-lease | \
+        --cache-lease | --max-leases | \
         --keep-history | \
         --members | --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
         --sentinel-port | --announce-sentinel-port | --http) ;;

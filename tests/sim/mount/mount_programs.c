@@ -346,7 +346,7 @@ void programs_run(void)
         if (run_one_in(lists ? 2 : 8)) /* the kernel stops caching a directory after some races */
             drop_caches();
     }
-    limit_leases(LEASES_MAX);
+    limit_leases(LEASES_DEFAULT);
     if (lists) {
         check_caching(VIOLATION_UNCACHED_LISTING);
         drop_caches();

@@ -409,10 +409,64 @@ static void bulk_change_recalls_the_whole_directory(void **state)
     leases_close(&leases);
 }
 
+static void count_recall(void *user, struct lease_holder *holder, const struct kv_invalidation *change, uint64_t seq)
+{
+    (void)holder, (void)change, (void)seq;
+    ++*(size_t *)user;
+}
+
+/* The table splits its buckets many times during this test. */
+static void many_holders_share_inodes_and_each_linker_is_found_once(void **state)
+{
+    (void)state;
+    enum { MANY = 300, SHARED = 20 };
+    static struct lease_holder many[MANY];
+    struct leases leases;
+    size_t recalls = 0;
+    assert_int_equal(leases_init(&leases, 1, count_recall, &recalls), 0);
+    for (size_t i = 0; i < MANY; i++) {
+        assert_int_equal(leases_join(&leases, &many[i]), 0);
+        for (uint64_t id = 1; id <= SHARED; id++)
+            assert_true(i % 100 == 50 ? leases_mark_linker(&leases, &many[i], id)
+                                      : leases_grant(&leases, &many[i], id, true, 0));
+    }
+    for (size_t i = 0; i < MANY; i += 3) /* includes the linker 150 */
+        leases_leave(&leases, &many[i]);
+    for (uint64_t id = 1; id <= SHARED; id++) {
+        assert_ptr_equal(leases_take_linker(&leases, id, &many[50]), &many[250]);
+        assert_ptr_equal(leases_take_linker(&leases, id, NULL), &many[50]);
+        assert_null(leases_take_linker(&leases, id, NULL));
+        for (size_t i = 1; i < MANY; i += 3)
+            assert_true(leases_has_record(&leases, &many[i], id));
+        leases_recall_inode(&leases, id);
+        assert_int_equal(recalls, id * MANY * 2 / 3);
+    }
+    leases_close(&leases);
+}
+
+static void a_lowered_limit_is_reached_in_small_steps(void **state)
+{
+    (void)state;
+    struct leases leases;
+    size_t recalls = 0;
+    assert_int_equal(leases_init(&leases, 1, count_recall, &recalls), 0);
+    assert_int_equal(leases_join(&leases, holders), 0);
+    for (uint64_t id = 1; id <= 2000; id++) {
+        recalls = 0;
+        leases.max = id <= 1000 ? 1000 : 100;
+        assert_true(leases_grant(&leases, holders, id, true, 0));
+        assert_in_range(recalls, 0, 4);
+    }
+    assert_int_equal(leases.count, 100);
+    leases_close(&leases);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(table_matches_a_naive_model),
+        cmocka_unit_test(many_holders_share_inodes_and_each_linker_is_found_once),
+        cmocka_unit_test(a_lowered_limit_is_reached_in_small_steps),
         cmocka_unit_test(one_million_leases_take_at_most_64_bytes_each),
         cmocka_unit_test(full_table_recalls_files_and_then_names_of_the_largest_holder),
         cmocka_unit_test(frequently_recalled_inode_is_throttled),
