@@ -16,7 +16,6 @@
 enum {
     /* After this many steps a request recalls whole directories. Each mount costs two steps per key. */
     BULK_STEPS = 2 * REFS_MAX,
-    INUSE_FLUSH_BYTES = 1 << 20,
     PATHS_MAX = 64,  /* maximum number of hard links whose paths a write checks individually */
     ANY_SYMLINK = 0, /* the directory of a pending entry for a changed symlink, which may be on any path */
 };
@@ -630,16 +629,15 @@ struct lease_client *coherence_next_output(struct coherence *coherence, struct b
 
 int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t bytes)
 {
-    int rc = inuse_queries_add(&coherence->inuse_queries, id, bytes, now_of(coherence));
-    const struct inuse_batch *open = coherence->inuse_queries.open;
-    if (rc == 0 && (inuse_batch_count(open) == INUSE_BATCH_INODES_MAX || open->bytes >= INUSE_FLUSH_BYTES))
+    int rc = inuse_queries_add(&coherence->inuse_queries, id, bytes);
+    if (rc == 0 && inuse_queries_is_full(&coherence->inuse_queries))
         coherence_send_inuse_queries(coherence);
     return rc;
 }
 
 void coherence_send_inuse_queries(struct coherence *coherence)
 {
-    const struct inuse_batch *batch = inuse_queries_seal(&coherence->inuse_queries);
+    const struct inuse_batch *batch = inuse_queries_seal(&coherence->inuse_queries, now_of(coherence));
     struct lease_client *client;
     if (!batch)
         return;

@@ -225,7 +225,7 @@ int coherence_acknowledge(struct coherence *coherence, struct lease_client *clie
 
 /* coherence_add_unlinked queues an inode that has lost its last link for an in-use query (inuse_queries.h), or returns
  * -ENOMEM. A batch that is full or covers much memory is sent immediately. Otherwise the caller sends it with
- * coherence_send_inuse_queries, INUSE_BATCH_MS after its first inode (see inuse_queries_has_unsent). */
+ * coherence_send_inuse_queries, inuse_queries_delay_ms after its first inode. */
 int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t bytes);
 void coherence_send_inuse_queries(struct coherence *coherence);
 /* Returns the next completed in-use query, or NULL. See inuse_queries_next_done. */

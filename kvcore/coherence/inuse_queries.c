@@ -1,8 +1,16 @@
 #include "kvcore/coherence/inuse_queries.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/limits.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
+
+enum {
+    BATCH_BYTES_PER_CLIENT = 50 << 10,
+    BATCH_BYTES_MIN = 1 << 20,
+    BATCH_BYTES_MAX = INUSE_PENDING_BYTES_MAX / 4, /* beyond INUSE_PENDING_BYTES_MAX, eviction queries no mount */
+};
 
 void inuse_queries_init(struct inuse_queries *queries)
 {
@@ -45,13 +53,11 @@ void inuse_queries_leave(struct inuse_queries *queries, struct inuse_client *cli
     queries->client_count--;
 }
 
-int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes, int64_t now_ms)
+int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes)
 {
     struct inuse_batch *open = queries->open ? queries->open : calloc(1, sizeof *open);
     if (!open)
         return -ENOMEM;
-    if (!queries->open)
-        open->since_ms = now_ms;
     queries->open = open;
     int rc = buf_append(&open->ids, &id, sizeof id);
     if (rc < 0)
@@ -61,13 +67,26 @@ int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes
     return 0;
 }
 
-const struct inuse_batch *inuse_queries_seal(struct inuse_queries *queries)
+bool inuse_queries_is_full(const struct inuse_queries *queries)
+{
+    uint64_t bytes_max = MIN(MAX(queries->client_count * BATCH_BYTES_PER_CLIENT, BATCH_BYTES_MIN), BATCH_BYTES_MAX);
+    return inuse_batch_count(queries->open) == INUSE_BATCH_INODES_MAX || queries->open->bytes >= bytes_max;
+}
+
+/* One millisecond for each mount limits the queries to 1,000 messages a second. */
+uint64_t inuse_queries_delay_ms(const struct inuse_queries *queries, int64_t lease_ms)
+{
+    return MAX(MIN(queries->client_count, (uint64_t)lease_ms / 2), INUSE_BATCH_MS);
+}
+
+const struct inuse_batch *inuse_queries_seal(struct inuse_queries *queries, int64_t now_ms)
 {
     struct inuse_batch *sealed = queries->open;
     if (!sealed)
         return NULL;
     queries->open = NULL;
     sealed->number = ++queries->last_sealed;
+    sealed->since_ms = now_ms;
     sealed->replies_left = queries->client_count;
     STAILQ_INSERT_TAIL(&queries->sealed, sealed, list);
     return sealed;

@@ -10,6 +10,8 @@
  * An open file is thus never lost, although the server stores nothing about it. The client that removed the name does
  * not wait for the replies. The wait for a mount's reply times out after INUSE_TIMEOUT_LEASES lease durations.
  *
+ * Each query goes to every mount, so a batch stays open longer and grows larger if there are many mounts.
+ *
  * A client replies to batches in order. A client that joins after a batch was sealed is not queried about it, because
  * it cannot have looked up an inode that was already unlinked. A client that was disconnected is queried again when it
  * reconnects (inuse_queries_next_pending).
@@ -29,7 +31,7 @@ struct inuse_batch {
     struct buf ids;      /* uint64_t inode ids */
     uint64_t bytes;      /* total memory of the inodes */
     size_t replies_left; /* number of clients that have not replied */
-    int64_t since_ms;
+    int64_t since_ms;    /* when it was sealed */
     STAILQ_ENTRY(inuse_batch) list;
 };
 
@@ -58,13 +60,18 @@ void inuse_queries_join(struct inuse_queries *queries, struct inuse_client *clie
 void inuse_queries_leave(struct inuse_queries *queries, struct inuse_client *client);
 
 /* Adds an inode to the open batch. Returns -ENOMEM on failure. */
-int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes, int64_t now_ms);
+int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes);
 
 static inline bool inuse_queries_has_unsent(const struct inuse_queries *queries) { return queries->open; }
 static inline size_t inuse_batch_count(const struct inuse_batch *batch) { return batch->ids.len / sizeof(uint64_t); }
 
+/* Returns whether the open batch must be sent at once. */
+bool inuse_queries_is_full(const struct inuse_queries *queries);
+/* Returns how long a batch may stay open otherwise. */
+uint64_t inuse_queries_delay_ms(const struct inuse_queries *queries, int64_t lease_ms);
+
 /* Seals and returns the open batch, which the caller must send to all clients. Returns NULL if no batch is open. */
-const struct inuse_batch *inuse_queries_seal(struct inuse_queries *queries);
+const struct inuse_batch *inuse_queries_seal(struct inuse_queries *queries, int64_t now_ms);
 
 /* Returns the first batch after `previous` (or from the start, if NULL) to which the client has yet to reply, or NULL
  * if there is none. */

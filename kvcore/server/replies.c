@@ -175,7 +175,8 @@ void replies_send_recalls(struct server *server)
     store_release_unused(server->store);
     if (inuse_queries_has_unsent(&coherence->inuse_queries) && !server->closing &&
         !uv_is_active((uv_handle_t *)&server->inuse_timer))
-        uv_timer_start(&server->inuse_timer, on_inuse_timer, INUSE_BATCH_MS, 0);
+        uv_timer_start(&server->inuse_timer, on_inuse_timer,
+                       inuse_queries_delay_ms(&coherence->inuse_queries, coherence->lease_ms), 0);
     while ((lease_client = coherence_next_output(coherence, &messages))) {
         if (client_of(lease_client))
             append(client_of(lease_client), &messages);

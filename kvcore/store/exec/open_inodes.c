@@ -8,11 +8,14 @@
 #include "kvcore/store/exec/permission.h"
 #include "kvcore/tree/dir_limit.h"
 
+#include <sys/param.h>
+
 enum {
     QUERY_INTERVAL_MS = 100,
     REFRESH_INTERVAL_MS = 2000,
-    LIMIT_QUERY_SHARE = 16, /* a directory's limit causes a query each time that 1/16 of it has been written */
-    BURST_BYTES = 64 << 20, /* clients may write this much before a report arrives */
+    IDLE_INTERVAL_MS_MAX = 5000, /* transient_dirs.c waits twice as long for a report */
+    LIMIT_QUERY_SHARE = 16,      /* a directory's limit causes a query each time that 1/16 of it has been written */
+    BURST_BYTES = 64 << 20,      /* clients may write this much before a report arrives */
 };
 
 static void query_session(struct store *store, struct session *session)
@@ -34,8 +37,14 @@ static void query_if_due(struct store *store, int64_t interval_ms)
         return;
     open->has_queried = true;
     open->queried_ms = now_ms;
-    LIST_FOREACH(report, &open->reports, list)
-        query_session(store, container_of(report, struct session, open_report));
+    bool includes_idle = !store->coherence || now_ms >= open->next_idle_query_ms;
+    if (store->coherence && includes_idle)
+        open->next_idle_query_ms = now_ms + MIN((int64_t)store->coherence->client_count, IDLE_INTERVAL_MS_MAX);
+    LIST_FOREACH(report, &open->reports, list) {
+        if (includes_idle || report->is_active)
+            query_session(store, container_of(report, struct session, open_report));
+        report->is_active = false;
+    }
 }
 
 void open_inodes_query(struct store *store) { query_if_due(store, QUERY_INTERVAL_MS); }

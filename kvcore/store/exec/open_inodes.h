@@ -8,6 +8,9 @@
  * logged: a mount repeats its last report on each new connection. Only sessions that have sent a report are queried,
  * because an older mount closes the connection on an unknown notification.
  *
+ * A mount whose programs have sent no request since the last query is idle. Idle mounts are queried less often if there
+ * are many: the interval is one millisecond for each mount. Opening a file for writing usually sends a request.
+ *
  * After a restart or failover every directory counts as in use until each mount has reported, or the grace period ends.
  * No request waits for a report, so an inode that was opened since the last scan is not protected yet.
  */
@@ -32,6 +35,7 @@ struct open_inodes {
     size_t awaited; /* number of reports whose flag `awaited` is set */
     bool has_queried;
     int64_t queried_ms;
+    int64_t next_idle_query_ms;
 };
 
 /* Asks the mounts which inodes their programs use. Call this when memory is short. It is cheap enough for every write,

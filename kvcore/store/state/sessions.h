@@ -57,6 +57,7 @@ enum {
 struct open_report {
     bool received;
     bool awaited;   /* the session is from before a restart or failover, and has not reported since */
+    bool is_active; /* programs have sent requests since the last query */
     struct buf ids; /* one uint64_t for each inode */
     size_t local;   /* number of these inodes that this store had when the report arrived */
     int64_t received_ms;
@@ -90,6 +91,7 @@ struct session {
     uint64_t message;                    /* request number of the current request; 0 if it has none */
     uint64_t id_wait;                    /* store.id_wait when a request was last parked for ids */
     bool may_yield;                      /* the current request may end with store_outcome.yields */
+    bool lacks_read_budget; /* with may_yield: the current request yields instead of sending a large reply */
     /* an earlier slice of the current request caused recalls, for which the reply must wait */
     bool has_pending_recalls;
     void *connection;              /* owned by the server; NULL if not connected */

@@ -39,7 +39,7 @@ static void clear_awaited(struct model *model, int client, uint64_t up_to)
 static void seal(struct model *model, struct inuse_queries *queries)
 {
     bool any = model->ids[model->sealed + 1];
-    const struct inuse_batch *sealed = inuse_queries_seal(queries);
+    const struct inuse_batch *sealed = inuse_queries_seal(queries, 0);
     assert_int_equal(sealed != NULL, any);
     if (!any)
         return;
@@ -99,8 +99,8 @@ static void batch_completes_when_every_queried_client_has_replied_or_left(void *
             break;
         case 1:
         case 2:
-            assert_int_equal(
-                inuse_queries_add(&queries, (model->sealed + 1) * 1000 + model->ids[model->sealed + 1], 5, 0), 0);
+            assert_int_equal(inuse_queries_add(&queries, (model->sealed + 1) * 1000 + model->ids[model->sealed + 1], 5),
+                             0);
             model->ids[model->sealed + 1]++;
             break;
         case 3:
@@ -133,9 +133,9 @@ static void batch_times_out_on_an_unresponsive_client(void **state)
     struct inuse_client unresponsive = {0};
     inuse_queries_init(&queries);
     inuse_queries_join(&queries, &unresponsive);
-    assert_int_equal(inuse_queries_add(&queries, 7, 100, 1000), 0);
-    assert_int_equal(inuse_queries_add(&queries, 8, 100, 1001), 0);
-    assert_non_null(inuse_queries_seal(&queries));
+    assert_int_equal(inuse_queries_add(&queries, 7, 100), 0);
+    assert_int_equal(inuse_queries_add(&queries, 8, 100), 0);
+    assert_non_null(inuse_queries_seal(&queries, 1000));
     assert_int_equal(queries.bytes, 200);
     assert_null(inuse_queries_next_done(&queries, 1000 + INUSE_TIMEOUT_LEASES * LEASE_MS - 1, LEASE_MS));
     struct inuse_batch *done = inuse_queries_next_done(&queries, 1000 + INUSE_TIMEOUT_LEASES * LEASE_MS, LEASE_MS);
@@ -145,11 +145,39 @@ static void batch_times_out_on_an_unresponsive_client(void **state)
     inuse_queries_close(&queries);
 }
 
+/* Returns how many inodes of 1 MiB fill a batch. */
+static size_t fill_batch(struct inuse_queries *queries)
+{
+    do
+        assert_int_equal(inuse_queries_add(queries, 7, 1 << 20), 0);
+    while (!inuse_queries_is_full(queries));
+    return inuse_batch_count(inuse_queries_seal(queries, 0));
+}
+
+static void batches_grow_with_the_number_of_mounts_up_to_a_limit(void **state)
+{
+    (void)state;
+    static const struct {
+        size_t mounts, delay_ms, mebibytes;
+    } cases[] = {{1, 10, 1}, {10, 10, 1}, {100, 100, 5}, {1000, 1000, 32}, {10000, 5000, 32}};
+    static struct inuse_client mounts[10000];
+    struct inuse_queries queries;
+    inuse_queries_init(&queries);
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        while (queries.client_count < cases[i].mounts)
+            inuse_queries_join(&queries, &mounts[queries.client_count]);
+        assert_int_equal(inuse_queries_delay_ms(&queries, 10000), cases[i].delay_ms);
+        assert_int_equal(fill_batch(&queries), cases[i].mebibytes);
+    }
+    inuse_queries_close(&queries);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(batch_completes_when_every_queried_client_has_replied_or_left),
         cmocka_unit_test(batch_times_out_on_an_unresponsive_client),
+        cmocka_unit_test(batches_grow_with_the_number_of_mounts_up_to_a_limit),
     };
     return cmocka_run_group_tests_name("inuse_queries", tests, NULL, NULL);
 }

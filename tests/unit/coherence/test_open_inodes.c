@@ -86,6 +86,25 @@ static void a_mount_that_has_never_reported_is_not_queried(void **state)
     assert_false(was_queried(old));
 }
 
+static void among_many_mounts_only_the_active_ones_are_queried_often(void **state)
+{
+    struct session *idle = env_mount(&env, NULL, 0), *active = env_mount(&env, NULL, 0);
+    uint64_t *mount_count = &env.store.coherence->client_count;
+    (void)state;
+    assert_int_equal(report(idle, NULL, 0), 0);
+    assert_int_equal(report(active, NULL, 0), 0);
+    *mount_count += 998;
+    for (int ms = 0; ms <= 2000; ms += 100, env.now_ms += 100) {
+        assert_int_equal(env_run(&env, idle, (struct kv_request){.op = KV_OP_PING}), 0);
+        assert_int_equal(report(idle, NULL, 0), 0);
+        assert_int_equal(env_run(&env, active, (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(file)}), 0);
+        open_inodes_query(&env.store);
+        assert_true(idle->lease_client.has_output == (ms % 1000 == 0));
+        assert_true(was_queried(active));
+    }
+    *mount_count -= 998;
+}
+
 static void queries_are_rate_limited_and_an_idle_store_queries_only_if_it_may_evict_soon(void **state)
 {
     struct session *mount = env_mount(&env, NULL, 0);
@@ -202,6 +221,7 @@ static void a_mount_that_cannot_report_is_awaited_only_for_the_grace_period(void
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        TEST(among_many_mounts_only_the_active_ones_are_queried_often),
         TEST(a_report_replaces_only_its_own_sessions_previous_one),
         TEST(a_mount_that_has_never_reported_is_not_queried),
         TEST(queries_are_rate_limited_and_an_idle_store_queries_only_if_it_may_evict_soon),
