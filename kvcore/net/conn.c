@@ -236,7 +236,7 @@ static bool must_pause(const struct conn *conn)
 static bool can_resume(const struct conn *conn)
 {
     return conn->paused && !conn->closing && !is_corked(conn) && !must_pause(conn) &&
-           (conn->never_pauses || conn_output_bytes(conn) <= CONN_OUTPUT_PAUSE_BYTES);
+           (conn->never_pauses || !conn_has_excess_output(conn));
 }
 
 /* Moves a list of dirty connections to group->flushing. Connections that become dirty later start a new list. */
@@ -316,10 +316,16 @@ void conn_recycle(struct buf *spare, struct buf *buf)
 
 bool conn_has_output(const struct conn *conn) { return conn->writing || conn_output_bytes(conn); }
 
-bool conn_is_congested(const struct conn *conn)
+uint64_t conn_unread_bytes(const struct conn *conn)
 {
-    return conn->writing && conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES;
+    uv_os_fd_t fd;
+    int queued = 0;
+    if (uv_fileno(&conn->handle, &fd) == 0)
+        ioctl(fd, TIOCOUTQ, &queued);
+    return conn_output_bytes(conn) + (uint64_t)queued;
 }
+
+bool conn_is_congested(const struct conn *conn) { return conn->writing && conn_has_excess_output(conn); }
 
 bool conn_is_writable(const struct conn *conn)
 {
@@ -507,8 +513,7 @@ static void flush(struct conn *conn, bool may_wait)
         conn_close(conn, conn->error);
         return;
     }
-    if (!conn->never_pauses &&
-        (is_corked(conn) || must_pause(conn) || conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES))
+    if (!conn->never_pauses && (is_corked(conn) || must_pause(conn) || conn_has_excess_output(conn)))
         pause_input(conn);
     if ((can_resume(conn) || (conn->paused && is_corked(conn))) && !conn->dirty_link)
         dirty_add(conn);

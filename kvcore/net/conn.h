@@ -25,7 +25,7 @@
  * Backpressure: a connection with more than CONN_OUTPUT_PAUSE_BYTES of unsent output is paused, and no further input is
  * read or handled. A peer that does not read therefore costs that much memory plus one reply, and does not delay other
  * connections. Replies to requests already in flight may still be added; beyond CONN_OUTPUT_BYTES_MAX the connection is
- * closed with KV_BUSY.
+ * closed with KV_BUSY. While the whole group has much unsent output, a connection pauses at LARGE_REPLY_BYTES already.
  *
  * Limits: the partial messages of a group use at most input_bytes_max, and its unsent replies at most output_bytes_max.
  * A connection that would exceed either limit is closed with KV_BUSY. The owner logs why a connection closed.
@@ -106,6 +106,11 @@ void conn_group_cork(struct conn_group *group, bool corked);
 
 /* Sets `batching`, and makes sure that before_flush runs even if no connection has output. */
 void conn_group_start_batching(struct conn_group *group);
+
+static inline bool conn_group_has_much_output(const struct conn_group *group)
+{
+    return group->output_bytes >= group->output_bytes_max / 4;
+}
 
 /* Adds the section `net` of `info`. */
 struct kv_fields;
@@ -307,6 +312,19 @@ bool conn_is_transferring(const struct conn *conn);
 /* If TCP has timed out waiting for an ACK, returns for how long the peer's kernel has sent nothing. Otherwise returns
  * 0, also if the peer's process is slow or stopped. */
 int64_t conn_unacknowledged_ms(const struct conn *conn);
+
+/* Returns the number of unsent bytes. */
+static inline uint64_t conn_output_bytes(const struct conn *conn)
+{
+    uint64_t bytes = conn->out.len + conn->parked_bytes;
+    if (conn->writing)
+        bytes += uv_stream_get_write_queue_size(&conn->stream);
+    return conn->link ? bytes + conn->plaintext.len - conn->encrypted_bytes + conn->link->wire.len : bytes;
+}
+
+/* Like conn_output_bytes, but includes what waits in the socket, so it changes whenever the peer reads. Costs a system
+ * call. */
+uint64_t conn_unread_bytes(const struct conn *conn);
 
 /* Returns whether any output is unsent. */
 bool conn_has_output(const struct conn *conn);

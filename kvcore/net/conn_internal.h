@@ -11,13 +11,11 @@ struct conn_lookahead {
     struct message messages[CONN_LOOKAHEAD];
 };
 
-/* Returns the number of unsent bytes. */
-static inline uint64_t conn_output_bytes(const struct conn *conn)
+/* Returns whether so much output is unsent that the connection must pause. */
+static inline bool conn_has_excess_output(const struct conn *conn)
 {
-    uint64_t bytes = conn->out.len + conn->parked_bytes;
-    if (conn->writing)
-        bytes += uv_stream_get_write_queue_size(&conn->stream);
-    return conn->link ? bytes + conn->plaintext.len - conn->encrypted_bytes + conn->link->wire.len : bytes;
+    uint64_t bytes = conn_output_bytes(conn);
+    return bytes > LARGE_REPLY_BYTES && (bytes > CONN_OUTPUT_PAUSE_BYTES || conn_group_has_much_output(conn->group));
 }
 
 /* Returns whether a paused connection is read. A Redis client may be blocked in sending a pipeline, and would then

@@ -161,7 +161,7 @@ static int64_t decode_one(struct conn *conn, struct decoder *decoder, const char
 
 void conn_limit_output(struct conn *conn)
 {
-    if (conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)
+    if (conn_has_excess_output(conn))
         conn_flush(conn);
 }
 

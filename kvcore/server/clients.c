@@ -75,7 +75,7 @@ static void detach_client(struct client_conn *client)
     latency_detach(client);
     outbox_close(&client->outbox);
     requests_drop_queued(client);
-    time_slice_drop(&client->server->slices, &client->slice);
+    time_slice_drop(&client->slice);
     parked_drop(&client->server->parked, client);
     requests_count_parked(client->server);
     store_session_disconnect(client->server->store, client->session);
@@ -213,6 +213,7 @@ static const struct redis_host redis_host = {.kind = REDIS_HOST_NODE,
 /* --- accepting --- */
 
 static const struct conn_handler client_handler = {.on_message = server_on_message,
+                                                   .on_written = read_budget_on_written,
                                                    .on_lookahead = requests_on_lookahead,
                                                    .on_batch_end = requests_on_batch_end,
                                                    .on_close = on_client_closed};

@@ -1,5 +1,6 @@
 /* Executes a client's requests, or queues them while they cannot run: without the primary's lease (lease_queue.h),
- * during a migration (parked.h), or between time slices (time_slice.h). */
+ * during a migration (parked.h), between time slices (time_slice.h), or beyond the budget for large reads
+ * (read_budget.c). */
 #include "kvcore/server/server_internal.h"
 
 #include "kvcore/base/error.h"
@@ -161,6 +162,7 @@ static bool execute(struct client_conn *client, const struct message *message, b
     }
     client->session->message = request_number(message);
     client->session->may_yield = may_yield;
+    client->session->lacks_read_budget = !read_budget_begin_request(client);
     struct store_outcome outcome = store_execute(server->store, client->session, &message->request, &server->reply);
     apply_outcome(client, &outcome);
     /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
@@ -174,7 +176,10 @@ static bool execute(struct client_conn *client, const struct message *message, b
         client->conn.pings_while_receiving = strcmp(client->session->client, "kvcored") == 0;
     if (message->request.op == KV_OP_CANCEL)
         cancel_parked(client, (uint32_t)message->request.ticket);
+    client->slice.is_large_read = outcome.large_reply_bytes;
     if (!outcome.parks && !outcome.yields) {
+        if (outcome.large_reply_bytes)
+            read_budget_charge(client, outcome.large_reply_bytes);
         if (server->reply.error && conn_is_redis(&client->conn)) {
             redis_routing_redirect(client, &message->request);
             if (message->request.resp_flags & KV_RESP_EXEC)
@@ -188,6 +193,8 @@ static bool execute(struct client_conn *client, const struct message *message, b
         park(client, message, times);
     else
         client->yielded_times = *times;
+    if (outcome.large_reply_bytes)
+        read_budget_on_wait(server);
     return !outcome.parks;
 }
 
@@ -310,10 +317,29 @@ static bool execute_again(struct conn *conn, const struct message *message)
     return execute(client, message, true, &client->yielded_times);
 }
 
+static bool may_retry(struct server *server)
+{
+    return !has_parked_to_run(server) && !server->group.paused && has_lease_now(server);
+}
+
 bool requests_retry_yielded(struct server *server)
 {
-    return !TAILQ_EMPTY(&server->slices.yielded) && !server->store->id_wait && !has_parked_to_run(server) &&
-           !server->group.paused && has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
+    struct time_slice *slice = TAILQ_FIRST(&server->slices.yielded);
+    if (!slice || server->store->id_wait || !may_retry(server))
+        return false;
+    time_slice_retry(&server->slices, slice, execute_again);
+    return !TAILQ_EMPTY(&server->slices.yielded);
+}
+
+void requests_retry_large_reads(struct server *server)
+{
+    server->read_budget.bytes = 0;
+    for (struct time_slice *slice; (slice = read_budget_next(server)) && may_retry(server);) {
+        time_slice_retry(&server->slices, slice, execute_again);
+        conn_flush(slice->conn); /* so that the unsent output includes what the socket has not taken */
+        if (slice->list == &server->slices.yielded)
+            server_schedule_late_work(server);
+    }
 }
 
 void server_on_message(struct conn *conn, const struct message *message)

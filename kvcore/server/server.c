@@ -18,6 +18,8 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_counter(fields, "clients.accepted", server->accepted, "Connections accepted.");
     auth_add_info(server->auth, server->client_count, server->options.connections_max, fields);
     conn_group_add_info(&server->group, fields);
+    fields_counter(fields, "net.large_reads_waited", server->read_budget.waits,
+                   "Large reads that had to wait for their turn.");
     refusals_add_info(&server->store->refusals, clock_now_ms(), fields);
     unknown_commands_add_info(&server->store->unknown_commands, clock_now_ms(), fields);
 }
@@ -41,6 +43,7 @@ static void on_late_work(uv_idle_t *idle)
     clients_free_lingering(server);
     bool has_more = !server->group.paused && store_run_cleanup(server->store);
     has_more |= requests_retry_yielded(server);
+    requests_retry_large_reads(server);
     has_more |= replies_send_deferred(server, false);
     has_more |= replies_send_deferred(server, true);
     replies_send_recalls(server);
@@ -125,8 +128,10 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     uv_timer_init(loop, &server->session_timer);
     uv_timer_init(loop, &server->inuse_timer);
     uv_idle_init(loop, &server->late_work);
+    uv_timer_init(loop, &server->read_budget.timer);
     server->session_timer.data = server->inuse_timer.data = server->late_work.data = server;
-    server->open_handles += 3;
+    server->read_budget.timer.data = server;
+    server->open_handles += 4;
     clients_start_session_timer(server);
     store->deferred.on_ready = on_deferred_ready;
     store->deferred.owner = server;
@@ -202,6 +207,7 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
     uv_close((uv_handle_t *)&server->late_work, on_handle_closed);
     uv_close((uv_handle_t *)&server->session_timer, on_handle_closed);
     uv_close((uv_handle_t *)&server->inuse_timer, on_handle_closed);
+    uv_close((uv_handle_t *)&server->read_budget.timer, on_handle_closed);
     server_finish_if_closed(server);
 }
 

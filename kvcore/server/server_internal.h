@@ -12,6 +12,21 @@
 #include "kvcore/server/server.h"
 #include "kvcore/server/time_slice.h"
 
+/* How fast a client reads large replies (read_budget.c). Times are the loop's. */
+struct large_reader {
+    uint64_t reply_ms; /* when its last large reply was added, or 0 once the socket has taken that */
+    uint64_t slow_until_ms;
+    uint64_t unread_bytes; /* at the last check */
+    uint64_t stalled_ms;   /* for how long the checks have seen the same unread_bytes */
+};
+
+struct read_budget {
+    uint64_t bytes;         /* of the large replies since the last late work, which runs at most once in an iteration */
+    uint64_t stalled_bytes; /* of the unsent replies to stalled clients, at the last check */
+    uint64_t waits;         /* counts the requests that had to wait */
+    uv_timer_t timer;       /* runs while requests wait */
+};
+
 /* An accepted connection. */
 struct client_conn {
     struct conn conn;
@@ -22,6 +37,7 @@ struct client_conn {
     struct outbox outbox;
     struct lease_waiter waiter;
     struct time_slice slice;
+    struct large_reader reader;
     struct request_times yielded_times; /* of the request that has yielded */
     struct conn_latency latency;
     uint64_t parked_count;
@@ -43,6 +59,7 @@ struct server {
     struct service *service; /* borrowed; may be NULL */
     struct lease_queue lease_queue;
     struct time_slices slices;
+    struct read_budget read_budget;
     struct parked parked;
     uint64_t parked_generation; /* slot ownership generation when the last run of parked requests started */
     uint64_t slice_generation;  /* slot ownership generation when the last replay time slice ended */
@@ -100,11 +117,27 @@ void requests_resume(struct server *server);
 /* Runs the next request that has yielded. Returns whether more can continue immediately. */
 bool requests_retry_yielded(struct server *server);
 
+/* Starts a new read budget, and runs the large reads that it allows. */
+void requests_retry_large_reads(struct server *server);
+
 /* Drops the client's requests that wait for the lease. */
 void requests_drop_queued(struct client_conn *client);
 
 /* Reports the size of the queue of parked requests to the store. */
 void requests_count_parked(struct server *server);
+
+/* --- read_budget.c --- */
+
+/* Call this before each request. Returns whether the client may get a large reply now. */
+bool read_budget_begin_request(struct client_conn *client);
+/* Call this for each large reply. */
+void read_budget_charge(struct client_conn *client, uint64_t reply_bytes);
+/* Call this when a request has yielded because of its large reply. */
+void read_budget_on_wait(struct server *server);
+/* Returns the first of these requests that may run now, or NULL. */
+struct time_slice *read_budget_next(const struct server *server);
+/* Callback of struct conn_handler. */
+void read_budget_on_written(struct conn *conn);
 
 /* --- replies.c --- */
 

@@ -8,23 +8,26 @@ void time_slices_init(struct time_slices *slices)
     *slices = (struct time_slices){0};
     TAILQ_INIT(&slices->used_up);
     TAILQ_INIT(&slices->yielded);
+    TAILQ_INIT(&slices->large_reads);
 }
 
 void time_slices_close(struct time_slices *slices)
 {
-    CHECK(TAILQ_EMPTY(&slices->used_up) && TAILQ_EMPTY(&slices->yielded));
+    CHECK(TAILQ_EMPTY(&slices->used_up) && TAILQ_EMPTY(&slices->yielded) && TAILQ_EMPTY(&slices->large_reads));
     decoder_free(slices->decoder);
 }
 
-static struct time_slice_list *list_of(struct time_slices *slices, const struct time_slice *slice)
+static void enqueue(struct time_slices *slices, struct time_slice *slice)
 {
-    return slice->request.len ? &slices->yielded : &slices->used_up;
+    slice->list = !slice->request.len    ? &slices->used_up
+                  : slice->is_large_read ? &slices->large_reads
+                                         : &slices->yielded;
+    TAILQ_INSERT_TAIL(slice->list, slice, link);
 }
 
 static void pause_conn(struct time_slices *slices, struct time_slice *slice)
 {
-    TAILQ_INSERT_TAIL(list_of(slices, slice), slice, list);
-    slice->is_paused = true;
+    enqueue(slices, slice);
     conn_pause(slice->conn, true);
 }
 
@@ -37,12 +40,12 @@ bool time_slice_check(struct time_slices *slices, struct time_slice *slice, int6
     }
     if (started_ms - slice->start_ms >= TIME_SLICE_MS && !slice->conn->paused_by_owner && !slice->conn->closing)
         pause_conn(slices, slice);
-    return slice->is_paused;
+    return slice->list;
 }
 
 void time_slice_yield(struct time_slices *slices, struct time_slice *slice, const struct message *message)
 {
-    CHECK(!slice->is_paused);
+    CHECK(!slice->list);
     int rc = message->type == MESSAGE_REQUEST ? encode_request(&slice->request, message->id, &message->request)
                                               : encode_notification(&slice->request, &message->request);
     if (rc < 0) {
@@ -54,46 +57,43 @@ void time_slice_yield(struct time_slices *slices, struct time_slice *slice, cons
     pause_conn(slices, slice);
 }
 
-void time_slice_drop(struct time_slices *slices, struct time_slice *slice)
+void time_slice_drop(struct time_slice *slice)
 {
-    if (!slice->is_paused)
+    if (!slice->list)
         return;
-    TAILQ_REMOVE(list_of(slices, slice), slice, list);
+    TAILQ_REMOVE(slice->list, slice, link);
     slice->conn->group->input_bytes -= slice->request.len;
     buf_close(&slice->request);
-    slice->is_paused = false;
+    slice->list = NULL;
     slice->loop_ms = 0;
 }
 
-static void resume_conn(struct time_slices *slices, struct time_slice *slice)
+static void resume_conn(struct time_slice *slice)
 {
-    time_slice_drop(slices, slice);
+    time_slice_drop(slice);
     conn_pause(slice->conn, false);
 }
 
 void time_slices_resume(struct time_slices *slices)
 {
     while (!TAILQ_EMPTY(&slices->used_up))
-        resume_conn(slices, TAILQ_FIRST(&slices->used_up));
+        resume_conn(TAILQ_FIRST(&slices->used_up));
 }
 
-bool time_slices_retry(struct time_slices *slices, bool (*execute)(struct conn *conn, const struct message *message))
+void time_slice_retry(struct time_slices *slices, struct time_slice *slice,
+                      bool (*execute)(struct conn *conn, const struct message *message))
 {
-    struct time_slice *slice = TAILQ_FIRST(&slices->yielded);
     struct message message;
-    if (!slice)
-        return false;
     if (!slices->decoder)
         slices->decoder = decoder_new();
     if (!slices->decoder || message_decode(slices->decoder, buf_bytes(&slice->request), &message) < 0)
         conn_close(slice->conn, -ENOMEM);
     if (!slice->conn->closing && execute(slice->conn, &message)) {
-        TAILQ_REMOVE(&slices->yielded, slice, list);
-        TAILQ_INSERT_TAIL(&slices->yielded, slice, list);
+        TAILQ_REMOVE(slice->list, slice, link);
+        enqueue(slices, slice);
     } else {
-        resume_conn(slices, slice);
+        resume_conn(slice);
     }
     if (slices->decoder)
         decoder_trim(slices->decoder);
-    return !TAILQ_EMPTY(&slices->yielded);
 }

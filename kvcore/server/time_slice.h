@@ -4,7 +4,7 @@
  *
  * A request that yields (store_outcome.yields) is copied, and executed again in later iterations until it completes.
  * Its connection stays paused until then, so the client's requests still run in order. One such request runs per
- * iteration. The copies count toward the input limit of the server's connections.
+ * iteration. Large reads wait in a separate list, for their own budget (read_budget.c). The copies count toward the input limit of the server's connections.
  */
 #ifndef KV_SERVER_TIME_SLICE_H
 #define KV_SERVER_TIME_SLICE_H
@@ -18,13 +18,14 @@ struct time_slice {
     struct conn *conn;
     uint64_t loop_ms; /* the loop's time, which identifies the iteration in which the slice started */
     int64_t start_ms;
-    struct buf request; /* the request that has yielded, encoded */
-    bool is_paused;
-    TAILQ_ENTRY(time_slice) list;
+    struct buf request;           /* the request that has yielded, encoded */
+    bool is_large_read;           /* set by the caller before a request yields */
+    struct time_slice_list *list; /* NULL unless the connection is paused */
+    TAILQ_ENTRY(time_slice) link;
 };
 
 struct time_slices {
-    TAILQ_HEAD(time_slice_list, time_slice) used_up, yielded;
+    TAILQ_HEAD(time_slice_list, time_slice) used_up, yielded, large_reads;
     struct decoder *decoder;
 };
 
@@ -39,13 +40,14 @@ bool time_slice_check(struct time_slices *slices, struct time_slice *slice, int6
 void time_slice_yield(struct time_slices *slices, struct time_slice *slice, const struct message *message);
 
 /* Removes a connection that is closing. */
-void time_slice_drop(struct time_slices *slices, struct time_slice *slice);
+void time_slice_drop(struct time_slice *slice);
 
 /* Resumes the connections that have used up their slice. */
 void time_slices_resume(struct time_slices *slices);
 
-/* Executes the next request that has yielded. `execute` returns true if the request yields again. Returns whether any
- * yielded requests remain. */
-bool time_slices_retry(struct time_slices *slices, bool (*execute)(struct conn *conn, const struct message *message));
+/* Executes a request that has yielded. `execute` returns true if the request yields again; it then moves to the end of
+ * its list. */
+void time_slice_retry(struct time_slices *slices, struct time_slice *slice,
+                      bool (*execute)(struct conn *conn, const struct message *message));
 
 #endif

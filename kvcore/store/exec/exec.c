@@ -226,3 +226,17 @@ int exec_apply(struct exec *exec, struct effect *effect)
             sink->on_effect(sink, exec->session, effect);
     return 0;
 }
+
+/* A dump advances its snapshot, and `carry` its migration. The operations that a loading node allows must work on an
+ * overloaded one too. */
+static bool may_run_again(const struct exec *exec)
+{
+    enum kv_op op = exec->request->op;
+    return !exec->changed && op != KV_OP_DUMP && op != KV_OP_CARRY && !(kv_op_info(op)->flags & KV_OP_L);
+}
+
+int exec_check_large_reply(struct exec *exec, uint64_t bytes)
+{
+    exec->outcome->large_reply_bytes = bytes;
+    return exec->session->may_yield && exec->session->lacks_read_budget && may_run_again(exec) ? -EINPROGRESS : 0;
+}

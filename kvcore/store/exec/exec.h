@@ -361,4 +361,12 @@ struct kv_entry *exec_entries(struct exec *exec, size_t count);
 /* Rejects a request that is meant for a sentinel. */
 int exec_reject_sentinel_op(struct exec *exec);
 
+/* exec_check_reply_size records that the reply has at least `bytes` of values and names. It returns -EINPROGRESS if the
+ * request must yield instead of sending so much. A handler that copies values calls it before each copy. */
+int exec_check_large_reply(struct exec *exec, uint64_t bytes);
+static inline int exec_check_reply_size(struct exec *exec, uint64_t bytes)
+{
+    return bytes > LARGE_REPLY_BYTES ? exec_check_large_reply(exec, bytes) : 0;
+}
+
 #endif

@@ -273,6 +273,9 @@ struct store_outcome {
     /* Set only with session->may_yield: the request has done one slice of lengthy preparation, and has no reply yet.
      * The caller serves other clients, and executes it again before any later request of this session. */
     bool yields;
+    /* The approximate size of the reply if it exceeds LARGE_REPLY_BYTES, or 0. With `yields`, the reply was discarded
+     * because of session->lacks_read_budget. */
+    uint64_t large_reply_bytes;
     struct resumable_session *session; /* the connection's new session, or NULL if unchanged */
     void *killed;                      /* a connection that the caller must close, or NULL */
 };

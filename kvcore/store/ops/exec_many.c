@@ -111,7 +111,8 @@ int exec_MGET(struct exec *exec)
             return kv_reply_fail(exec->reply, -EFBIG,
                                  "mget: the values are too long for one message (at most %u bytes)", READ_BYTES_MAX);
         entries[i] = (struct kv_entry){.present = true, .cookie = text->len, .name.len = inode_size(inode)};
-        rc = copy_value(text, inode);
+        if ((rc = exec_check_reply_size(exec, text->len + inode_size(inode))) == 0)
+            rc = copy_value(text, inode);
     }
     if (rc < 0)
         return rc;

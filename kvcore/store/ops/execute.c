@@ -340,6 +340,20 @@ static void uncount_request(struct store *store, const struct kv_request *reques
     store->stats.op_counts[activity_label(store, request).op]--;
 }
 
+/* Returns the approximate size of the values and names in a reply. */
+static uint64_t data_bytes(const struct kv_reply *reply)
+{
+    enum { ATTR_BYTES = 64 };
+    uint64_t bytes = 0;
+    if (reply->kind == KV_REPLY_BYTES || reply->kind == KV_REPLY_ATTR)
+        return reply->count ? reply->bytes : 0;
+    if (reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME)
+        bytes = reply->count * ATTR_BYTES;
+    for (size_t i = 0; (reply->kind == KV_REPLY_ENTRIES || reply->kind == KV_REPLY_VALUES) && i < reply->count; i++)
+        bytes += reply->kind == KV_REPLY_ENTRIES || reply->entries[i].present ? reply->entries[i].name.len : 0;
+    return bytes;
+}
+
 /* Runs the handler, with the steps that every request needs around it. */
 static void run_handler(struct exec *exec, enum durability level)
 {
@@ -355,15 +369,22 @@ static void run_handler(struct exec *exec, enum durability level)
     exec->write_set.bounded = caches_reply && store->is_replicated;
     exec->wants_post_op_attrs = reply->has_post_op = kv_op_has_post_op(request->op, request->options);
     store->post_op_attrs.count = 0;
+    uint64_t hits = store->stats.hits, misses = store->stats.misses;
+    exec->session->open_report.is_active |=
+        !(info->flags & KV_OP_L) && request->op != KV_OP_INUSE && request->op != KV_OP_KEEP;
     int rc = call_handler(exec);
     if (rc == -ENOSPC && exec->need.bytes && !reply->error)
         rc = call_after_eviction(exec);
+    if (rc == 0)
+        rc = exec_check_reply_size(exec, data_bytes(reply));
     if (rc == 0 && exec->changed && caches_reply)
         cache_reply(exec);
     exec_end(exec);
     if (rc == -EINPROGRESS) {
         exec->outcome->yields = true;
         uncount_request(store, request);
+        store->stats.hits = hits;
+        store->stats.misses = misses;
     }
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));

@@ -70,6 +70,9 @@ int redis_reply_range(struct redis_call *call, const struct inode *file, uint64_
         call->exceeds_reply_limit = true; /* the whole request fails, so the value need not be copied */
         return 0;
     }
+    bool may_fail_request = call->exec->request->op == KV_OP_RESP_READ && !call->script && !call->in_transaction;
+    if (may_fail_request && exec_check_reply_size(call->exec, call->out.out->len + length) < 0)
+        return -EINPROGRESS;
     if (length > call->value_bytes_left)
         return redis_fail(call,
                           "ERR a value of %" PRIu64 " bytes does not fit in the reply, which has space for %" PRIu64
