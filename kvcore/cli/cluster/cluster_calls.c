@@ -243,14 +243,16 @@ int cluster_requires_password(struct cluster_admin *admin, const char *address, 
 static bool is_permanent_error(int rc) { return rc == KV_NOAUTH || rc == KV_TLS || rc == -EPROTO || rc == -ENOTSUP; }
 
 /* A member that has left its shard also serves, standalone. A node in a cluster is therefore preferred to a node in
- * none. */
+ * none. A rejection is permanent only if most addresses return one, because a minority may have another password. */
 static int find_once(struct cluster_admin *admin, const char *addresses, struct node_view *ret_view)
 {
     char address[MEMBER_ADDRESS_BYTES];
     struct node_view view;
     int rc = cluster_fail(admin, -ECONNREFUSED, "no address is known");
+    char rejection[CLUSTER_ERROR_BYTES];
+    int count = 0, rejections = 0, rejection_rc = 0;
     bool is_found = false, has_member = false;
-    for (const char *rest = addresses; addresses_next(&rest, address);) {
+    for (const char *rest = addresses; addresses_next(&rest, address); count++) {
         rc = cluster_query_node(admin, address, &view);
         const struct membership *membership = &view.status.membership;
         has_member |= rc == 0 && membership->shard && view.cluster;
@@ -266,7 +268,15 @@ static int find_once(struct cluster_admin *admin, const char *addresses, struct 
         if (rc == 0 && view.cluster)
             return 0;
         is_found |= rc == 0;
+        if (is_permanent_error(rc)) {
+            rejections++;
+            rejection_rc = rc;
+            memcpy(rejection, admin->last_error, sizeof rejection);
+        }
     }
+    if (!is_found && rejections)
+        return rejections > count / 2 ? cluster_fail(admin, rejection_rc, "%s", rejection)
+                                      : cluster_fail(admin, -ETIMEDOUT, "%s; no other member is serving", rejection);
     if (is_found && has_member && !ret_view->status.membership.shard)
         return cluster_fail(
             admin, -ETIMEDOUT,
@@ -404,7 +414,7 @@ const struct kv_reply *cluster_call_sentinels(struct cluster_admin *admin, const
 {
     const struct sentinel_list *list = &admin->sentinel_group.sentinels;
     const struct kv_reply *reply = NULL;
-    char busy_error[CLUSTER_ERROR_BYTES] = "", all[ERROR_TEXT_BYTES];
+    char busy_error[CLUSTER_ERROR_BYTES] = "", rejection[CLUSTER_ERROR_BYTES] = "", all[ERROR_TEXT_BYTES];
     do {
         for (uint32_t i = 0, rejections = 0; i < list->count; i++, admin->preferred_sentinel++) {
             reply = cluster_call(admin, list->addresses[admin->preferred_sentinel % list->count], request,
@@ -414,11 +424,15 @@ const struct kv_reply *cluster_call_sentinels(struct cluster_admin *admin, const
                 return reply;
             if (reply->error == KV_BUSY)
                 memcpy(busy_error, admin->last_error, sizeof busy_error);
+            if (is_permanent_error(reply->error))
+                memcpy(rejection, admin->last_error, sizeof rejection);
         }
     } while (cluster_pause(admin, CLUSTER_POLL_MS, deadline_ms));
     sentinel_list_format(list, all, sizeof all);
     if (busy_error[0])
         cluster_fail(admin, 0, "the sentinels cannot agree: %s", busy_error);
+    else if (rejection[0])
+        cluster_fail(admin, 0, "%s; no other sentinel responds: start the rest of %s", rejection, all);
     else
         cluster_fail(admin, 0, "no sentinel responds (%s): start %s", admin->last_error, all);
     return reply;
