@@ -374,6 +374,8 @@ void formation_io_apply_min_in_sync(struct formation_io *io)
     member_keep_min_in_sync(&io->replication->member, !io->is_unmanaged);
 }
 
+bool formation_io_is_unmanaged(const struct formation_io *io) { return io->is_unmanaged; }
+
 static void set_unmanaged(struct formation_io *io, bool is_unmanaged)
 {
     io->is_unmanaged = is_unmanaged;

@@ -44,6 +44,9 @@ void formation_io_open(struct formation_io *io, const struct config *config, str
 /* Applies min-in-sync, which `members` does not affect in a shard that was set up without it. Accepts a zeroed `io`. */
 void formation_io_apply_min_in_sync(struct formation_io *io);
 
+/* Returns whether the setting has no effect, because the shard was set up without it. */
+bool formation_io_is_unmanaged(const struct formation_io *io);
+
 /* Both functions accept a zeroed `io`. Start after replication_start, and close before replication_close. */
 void formation_io_start(struct formation_io *io);
 void formation_io_close(struct formation_io *io);

@@ -138,7 +138,7 @@ static void on_loaded(void *user, int rc, const char *error)
     if (rc == 0)
         formation_io_start(&daemon->formation);
     if (rc == 0 && !daemon->stopping)
-        saved_io_start(&daemon->saved, &daemon->replication, server_auth(daemon->server));
+        saved_io_start(&daemon->saved, &daemon->replication, &daemon->formation, server_auth(daemon->server));
     if (rc == 0 && (rc = migrator_io_new(&daemon->replication, &daemon->migrator)) < 0)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)

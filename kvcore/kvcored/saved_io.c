@@ -153,11 +153,10 @@ static uint64_t cluster_of(const struct saved_io *io)
 
 /* --- the register --- */
 
-/* A cluster's sentinels monitor a new shard before that has the slot map. */
+/* The setting `members` leads to a cluster, whose sentinels monitor a new shard before that has the slot map. */
 static bool awaits_map(const struct saved_io *io)
 {
-    const char *name = io->replication->member.file.membership.group.name;
-    return config_of(io)->members[0] && (!name[0] || strncmp(name, "shard-", strlen("shard-")) == 0);
+    return config_of(io)->members[0] && !formation_io_is_unmanaged(io->formation);
 }
 
 /* An emptied member learns from its data whether its shard is in a cluster, and in which. */
@@ -208,12 +207,23 @@ static bool may_fill_register(const struct saved_io *io)
     return is_in_first_shard(io) && (member->in_shard ? member_is_primary(member) : !config_of(io)->sub_replica);
 }
 
-/* The users of a node's previous store must not get access to its new one. */
+static bool is_replicated(const struct saved_io *io)
+{
+    const struct member *member = &io->replication->member;
+    return io->replication->senders.first ||
+           (member->in_shard && (member->file.is_sub || member->file.membership.config.count > 1));
+}
+
+/* The users of a node's previous store must not get access to its new one. A full sync does not show whether the shard
+ * was detached from the copy's cluster or was its last shard, so it counts as a detach. */
 static void discard_foreign_copy(struct saved_io *io)
 {
     struct errmsg errmsg;
     struct saved_version version = saved_state_version(buf_bytes(&io->text));
     uint64_t detached_from = io->replication->engine->store.state.ownership.detached_from;
+    if (io->full_syncs != io->replication->full_syncs)
+        detached_from = version.cluster;
+    io->full_syncs = io->replication->full_syncs;
     bool is_foreign =
         io->joins != io->replication->joins ||
         (version.generation && version.cluster != cluster_of(io) &&
@@ -312,9 +322,9 @@ static void on_tick(uv_timer_t *timer)
             call_register(io, NULL);
     } else if (io->replication->member.in_shard || !config_of(io)->members[0]) {
         io->users.is_pending = false;
-        if (io->text.len && io->replication->senders.first && !io->has_warned_of_replicas) {
-            log_warning("without sentinels, new replicas lack the saved settings and users until you run `kv config "
-                        "export | kv config import`");
+        if (io->text.len && is_replicated(io) && !io->has_warned_of_replicas) {
+            log_warning("new replicas lack this node's saved settings and users, which cannot change until the shard "
+                        "has sentinels; see `kv cluster create`");
             io->has_warned_of_replicas = true;
         }
     }
@@ -336,6 +346,7 @@ static void add_state(const struct saved_io *io, struct kv_fields *fields)
     fields_bytes(fields, "register", bytes_of(group ? name : ""));
     fields_number(fields, "registers_id", group ? group->registers_id : 0);
     fields_number(fields, "cluster", cluster_of(io));
+    fields_number(fields, "fills_register", may_fill_register(io));
     fields_number(fields, "has_password", auth->password[0] != 0);
     fields_number(fields, "has_users_file", auth->users_path[0] != 0);
 }
@@ -367,16 +378,15 @@ static int check_changes(struct saved_io *io, struct bytes changes, struct errms
 /* The generation makes this a compare-and-swap, as on the register. */
 static int adopt_without_register(struct saved_io *io, struct bytes text, struct errmsg *errmsg)
 {
-    if (io->replication->member.in_shard && io->replication->member.file.is_sub)
+    if (is_replicated(io))
         return errmsg_set(errmsg, -EINVAL,
-                          "a sub-replica needs sentinels to save settings and users; to remove all of them, stop it "
-                          "and delete its " COPY_NAME);
+                          "a shard with replicas or sub-replicas needs sentinels to save settings, and to change or "
+                          "remove users. Start them with `kv cluster create PRIMARY`, and repeat this at the primary");
     if (!config_of(io)->dir[0])
         return errmsg_set(errmsg, -EINVAL, "saving needs a data directory: start the node with --dir");
     if (text.len > REGISTER_VALUE_BYTES_MAX)
         return errmsg_set(errmsg, -EINVAL, "the saved settings and users are too large");
-    if (saved_state_version(text).generation <= saved_state_version(buf_bytes(&io->text)).generation &&
-        !bytes_equal(text, buf_bytes(&io->text)))
+    if (saved_state_version(text).generation <= saved_state_version(buf_bytes(&io->text)).generation)
         return errmsg_set(errmsg, -EINVAL, "another command has just saved a change: try again");
     return adopt(io, text, errmsg);
 }
@@ -385,10 +395,11 @@ static int check_written(const struct saved_io *io, struct errmsg *errmsg)
 {
     if (!io->is_writing && io->logged_rc < 0)
         return errmsg_set(errmsg, -EINVAL,
-                          "the change applies, but a restart would undo it: cannot write " COPY_NAME
+                          "the last change applies, but a restart would undo it: cannot write " COPY_NAME
                           " (%s); the node keeps trying",
                           error_text(io->logged_rc));
-    return io->is_writing || io->is_dirty ? errmsg_set(errmsg, -EBUSY, "the node is still writing " COPY_NAME) : 0;
+    bool is_due = io->is_dirty && config_of(io)->dir[0];
+    return io->is_writing || is_due ? errmsg_set(errmsg, -EBUSY, "the node is still writing " COPY_NAME) : 0;
 }
 
 static int execute(struct live_config_extension *extension, struct bytes action, struct bytes value,
@@ -464,8 +475,10 @@ void saved_io_init(struct saved_io *io, struct live_config *live)
     saved_io_reload(io, config);
 }
 
-void saved_io_start(struct saved_io *io, struct replication *replication, struct auth *auth)
+void saved_io_start(struct saved_io *io, struct replication *replication, const struct formation_io *formation,
+                    struct auth *auth)
 {
+    io->formation = formation;
     io->replication = replication;
     io->auth = auth;
     uv_timer_init(replication->loop, &io->timer);

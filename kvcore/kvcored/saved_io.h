@@ -2,8 +2,8 @@
  *
  * `kv` changes the sentinels' register, and then sends the new text to every member. A member that has missed it reads
  * the register when it starts, in each new epoch, and every few seconds. The copy is a file in the data directory, so
- * it applies from the start and while the sentinels are down. Without sentinels only the copies exist, and `kv` keeps
- * them equal.
+ * it applies from the start and while the sentinels are down. A single server has only its copy, which cannot
+ * change while that server has replicas but no sentinels.
  *
  * A register in which nothing has been saved does not replace a copy. The primary of the first shard writes its copy
  * there instead, so a single server keeps its users when it grows into a replicated store. A node discards its copy
@@ -15,6 +15,7 @@
 #include "kvcore/auth/auth.h"
 #include "kvcore/auth/saved_users.h"
 #include "kvcore/config/live_config.h"
+#include "kvcore/kvcored/formation_io.h"
 #include "kvcore/kvcored/saved_settings.h"
 #include "replica/host/replication.h"
 
@@ -27,9 +28,10 @@ struct saved_io {
     struct saved_users users;
     struct buf text;
     struct replication *replication; /* NULL until saved_io_start */
+    const struct formation_io *formation;
     struct auth *auth;
     uv_timer_t timer;
-    unsigned joins; /* the last value of replication->joins */
+    unsigned joins, full_syncs; /* the last values of these fields of `replication` */
     bool has_warned_of_replicas;
     /* Reading the register: */
     bool is_calling;
@@ -54,8 +56,9 @@ void saved_io_close(struct saved_io *io);
 /* Applies the saved values to the valid settings that a reload has read. */
 void saved_io_reload(struct saved_io *io, struct config *loaded);
 
-/* Start after replication_start. Stop before the server is freed; that accepts an `io` that has not started. */
-void saved_io_start(struct saved_io *io, struct replication *replication, struct auth *auth);
+/* Start after formation_io_start. Stop before the server is freed; that accepts an `io` that has not started. */
+void saved_io_start(struct saved_io *io, struct replication *replication, const struct formation_io *formation,
+                    struct auth *auth);
 void saved_io_stop(struct saved_io *io);
 
 #endif

@@ -37,12 +37,12 @@ void rule_users_differ(const struct rule_input *input)
         rule_report(input, "The node %s still uses its previous users: %s.\nCorrect its users-file.", input->subject,
                     row_text(member, "users_error"));
     else if (is_comparable(member) && !row_is(member, "users_fingerprint", row_text(reference, "users_fingerprint")))
-        rule_report(
-            input,
-            "The nodes %s and %s differ in their users (%.0f and %.0f) or permissions.\n"
-            "Give all nodes the same users-file, or none. Users of `kv user` need sentinels: see `kv sentinel check`.",
-            row_text(reference, "address"), input->subject, row_sum(0, row_number(reference, "users")),
-            row_sum(0, row_number(member, "users")));
+        rule_report(input,
+                    "The nodes %s and %s differ in their users (%.0f and %.0f) or permissions.\n"
+                    "Give all nodes the same users-file, or none. Users of `kv user` reach other nodes only through "
+                    "sentinels: start them with `kv cluster create`, or see `kv sentinel check`.",
+                    row_text(reference, "address"), input->subject, row_sum(0, row_number(reference, "users")),
+                    row_sum(0, row_number(member, "users")));
 }
 
 /* --- memory limits; the sentinels compare those of the shards that they monitor --- */

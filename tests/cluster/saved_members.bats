@@ -142,30 +142,92 @@ lacks_saved_values() { user_count_is "$1" 0 && [ ! -s "$T/$1/saved.conf" ] && ! 
     exits 0 '^user app' kv config export
 }
 
-@test "a shard without sentinels saves while every member is up, and keeps its values when it gets sentinels" {
+# follow_advice PATTERN COMMAND...: the command must fail. Runs the command in its error that begins with PATTERN.
+follow_advice() {
+    local advice
+    exits 4 "\`$1" "${@:2}"
+    read -ra advice < <(grep -o "\`$1[^\`]*" "$T/last.out" | tr -d '`')
+    "${advice[@]}"
+}
+
+@test "a server that has gained a replica says how to remove a user, and that works" {
     start_with_user a app
-    KV_STORE=kv://$(address_of a)
-    add_user web write=web
     start_node b --password-file "$T/password" --replica-of "$(address_of a)"
+    KV_STORE=kv://$(address_of a),$(address_of b)
     wait_until in_sync a b
     wait_until grep -q 'new replicas lack' "$T/a.log"
+    exits 0 '^user app' on b config export
     kv failover
-    wait_until is_primary b
-    exits 1 'no such user' kv user remove nobody
-    user_count_is b 2
-    kv user remove web
-    user_count_is a 1
-    user_count_is b 1
+    wait_until in_sync b a
     kill_node a
-    KV_STORE=kv://$(address_of b)
-    exits 4 'kv forget' kv user remove app
-    user_count_is b 1
+    exits 4 'only member with saved values' on b config export
     start_node a --password-file "$T/password"
     wait_until in_sync b a
-    kv cluster create "$(address_of b),$(address_of a)"
+    follow_advice 'kv failover' kv user remove app
+    wait_until in_sync a b
+    follow_advice 'kv cluster create' kv user remove app
+    as app ping
+    kv user remove app
+    is_rejected app ping
+    user_count_is a 0
+    user_count_is b 0
+    limit_is b 64
+}
+
+@test "an export fails if only a new replica replies" {
+    start_with_user a app
+    start_node b --password-file "$T/password" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    kill_node a
+    fails on b --timeout 1s config export
+}
+
+@test "a server with a sub-replica says how to remove a user, and that works" {
+    start_with_user a app
+    start_node b --password-file "$T/password"
+    KV_STORE=kv://$(address_of a)
+    kv set key 1
+    on b replicaof --sub "$(address_of a)"
+    wait_until node_has b key 1
+    exits 4 'kv cluster create PRIMARY' kv user remove app
+    kv cluster create "$(address_of a)"
+    wait_until user_count_is b 1
     kv user remove app
     user_count_is a 0
-    limit_is a 64
+    wait_until user_count_is b 0
+}
+
+@test "a replica that has missed a detach discards the cluster's values after its full sync" {
+    local round
+    start_with_user a app
+    start_node b --password-file "$T/password"
+    start_node c --password-file "$T/password" --replica-of "$(address_of b)"
+    start_node d --password-file "$T/password" --replica-of "$(address_of b)"
+    wait_until in_sync b c d
+    KV_STORE=kv://$(address_of a)
+    kv cluster create "$(address_of a)" "$(address_of b),$(address_of c),$(address_of d)"
+    wait_until grep -qs '^user app' "$T/c/saved.conf"
+    kv cluster remove 2
+    # The shard can lose a member only after all have saved the sentinels' release, which a later rejoin implies.
+    kill_node d
+    start_node d --password-file "$T/password"
+    wait_until in_sync b c d
+    kill_node c
+    exits 3 'has left the cluster' on b cluster dissolve
+    serves() { is_primary b || on b promote; }
+    # Each restart begins a log segment, which the later snapshots delete.
+    for round in 1 2 3; do
+        kill_node b
+        start_node b --password-file "$T/password" --keep-history 0
+        wait_until serves
+        on b set key $round
+        on b snapshot --wait
+    done
+    : >"$T/b.log"
+    start_node c --password-file "$T/password"
+    wait_until node_has c key 3
+    grep -q "starting a full sync of $(address_of c)" "$T/b.log"
+    WAIT_S=10 wait_until lacks_saved_values c
 }
 
 @test "reset and export reach each of several independent nodes" {
@@ -208,6 +270,48 @@ start_separate_sentinels() {
         echo sesame >"$T/password"
         start_sentinel $name
     done
+}
+
+@test "an error names the sentinel or the node that rejects the login while the others are down" {
+    start_separate_sentinels
+    start_with_user a app
+    KV_STORE=kv://$(address_of a)
+    kv cluster create --sentinels "$SENTINELS" "$(address_of a)"
+    stop_node s1
+    stop_node s2
+    stop_node s3
+    echo another >"$T/password"
+    start_sentinel s2
+    exits 3 "$(address_of s2): .*no other sentinel responds" kv --timeout 1s user remove app
+    start_node b --password-file "$T/password"
+    kill_node a
+    KV_STORE=kv://$(address_of a),$(address_of b)
+    fails kv --timeout 1s cluster dissolve 2>"$T/error"
+    grep "$(address_of b): .*no other member is serving" "$T/error"
+}
+
+@test "members has no effect on saving in a shard whose own monitor is named like that of a cluster" {
+    local name
+    start_with_user a app
+    KV_STORE=kv://$(address_of a)
+    kv set key 1
+    start_node b --password-file "$T/password" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    setup_sentinel_addresses
+    for name in s1 s2 s3; do
+        configure_sentinel $name
+        sed -i -e 's/monitor cache/monitor shard-eu/' -e "1i password-file = \"$T/password\"" "$T/$name.conf"
+    done
+    start_sentinel s1 s2 s3
+    is_monitored() { kv info replication | grep -q shard-eu; }
+    wait_until is_monitored
+    add_user web write=web
+    kill_node b
+    start_members b
+    wait_until in_sync a b
+    is 'removed app' kv user remove app
+    user_count_is b 1
+    [ ! -s "$T/stderr" ]
 }
 
 @test "a change after a cluster is dissolved outlasts the next cluster on the same sentinels" {

@@ -51,11 +51,11 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     KV_PASSWORD=second exits 4 EACCES kv --user app set app/key 2
     KV_PASSWORD=second exits 4 EACCES kv --user app config export
     exits 0 "^app +'read=app monitor'$" kv user list
-    echo third | kv user add boss admin=/
+    echo third | is 'saved boss' kv user add boss admin=/
     KV_PASSWORD=third exits 4 'its own login' kv --user boss user remove boss
     kv user remove boss
     kv config export >"$T/export"
-    echo second | kv user add app read=app monitor
+    echo second | is 'replaced the existing user app' kv user add app read=app monitor
     kv config export | cmp - "$T/export" # the same hash, so no connection closes
     kv user remove app
     KV_PASSWORD=second exits 4 NOAUTH kv --user app ping
@@ -120,7 +120,11 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
 @test "a user loses access although the copy cannot be written, and the command reports that" {
     setup_store
     echo first | kv user add app write=app
+    kv config set --save maxmemory 64mb
     mkdir "$T/data/saved.conf.tmp"
+    exits 4 'a restart would undo it' kv config reset maxmemory
+    exits 4 'a restart would undo it' kv config reset maxmemory
+    exits 4 'a restart would undo it' kv user remove app
     exits 4 'a restart would undo it' kv user remove app
     KV_PASSWORD=first exits 4 NOAUTH kv --user app ping
     rmdir "$T/data/saved.conf.tmp"

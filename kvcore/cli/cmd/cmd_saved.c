@@ -2,7 +2,7 @@
  *
  * A change has three steps: every member checks it, the sentinels store it with a compare-and-swap, and every member
  * receives the new text. A member that is down reads the register when it returns. Without sentinels nothing would
- * inform it, so every member must then be up, and the newest copy takes the place of the register.
+ * inform it, so only a single server can then save.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -22,10 +22,12 @@ struct saved_run {
     struct register_request request; /* without a name if there are no sentinels */
     struct register_value stored;    /* borrowed until the next call */
     uint64_t cluster;
-    struct buf newest_copy; /* among the members */
+    const char *first_primary; /* the node that fills an unused register, or NULL */
+    struct buf first_copy;     /* of that node */
+    const char *with_copy;     /* a member that has saved values, or NULL */
     struct buf text;
     json_t *absent; /* by the name of each member that takes no part: the reason */
-    bool has_old_member, has_copy, copies_differ;
+    bool has_old_member;
     const char *without_users, *without_users_reason; /* a member that ignores saved users, or NULL */
 };
 
@@ -40,11 +42,20 @@ static void record_member(struct saved_run *run, const char *name, const struct 
     struct sentinel_group *group = &run->config.admin.sentinel_group;
     char sentinels[SENTINELS_MAX * MEMBER_ADDRESS_BYTES];
     struct bytes text = kv_reply_text(row, "text");
-    run->copies_differ |= run->has_copy && !bytes_equal(text, buf_bytes(&run->newest_copy));
-    if (!run->has_copy ||
-        saved_state_version(text).generation > saved_state_version(buf_bytes(&run->newest_copy)).generation)
-        assign(&run->newest_copy, text);
-    run->has_copy = true;
+    uint64_t cluster = kv_reply_number(row, "cluster");
+    if (text.len)
+        run->with_copy = name;
+    /* A node that is being added to the cluster still has the copy of its previous store. */
+    if (cluster && !run->cluster) {
+        run->first_primary = NULL;
+        run->first_copy.len = 0;
+    }
+    if ((!run->cluster || cluster == run->cluster) &&
+        (kv_reply_number(row, "fills_register") ||
+         (config_run_count(&run->config) == 1 && !kv_reply_text(row, "register").len))) {
+        assign(&run->first_copy, text);
+        run->first_primary = name;
+    }
     if (kv_reply_number(row, "has_users_file") || !kv_reply_number(row, "has_password")) {
         run->without_users = name;
         run->without_users_reason = kv_reply_number(row, "has_password")
@@ -54,7 +65,7 @@ static void record_member(struct saved_run *run, const char *name, const struct 
     /* A replica that lags may not know yet that its shard has joined a cluster. */
     if (run->cluster || !kv_reply_text(row, "register").len)
         return;
-    run->cluster = kv_reply_number(row, "cluster");
+    run->cluster = cluster;
     group->sentinels.count = 0;
     reply_text(row, "register", run->request.name, sizeof run->request.name);
     group->registers_id = kv_reply_number(row, "registers_id");
@@ -105,6 +116,16 @@ static void report_absent(const struct saved_run *run, const char *consequence)
     }
 }
 
+/* A single server keeps its copy when it gets a replica, and that replica may have become the primary since. */
+static int fail_without_first_copy(const struct saved_run *run)
+{
+    cli_error(run->config.cli,
+              "%s has saved values that the primary and the sentinels lack. If that node is just joining, try again; "
+              "otherwise first make it the primary: `kv failover %s`",
+              run->with_copy, run->with_copy);
+    return EXIT_FAILED;
+}
+
 /* Sends run->request to the sentinels, and sets run->text to the current text. */
 static int call_register(struct saved_run *run)
 {
@@ -115,7 +136,9 @@ static int call_register(struct saved_run *run)
                   admin->last_error);
         return EXIT_UNREACHABLE;
     }
-    struct bytes copy = buf_bytes(&run->newest_copy);
+    struct bytes copy = buf_bytes(&run->first_copy);
+    if (!copy.len && run->with_copy && !saved_state_is_for(run->stored.bytes, run->cluster))
+        return fail_without_first_copy(run);
     run->text.len = 0;
     CHECK(saved_state_select(copy, run->stored.bytes, run->cluster, true, &run->text) == 0);
     return EXIT_OK;
@@ -136,11 +159,11 @@ static int open_run(struct saved_run *run, struct cli *cli, const char *node)
         exit_code = query_members(run);
     if (exit_code != EXIT_OK || run->request.name[0])
         return exit_code == EXIT_OK ? call_register(run) : exit_code;
-    assign(&run->text, buf_bytes(&run->newest_copy));
-    if (run->has_copy)
-        return EXIT_OK;
+    assign(&run->text, buf_bytes(&run->first_copy));
+    if (run->first_primary)
+        return !run->first_copy.len && run->with_copy ? fail_without_first_copy(run) : EXIT_OK;
     report_absent(run, "");
-    cli_error(cli, "cannot reach a member that has the saved values; see `kv replicas`");
+    cli_error(cli, "cannot reach the primary or the sentinels, which have the saved values; see `kv replicas`");
     return EXIT_FAILED;
 }
 
@@ -148,7 +171,7 @@ static void close_run(struct saved_run *run)
 {
     config_run_close(&run->config);
     json_decref(run->absent);
-    buf_close(&run->newest_copy);
+    buf_close(&run->first_copy);
     buf_close(&run->text);
 }
 
@@ -179,15 +202,25 @@ int saved_read(struct cli *cli, struct buf *out)
 
 /* --- changes --- */
 
+static int fail_without_sentinels(const struct saved_run *run)
+{
+    struct buf replicas = {0};
+    for (size_t i = 0; i < config_run_count(&run->config); i++)
+        if (strcmp(config_run_name(&run->config, i), run->first_primary) != 0)
+            CHECK(buf_printf(&replicas, ",%s", config_run_name(&run->config, i)) == 0);
+    report_absent(run, "; start it, or remove it with `kv forget`");
+    cli_error(run->config.cli,
+              "nothing has changed, because a shard with replicas needs sentinels to save settings, and to change or "
+              "remove users. Start sentinels with `kv cluster create %s%.*s`, and then repeat this command",
+              run->first_primary, (int)replicas.len, replicas.data);
+    buf_close(&replicas);
+    return EXIT_FAILED;
+}
+
 static int check_members(struct saved_run *run, const struct saved_change *change)
 {
-    if (!run->request.name[0] && json_object_size(run->absent)) {
-        report_absent(run, "");
-        cli_error(run->config.cli,
-                  "nothing has changed, because a shard without sentinels needs every member for that: "
-                  "start or upgrade that member, or remove it with `kv forget`");
-        return EXIT_FAILED;
-    }
+    if (!run->request.name[0] && config_run_count(&run->config) > 1)
+        return fail_without_sentinels(run);
     if (change->needs_users && run->without_users) {
         cli_error(run->config.cli, "%s %s", run->without_users, run->without_users_reason);
         return EXIT_FAILED;
@@ -271,33 +304,15 @@ static int apply_settings(struct saved_run *run, size_t index, struct bytes line
     return EXIT_OK;
 }
 
-/* Without sentinels the file is the original, so the command waits until it is on disk. */
-static const struct kv_reply *put_text(struct saved_run *run, size_t index)
-{
-    int64_t deadline_ms = cluster_deadline(&run->config.admin);
-    const struct kv_reply *reply = config_run_call(&run->config, index, "saved-put", buf_bytes(&run->text));
-    if (reply->error || run->request.name[0])
-        return reply;
-    do
-        reply = config_run_call(&run->config, index, "saved-written", bytes_of(""));
-    while (reply->error == -EBUSY && cluster_pause(&run->config.admin, WRITE_POLL_MS, deadline_ms));
-    return reply;
-}
-
 static int distribute(struct saved_run *run, struct bytes lines)
 {
     int exit_code = EXIT_OK;
     for (size_t i = 0; i < config_run_count(&run->config); i++) {
         if (is_absent(run, i))
             continue;
-        const struct kv_reply *reply = put_text(run, i);
+        const struct kv_reply *reply = config_run_call(&run->config, i, "saved-put", buf_bytes(&run->text));
         exit_code = cli_worst(exit_code,
                               reply->error ? config_run_report(&run->config, i, reply) : apply_settings(run, i, lines));
-        /* Of two concurrent commands, only the one that the first member has accepted may continue. */
-        if (exit_code != EXIT_OK && !run->request.name[0] && config_run_count(&run->config) > 1) {
-            cli_error(run->config.cli, "the members may now differ; repeat the command when that error is resolved");
-            return exit_code;
-        }
     }
     report_absent(run, "; it applies the change afterwards");
     if (exit_code != EXIT_OK && run->request.name[0])
@@ -329,12 +344,19 @@ static int reset_temporary(struct saved_run *run, struct bytes lines)
 static int save_change(struct saved_run *run, struct saved_change *change)
 {
     int exit_code = check_members(run, change);
-    /* This comes first, so that repeating an interrupted `kv user remove` completes it. */
-    if (exit_code == EXIT_OK && !run->request.name[0] && run->copies_differ)
-        exit_code = distribute(run, bytes_of(""));
     for (bool is_done = false; exit_code == EXIT_OK && !is_done;)
         exit_code = try_change(run, change, &is_done);
     return exit_code == EXIT_OK ? distribute(run, buf_bytes(&change->lines)) : exit_code;
+}
+
+static int await_write(struct saved_run *run)
+{
+    int64_t deadline_ms = cluster_deadline(&run->config.admin);
+    const struct kv_reply *reply;
+    do
+        reply = config_run_call(&run->config, 0, "saved-written", bytes_of(""));
+    while (reply->error == -EBUSY && cluster_pause(&run->config.admin, WRITE_POLL_MS, deadline_ms));
+    return reply->error ? config_run_report(&run->config, 0, reply) : EXIT_OK;
 }
 
 static int write_store(struct cli *cli, const char *node, struct saved_change *change)
@@ -344,6 +366,10 @@ static int write_store(struct cli *cli, const char *node, struct saved_change *c
     int exit_code = open_run(&run, cli, node);
     if (exit_code == EXIT_OK)
         exit_code = resets_only_temporary(&run, lines) ? reset_temporary(&run, lines) : save_change(&run, change);
+    /* A single server's file is the original. A command that finds nothing to remove waits for it too, because it may
+     * repeat one whose write has failed. */
+    if ((exit_code == EXIT_OK || exit_code == EXIT_NO) && !run.request.name[0] && config_run_count(&run.config) == 1)
+        exit_code = cli_worst(exit_code, await_write(&run));
     close_run(&run);
     return exit_code;
 }
@@ -364,6 +390,11 @@ static int export_store(struct cli *cli, const char *node, struct saved_change *
     struct saved_entry entry;
     int exit_code = open_run(&run, cli, node);
     (void)unused;
+    /* The primary may be a former replica, which has never had a copy. */
+    if (exit_code == EXIT_OK && !run.request.name[0] && !run.text.len && json_object_size(run.absent)) {
+        report_absent(&run, ", and may be the only member with saved values");
+        exit_code = EXIT_FAILED;
+    }
     for (struct bytes rest = buf_bytes(&run.text); exit_code == EXIT_OK && saved_state_next(&rest, &entry);)
         if (!saved_entry_is(&entry, "saved"))
             fwrite(entry.line.data, 1, entry.line.len, stdout);

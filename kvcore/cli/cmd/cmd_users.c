@@ -370,10 +370,17 @@ int run_user(struct cli *cli, int argc, char **argv)
         return EXIT_FAILED;
     append_permissions(&permissions, &args);
     CHECK(buf_append(&permissions, "", 1) == 0);
-    int exit_code =
-        user_save(cli, args.operands[0], has_password ? password : NULL, has_permissions ? permissions.data + 1 : NULL);
+    struct user_change user = {.change = {.prepare = prepare_user, .needs_users = true},
+                               .name = args.operands[0],
+                               .password = has_password ? password : NULL,
+                               .permissions = has_permissions ? permissions.data + 1 : NULL};
+    int exit_code = saved_write(cli, &user.change);
     if (exit_code == EXIT_OK && !cli->json)
-        printf("%s %s\n", is_remove ? "removed" : "saved", args.operands[0]);
+        printf("%s %s\n",
+               is_remove                    ? "removed"
+               : is_add && user.has_existed ? "replaced the existing user"
+                                            : "saved",
+               user.name);
     buf_close(&permissions);
     return exit_code;
 }
