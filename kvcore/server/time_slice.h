@@ -4,7 +4,8 @@
  *
  * A request that yields (store_outcome.yields) is copied, and executed again in later iterations until it completes.
  * Its connection stays paused until then, so the client's requests still run in order. One such request runs per
- * iteration. Large reads wait in a separate list, for their own budget (read_budget.c). The copies count toward the input limit of the server's connections.
+ * iteration. Large reads wait in a separate list, for their own budget (read_budget.c). The copies count toward the
+ * input limit of the server's connections.
  */
 #ifndef KV_SERVER_TIME_SLICE_H
 #define KV_SERVER_TIME_SLICE_H
