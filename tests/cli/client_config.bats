@@ -49,6 +49,16 @@ rejected() {
     rejected "give the nodes' password" kv cluster create "localhost:${ADDRESS##*:}"
 }
 
+@test "kv says why a node that the file does not list gets no credentials" {
+    sed -i 's,^store = .*,store = "kvs://other",' "$KV_CONFIG"
+    exits 4 'apply only to kvs://other\. For another node' kv -s "$ADDRESS" ready
+    read -ra options < <(sed -n 's/.*of that store, add //p' "$T/last.out")
+    is ready kv -s "$ADDRESS" "${options[@]}" ready
+    exits 4 'dump: not written$' kv -s "$ADDRESS" dump "$T/dump"
+    grep 'apply only to' "$T/last.out"
+    [ ! -e "$T/dump.part" ]
+}
+
 @test "kv uses TLS for kv:// with the configured hosts, unless the command has its own password" {
     kv -s "${ADDRESS/kvs/kv}" ls
     # Only a connection with TLS needs the CA.

@@ -303,7 +303,8 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
     const char *advice = failed.error == KV_READONLY && !cli->replica
                              ? NULL /* the server's text has the advice */
                              : diagnose_error_advice(cli->last_op, key, failed.error);
-    if (failed.error == KV_NOAUTH && cli->address.login.user[0] && cli->address.login.password[0])
+    if (diagnose_error_login(cli, failed.error, stderr) ||
+        (failed.error == KV_NOAUTH && cli->address.login.user[0] && cli->address.login.password[0]))
         advice = NULL;
     if (failed.error == -EXDEV && to && cli->client && client_map(cli->client))
         advice = diagnose_error_exdev(client_map(cli->client), cli->last_op, cli->last_options, key, to);

@@ -3,10 +3,12 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/client/client_config.h"
 #include "kvcore/text/quote.h"
 
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 static bool print_key(FILE *out, const char *before, struct bytes key, const char *after)
 {
@@ -135,12 +137,37 @@ const char *diagnose_error_exdev(const struct slot_map *map, enum kv_op op, uint
            "kv rm -r FROM";
 }
 
+bool diagnose_error_login(const struct cli *cli, int code, FILE *out)
+{
+    const struct address *address = &cli->address;
+    struct client_config config = {0};
+    struct errmsg errmsg;
+    if ((code != KV_NOAUTH && code != KV_TLS) || address->login.password[0] ||
+        client_config_load(&config, address->text, &errmsg) < 0 || !config.password_file[0])
+        return false;
+    if (client_config_applies(&config, address)) /* kv has warned that it cannot read the password */
+        return code == KV_NOAUTH && strcmp(address->login.user, config.user) == 0 &&
+               access(config.password_file, R_OK) < 0;
+    if (address->kind != ADDRESS_TCP)
+        return false;
+    fprintf(
+        out,
+        "kv: the credentials in %s were not used, because they apply only to %s. For another node of that store, add",
+        config.path, config.store.text);
+    const char *names[] = {"tls-ca-cert-file", "tls-cert-file", "tls-key-file", "user", "password-file"};
+    const char *values[] = {config.ca, config.cert, config.key, config.user, config.password_file};
+    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
+        if (values[i][0])
+            fprintf(out, " --%s %s", names[i], values[i]);
+    fputc('\n', out);
+    return true;
+}
+
 const char *diagnose_error_advice(enum kv_op op, const char *key, int code)
 {
     switch (code) {
     case KV_NOAUTH:
-        return "give the password with --password-file, $KV_PASSWORD or in the address, and a user name with --user; "
-               "the password of client.conf applies only to the host names in that file";
+        return "give the password with --password-file, $KV_PASSWORD or in the address, and a user name with --user";
     case -EACCES:
         return "kv whoami shows this user's permissions";
     case KV_READONLY:

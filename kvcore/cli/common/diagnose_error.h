@@ -18,6 +18,10 @@ bool diagnose_error_key(struct cli *cli, const char *key, int code, FILE *out);
 /* Like diagnose_error_key, for a command with two keys. */
 bool diagnose_error_pair(struct cli *cli, const char *from, const char *to, int code, FILE *out);
 
+/* Explains a failed login for which kv has not used the credentials of client.conf, in a line of its own. Returns true
+ * if the user needs no further advice. */
+bool diagnose_error_login(const struct cli *cli, int code, FILE *out);
+
 /* Returns static advice on what to do about an error, or NULL if there is none. `key` may be NULL. */
 const char *diagnose_error_advice(enum kv_op op, const char *key, int code);
 

@@ -449,7 +449,11 @@ int run_dump(struct cli *cli, int argc, char **argv)
         cli_error(cli, "%s: %s", file, strerror(errno));
         exit_code = EXIT_FAILED;
     }
-    if (exit_code != EXIT_OK && !in_place)
+    if (exit_code == EXIT_OK || in_place)
+        return exit_code;
+    if (!copy.items && unlink(part) == 0)
+        cli_error(cli, "%s: not written", file);
+    else
         cli_error(cli, "%s: not written; the partial dump is in %s", file, part);
     return exit_code;
 }
