@@ -32,7 +32,7 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
     rm kvfs-setup/b.server
     kv setup init a,b,c --json >out
     is 'wrote kvfs-setup/b.server' jq -r '.done[] | select(startswith("wrote"))' out
-    exits 4 'already describes a store on a,b,c' kv setup init a,b,d
+    exits 4 'already describes a store on a,b,c.*reset --dir kvfs-setup' kv setup init a,b,d
     exits 4 'already describes' kv setup init --cache 1gb a,b,c
     rm kvfs-setup/ca.key
     exits 4 'ca.key is missing' kv setup init a,b,c
@@ -56,7 +56,7 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
     is a,b,c,d jq -r .servers kvfs-setup/a.server
     identity a | cmp - old.pem
     fails verifies a -attime $((EPOCHSECONDS + 2 * 86400))
-    exits 0 'kept kvfs-setup/client' kv setup renew --days 3650
+    exits 0 'kept kvfs-setup/client' kv setup renew
     verifies a -attime $((EPOCHSECONDS + 3649 * 86400))
 }
 
@@ -66,19 +66,23 @@ lasts() {
     fails verifies "$1" -attime $((EPOCHSECONDS + ($2 + 1) * 86400))
 }
 
-@test "later certificates get the last --days" {
+@test "--days applies to one command, or to one rotation" {
     simulate_ssh
     kv setup init a,b
-    lasts a 3650
-    kv setup add --days 30 c
-    kv setup add d
-    lasts d 30
+    kv setup add --days 30 c >out
+    lasts c 30
+    # The command reads the clock just before it creates the certificate, so midnight may lie between the two.
+    end=$(date -d "$(identity c | openssl x509 -noout -enddate | cut -d= -f2)" +%s)
+    grep -E "^The new certificates expire on ($(date -uI -d @"$end")|$(date -uI -d @$((end - 3600)))).$" out
     kv setup renew
-    lasts a 30
+    lasts c 3650
     echo a,b >members
     kv setup rotate --ca --days 9
-    kv setup rotate --finish
+    exits 0 'certificates expire on' kv setup rotate --finish
     lasts a 9
+    kv setup rotate --ca
+    kv setup rotate --finish
+    lasts a 3650
 }
 
 @test "further names stay in a certificate until --name changes them" {
@@ -227,6 +231,7 @@ stops_and_completes() {
         [ ! -e kvfs-setup/c.server ]
     done
     rm kvfs-setup/*
+    echo secret >kvfs-setup/password.kv-setup.tmp
     exits 0 'removed kvfs-setup$' kv setup reset --dir kvfs-setup
 }
 
@@ -239,8 +244,10 @@ stops_and_completes() {
     echo a,b >members
     touch b.1
     exits 4 'needs ssh and systemd' kv setup rotate
+    mv b.1 b.255
+    exits 4 'Start that host, or remove it with `kv setup remove b`' kv setup rotate
     diff -r before kvfs-setup
-    rm b.1
+    rm b.255
     kv setup rotate
     echo a,b,c >members
     rm ssh.log
@@ -264,7 +271,7 @@ passwords_are() { is "$2 $3" jq -r '"\(.password) \(.second_password)"' "$1"; }
     passwords_are kvfs-setup/client "$old" "$new"
     exits 4 'repeat `kv setup rotate`' kv setup rotate --finish
     rm b.drops
-    exits 0 'finish --ssh-user ann$' kv setup rotate --ssh-user ann
+    exits 0 'finish --ssh-user ann$' kv setup rotate --days 9 --ssh-user ann
     passwords_are b.input "$old" "$new"
     passwords_are kvfs-setup/client "$new" "$old"
     is "$old" cat kvfs-setup/password
@@ -302,6 +309,6 @@ passwords_are() { is "$2 $3" jq -r '"\(.password) \(.second_password)"' "$1"; }
     exits 2 'cache size' kv setup init --cache 8 a
     exits 2 'does not accept --cache' kv setup renew --cache 1gb
     exits 2 'only with --redis' kv setup client --no-start mnt
-    exits 4 'use --dir' kv setup renew
+    exits 4 'use --dir.*init --from' kv setup renew
     [ ! -e kvfs-setup ]
 }

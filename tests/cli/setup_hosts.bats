@@ -41,7 +41,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     on-a kv config set maxmemory 128mb
     installs 4 'maxmemory is temporarily' a a.server setup server
     installs 4 'maxmemory is temporarily' a a.server setup server --no-start
-    exits 4 'only to the host names in that file' on-a kv -s kv://127.0.0.1 ls
+    exits 4 'apply only to kvs://a\.' on-a kv -s kv://127.0.0.1 ls
     on-a kv config reload
     installs 0 'kept /etc/kvfs/kvcored.conf' a a.server setup server
     new=$(served_serial)
@@ -58,8 +58,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     simulate_ssh
     mv kvfs-setup lost
     kv setup init --from a
-    diff -r -x ca.key -x store.json lost kvfs-setup
-    is "$(jq 'del(.days)' lost/store.json)" jq . kvfs-setup/store.json
+    diff -r -x ca.key lost kvfs-setup
     exits 4 'ca.key is missing' kv setup renew
     kv setup rotate --ca
     on-x kv set old 1
@@ -392,6 +391,10 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     is $'1777 0\n600 1000' on-a stat -c '%a %u' /run/kv /run/kv/mine/key
     is secret on-a kv get mine/key
     fails as_user a 1000 'cat /etc/kvfs/password'
+    exits 4 'run kv with sudo' on-a setpriv --reuid 1000 kv get mine/key
+    fails grep -e --password-file "$T/last.out"
+    on-a kv set mine/by-kv value
+    is 1000 on-a stat -c %u /run/kv/mine/by-kv
     fails on-a setpriv --reuid 1001 cat /run/kv/mine/key
     fails on-a setpriv --reuid 1001 mv /run/kv/mine /run/kv/taken
     on-a chmod 755 /run/kv
@@ -404,7 +407,11 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     start_host a
     installs 0 wrote a a.server setup server --no-start
     on-a sh -c 'mkdir /var/lib/kvfs; touch /var/lib/kvfs/node.conf /var/lib/kvfs/log-1.aof'
+    mkdir a/kvfs-cache
+    exits 0 'reset --as cache' on-a kv setup reset --as cahce
+    echo secret >a/kvfs/password.kv-setup.tmp
     on-a kv setup reset
+    [ ! -e a/kvfs/password.kv-setup.tmp ]
     is $'log-1.aof\nnode.conf' on-a ls /var/lib/kvfs
 }
 

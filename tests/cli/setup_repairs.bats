@@ -56,8 +56,49 @@ load setup_hosts
     "${team[@]}"
     installs 0 'wrote /etc/kvfs/password' x web.client setup client --private /run/kv
     installs 4 'use the current web.client' x outdated setup client --private /run/kv
+    jq '.servers = "a:1"' kvfs-setup/outdated >kvfs-setup/unreachable
+    installs 4 'has not confirmed it, so no file was changed' x unreachable setup client --private /run/kv
+    is "$(jq -r .password kvfs-setup/web.client)" cat x/kvfs/password
     wait_until on-x touch /run/kv/web/after
     is $'after\nbefore' on-x ls /run/kv/web
+}
+
+@test "a team's host that has missed a new CA takes a new password" {
+    kv setup init a
+    start_server_host a
+    start_host x
+    simulate_ssh
+    on-a kv setup team web --dir "$T/kvfs-setup"
+    installs 0 '^mounted' x web.client setup client --private /run/kv
+    kv setup rotate --ca
+    kv setup rotate --finish
+    on-a kv user remove web
+    rm kvfs-setup/web.client
+    on-a kv setup team web --dir "$T/kvfs-setup"
+    installs 0 'wrote /etc/kvfs/password' x web.client setup client --private /run/kv
+    on-x kv set web/key value
+}
+
+@test "a server keeps the new password if --finish stops before it has written the first file" {
+    kv setup init a
+    start_server_host a
+    simulate_ssh
+    kv setup rotate
+    cp a/kvfs/password.second new
+    mkdir a/kvfs/password.kv-setup.tmp
+    exits 4 'cannot write /etc/kvfs/password:' kv setup rotate --finish
+    cmp new a/kvfs/password.second
+    rmdir a/kvfs/password.kv-setup.tmp
+    kv setup rotate --finish
+    cmp new a/kvfs/password
+}
+
+@test "a client leaves another command's temporary fstab alone" {
+    kv setup init a
+    start_server_host a
+    echo other >a/fstab.kv-setup.tmp
+    installs 0 'wrote /etc/fstab' a client setup client --as more /run/kv
+    is other sh -c 'cat a/fstab.*'
 }
 
 @test "a recovered directory gives all members the same list" {
@@ -86,5 +127,9 @@ load setup_hosts
     kv setup add --shard c,d
     exits 4 'cannot rejoin with its data' kv setup apply --no-start c
     on-c kv setup reset --server --delete-data
+    kv setup apply --no-start c
+    # The host has rejoined, so its data is valid after another reset.
+    on-c touch /var/lib/kvfs/node.conf
+    on-c kv setup reset --server
     kv setup apply --no-start c
 }

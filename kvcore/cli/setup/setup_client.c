@@ -254,8 +254,10 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
     cli_disconnect(setup->cli);
     const char *store = mount->is_in_fstab ? mount->fstab_store : mount->store;
     if (strcmp(store, mount->store) != 0)
-        setup_report(setup, FSTAB " keeps %s instead of %s; edit it if servers have been replaced.", store,
-                     mount->store);
+        setup_report(setup,
+                     FSTAB " keeps %s instead of %s. The mount finds new servers by itself; edit the line only if all "
+                           "its servers were replaced while this host was down.",
+                     store, mount->store);
     else if (mount->is_in_fstab)
         setup_report(setup, "kept " FSTAB);
     else

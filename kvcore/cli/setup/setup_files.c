@@ -12,8 +12,6 @@
 #include <sys/file.h>
 #include <unistd.h>
 
-#define TEMP_SUFFIX ".kv-setup.tmp"
-
 enum { TEXT_BYTES_MAX = 1 << 20 };
 
 const char *setup_take(struct setup *setup, char *text)
@@ -112,6 +110,7 @@ int setup_lock(struct setup *setup, const char *dir)
     /* Other errors mean that the file system cannot lock directories. */
     if (flock(fd, LOCK_EX | LOCK_NB) < 0 && errno == EWOULDBLOCK)
         return errmsg_set(&setup->errmsg, -EBUSY, "%s is locked; is another kv setup running?", dir);
+    setup->locked_dir = dir;
     return 0;
 }
 
@@ -184,15 +183,28 @@ static int sync_dir(struct setup *setup, const char *dir)
     return rc;
 }
 
-/* If the path is a symbolic link, replaces its target. The temporary file has a fixed name, so a repeated command
- * removes the copy of a password or key that an interrupted one has left. */
+/* `path` contains a slash. */
+static bool is_in_locked_dir(struct setup *setup, const char *path)
+{
+    struct stat locked, parent;
+    return setup->locked_dir && stat(setup->locked_dir, &locked) == 0 &&
+           stat(setup_take(setup, strndup(path, (size_t)(strrchr(path, '/') - path) + 1)), &parent) == 0 &&
+           locked.st_dev == parent.st_dev && locked.st_ino == parent.st_ino;
+}
+
+/* If the path is a symbolic link, replaces its target. In the locked directory, the temporary file has a fixed name, so
+ * a repeated command removes the copy of a password or key that an interrupted one has left. Elsewhere its name is
+ * unique, because a command for another store may be writing the same file. */
 static int replace_file(struct setup *setup, const struct setup_file *file)
 {
-    char resolved[PATH_MAX], temp[PATH_MAX + sizeof TEMP_SUFFIX];
+    char resolved[PATH_MAX], temp[PATH_MAX + sizeof ".XXXXXX" SETUP_TEMP_SUFFIX];
     const char *path = realpath(file->path, resolved) ? resolved : file->path;
-    snprintf(temp, sizeof temp, "%s" TEMP_SUFFIX, path);
-    unlink(temp);
-    int fd = open(temp, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    bool is_locked = is_in_locked_dir(setup, path);
+    snprintf(temp, sizeof temp, "%s%s" SETUP_TEMP_SUFFIX, path, is_locked ? "" : ".XXXXXX");
+    if (is_locked)
+        unlink(temp);
+    int fd = is_locked ? open(temp, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600)
+                       : mkostemps(temp, (int)strlen(SETUP_TEMP_SUFFIX), O_CLOEXEC);
     if (fd < 0)
         return setup_fail_errno(setup, "write", path);
     bool ok = dprintf(fd, "%s", file->text) == (int)strlen(file->text) &&

@@ -8,6 +8,7 @@
 
 #include <fcntl.h>
 #include <spawn.h>
+#include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -161,7 +162,7 @@ static int check_rotation(struct setup *setup, const char *installed)
 }
 
 /* A team gets a new password with a new bundle, which does not know the earlier one. Only the store can tell which of
- * the two is current. If it does not reply, the bundle is installed, and the current one can replace it later. */
+ * the two is current. */
 static int allow_new_team_password(struct setup *setup, const char *password_path)
 {
     const struct kv_reply *reply;
@@ -169,14 +170,20 @@ static int allow_new_team_password(struct setup *setup, const char *password_pat
     const char *installed = setup_read_text(setup, password_path);
     if (!config || !installed)
         return -EINVAL;
-    if (!strstr(config, SETUP_CONFIG_HEADER) || strstr(installed, setup->bundle.password))
+    if (!*installed || !strstr(config, SETUP_CONFIG_HEADER) || strstr(installed, setup->bundle.password))
         return 0;
-    if (setup_call(setup, setup_format(setup, "kvs://%s@%s", user, setup->bundle.servers),
-                   &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, false, &reply) == KV_NOAUTH)
+    int rc = setup_call(setup, setup_format(setup, "kvs://%s@%s", user, setup->bundle.servers),
+                        &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, false, &reply);
+    if (rc == KV_NOAUTH)
         return errmsg_set(&setup->errmsg, -ESTALE,
                           "the store rejects the password in the input, so no file was changed; use the current "
                           "%s.client from the setup directory",
                           user);
+    if (rc < 0)
+        return errmsg_set(&setup->errmsg, rc,
+                          "the input has another password, and the store has not confirmed it, so no file was changed. "
+                          "Use the current %s.client while the store is running; %s",
+                          user, setup->errmsg.text);
     setup_allow_replacing(setup, installed);
     return 0;
 }
@@ -222,8 +229,9 @@ static int plan_second_setting(struct setup *setup, const char *name)
     return 0;
 }
 
-/* password.second is written first and removed last. A daemon does not start if its setting names a missing file, and
- * check_rotation takes the new password without that file for a finished rotation. */
+/* password.second is created first and removed last. A daemon does not start if its setting names a missing file, and
+ * check_rotation takes the new password without that file for a finished rotation. An existing file is replaced after
+ * the password, because it may have the host's only copy of the new one. */
 int setup_commit_credentials(struct setup *setup)
 {
     const char *path = setup_config_path(setup, "password.second"), *password = setup->bundle.second_password;
@@ -237,7 +245,7 @@ int setup_commit_credentials(struct setup *setup)
         file->text = setup_format(setup, "%s\n", password);
     else
         setup->file_count--;
-    if ((password && setup_commit_last(setup) < 0) || setup_commit(setup) < 0)
+    if ((password && !file->old_text && setup_commit_last(setup) < 0) || setup_commit(setup) < 0)
         return -EINVAL;
     if ((password || withdraws) && (plan_second_setting(setup, "kvcored.conf") < 0 ||
                                     plan_second_setting(setup, "kvproxy.conf") < 0 || setup_commit(setup) < 0))
@@ -274,6 +282,18 @@ int setup_run(struct setup *setup, const char *const *argv)
     return errmsg_set(&setup->errmsg, -EIO, "`%s` failed", command);
 }
 
+/* The installed CA may be older than the bundle's. */
+static int open_bundle_ca(struct setup *setup)
+{
+    if (setup->ca_path)
+        return 0;
+    int fd = memfd_create("ca.pem", MFD_CLOEXEC); /* stays open until the process exits */
+    if (fd < 0 || dprintf(fd, "%s", setup->bundle.ca) < 0)
+        return setup_fail_errno(setup, "copy", "the CA's certificate");
+    setup->ca_path = setup_format(setup, "/proc/self/fd/%d", fd);
+    return 0;
+}
+
 static int set_address(struct setup *setup, const char *store)
 {
     struct address *address = &setup->cli->address;
@@ -285,8 +305,10 @@ static int set_address(struct setup *setup, const char *store)
         return rc;
     if (address_set_password(address, setup->bundle.password) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "the password is too long");
+    if (open_bundle_ca(setup) < 0)
+        return -EIO;
     struct tls_settings tls = {0};
-    snprintf(tls.ca, sizeof tls.ca, "%s", setup_config_path(setup, "ca.pem"));
+    snprintf(tls.ca, sizeof tls.ca, "%s", setup->ca_path);
     return tls_new(&tls, TLS_CLIENT, &address->login.tls, &setup->errmsg);
 }
 

@@ -24,7 +24,10 @@
 #define SETUP_DATA_CA_FILE    SETUP_CONFIG_DIR "/data-ca.pem"
 #define SETUP_ACCESS_SETTINGS "password-file = \"" SETUP_PASSWORD_FILE "\"\ntls-ca-cert-file = \"" SETUP_CA_FILE "\"\n"
 #define SETUP_DATA_DIR        "/var/lib/kvfs"
-#define SETUP_FSTAB           "/etc/fstab"
+/* `kv setup remove` creates this empty file, which stays and goes with the data that it describes. */
+#define SETUP_REMOVED_FILE SETUP_DATA_DIR "/removed"
+#define SETUP_TEMP_SUFFIX  ".kv-setup.tmp"
+#define SETUP_FSTAB        "/etc/fstab"
 /* Identifies the files of kv setup on installed hosts, so it must not change. */
 #define SETUP_CONFIG_HEADER  "# Created by kv setup, which keeps your changes if this line remains."
 #define SETUP_SECOND_SETTING "second-password-file = \"" SETUP_PASSWORD_FILE ".second\""
@@ -48,7 +51,7 @@ struct bundle {
     const char *second_password; /* also accepted during a rotation, or NULL */
     const char *replaces;        /* fingerprints of earlier passwords, CAs, server lists and "removed HOST", or NULL */
     int rotation;                /* enum rotation; only in store.json */
-    int days;                    /* the last --days, or 0; only in store.json */
+    int days;                    /* the --days of the running rotation, or 0; only in store.json */
     const char *user;            /* in a team's bundle, the user that `password` belongs to; otherwise NULL */
 };
 
@@ -79,6 +82,9 @@ struct setup {
 
     struct bundle bundle;
     const char *team_files; /* the paths that setup_refresh_teams has found, each after a space, or NULL */
+    const char *locked_dir; /* or NULL */
+    const char *ca_path;    /* of a memory file with the bundle's CA; NULL before the first setup_call */
+    time_t expiry_s;        /* of the certificates that setup_write_directory is creating, or 0 */
     struct setup_file files[SETUP_FILES_MAX];
     int file_count;
     json_t *strings;
@@ -139,8 +145,6 @@ void setup_allow_replacing(struct setup *setup, const char *text);
 bool setup_may_replace(struct setup *setup, const char *text);
 /* Returns whether setup_allow_replacing has recorded both texts, and `text` later than `other`. */
 bool setup_is_newer(struct setup *setup, const char *text, const char *other);
-/* Returns the text by which setup_allow_replacing records the removal of a server. */
-const char *setup_format_removal(struct setup *setup, const char *entry);
 int setup_check_cache(struct setup *setup, const char *size);
 const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle);
 /* Requires only `servers`. `name` is for messages. */
@@ -183,7 +187,7 @@ bool setup_has_systemd(void);
 /* Runs a program from $PATH, and discards its standard output. */
 int setup_run(struct setup *setup, const char *const *argv);
 #define SETUP_RUN(setup, ...) setup_run(setup, (const char *const[]){__VA_ARGS__, NULL})
-/* Sends a request to `store`, for kvs:// with the installed credentials. With `waits`, retries until
+/* Sends a request to `store`, for kvs:// with the bundle's password and CA. With `waits`, retries until
  * the timeout. The reply is borrowed until the next call. */
 int setup_call(struct setup *setup, const char *store, const struct kv_request *request, bool waits,
                const struct kv_reply **ret_reply);

@@ -1,6 +1,6 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
- *   store.json     the servers, the cache size, the certificates' lifetime, and a rotation's state (setup_remote.c)
+ *   store.json     the servers, the cache size, and the state of a rotation (setup_remote.c)
  *   password
  *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated
  *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.
@@ -15,9 +15,10 @@
 #include "kvcore/topology/password.h"
 
 #include <inttypes.h>
+#include <time.h>
 #include <unistd.h>
 
-enum { CA_DAYS = 20 * 365 };
+enum { CA_DAYS = 20 * 365, DAY_S = 24 * 60 * 60 };
 
 const char *setup_dir_path(struct setup *setup, const char *name)
 {
@@ -34,7 +35,8 @@ int setup_open_directory(struct setup *setup, bool creates)
     const char *path = setup_dir_path(setup, "store.json");
     if (!creates && access(path, F_OK) < 0) {
         int rc = setup_fail_errno(setup, "read", path);
-        errmsg_append(&setup->errmsg, "; use --dir to name the directory that `kv setup init` created");
+        errmsg_append(&setup->errmsg, "; use --dir to name the directory that `kv setup init` created. If it is lost, "
+                                      "recreate it with `kv setup init --from SERVER`");
         return rc;
     }
     if (setup_mkdir(setup, setup->dir, 0700) < 0 || setup_lock(setup, setup->dir) < 0)
@@ -172,7 +174,8 @@ static const char *issue_identity(struct setup *setup, const char *ca_identity, 
         return NULL;
     for (const char **host = hosts; *host; host++)
         *host = setup_format(setup, "%s", setup_parse_server(*host).host);
-    int days = setup->bundle.days ? setup->bundle.days : SETUP_DAYS_MAX;
+    int days = setup->days ? setup->days : SETUP_DAYS_MAX;
+    setup->expiry_s = time(NULL) + (time_t)days * DAY_S;
     if (authority_issue(ca_identity, hosts, names ? NULL : previous, days, &pem, &setup->errmsg) == 0)
         return setup_take(setup, pem);
     errmsg_append(&setup->errmsg, "; use --days, or replace the CA with `kv setup rotate --ca`");
@@ -228,8 +231,7 @@ int setup_write_directory(struct setup *setup, bool renews)
         plan_password(setup, !file->old_text, &common) < 0 || plan_ca(setup, !file->old_text, &common) < 0 ||
         (store->rotation && store->rotation != ROTATION_WITHDRAW && add_new_credentials(setup, &common) < 0))
         return -EINVAL;
-    if (setup->days)
-        setup->bundle.days = setup->days;
+    setup->expiry_s = 0;
     common.replaces = store->replaces;
     file->text = setup_encode_bundle(setup, store);
     for (const char **entry = entries; *entry; entry++)
@@ -237,6 +239,10 @@ int setup_write_directory(struct setup *setup, bool renews)
             return -EINVAL;
     if (plan_bundle(setup, &common, NULL, false) < 0 || setup_commit(setup) < 0)
         return -EINVAL;
+    char date[sizeof "YYYY-MM-DD"];
+    struct tm expiry;
+    if (setup->expiry_s && strftime(date, sizeof date, "%F", gmtime_r(&setup->expiry_s, &expiry)))
+        setup_report(setup, "The new certificates expire on %s.", date);
     return setup_refresh_teams(setup, &common);
 }
 
@@ -260,11 +266,12 @@ int setup_init(struct setup *setup)
         return fail_without_ca_key(setup);
     if (strcmp(bundle->servers, setup->operand) != 0 ||
         strcmp(bundle->cache ? bundle->cache : "", setup->cache ? setup->cache : "") != 0)
-        return errmsg_set(
-            &setup->errmsg, -EEXIST,
-            "%s already describes %s on %s; use --dir for another store, or `kv setup add` for another server",
-            setup->dir, bundle->cache ? setup_format(setup, "a cache of %s", bundle->cache) : "a store",
-            bundle->servers);
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s already describes %s on %s; use --dir for another store, or `kv setup add` for another "
+                          "server. To start again, run `kv setup reset` on each host that `apply` has reached, and `kv "
+                          "setup reset --dir %s` here",
+                          setup->dir, bundle->cache ? setup_format(setup, "a cache of %s", bundle->cache) : "a store",
+                          bundle->servers, setup->dir);
     if (setup_write_directory(setup, false) < 0)
         return -EINVAL;
     setup_report(setup, "Next, run:");

@@ -175,8 +175,11 @@ int setup_apply(struct setup *setup)
                                            " --tls-ca-cert-file " SETUP_CA_FILE " ready --wait 1m",
                                            setup_parse_server(*entry).port);
         if (setup_list_has(setup->bundle.servers, *entry) && run_on(setup, *entry, command, NULL, NULL) != 0)
-            return errmsg_set(&setup->errmsg, -EIO,
-                              "%s is installed, but not ready; repeat this command to wait longer", *entry);
+            return errmsg_set(
+                &setup->errmsg, -EIO,
+                "%s is installed, but not ready. If it is still copying or loading the data, repeat this command. "
+                "Otherwise correct the reason above; `kv setup apply` without hosts gives all members the same list",
+                *entry);
     }
     return 0;
 }
@@ -212,16 +215,25 @@ static int reset_server(struct setup *setup, const char *entry)
     setup->file_count = 0;
     const char *command = setup_format(setup, "kv setup reset --server%s", setup->delete_data ? " --delete-data" : "");
     const char *print_ca = "sh -c 'test ! -e " SETUP_CA_FILE " || cat " SETUP_CA_FILE "'";
+    /* Unlike touch, install follows no link that the service has put there. */
+    const char *record_removal =
+        "sh -c 'test ! -e " SETUP_DATA_DIR "/node.conf || install -T -m 644 /dev/null " SETUP_REMOVED_FILE "'";
     int status = ca ? run_on(setup, entry, print_ca, NULL, &installed_ca) : -EINVAL;
     if (status != 0 && status != SSH_FAILED)
         return fail_on_host(setup);
     if (status == SSH_FAILED)
-        setup_report(setup, "%s is unreachable. If it returns, run `%s` there.", entry, command);
+        setup_report(setup, "%s is unreachable. If it returns, run `%s` there. It can rejoin only without its data.",
+                     entry, command);
     else if (!ca->text || !authority_has_signed(installed_ca, ca->text))
         setup_report(setup, "%s was not reset, because it does not have this store's CA.", entry);
-    else if (run_on(setup, entry, command, NULL, NULL) != 0)
+    else if (run_on(setup, entry, record_removal, NULL, NULL) != 0 || run_on(setup, entry, command, NULL, NULL) != 0)
         return fail_on_host(setup);
     return 0;
+}
+
+static const char *format_removal(struct setup *setup, const char *entry)
+{
+    return setup_format(setup, "removed %s", setup_parse_server(entry).host);
 }
 
 /* store.json changes last, so that a repeated command repeats every step on the hosts. */
@@ -238,7 +250,7 @@ static int remove_server(struct setup *setup, const char *entry, const char *wor
     else if (errno != ENOENT)
         return setup_fail_errno(setup, "remove", path);
     setup_replace_shard(setup, shard, list_without(setup, shard, entry));
-    setup_allow_replacing(setup, setup_format_removal(setup, entry));
+    setup_allow_replacing(setup, format_removal(setup, entry));
     return setup_write_directory(setup, false);
 }
 
@@ -276,7 +288,7 @@ int setup_remove(struct setup *setup)
         const char *entry = setup_find_server(setup, *name);
         if (entry)
             entries[count++] = entry;
-        else if (setup_may_replace(setup, setup_format_removal(setup, *name)))
+        else if (setup_may_replace(setup, format_removal(setup, *name)))
             setup_report(setup, "%s was removed earlier, and is left as it is.", *name);
         else
             return setup_fail_unknown_server(setup, *name);
@@ -312,12 +324,18 @@ static int check_servers(struct setup *setup)
         return 0;
     if (select_servers(setup, NULL, entries) < 0)
         return -EINVAL;
-    for (const char **entry = entries; *entry; entry++)
-        if (run_on(setup, *entry, "test -d /run/systemd/system", NULL, NULL) != 0)
-            return errmsg_set(&setup->errmsg, -EIO,
-                              "%s, so nothing was changed. A rotation needs ssh and systemd on every server; without "
-                              "them, see \"Changing the password\" in the manual's security.md",
-                              setup->errmsg.text);
+    for (const char **entry = entries; *entry; entry++) {
+        int status = run_on(setup, *entry, "test -d /run/systemd/system", NULL, NULL);
+        if (status == 0)
+            continue;
+        errmsg_append(&setup->errmsg, ", so nothing was changed. ");
+        if (status == SSH_FAILED)
+            errmsg_append(&setup->errmsg, "Start that host, or remove it with `kv setup remove%s %s`. ",
+                          setup_dir_option(setup), *entry);
+        errmsg_append(&setup->errmsg, "A rotation needs ssh and systemd on every server; without them, see "
+                                      "\"Changing the password\" in the manual's security.md");
+        return -EIO;
+    }
     if ((entries[1] && fetch_shards(setup, entries[0], &live) < 0) ||
         setup_split_all_servers(setup, &live, entries) < 0)
         return fail_on_host(setup);
@@ -354,6 +372,7 @@ static int finish_rotation(struct setup *setup)
         return -EIO;
     bool has_new_ca = store->identity;
     store->second_password = store->identity = NULL;
+    store->days = 0;
     if (enter_stage(setup, ROTATION_NONE) < 0)
         return -EIO;
     setup_report(setup, "The servers no longer accept the old password. Open connections stay open.");
@@ -367,6 +386,10 @@ int setup_rotate(struct setup *setup)
     struct bundle *store = &setup->bundle;
     if (setup_open_directory(setup, false) < 0)
         return -EINVAL;
+    /* Most certificates are created by --finish, so the rotation keeps its --days until then. */
+    if (setup->days || !store->rotation)
+        store->days = setup->days;
+    setup->days = store->days;
     if (setup->finishes)
         return finish_rotation(setup);
     if (store->rotation >= ROTATION_SWITCH)
@@ -470,8 +493,9 @@ int setup_recover(struct setup *setup)
         setup_commit(setup) < 0)
         return -EINVAL;
     setup_report(setup,
-                 "A new CA locks out each team whose file is missing. %s, run `kv user remove NAME` and `kv setup team "
-                 "NAME` for each team, and install the new file on its hosts.",
+                 "A new CA locks out each team whose file is missing. %s, run `kv user remove NAME` on a server and "
+                 "`kv setup team "
+                 "NAME` here for each team, and install the new file on its hosts.",
                  store->rotation ? "After the rotation" : "Before the rotation");
     setup_report(setup, "No server has the CA's key. Next, replace the CA: kv setup rotate --ca%s",
                  setup_dir_option(setup));

@@ -25,10 +25,11 @@
 /* Patterns for FNM_EXTMATCH. docs/reference/formats.md lists the files of a node and of its sentinel. */
 #define NODE_FILES                                                                                                     \
     "@(@(@(snapshot|copy|log|cut|cutting)-+([0-9-]).@(rdb|aof)|shard.conf|saved.conf|suspended|timeline)?(.tmp)|"      \
-    "log-@(next|now).tmp|node.conf.tmp|LOCK)"
+    "log-@(next|now).tmp|node.conf.tmp|removed|LOCK)"
 #define SENTINEL_FILES   "@(acceptor|duty|?(spare-)register-*|next-*.tmp)"
 #define CREDENTIAL_FILES "@(password|password.second|ca.pem)"
 
+#define OLD_DATA_DIR    "/var/lib/private/kvfs.old" /* where the restore steps of the manual move the data */
 #define DUMP_TIMER_LINK "/etc/systemd/system/timers.target.wants/kvfs-dump.timer"
 
 /* Removes the regular files whose names match. Fails if the last component of `path` is a symbolic link. */
@@ -261,7 +262,9 @@ static int remove_credentials(struct setup *setup, bool has_own_server)
         }
     }
     if (!setup->name && faccessat(AT_FDCWD, DUMP_TIMER_LINK, F_OK, AT_SYMLINK_NOFOLLOW) == 0) {
-        setup_report(setup, "kept the password, the CA and client.conf in %s, because kvfs-dump.timer is enabled",
+        setup_report(setup,
+                     "kept the password, the CA and client.conf in %s, because kvfs-dump.timer is enabled; to remove "
+                     "them, run `systemctl disable --now kvfs-dump.timer`, and repeat the command",
                      setup->config_dir);
         return 0;
     }
@@ -273,6 +276,16 @@ static const char *read_own_config(struct setup *setup, const char *name)
 {
     const char *text = setup_read_text(setup, setup_config_path(setup, name));
     return !text || strstr(text, SETUP_CONFIG_HEADER) ? text : "";
+}
+
+static void report_further_stores(struct setup *setup)
+{
+    glob_t dirs = {0};
+    glob(SETUP_CONFIG_DIR "-*", GLOB_ONLYDIR, NULL, &dirs);
+    for (size_t i = 0; i < dirs.gl_pathc; i++)
+        setup_report(setup, "kept %s; `kv setup reset --as %s` removes that store", dirs.gl_pathv[i],
+                     dirs.gl_pathv[i] + strlen(SETUP_CONFIG_DIR "-"));
+    globfree(&dirs);
 }
 
 /* Reports what the command leaves, or fails if it cannot do what --delete-data requests. */
@@ -289,13 +302,8 @@ static int check_remainder(struct setup *setup, bool has_own_server)
                      "kept the service kvcored, its key and its data, because kvcored.conf is missing or does not "
                      "come from kv setup");
     }
-    glob_t dirs = {0};
-    if (!setup->server_only)
-        glob(SETUP_CONFIG_DIR "-*", GLOB_ONLYDIR, NULL, &dirs);
-    for (size_t i = 0; i < dirs.gl_pathc; i++)
-        setup_report(setup, "kept %s; `kv setup reset --as %s` removes that store", dirs.gl_pathv[i],
-                     dirs.gl_pathv[i] + strlen(SETUP_CONFIG_DIR "-"));
-    globfree(&dirs);
+    if (setup->delete_data && access(OLD_DATA_DIR, F_OK) == 0)
+        setup_report(setup, "kept " OLD_DATA_DIR ", which has the data from before a restore; delete it yourself");
     return 0;
 }
 
@@ -310,10 +318,11 @@ static int reset_host(struct setup *setup)
     const char *client = read_own_config(setup, "client.conf"), *proxy = read_own_config(setup, "kvproxy.conf");
     const char *server = read_own_config(setup, "kvcored.conf");
     const char *data_dir = server && *server && setup->delete_data ? find_data_dir(setup, server) : "";
-    if (!client || !proxy || !server || !data_dir || check_remainder(setup, *server) < 0)
+    if (!client || !proxy || !server || !data_dir || check_remainder(setup, *server) < 0 ||
+        remove_config(setup, "*" SETUP_TEMP_SUFFIX) < 0)
         return -EINVAL;
     if (!*client && !*proxy && !*server)
-        setup_report(setup, "%s has no configuration from kv setup, so nothing was removed.", setup->config_dir);
+        setup_report(setup, "%s has no configuration from kv setup.", setup->config_dir);
     if (*client && !setup->server_only && remove_mounts(setup, client) < 0)
         return -EIO;
     if (*proxy && !setup->server_only &&
@@ -323,6 +332,8 @@ static int reset_host(struct setup *setup)
         return -EIO;
     if (setup->name && rmdir(setup->config_dir) == 0)
         setup_report(setup, "removed %s", setup->config_dir);
+    if (!setup->server_only && !(setup->name && *client))
+        report_further_stores(setup);
     return 0;
 }
 
@@ -361,6 +372,8 @@ static int reset_directory(struct setup *setup)
     }
     if (setup_lock(setup, setup->dir) < 0)
         return -EBUSY;
+    if (remove_config(setup, "*" SETUP_TEMP_SUFFIX) < 0)
+        return -EIO;
     if (rmdir(setup->dir) == 0) { /* an interrupted command may have removed all files */
         setup_report(setup, "removed %s", setup->dir);
         return 0;
@@ -368,7 +381,7 @@ static int reset_directory(struct setup *setup)
     const char *path = setup_config_path(setup, "store.json"), *store = setup_read_text(setup, path);
     const char *ca = setup_read_text(setup, setup_config_path(setup, "ca.pem"));
     if (store && !*store)
-        return errmsg_set(&setup->errmsg, -ENOENT, "%s has no store.json from `kv setup init`, so nothing was removed",
+        return errmsg_set(&setup->errmsg, -ENOENT, "%s has no store.json from `kv setup init`, so it was kept",
                           setup->dir);
     if (!store || !ca || setup_decode_bundle(setup, path, store, &setup->bundle) < 0 || remove_bundles(setup, ca) < 0 ||
         remove_config(setup, "@(password|ca.key|ca.pem)") < 0 || remove_config(setup, "store.json") < 0)

@@ -106,14 +106,13 @@ static int check_default_store_is_empty(struct setup *setup)
 /* A new store would otherwise inherit the keys, the users and the eviction policy of the earlier one. */
 static int check_kept_data(struct setup *setup)
 {
+    if (access(SETUP_REMOVED_FILE, F_OK) == 0)
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "this host was removed from its store, and cannot rejoin with its data, so no file was "
+                          "changed. Delete the data with `kv setup reset --server --delete-data`, or move it away");
     const char *ca = setup_read_text(setup, SETUP_DATA_CA_FILE);
     if (!ca || !*ca)
         return ca ? 0 : -EINVAL;
-    if (setup_may_replace(setup, setup_format_removal(setup, setup->bundle.server)))
-        return errmsg_set(&setup->errmsg, -EEXIST,
-                          "a removed member cannot rejoin with its data, so no file was changed. Delete the data with "
-                          "`kv setup reset --server --delete-data`. If this host has rejoined since its removal, "
-                          "remove " SETUP_DATA_CA_FILE " instead");
     if (authority_has_signed(setup->bundle.ca, ca) || setup_may_replace(setup, ca))
         return 0;
     return errmsg_set(
@@ -193,13 +192,46 @@ static int check_second_password(struct setup *setup, const char *node, const st
     return setup_call(setup, node, request, true, &reply);
 }
 
+/* `running` is a node's setting, in which every entry has a port. */
+static bool is_same_list(struct setup *setup, const char *running, const char *list)
+{
+    const char *old[MEMBERS_MAX + 1], *entries[MEMBERS_MAX + 1];
+    if (setup_split_servers(setup, running, old) < 0 || setup_split_servers(setup, list, entries) < 0)
+        return strcmp(running, list) == 0;
+    int i = 0;
+    for (; old[i] && entries[i]; i++) {
+        struct address a = setup_parse_server(old[i]), b = setup_parse_server(entries[i]);
+        if (a.port != b.port || strcasecmp(a.host, b.host) != 0)
+            return false;
+    }
+    return !old[i] && !entries[i];
+}
+
+/* A node reads `members` only at its start, and needs the list only until it has joined a shard. The comparison uses
+ * the node's own value, because an earlier command may have written the file. */
+static bool waits_with_old_members(struct setup *setup, const char *node)
+{
+    const struct kv_request get = {.op = KV_OP_CONFIG, .name = bytes_of("get"), .value = bytes_of("members")};
+    const struct kv_reply *reply;
+    const char *config = setup_read_text(setup, CONFIG_FILE);
+    const char *list = config ? setup_find_setting(setup, config, "members") : "";
+    if (!*list || setup_call(setup, node, &(struct kv_request){.op = KV_OP_INFO}, false, &reply) < 0 ||
+        kv_reply_field(reply, "replication.shard") || setup_call(setup, node, &get, false, &reply) < 0)
+        return false;
+    json_t *rows = rows_json(reply);
+    bool is_old = !is_same_list(setup, row_text(row_find(rows, "name", "members"), "value"), list);
+    json_decref(rows);
+    return is_old;
+}
+
 /* A node that already accepts the credentials is only reloaded, so that a renewal causes no failover. */
 static int start_service(struct setup *setup, int port, bool has_new_config)
 {
     const struct kv_request request = {.op = KV_OP_READY};
     const struct kv_reply *reply;
     const char *node = setup_format(setup, "kvs://127.0.0.1:%d", port);
-    bool reloads = !has_new_config && setup_call(setup, node, &request, false, &reply) == 0;
+    bool reloads = !has_new_config && setup_call(setup, node, &request, false, &reply) == 0 &&
+                   !waits_with_old_members(setup, node);
     if (SETUP_RUN(setup, "systemctl", "daemon-reload") < 0 ||
         SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvcored") < 0 ||
         SETUP_RUN(setup, "systemctl", reloads ? "reload" : "restart", "kvcored") < 0 ||

@@ -123,7 +123,6 @@ static int connect_as_admin(struct setup *setup)
         return -EINVAL;
     if (!setup->bundle.password || !setup->bundle.ca)
         return errmsg_set(&setup->errmsg, -ENOENT, "%s is missing or incomplete; restore it from a backup", file->path);
-    setup->config_dir = setup->dir; /* for ca.pem */
     return setup_call(setup, setup_format(setup, "kvs://%s", setup->bundle.servers),
                       &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, false, &reply);
 }
@@ -147,7 +146,7 @@ int setup_team(struct setup *setup)
     if (found == EXIT_OK && !file->text)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "the store already has a user %s, but %s is missing; choose another name, or first run `kv "
-                          "user remove %s`",
+                          "user remove %s` on a server",
                           name, path, name);
     const char *password = file->text ? team.password : setup_generate_password(setup);
     file->text = encode_team(setup, &setup->bundle, name, password);
