@@ -26,9 +26,10 @@ ssh() {
     esac
 }
 
-# Runs kv with each host name replaced by that node's address.
+# Runs kv with each host name replaced by that node's address. The default store for dumps is the node a.
 kv_by_names() {
     local words=() word host hosts
+    [[ $1 != @(dump|load) ]] || set -- -s kv://a "$@"
     for word; do
         if [[ $word =~ ^(kv://)?([a-f](,[a-f])*)$ ]]; then
             word=${BASH_REMATCH[1]} hosts=${BASH_REMATCH[2]}

@@ -89,3 +89,28 @@ lose_disk() {
     stop_load
     run_on admin 'diff -r saved /mnt/kv/before'
 }
+
+@test "a dump is restored into empty servers" {
+    start_store
+    follow tutorial.md '4. Mount the store'
+    run_on a 'kv set key old && kv config set --save maxmemory 1gb &&
+        kv dump $T/kvfs.dump && kv config export >$T/kvfs.saved && kv set key new'
+    eval "$(declare -f section | sed '1s/section/page_section/')"
+    section() { page_section "$@" | sed "s,/backup/,$T/,g"; }
+    follow operating/backup.md 'Restore into empty servers'
+    run_on b 'grep -x old /mnt/kv/key && kv config get maxmemory | grep saved'
+}
+
+@test "apply restarts only the empty nodes that wait with an outdated list" {
+    local host
+    for host in admin a b; do start_store_host $host; done
+    run_on admin 'kv setup init a,b,c && for h in a b; do ssh root@$h kv setup server <kvfs-setup/$h.server; done'
+    run_on admin 'ssh root@a kv setup server <kvfs-setup/a.server | grep -x "reloaded kvcored"'
+    # The store has not formed, so the stand-in for ssh reports the removal of c.
+    run_on admin 'mkdir fake && echo "[ \$2 != root@c ] || exit 255" | sed "1i #!/bin/sh" >fake/ssh && chmod +x fake/ssh &&
+        PATH=$PWD/fake:$PATH kv setup remove c && kv setup apply --no-start'
+    run_on a 'systemctl reload kvcored'
+    run_on admin 'kv setup apply'
+    [ "$(grep -c 'started kvcored' "$T/output")" = 2 ]
+    run_on admin 'kv setup add d && kv setup apply a | grep -x "a: reloaded kvcored"'
+}
