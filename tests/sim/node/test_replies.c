@@ -212,6 +212,16 @@ static void a_step_down_detaches_the_resumable_session_of_an_internal_connection
     assert_true(is_closed(&f.member));
 }
 
+static void a_step_down_closes_such_a_connection_if_it_is_paused(void **state)
+{
+    (void)state;
+    assert_int_equal(call(&f.member, (struct kv_request){.op = KV_OP_HELLO, .options = KV_OPT_SESSION}), 0);
+    assert_int_equal(call_member(&f.member), 0);
+    conn_pause(f.echo.conn, true);
+    server_close_clients(f.node.server);
+    assert_true(is_closed(&f.member));
+}
+
 /* The service may detect, while it handles a message, that the node is no longer primary. */
 static void on_last_message(struct service *service, struct conn *conn, const struct message *message)
 {
@@ -652,6 +662,7 @@ int main(void)
         TEST(earlier_writes_are_logged_when_a_connection_becomes_internal),
         TEST(a_step_down_closes_clients_immediately_without_replies),
         TEST(a_step_down_detaches_the_resumable_session_of_an_internal_connection),
+        TEST(a_step_down_closes_such_a_connection_if_it_is_paused),
         TEST(a_client_whose_message_makes_the_node_step_down_is_closed_too),
         TEST(a_pipeline_gets_replies_up_to_the_commit_index),
         TEST(a_read_waits_for_the_commit_of_the_writes_it_reveals),

@@ -4,6 +4,7 @@
 #include "kvcore/coherence/inuse_queries.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/limits.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>
@@ -168,6 +169,10 @@ static void batches_grow_with_the_number_of_mounts_up_to_a_limit(void **state)
             inuse_queries_join(&queries, &mounts[queries.client_count]);
         assert_int_equal(inuse_queries_delay_ms(&queries, 10000), cases[i].delay_ms);
         assert_int_equal(fill_batch(&queries), cases[i].mebibytes);
+    }
+    for (size_t count = 1; count <= INUSE_BATCH_INODES_MAX; count++) {
+        assert_int_equal(inuse_queries_add(&queries, count, 1), 0);
+        assert_true(inuse_queries_is_full(&queries) == (count == INUSE_BATCH_INODES_MAX));
     }
     inuse_queries_close(&queries);
 }

@@ -444,6 +444,28 @@ static void many_holders_share_inodes_and_each_linker_is_found_once(void **state
     leases_close(&leases);
 }
 
+/* The test hides a slab of records from the middle of the inode's chain, so a walk along that chain would crash. */
+static void a_grant_and_a_write_do_not_visit_the_other_holders(void **state)
+{
+    (void)state;
+    enum { MANY = 10000, HIDDEN_SLAB = 4 };
+    static struct lease_holder many[MANY];
+    struct leases leases;
+    size_t recalls = 0;
+    assert_int_equal(leases_init(&leases, 1, count_recall, &recalls), 0);
+    for (size_t i = 0; i < MANY; i++) {
+        assert_int_equal(leases_join(&leases, &many[i]), 0);
+        assert_true(leases_grant(&leases, &many[i], 1, true, 0));
+    }
+    struct lease_record *slab = leases.slabs[HIDDEN_SLAB];
+    leases.slabs[HIDDEN_SLAB] = NULL;
+    assert_true(leases_grant(&leases, &many[0], 1, true, 0));
+    assert_true(leases_grant(&leases, &many[MANY - 1], 1, true, 0));
+    assert_null(leases_take_linker(&leases, 1, NULL));
+    leases.slabs[HIDDEN_SLAB] = slab;
+    leases_close(&leases);
+}
+
 static void a_lowered_limit_is_reached_in_small_steps(void **state)
 {
     (void)state;
@@ -466,6 +488,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(table_matches_a_naive_model),
         cmocka_unit_test(many_holders_share_inodes_and_each_linker_is_found_once),
+        cmocka_unit_test(a_grant_and_a_write_do_not_visit_the_other_holders),
         cmocka_unit_test(a_lowered_limit_is_reached_in_small_steps),
         cmocka_unit_test(one_million_leases_take_at_most_64_bytes_each),
         cmocka_unit_test(full_table_recalls_files_and_then_names_of_the_largest_holder),

@@ -94,15 +94,19 @@ static void among_many_mounts_only_the_active_ones_are_queried_often(void **stat
     assert_int_equal(report(idle, NULL, 0), 0);
     assert_int_equal(report(active, NULL, 0), 0);
     *mount_count += 998;
-    for (int ms = 0; ms <= 2000; ms += 100, env.now_ms += 100) {
+    assert_int_equal(env_run(&env, idle, (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(file)}), 0);
+    for (int64_t start_ms = env.now_ms + 100, ms = 0; ms <= 7000; ms += 100) {
+        *mount_count += ms == 2000 ? 99000 : 0; /* the interval is at most 5 s */
+        assert_int_equal(env_run(&env, idle, (struct kv_request){.op = KV_OP_KEEP}), 0);
         assert_int_equal(env_run(&env, idle, (struct kv_request){.op = KV_OP_PING}), 0);
         assert_int_equal(report(idle, NULL, 0), 0);
         assert_int_equal(env_run(&env, active, (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(file)}), 0);
+        env.now_ms = start_ms + ms;
         open_inodes_query(&env.store);
-        assert_true(idle->lease_client.has_output == (ms % 1000 == 0));
+        assert_true(idle->lease_client.has_output == (ms <= 2000 ? ms % 1000 == 0 : ms == 7000));
         assert_true(was_queried(active));
     }
-    *mount_count -= 998;
+    *mount_count -= 998 + 99000;
 }
 
 static void queries_are_rate_limited_and_an_idle_store_queries_only_if_it_may_evict_soon(void **state)

@@ -218,10 +218,10 @@ static void a_read_that_has_waited_counts_once_and_keeps_its_order(void **state)
     (void)state;
     const struct store_stats before = f.engine.store.stats;
     for (size_t i = 0; i < CLIENTS; i++)
-        send_bytes(&f.peers[i], bytes_of("GET large\r\n"));
+        send_bytes(&f.peers[i], bytes_of(i % 2 ? "GET large\r\n" : "MULTI\r\nGET large\r\nEXEC\r\n"));
     receive_all(MIB);
     assert_int_equal(f.engine.store.stats.hits - before.hits, CLIENTS);
-    assert_int_equal(f.engine.store.stats.op_counts[KV_OP_GET] - before.op_counts[KV_OP_GET], CLIENTS);
+    assert_int_equal(f.engine.store.stats.op_counts[KV_OP_GET] - before.op_counts[KV_OP_GET], CLIENTS / 2);
 
     f.server->read_budget.bytes = UINT64_MAX;
     send_request(&f.other, get("large"));
@@ -297,6 +297,10 @@ static void stalled_readers_stay_connected_while_there_is_memory(void **state)
     assert_true(receive(&f.other, MIB));
     for (size_t i = 0; i < 8; i++)
         assert_true(receive(&f.peers[i], MIB));
+
+    request_large(CLIENTS); /* their earlier stall does not count */
+    pass_time(1000);
+    assert_true(receive(f.peers, MIB));
 }
 
 static void only_stalled_readers_are_disconnected_for_memory(void **state)
@@ -368,6 +372,75 @@ static void an_mget_without_budget_copies_no_large_value(void **state)
         assert_true(f.engine.store.scratch[i].capacity < MIB);
 }
 
+/* Makes the request that the test has just sent arrive in an iteration whose budget is used up. */
+static void run_without_budget(void)
+{
+    f.server->read_budget.bytes = 1ull << 40;
+    run(1);
+}
+
+static void a_client_with_unsent_replies_waits_without_blocking_others_or_keeping_its_session(void **state)
+{
+    (void)state;
+    f.server->group.output_bytes_max = OUTPUT_TOTAL_BYTES_DEFAULT;
+    call(f.peers, (struct kv_request){.op = KV_OP_HELLO, .options = KV_OPT_LEASE});
+    request_large(8);
+    run(3);
+    send_request(f.peers, get("large"));
+    send_request(&f.other, get("large"));
+    run_without_budget();
+    f.server->group.output_bytes_max = OUTPUT_MIB * MIB;
+    assert_true(receive(&f.other, MIB));
+    assert_false(TAILQ_EMPTY(&f.server->slices.large_reads));
+    pass_time(2 * LEASE_MS);
+    assert_int_equal(f.engine.store.coherence->expired, 1);
+}
+
+static void a_slow_client_does_not_overtake_waiting_reads_for_a_minute(void **state)
+{
+    (void)state;
+    make_slow(&f.other);
+    make_slow(&f.peers[10]);
+    request_large(8);
+    send_request(&f.peers[10], get("large"));
+    run(3);
+    f.server->group.output_bytes_max = OUTPUT_TOTAL_BYTES_DEFAULT;
+    send_request(&f.other, get("large"));
+    assert_true(receive(&f.other, MIB));
+    assert_int_equal(f.server->read_budget.waits, 2);
+
+    f.server->group.output_bytes_max = OUTPUT_MIB * MIB;
+    pass_time(61000);
+    f.other.received = 0;
+    send_request(&f.other, get("large"));
+    assert_true(receive(&f.other, MIB));
+}
+
+static void a_long_listing_waits_but_a_dump_does_not(void **state)
+{
+    (void)state;
+    struct kv_request dump = {.op = KV_OP_DUMP, .name = bytes_of("open"), .ticket = 1};
+    for (int i = 0; i < 250; i++) { /* the names are large only together with the attributes */
+        char name[256];
+        snprintf(name, sizeof name, "dir/%0240d", i);
+        put(name, 0);
+    }
+    send_request(f.peers, (struct kv_request){.op = KV_OP_READDIR, .inode = key("dir")});
+    run_without_budget();
+    assert_true(receive(f.peers, 250 * 240));
+    assert_int_equal(f.server->read_budget.waits, 1);
+
+    call(&f.other, dump);
+    dump.name = bytes_of("start");
+    call(&f.other, dump);
+    run(3);
+    dump.name = bytes_of("read");
+    send_request(&f.other, dump);
+    run_without_budget();
+    assert_true(receive(&f.other, LARGE_REPLY_BYTES));
+    assert_int_equal(f.server->read_budget.waits, 1);
+}
+
 int main(void)
 {
 #define ENTRY(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
@@ -384,6 +457,9 @@ int main(void)
         ENTRY(a_reply_that_the_socket_took_at_once_does_not_make_a_client_slow),
         ENTRY(an_mget_without_budget_copies_no_large_value),
         ENTRY(other_clients_cannot_make_a_mount_wait_for_memory),
+        ENTRY(a_client_with_unsent_replies_waits_without_blocking_others_or_keeping_its_session),
+        ENTRY(a_slow_client_does_not_overtake_waiting_reads_for_a_minute),
+        ENTRY(a_long_listing_waits_but_a_dump_does_not),
     };
     return cmocka_run_group_tests_name("read_budget", tests, NULL, NULL);
 }
