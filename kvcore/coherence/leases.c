@@ -94,19 +94,21 @@ static uint32_t *inode_chain(const struct leases *leases, uint64_t inode)
 
 static uint32_t *pair_chain(const struct leases *leases, uint64_t inode, uint32_t holder)
 {
-    return &bucket_of(leases, mix(inode) + holder)->by_pair;
+    return &bucket_of(leases, inode + holder * 0x9e3779b97f4a7c15ull)->by_pair;
 }
 
-static void inode_chain_insert(struct leases *leases, uint32_t index)
+static inline void inode_chain_insert(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
     uint32_t *first = inode_chain(leases, record->inode);
-    bool is_first = !*first || record->is_linker;
-    record->previous = *first ? at(leases, *first)->previous : index;
-    record->next = is_first ? *first : 0;
-    if (*first)
-        at(leases, *first)->previous = index;
-    *(is_first ? first : &at(leases, record->previous)->next) = index;
+    record->next = record->is_linker ? *first : 0;
+    if (!*first) {
+        *first = record->previous = index;
+        return;
+    }
+    record->previous = at(leases, *first)->previous;
+    at(leases, *first)->previous = index;
+    *(record->is_linker ? first : &at(leases, record->previous)->next) = index;
 }
 
 static void inode_chain_remove(struct leases *leases, uint32_t index)
@@ -117,7 +119,7 @@ static void inode_chain_remove(struct leases *leases, uint32_t index)
     *(*first == index ? first : &at(leases, record->previous)->next) = record->next;
 }
 
-static void pair_chain_insert(struct leases *leases, uint32_t index)
+static inline void pair_chain_insert(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
     uint32_t *first = pair_chain(leases, record->inode, record->holder);
@@ -457,6 +459,8 @@ static uint32_t record_for_grant(struct leases *leases, struct lease_holder *hol
     uint32_t index = record_find(leases, holder, inode);
     if (!index)
         return record_new(leases, holder, inode);
+    if (!at(leases, index)->ended && !at(leases, index)->newer) /* as for each further name of a listing */
+        return index;
     unlist(leases, index);
     at(leases, index)->ended = false;
     lru_append(leases, index);

@@ -74,12 +74,21 @@ static bool may_read(const struct client_conn *client)
            (!conn_group_has_much_output(&server->group) || (has_memory(client) && !is_throttled(client)));
 }
 
-bool read_budget_begin_request(struct client_conn *client)
+__attribute__((noinline)) static bool begin_beside_large_reads(struct client_conn *client)
 {
     if (client->reader.reply_ms && !conn_has_output(&client->conn))
         client->reader.reply_ms = 0;
     bool would_overtake = !TAILQ_EMPTY(&client->server->slices.large_reads) && !client->slice.list && is_slow(client);
     return may_read(client) && !would_overtake;
+}
+
+/* This runs for every request, so the usual case is kept to a few instructions. */
+bool read_budget_begin_request(struct client_conn *client)
+{
+    const struct server *server = client->server;
+    bool is_usual = !(client->reader.reply_ms | client->reader.slow_until_ms | server->read_budget.bytes) &&
+                    !conn_group_has_much_output(&server->group);
+    return is_usual || begin_beside_large_reads(client);
 }
 
 void read_budget_charge(struct client_conn *client, uint64_t reply_bytes)

@@ -370,8 +370,9 @@ static void run_handler(struct exec *exec, enum durability level)
     exec->wants_post_op_attrs = reply->has_post_op = kv_op_has_post_op(request->op, request->options);
     store->post_op_attrs.count = 0;
     uint64_t hits = store->stats.hits, misses = store->stats.misses;
-    exec->session->open_report.is_active |=
-        !(info->flags & KV_OP_L) && request->op != KV_OP_INUSE && request->op != KV_OP_KEEP;
+    if (!exec->session->open_report.is_active)
+        exec->session->open_report.is_active =
+            !(info->flags & KV_OP_L) && request->op != KV_OP_INUSE && request->op != KV_OP_KEEP;
     int rc = call_handler(exec);
     if (rc == -ENOSPC && exec->need.bytes && !reply->error)
         rc = call_after_eviction(exec);
