@@ -441,7 +441,8 @@ int run_dump(struct cli *cli, int argc, char **argv)
     int fd = open_dump(part, in_place);
     if (fd < 0)
         cli_error(cli, "%s: %s", part, strerror(errno));
-    struct item_sink *sink = fd < 0 ? NULL : sink_archive_new(cli, part, fd);
+    struct stat opened = {0}, current;
+    struct item_sink *sink = fd < 0 || fstat(fd, &opened) < 0 ? NULL : sink_archive_new(cli, part, fd);
     if (!sink)
         return EXIT_FAILED;
     int exit_code = dump_store(&copy, sink, in_place ? NULL : file, to_stdout ? stderr : stdout);
@@ -451,7 +452,9 @@ int run_dump(struct cli *cli, int argc, char **argv)
     }
     if (exit_code == EXIT_OK || in_place)
         return exit_code;
-    if (!copy.items && unlink(part) == 0)
+    bool is_ours =
+        lstat(part, &current) == 0 && current.st_ino == opened.st_ino; /* another dump may have replaced it */
+    if (!is_ours || (!copy.items && unlink(part) == 0))
         cli_error(cli, "%s: not written", file);
     else
         cli_error(cli, "%s: not written; the partial dump is in %s", file, part);
