@@ -266,12 +266,13 @@ int setup_init(struct setup *setup)
         return fail_without_ca_key(setup);
     if (strcmp(bundle->servers, setup->operand) != 0 ||
         strcmp(bundle->cache ? bundle->cache : "", setup->cache ? setup->cache : "") != 0)
-        return errmsg_set(&setup->errmsg, -EEXIST,
-                          "%s already describes %s on %s; use --dir for another store, or `kv setup add` for another "
-                          "server. To start again, run `kv setup reset` on each host that `apply` has reached, and `kv "
-                          "setup reset --dir %s` here",
-                          setup->dir, bundle->cache ? setup_format(setup, "a cache of %s", bundle->cache) : "a store",
-                          bundle->servers, setup->dir);
+        return errmsg_set(
+            &setup->errmsg, -EEXIST,
+            "%s already describes %s on %s; use --dir for another store, or `kv setup add` for another "
+            "server. To delete it and start again, run `kv setup reset --delete-data` on each host that `apply` has "
+            "reached, and `kv setup reset --dir %s` here",
+            setup->dir, bundle->cache ? setup_format(setup, "a cache of %s", bundle->cache) : "a store",
+            bundle->servers, setup->dir);
     if (setup_write_directory(setup, false) < 0)
         return -EINVAL;
     setup_report(setup, "Next, run:");

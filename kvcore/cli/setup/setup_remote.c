@@ -222,8 +222,8 @@ static int reset_server(struct setup *setup, const char *entry)
     if (status != 0 && status != SSH_FAILED)
         return fail_on_host(setup);
     if (status == SSH_FAILED)
-        setup_report(setup, "%s is unreachable. If it returns, run `%s` there. It can rejoin only without its data.",
-                     entry, command);
+        setup_report(setup, "%s is unreachable. If it returns, run `%s` there.%s", entry, command,
+                     setup->delete_data ? "" : " It can rejoin only if you add --delete-data.");
     else if (!ca->text || !authority_has_signed(installed_ca, ca->text))
         setup_report(setup, "%s was not reset, because it does not have this store's CA.", entry);
     else if (run_on(setup, entry, record_removal, NULL, NULL) != 0 || run_on(setup, entry, command, NULL, NULL) != 0)
@@ -494,8 +494,7 @@ int setup_recover(struct setup *setup)
         return -EINVAL;
     setup_report(setup,
                  "A new CA locks out each team whose file is missing. %s, run `kv user remove NAME` on a server and "
-                 "`kv setup team "
-                 "NAME` here for each team, and install the new file on its hosts.",
+                 "`kv setup team NAME` here for each team, and install the new file on its hosts.",
                  store->rotation ? "After the rotation" : "Before the rotation");
     setup_report(setup, "No server has the CA's key. Next, replace the CA: kv setup rotate --ca%s",
                  setup_dir_option(setup));

@@ -219,7 +219,8 @@ static bool waits_with_old_members(struct setup *setup, const char *node)
         kv_reply_field(reply, "replication.shard") || setup_call(setup, node, &get, false, &reply) < 0)
         return false;
     json_t *rows = rows_json(reply);
-    bool is_old = !is_same_list(setup, row_text(row_find(rows, "name", "members"), "value"), list);
+    const char *running = row_text(row_find(rows, "name", "members"), "value");
+    bool is_old = *running && !is_same_list(setup, running, list); /* without a list, the node is serving alone */
     json_decref(rows);
     return is_old;
 }
