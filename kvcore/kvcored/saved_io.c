@@ -8,7 +8,8 @@
 #include <fcntl.h>
 #include <unistd.h>
 
-#define COPY_NAME "saved.conf"
+#define COPY_NAME      "saved.conf"
+#define DISCARDED_NAME COPY_NAME ".discarded"
 
 enum { TICK_MS = 250, READ_MS = 5000, UNSYNCED_READ_MS = 1000, QUICK_READS = 3 };
 
@@ -48,10 +49,26 @@ static int write_copy(const char *dir, struct bytes text)
     return rc;
 }
 
+static int rename_discarded(const char *dir)
+{
+    struct disk *disk = NULL;
+    int rc = disk_system(dir, &disk);
+    if (rc == 0)
+        rc = disk_rename(disk, COPY_NAME, DISCARDED_NAME);
+    if (rc == 0 || (rc == -ENOENT && disk))
+        rc = disk_sync_names(disk);
+    disk_free(disk);
+    return rc;
+}
+
 static void run_write(uv_work_t *work)
 {
     struct saved_io *io = work->data;
-    io->work_rc = write_copy(io->dir, buf_bytes(&io->work_text));
+    bool only_renames = io->work_renames && !io->work_text.len;
+    io->work_rc = io->work_renames ? rename_discarded(io->dir) : 0;
+    io->work_renames = io->work_rc < 0;
+    if (io->work_rc == 0 && !only_renames)
+        io->work_rc = write_copy(io->dir, buf_bytes(&io->work_text));
 }
 
 static void start_write(struct saved_io *io);
@@ -79,6 +96,8 @@ static void start_write(struct saved_io *io)
         return;
     io->work_text.len = 0;
     io->work.data = io;
+    io->work_renames |= io->must_rename;
+    io->must_rename = false;
     /* A text without a generation is provisional (saved_state_select). */
     size_t len = saved_state_version(buf_bytes(&io->text)).generation ? io->text.len : 0;
     io->is_writing = buf_append(&io->work_text, io->text.data, len) == 0 &&
@@ -165,10 +184,24 @@ static bool knows_store(const struct saved_io *io)
     return cluster_of(io) || (!awaits_map(io) && engine_log_end(io->replication->engine).index);
 }
 
+static bool names_other_cluster(const struct saved_io *io, struct bytes text)
+{
+    uint64_t cluster = saved_state_version(text).cluster;
+    return cluster && cluster != cluster_of(io);
+}
+
 static int adopt_from_register(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
 {
     struct buf text = {0};
+    if (knows_store(io) && names_other_cluster(io, value)) /* a replica may not have the slot map yet */
+        value = bytes_of("");
     int rc = saved_state_select(buf_bytes(&io->text), value, cluster_of(io), knows_store(io), &text);
+    if (rc == 0 && io->leaving_cluster && saved_state_is_for(buf_bytes(&text), io->leaving_cluster)) {
+        struct buf selected = text;
+        text = (struct buf){0};
+        rc = saved_state_edit(buf_bytes(&selected), bytes_of(""), 0, &text);
+        buf_close(&selected);
+    }
     rc = rc < 0 ? errmsg_set(errmsg, rc, "out of memory") : adopt(io, buf_bytes(&text), errmsg);
     io->users.is_pending = !knows_store(io) && !saved_state_version(buf_bytes(&io->text)).generation;
     buf_close(&text);
@@ -214,22 +247,20 @@ static bool is_replicated(const struct saved_io *io)
            (member->in_shard && (member->file.is_sub || member->file.membership.config.count > 1));
 }
 
-/* The users of a node's previous store must not get access to its new one. A full sync does not show whether the shard
- * was detached from the copy's cluster or was its last shard, so it counts as a detach. */
+/* The users of a node's previous store must not get access to its new one. */
 static void discard_foreign_copy(struct saved_io *io)
 {
     struct errmsg errmsg;
-    struct saved_version version = saved_state_version(buf_bytes(&io->text));
-    uint64_t detached_from = io->replication->engine->store.state.ownership.detached_from;
-    if (io->full_syncs != io->replication->full_syncs)
-        detached_from = version.cluster;
-    io->full_syncs = io->replication->full_syncs;
-    bool is_foreign =
-        io->joins != io->replication->joins ||
-        (version.generation && version.cluster != cluster_of(io) &&
-         ((cluster_of(io) && !is_in_first_shard(io)) || (detached_from && version.cluster == detached_from)));
-    if (is_foreign && io->text.len) {
-        log_warning("discarding the saved settings and users, because they belong to this node's previous store");
+    struct bytes text = buf_bytes(&io->text);
+    struct saved_version version = saved_state_version(text);
+    bool is_foreign = io->joins != io->replication->joins || names_other_cluster(io, text) ||
+                      (version.generation && !version.cluster && cluster_of(io) && !is_in_first_shard(io));
+    if (is_foreign && text.len) {
+        if (saved_state_has_values(text)) {
+            log_warning("discarding the saved settings and users, because they belong to this node's previous store; "
+                        "`kv config import` can restore them from " DISCARDED_NAME);
+            io->must_rename = true;
+        }
         if (adopt(io, bytes_of(""), &errmsg) < 0)
             log_error("cannot discard them: %s", errmsg.text);
         io->due_ms = 0;
@@ -315,6 +346,7 @@ static void on_tick(uv_timer_t *timer)
     if (!is_running(io))
         return;
     discard_foreign_copy(io);
+    io->replication->needs_register = !cluster_of(io) && saved_state_has_values(buf_bytes(&io->text));
     if (find_register(io, name)) {
         if (!io->is_calling &&
             (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||
@@ -402,6 +434,14 @@ static int check_written(const struct saved_io *io, struct errmsg *errmsg)
     return io->is_writing || is_due ? errmsg_set(errmsg, -EBUSY, "the node is still writing " COPY_NAME) : 0;
 }
 
+/* Precedes the end of a cluster whose only node this is. The caller repeats it until the copy is on disk. */
+static int keep_copy(struct saved_io *io, struct bytes value, struct errmsg *errmsg)
+{
+    io->leaving_cluster = cluster_of(io);
+    int rc = adopt_from_register(io, value, errmsg);
+    return rc < 0 ? rc : check_written(io, errmsg);
+}
+
 static int execute(struct live_config_extension *extension, struct bytes action, struct bytes value,
                    struct kv_fields *fields, struct errmsg *errmsg)
 {
@@ -417,6 +457,8 @@ static int execute(struct live_config_extension *extension, struct bytes action,
         return check_changes(io, value, errmsg);
     if (bytes_equal(action, bytes_of("saved-put")))
         return has_register ? adopt_from_register(io, value, errmsg) : adopt_without_register(io, value, errmsg);
+    if (bytes_equal(action, bytes_of("saved-keep")))
+        return keep_copy(io, value, errmsg);
     if (bytes_equal(action, bytes_of("saved-written")))
         return check_written(io, errmsg);
     if (bytes_equal(action, bytes_of("saved-apply")))
@@ -484,6 +526,8 @@ void saved_io_start(struct saved_io *io, struct replication *replication, const 
     uv_timer_init(replication->loop, &io->timer);
     io->timer.data = io;
     uv_timer_start(&io->timer, on_tick, 0, TICK_MS);
+    if (is_running(io))
+        discard_foreign_copy(io); /* before the first request */
 }
 
 void saved_io_stop(struct saved_io *io)

@@ -6,8 +6,11 @@
  * change while that server has replicas but no sentinels.
  *
  * A register in which nothing has been saved does not replace a copy. The primary of the first shard writes its copy
- * there instead, so a single server keeps its users when it grows into a replicated store. A node discards its copy
- * when it joins a shard, joins a cluster as a further shard, or is detached from a cluster.
+ * there instead, so a single server keeps its users when it grows into a replicated store.
+ *
+ * A node discards its copy if that names a cluster which the node is not in. This depends only on stored state, so it
+ * also holds after a crash. It discards any copy when it joins a shard, or a cluster as a further shard.
+ * `kv cluster dissolve` has the last node of a cluster remove the cluster from its copy, before that node leaves.
  */
 #ifndef KV_KVCORED_SAVED_IO_H
 #define KV_KVCORED_SAVED_IO_H
@@ -31,7 +34,8 @@ struct saved_io {
     const struct formation_io *formation;
     struct auth *auth;
     uv_timer_t timer;
-    unsigned joins, full_syncs; /* the last values of these fields of `replication` */
+    unsigned joins;           /* the last value of replication->joins */
+    uint64_t leaving_cluster; /* the cluster whose values the node keeps as its own, or 0 */
     bool has_warned_of_replicas;
     /* Reading the register: */
     bool is_calling;
@@ -46,6 +50,7 @@ struct saved_io {
     struct buf work_text;
     int work_rc, logged_rc;
     bool is_dirty, is_writing;
+    bool must_rename, work_renames; /* the file is a discarded copy; the second stays set until the rename succeeds */
 };
 
 /* Reads the copy, and applies it to live->config, which no component uses yet. Logs an error instead of failing.

@@ -67,6 +67,15 @@ struct saved_version saved_state_version(struct bytes text)
     return (struct saved_version){0};
 }
 
+bool saved_state_has_values(struct bytes text)
+{
+    struct saved_entry entry;
+    for (struct bytes rest = text; saved_state_next(&rest, &entry);)
+        if (saved_entry_is(&entry, "set") || saved_entry_is(&entry, "user"))
+            return saved_state_version(text).generation > 0;
+    return false;
+}
+
 bool saved_state_is_for(struct bytes text, uint64_t cluster)
 {
     struct saved_version version = saved_state_version(text);

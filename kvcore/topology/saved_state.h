@@ -36,6 +36,8 @@ bool saved_entry_is(const struct saved_entry *entry, const char *kind);
 bool saved_entry_is_state(const struct saved_entry *entry);
 
 struct saved_version saved_state_version(struct bytes text);
+/* Returns whether `text` has a generation, and at least one setting or user. */
+bool saved_state_has_values(struct bytes text);
 /* Returns whether something was saved in `text` for this cluster. A `cluster` of 0 matches any. */
 bool saved_state_is_for(struct bytes text, uint64_t cluster);
 /* Returns whether a node's copy has changes that the register lacks, as after a single server has got sentinels. */

@@ -150,7 +150,6 @@ static void on_reload(struct primary_link *link, bool loaded, bool is_full_sync)
     senders_disconnect_all(&replication->senders, true);
     if (loaded) {
         replication->member.file.is_foreign &= !is_full_sync;
-        replication->full_syncs += is_full_sync;
         const struct member_log log = replication_log(replication);
         member_reload_log(&replication->member, &log, clock_now_ms());
         replication_finish_step(replication);

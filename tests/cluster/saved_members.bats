@@ -138,7 +138,11 @@ lacks_saved_values() { user_count_is "$1" 0 && [ ! -s "$T/$1/saved.conf" ] && ! 
     kill_node b
     start_node b --password-file "$T/password"
     exits 0 '^user own' on b config export
+    grep '^user app' "$T/b/saved.conf.discarded"
     kv cluster dissolve
+    kill_node a
+    grep '^saved 0000000000000000 ' "$T/a/saved.conf"
+    start_node a --password-file "$T/password"
     exits 0 '^user app' kv config export
 }
 
@@ -161,9 +165,11 @@ follow_advice() {
     wait_until in_sync b a
     kill_node a
     exits 4 'only member with saved values' on b config export
+    exits 4 'is not available.*; start it first$' on b config set --save maxmemory 32mb
     start_node a --password-file "$T/password"
     wait_until in_sync b a
-    follow_advice 'kv failover' kv user remove app
+    exits 4 "kv failover $(address_of a)" kv user remove app
+    follow_advice 'kv failover' kv cluster create "$(address_of b),$(address_of a)"
     wait_until in_sync a b
     follow_advice 'kv cluster create' kv user remove app
     as app ping
@@ -179,7 +185,7 @@ follow_advice() {
     start_node b --password-file "$T/password" --replica-of "$(address_of a)"
     wait_until in_sync a b
     kill_node a
-    fails on b --timeout 1s config export
+    exits 3 'the primary is unreachable' on b --timeout 1s config export
 }
 
 @test "a server with a sub-replica says how to remove a user, and that works" {
@@ -355,4 +361,98 @@ start_separate_sentinels() {
     has_fetched() { "${redis[@]}" >"$T/reply" && ! grep -q 'not fetched' "$T/reply"; }
     wait_until has_fetched
     grep WRONGPASS "$T/reply"
+}
+
+@test "a node that was killed before it discarded a cluster's values discards them when it starts" {
+    start_with_user a app
+    stop_node a
+    sed -i 's/^saved 0*/saved 00000000000000ab/' "$T/a/saved.conf"
+    cp "$T/a/saved.conf" "$T/copy"
+    start_node a --password-file "$T/password"
+    user_count_is a 0
+    WAIT_S=5 wait_until test ! -e "$T/a/saved.conf"
+    cmp "$T/copy" "$T/a/saved.conf.discarded"
+}
+
+start_pair_with_user() {
+    start_with_user a app
+    start_node b --password-file "$T/password" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    KV_STORE=kv://$(address_of a),$(address_of b)
+}
+
+# start_monitoring [LINE...]: starts separate sentinels that monitor the shard of a.
+start_monitoring() {
+    local name
+    setup_sentinel_addresses
+    for name in s1 s2 s3; do
+        configure_sentinel $name "$@"
+        sed -i "1i password-file = \"$T/password\"" "$T/$name.conf"
+    done
+    start_sentinel s1 s2 s3
+}
+
+@test "a shard with replicas is dissolved only after its saved values have moved to files" {
+    local name
+    start_pair_with_user
+    kv cluster create "$(address_of a),$(address_of b)"
+    exits 4 'kv config export' kv cluster dissolve
+    kv cluster status
+    kv config export | sed -n 's/^user //p' >"$T/users"
+    for name in b a; do
+        stop_node $name
+        start_node $name --password-file "$T/password" --users-file "$T/users"
+        wait_until kv set key 1
+    done
+    exits 0 'revokes no access' kv user remove app
+    exits 4 'kv config export' kv cluster dissolve
+    kv config reset maxmemory
+    kv cluster dissolve
+    is '' kv config export
+    as app ping
+}
+
+@test "a removed user does not return from the register that the shard had before its cluster" {
+    start_pair_with_user
+    start_monitoring
+    wait_until user_count_is b 1
+    kv cluster create "$(address_of a),$(address_of b)"
+    kv user remove app
+    kv config reset maxmemory
+    kv cluster dissolve
+    is '' kv config export
+}
+
+@test "a shard with saved values leaves its sentinels only by force, and new sentinels take the values" {
+    start_pair_with_user
+    start_monitoring
+    wait_until user_count_is b 1
+    stop_node s1
+    stop_node s2
+    stop_node s3
+    exits 4 'saved settings and users need sentinels' on a sentinel release
+    wait_until on a sentinel release --force
+    kv cluster create "$(address_of a),$(address_of b)"
+    kv user remove app
+    user_count_is b 0
+    limit_is b 64
+}
+
+@test "an unreachable primary is not reported as lacking the saved values" {
+    start_pair_with_user
+    kv failover
+    wait_until in_sync b a
+    start_monitoring 'down-after = 60s'
+    is_monitored() { on a info --node replication | grep -q cache; }
+    wait_until is_monitored
+    kill_node b
+    exits 3 'the primary is unreachable' on a --timeout 1s config export
+}
+
+@test "dissolve does not report a primary that rejects the login as unreachable" {
+    start_pair_with_user
+    kill_node a
+    echo another >"$T/other"
+    start_node a --password-file "$T/other"
+    exits 4 "dissolve: $(address_of a): the password is wrong" kv --timeout 1s cluster dissolve
 }

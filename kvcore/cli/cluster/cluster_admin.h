@@ -9,7 +9,7 @@
  *   cluster_spread.c    spread                           spread_plan.c        its next step, without I/O
  *   cluster_memory.c    measures memory by slot          memory_plan.c        balances it, without I/O
  *   memory_advice.c     names the cause of an imbalance, without I/O
- *   cluster_members.c   `kv member remove`
+ *   cluster_members.c   `kv member remove`               cluster_saved.c      saved settings and users
  *   cluster_support.c   finds programs that predate spread directories
  *
  * The authoritative slot map is stored in a compare-and-swap register on the sentinels; nodes hold copies.
@@ -104,6 +104,8 @@ bool addresses_contain(const char *addresses, const char *address);
 /* Like addresses_contain, but also matches other spellings of the address (address_match.h). */
 bool cluster_addresses_match(const struct cluster_admin *admin, const char *addresses, const char *address);
 
+/* Returns whether a retry would fail in the same way, as after a rejected login. */
+bool cluster_is_permanent_error(int rc);
 /* Reads a node's state. Returns -ENOTSUP if the address is not that of a node. */
 int cluster_query_node(struct cluster_admin *admin, const char *address, struct node_view *ret_view);
 /* Checks whether a reachable node requires a password. */
@@ -226,6 +228,16 @@ size_t cluster_compare_copies(struct cluster_admin *admin, const struct spread_d
                               uint32_t ret_differing[SHARDS_MAX]);
 /* Copies those attributes of the root and of each spread directory to the shard `only`, or to all if `only` is 0. */
 int cluster_repair_copies(struct cluster_admin *admin, uint32_t only);
+
+/* --- cluster_saved.c --- */
+
+/* Fails if the first shard of a new cluster has saved values only on a replica. Skips unreachable members. */
+int cluster_check_primary_copy(struct cluster_admin *admin, const struct node_view *primary);
+/* Fails if the last shard has several members, and values are saved. */
+int cluster_check_saved(struct cluster_admin *admin, const struct node_view *primary);
+/* Prepares the last shard for leaving the cluster, so that a single node keeps the saved values. Returns -EBUSY
+ * until that node has written them. */
+int cluster_keep_saved(struct cluster_admin *admin, const struct node_view *primary);
 
 /* --- cluster_support.c --- */
 

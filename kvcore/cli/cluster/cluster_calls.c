@@ -239,8 +239,7 @@ int cluster_requires_password(struct cluster_admin *admin, const char *address, 
     return 0;
 }
 
-/* Returns whether a retry would fail in the same way. */
-static bool is_permanent_error(int rc) { return rc == KV_NOAUTH || rc == KV_TLS || rc == -EPROTO || rc == -ENOTSUP; }
+bool cluster_is_permanent_error(int rc) { return rc == KV_NOAUTH || rc == KV_TLS || rc == -EPROTO || rc == -ENOTSUP; }
 
 /* A member that has left its shard also serves, standalone. A node in a cluster is therefore preferred to a node in
  * none. A rejection is permanent only if most addresses return one, because a minority may have another password. */
@@ -268,7 +267,7 @@ static int find_once(struct cluster_admin *admin, const char *addresses, struct 
         if (rc == 0 && view.cluster)
             return 0;
         is_found |= rc == 0;
-        if (is_permanent_error(rc)) {
+        if (cluster_is_permanent_error(rc)) {
             rejections++;
             rejection_rc = rc;
             memcpy(rejection, admin->last_error, sizeof rejection);
@@ -290,7 +289,7 @@ int cluster_find_serving(struct cluster_admin *admin, const char *addresses, int
                          struct node_view *ret_view)
 {
     int rc;
-    while ((rc = find_once(admin, addresses, ret_view)) < 0 && !is_permanent_error(rc) &&
+    while ((rc = find_once(admin, addresses, ret_view)) < 0 && !cluster_is_permanent_error(rc) &&
            cluster_pause(admin, CLUSTER_POLL_MS, deadline_ms))
         continue;
     return rc;
@@ -419,12 +418,13 @@ const struct kv_reply *cluster_call_sentinels(struct cluster_admin *admin, const
         for (uint32_t i = 0, rejections = 0; i < list->count; i++, admin->preferred_sentinel++) {
             reply = cluster_call(admin, list->addresses[admin->preferred_sentinel % list->count], request,
                                  CLUSTER_QUERY_MS);
-            rejections += is_permanent_error(reply->error); /* a minority may have another password or certificate */
+            rejections +=
+                cluster_is_permanent_error(reply->error); /* a minority may have another password or certificate */
             if (!reply->error || rejections > list->count / 2)
                 return reply;
             if (reply->error == KV_BUSY)
                 memcpy(busy_error, admin->last_error, sizeof busy_error);
-            if (is_permanent_error(reply->error))
+            if (cluster_is_permanent_error(reply->error))
                 memcpy(rejection, admin->last_error, sizeof rejection);
         }
     } while (cluster_pause(admin, CLUSTER_POLL_MS, deadline_ms));
@@ -448,7 +448,7 @@ int cluster_call_register(struct cluster_admin *admin, struct register_request *
         admin, &(struct kv_request){.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)}, deadline_ms);
     buf_close(&bytes);
     if (reply->error)
-        return is_permanent_error(reply->error) ? reply->error : -ETIMEDOUT;
+        return cluster_is_permanent_error(reply->error) ? reply->error : -ETIMEDOUT;
     if (register_value_decode(kv_reply_bytes(reply), ret_value) < 0)
         return cluster_fail(admin, -EPROTO, "the sentinels run another version of kvfs");
     return 0;

@@ -1,7 +1,7 @@
 /* kv cluster dissolve: turns the last shard of a cluster, or a node that was removed from it, into a standalone store.
  *
- * The steps are: clear the map's register, end the shard's monitoring, make the shard leave the cluster, and stop the
- * sentinels that its nodes host.
+ * The steps are: check the saved values, clear the map's register, end the shard's monitoring, let a single node keep
+ * the saved values, make the shard leave the cluster, and stop the sentinels that its nodes host.
  */
 #include "kvcore/cli/cluster/cluster_admin.h"
 
@@ -31,6 +31,8 @@ static int clear_register(struct cluster_admin *admin, const struct node_view *v
         if (admin->map->shard_count > 1)
             return cluster_fail(admin, -EBUSY, "the cluster has %u shards: `kv cluster remove` all but one first",
                                 admin->map->shard_count);
+        if ((rc = cluster_check_saved(admin, view)) < 0)
+            return rc;
         push_map_to_removed(admin, named);
         if ((rc = cluster_record_creation(admin, NULL, SHARDS_MAX)) == 0 &&
             (rc = cluster_join(admin, view->address, admin->map, 0)) == 0)
@@ -43,13 +45,20 @@ static int clear_register(struct cluster_admin *admin, const struct node_view *v
     return 0;
 }
 
+/* A node that restarts forgets cluster_keep_saved, so each attempt repeats that. A removed shard has admin->map. */
+static int try_leave(struct cluster_admin *admin, const struct node_view *primary)
+{
+    int rc = !admin->map && primary->cluster ? cluster_keep_saved(admin, primary) : 0;
+    return rc < 0 ? rc : cluster_join(admin, primary->address, NULL, 0);
+}
+
 /* Retries, because a primary rejects the request while it is still purging migrated slots. */
 static int leave_cluster(struct cluster_admin *admin, const char *members, struct node_view *ret_view)
 {
     int64_t deadline_ms = cluster_deadline(admin);
     int rc;
     while ((rc = cluster_find_serving(admin, members, deadline_ms, ret_view)) == 0 &&
-           (rc = cluster_join(admin, ret_view->address, NULL, 0)) < 0 &&
+           (rc = try_leave(admin, ret_view)) < 0 &&
            cluster_pause(admin, CLUSTER_POLL_MS, ret_view->purging ? INT64_MAX : deadline_ms))
         continue;
     return rc;
@@ -142,10 +151,14 @@ static int report_unreachable_member(struct cluster_admin *admin, int rc, const 
     struct node_view view;
     memcpy(reason, admin->last_error, sizeof reason);
     cluster_list_members(primary, members);
-    for (const char *rest = members; addresses_next(&rest, address);)
-        if (cluster_query_node(admin, address, &view) < 0)
+    for (const char *rest = members; addresses_next(&rest, address);) {
+        int query_rc = cluster_query_node(admin, address, &view);
+        if (cluster_is_permanent_error(query_rc)) /* last_error names the node and its reason */
+            return query_rc;
+        if (query_rc < 0)
             return cluster_fail(admin, rc, "the node %s is unreachable: start it and repeat this command (%s)", address,
                                 reason);
+    }
     return cluster_fail(admin, rc, "%s", reason);
 }
 

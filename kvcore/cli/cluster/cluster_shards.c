@@ -531,6 +531,8 @@ int cluster_create(struct cluster_admin *admin, const struct map_shard *shards, 
         rc = read_for_create(admin, &first);
     if (rc == 0)
         rc = check_shards(admin, shards, count, true);
+    if (rc == 0)
+        rc = cluster_check_primary_copy(admin, &first);
     if (rc == 0 && !has_sentinels && (rc = cluster_bootstrap_sentinels(admin, shards, count)) == 0)
         rc = read_for_create(admin, &first);
     if (rc == 0)

@@ -116,9 +116,18 @@ static void report_absent(const struct saved_run *run, const char *consequence)
     }
 }
 
+static int fail_without_primary(const struct saved_run *run)
+{
+    report_absent(run, "");
+    cli_error(run->config.cli, "the primary is unreachable, and no sentinels have the saved values; see `kv replicas`");
+    return EXIT_UNREACHABLE;
+}
+
 /* A single server keeps its copy when it gets a replica, and that replica may have become the primary since. */
 static int fail_without_first_copy(const struct saved_run *run)
 {
+    if (!run->first_primary)
+        return fail_without_primary(run);
     cli_error(run->config.cli,
               "%s has saved values that the primary and the sentinels lack. If that node is just joining, try again; "
               "otherwise first make it the primary: `kv failover %s`",
@@ -160,11 +169,9 @@ static int open_run(struct saved_run *run, struct cli *cli, const char *node)
     if (exit_code != EXIT_OK || run->request.name[0])
         return exit_code == EXIT_OK ? call_register(run) : exit_code;
     assign(&run->text, buf_bytes(&run->first_copy));
-    if (run->first_primary)
-        return !run->first_copy.len && run->with_copy ? fail_without_first_copy(run) : EXIT_OK;
-    report_absent(run, "");
-    cli_error(cli, "cannot reach the primary or the sentinels, which have the saved values; see `kv replicas`");
-    return EXIT_FAILED;
+    if (!run->first_primary)
+        return fail_without_primary(run);
+    return !run->first_copy.len && run->with_copy ? fail_without_first_copy(run) : EXIT_OK;
 }
 
 static void close_run(struct saved_run *run)
@@ -208,7 +215,7 @@ static int fail_without_sentinels(const struct saved_run *run)
     for (size_t i = 0; i < config_run_count(&run->config); i++)
         if (strcmp(config_run_name(&run->config, i), run->first_primary) != 0)
             CHECK(buf_printf(&replicas, ",%s", config_run_name(&run->config, i)) == 0);
-    report_absent(run, "; start it, or remove it with `kv forget`");
+    report_absent(run, "; start it first"); /* after `kv forget`, it could return with its old copy */
     cli_error(run->config.cli,
               "nothing has changed, because a shard with replicas needs sentinels to save settings, and to change or "
               "remove users. Start sentinels with `kv cluster create %s%.*s`, and then repeat this command",
@@ -222,8 +229,13 @@ static int check_members(struct saved_run *run, const struct saved_change *chang
     if (!run->request.name[0] && config_run_count(&run->config) > 1)
         return fail_without_sentinels(run);
     if (change->needs_users && run->without_users) {
-        cli_error(run->config.cli, "%s %s", run->without_users, run->without_users_reason);
-        return EXIT_FAILED;
+        bool is_saved = change->removed_user &&
+                        saved_state_find(buf_bytes(&run->text), "user", bytes_of(change->removed_user), NULL);
+        cli_error(run->config.cli, "%s%s %s",
+                  is_saved ? "warning: this revokes no access where saved users are ignored: " : "", run->without_users,
+                  run->without_users_reason);
+        if (!is_saved)
+            return EXIT_FAILED;
     }
     /* Later, a member that was downgraded must not prevent the removal of a user. */
     if (run->has_old_member && !saved_state_version(buf_bytes(&run->text)).generation) {

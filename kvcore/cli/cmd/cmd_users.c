@@ -374,6 +374,7 @@ int run_user(struct cli *cli, int argc, char **argv)
                                .name = args.operands[0],
                                .password = has_password ? password : NULL,
                                .permissions = has_permissions ? permissions.data + 1 : NULL};
+    user.change.removed_user = is_remove ? user.name : NULL;
     int exit_code = saved_write(cli, &user.change);
     if (exit_code == EXIT_OK && !cli->json)
         printf("%s %s\n",

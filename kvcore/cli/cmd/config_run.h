@@ -31,8 +31,9 @@ struct saved_change {
     struct buf lines; /* as for saved_state_edit */
     /* If set, fills `lines` from the current text. Called again if another command saves a change first. */
     int (*prepare)(struct saved_change *change, struct cli *cli, struct bytes text);
-    bool needs_users; /* fail unless all members use the saved users */
-    bool is_reset;    /* applies to each node of kv+hash://, as a temporary `set` does */
+    bool needs_users;         /* fail unless all members use the saved users */
+    const char *removed_user; /* if this user is saved, needs_users only causes a warning; may be NULL */
+    bool is_reset;            /* applies to each node of kv+hash://, as a temporary `set` does */
 };
 
 /* Appends the store's saved text to `out`. */

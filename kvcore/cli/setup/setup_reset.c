@@ -25,7 +25,7 @@
 /* Patterns for FNM_EXTMATCH. docs/reference/formats.md lists the files of a node and of its sentinel. */
 #define NODE_FILES                                                                                                     \
     "@(@(@(snapshot|copy|log|cut|cutting)-+([0-9-]).@(rdb|aof)|shard.conf|saved.conf|suspended|timeline)?(.tmp)|"      \
-    "log-@(next|now).tmp|node.conf.tmp|removed|LOCK)"
+    "log-@(next|now).tmp|node.conf.tmp|saved.conf.discarded|removed|LOCK)"
 #define SENTINEL_FILES   "@(acceptor|duty|?(spare-)register-*|next-*.tmp)"
 #define CREDENTIAL_FILES "@(password|password.second|ca.pem)"
 
