@@ -194,9 +194,7 @@ static struct spread_part part_of(const struct slot_ownership *ownership, const 
 static void leave_cluster(struct slot_ownership *ownership)
 {
     uint64_t version_offset = ownership->version_offset, generation = ownership->generation;
-    uint64_t detached_from = ownership->map && !slot_set_count(&ownership->owned) ? ownership->map->cluster : 0;
     slot_ownership_close(ownership);
-    ownership->detached_from = detached_from;
     ownership->version_offset = version_offset;
     ownership->generation = generation;
 }

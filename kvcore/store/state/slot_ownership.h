@@ -101,7 +101,6 @@ struct slot_ownership {
     bool is_only_shard;                                   /* the cluster has one shard, and all slots are open */
     uint64_t spread_changes; /* incremented whenever the list of spread directories changes; not stored */
     uint64_t generation;     /* incremented whenever a parked request may be able to continue; not stored */
-    uint64_t detached_from;  /* the cluster that the shard last left, if it left without slots; not in snapshots */
 };
 
 void slot_ownership_close(struct slot_ownership *ownership);
