@@ -346,7 +346,6 @@ static void on_tick(uv_timer_t *timer)
     if (!is_running(io))
         return;
     discard_foreign_copy(io);
-    io->replication->needs_register = !cluster_of(io) && saved_state_has_values(buf_bytes(&io->text));
     if (find_register(io, name)) {
         if (!io->is_calling &&
             (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||

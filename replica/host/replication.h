@@ -110,9 +110,8 @@ struct replication {
     struct replication_options options;
     struct member_host host;
     struct member member;
-    bool is_joining;     /* the node is not in a shard yet, and is trying to join one */
-    unsigned joins;      /* how often this process has joined a shard as a replica */
-    bool needs_register; /* the node has saved settings or users, and is in no cluster; set by the owner */
+    bool is_joining; /* the node is not in a shard yet, and is trying to join one */
+    unsigned joins;  /* how often this process has joined a shard as a replica */
     struct senders senders;
     struct primary_link *primary_link; /* NULL unless this node replicates from another */
     struct peers peers;

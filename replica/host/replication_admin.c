@@ -466,12 +466,6 @@ static void promote(struct replication *replication, struct conn *conn, const st
         reply_text(conn, message->id, "this node is the primary already");
     } else if (op == KV_OP_UNMONITOR && !member_is_monitored(&replication->member)) {
         reply_text(conn, message->id, "no sentinels monitor this shard");
-    } else if (op == KV_OP_UNMONITOR && replication->needs_register &&
-               replication->member.file.membership.config.count > 1 && !(message->request.options & KV_OPT_FORCE)) {
-        replication_reject(conn, message->id, -EBUSY,
-                           "unmonitor: saved settings and users need sentinels. While those run, move the values "
-                           "(`kv config export`) to kvcored.conf and a users file, and remove them. If new sentinels "
-                           "will take over, start all members and use --force, which also accepts lost writes");
     } else if (reason) {
         replication_reject(conn, message->id, -EBUSY, "%s: %s", name, reason);
     } else if (replication->pending.conn || member_is_promoting(&replication->member)) {

@@ -423,15 +423,14 @@ start_monitoring() {
     is '' kv config export
 }
 
-@test "a shard with saved values leaves its sentinels only by force, and new sentinels take the values" {
+@test "new sentinels take the saved values of a shard that has left its old ones" {
     start_pair_with_user
     start_monitoring
     wait_until user_count_is b 1
     stop_node s1
     stop_node s2
     stop_node s3
-    exits 4 'saved settings and users need sentinels' on a sentinel release
-    wait_until on a sentinel release --force
+    wait_until on a sentinel release
     kv cluster create "$(address_of a),$(address_of b)"
     kv user remove app
     user_count_is b 0
