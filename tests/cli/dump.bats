@@ -87,6 +87,23 @@ fill_through_mount() {
     is other cat "$T/other"
 }
 
+@test "a dump does not publish or delete the partial file of a later one" {
+    local pid status=0
+    echo good >"$T/dump"
+    kill -STOP "$SERVER_PID"
+    kv --timeout 60s dump "$T/dump" 2>"$T/error" 3>&- &
+    pid=$!
+    wait_until test -e "$T/dump.part"
+    echo later >"$T/later"
+    mv "$T/later" "$T/dump.part"
+    kill -CONT "$SERVER_PID"
+    wait $pid || status=$?
+    [ $status = 4 ]
+    grep 'removed or replaced' "$T/error"
+    is good cat "$T/dump"
+    is later cat "$T/dump.part"
+}
+
 @test "load --replace deletes the other keys, but only after it has verified the dump" {
     kv set a/b old
     kv dump "$T/dump"

@@ -446,15 +446,18 @@ int run_dump(struct cli *cli, int argc, char **argv)
     if (!sink)
         return EXIT_FAILED;
     int exit_code = dump_store(&copy, sink, in_place ? NULL : file, to_stdout ? stderr : stdout);
+    bool is_ours = in_place || (lstat(part, &current) == 0 && current.st_ino == opened.st_ino);
+    if (!is_ours) {
+        cli_error(cli, "%s: not written, because another program has removed or replaced %s", file, part);
+        return exit_code == EXIT_OK ? EXIT_FAILED : exit_code;
+    }
     if (exit_code == EXIT_OK && !in_place && rename(part, file) < 0) {
         cli_error(cli, "%s: %s", file, strerror(errno));
         exit_code = EXIT_FAILED;
     }
     if (exit_code == EXIT_OK || in_place)
         return exit_code;
-    bool is_ours =
-        lstat(part, &current) == 0 && current.st_ino == opened.st_ino; /* another dump may have replaced it */
-    if (!is_ours || (!copy.items && unlink(part) == 0))
+    if (!copy.items && unlink(part) == 0)
         cli_error(cli, "%s: not written", file);
     else
         cli_error(cli, "%s: not written; the partial dump is in %s", file, part);
