@@ -27,7 +27,11 @@ static int clear_register(struct cluster_admin *admin, const struct node_view *v
     if (rc < 0 || !cluster_has_node(admin, view))
         return rc;
     admin->sentinel_group = admin->map->group;
-    for (rc = cluster_read_map(admin, cluster_deadline(admin)); rc == 0 && cluster_has_node(admin, view);) {
+    rc = cluster_read_map(admin, cluster_deadline(admin));
+    int saved_rc = rc == -ENOENT ? cluster_check_saved(admin, view) : 0; /* an earlier attempt has removed the map */
+    if (saved_rc < 0)
+        return saved_rc;
+    while (rc == 0 && cluster_has_node(admin, view)) {
         if (admin->map->shard_count > 1)
             return cluster_fail(admin, -EBUSY, "the cluster has %u shards: `kv cluster remove` all but one first",
                                 admin->map->shard_count);

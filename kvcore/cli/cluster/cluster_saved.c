@@ -28,11 +28,13 @@ int cluster_check_primary_copy(struct cluster_admin *admin, const struct node_vi
 {
     char members[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES];
     struct bytes copy;
-    if (primary->cluster || query_copy(admin, primary->address, &copy) < 0 || saved_state_version(copy).generation)
+    if (primary->cluster || query_copy(admin, primary->address, &copy) < 0)
         return 0;
+    uint64_t generation = saved_state_version(copy).generation;
     cluster_list_members(primary, members);
     for (const char *rest = members; addresses_next(&rest, address);)
-        if (query_copy(admin, address, &copy) == 0 && saved_state_has_values(copy))
+        if (query_copy(admin, address, &copy) == 0 &&
+            (generation ? saved_state_version(copy).generation > generation : saved_state_has_values(copy)))
             return cluster_fail(admin, -EEXIST,
                                 "%s has saved settings or users that the primary %s lacks, and the sentinels take only "
                                 "the primary's: run `kv failover %s`, and repeat this command",
