@@ -76,6 +76,13 @@ static uint32_t *address_count(const struct auth_conn *client)
     return &client->auth->address_counts[client->address_hash % ADDRESS_BUCKETS];
 }
 
+/* A failover needs new connections between the members, which must not wait for the handshakes of all clients. Before
+ * its handshake, only a peer's address can show that it may be a member. */
+static bool *has_daemon(const struct auth_conn *client)
+{
+    return &client->auth->has_daemon[client->address_hash % ADDRESS_BUCKETS];
+}
+
 static void remove_from_list(struct auth_conn *client)
 {
     struct auth *auth = client->auth;
@@ -244,6 +251,7 @@ bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn,
     if (rc == 0) {
         auth_conn_init(auth, client, conn);
         auth_limit_accept(client, open_count, clients_max);
+        conn->handshake = *has_daemon(client) ? HANDSHAKE_URGENT : HANDSHAKE_NORMAL;
     }
     if (rc == 0 && !conn->closing) {
         conn_set_keepalive(conn);
@@ -353,7 +361,11 @@ static bool authenticate(struct auth_conn *client, const struct message *message
 
 bool auth_filter_slow(struct auth_conn *client, const struct message *message)
 {
-    return authenticate(client, message) && auth_limit_filter(client, message);
+    if (!authenticate(client, message))
+        return false;
+    if (!message->error && message->request.op == KV_OP_HELLO && auth_names_daemon(&message->request))
+        *has_daemon(client) |= auth_is_admin(client);
+    return auth_limit_filter(client, message);
 }
 
 /* --- Redis clients --- */

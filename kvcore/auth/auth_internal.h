@@ -35,6 +35,7 @@ struct auth {
     struct auth_conn_list unauthenticated, users;
     uint32_t unauthenticated_count;
     uint32_t address_counts[ADDRESS_BUCKETS]; /* unauthenticated connections per address hash */
+    bool has_daemon[ADDRESS_BUCKETS];         /* a node or a sentinel has logged in from an address with this hash */
     uv_timer_t timer;
     uint64_t expiry_check_ms; /* when the certificate is checked next */
     /* Used by auth_check.c: */

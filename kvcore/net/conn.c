@@ -18,6 +18,7 @@ enum {
     SPARE_BYTES_MAX = 2 << 20,   /* fits a reply of 1 MiB, the largest read of a mount */
     DIRECT_BYTES_MIN = 64 << 10, /* from this size, copying output costs more than a system call of its own */
     DIRECT_BYTES_MAX = 2 << 20,  /* a socket would accept only a small part of anything longer */
+    HANDSHAKE_NS_MAX = 10000000,
 };
 
 static void on_flusher(uv_idle_t *flusher);
@@ -43,8 +44,10 @@ static struct conn_lookahead *lookahead_new(void)
 
 int conn_group_init(struct conn_group *group, uv_loop_t *loop)
 {
-    *group = (struct conn_group){
-        .loop = loop, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT, .output_bytes_max = OUTPUT_TOTAL_BYTES_DEFAULT};
+    *group = (struct conn_group){.loop = loop,
+                                 .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT,
+                                 .output_bytes_max = OUTPUT_TOTAL_BYTES_DEFAULT,
+                                 .handshake_ns_max = HANDSHAKE_NS_MAX};
     group->decoder = decoder_new();
     group->lookahead = lookahead_new();
     group->read_buffer = malloc(2 * CONN_READ_BYTES);
@@ -287,9 +290,12 @@ static void on_flusher(uv_idle_t *flusher)
         end_batching(group);
         flush_all(group, &group->dirty);
     }
-    if (!group->dirty_internal && ((!group->dirty && !group->batching) || group->corked))
+    bool has_handshakes = conn_run_handshakes(group);
+    if (!has_handshakes && !group->dirty_internal && ((!group->dirty && !group->batching) || group->corked))
         uv_idle_stop(flusher);
 }
+
+void conn_group_wake(struct conn_group *group) { uv_idle_start(group->flusher, on_flusher); }
 
 void conn_group_cork(struct conn_group *group, bool corked)
 {
@@ -616,6 +622,9 @@ void conn_close(struct conn *conn, int error)
     if (conn->closing)
         return;
     dirty_remove(conn);
+    if (conn->client_hello.len)
+        LIST_REMOVE(conn, handshake_link);
+    buf_close(&conn->client_hello);
     if (conn->link)
         conn_tls_shutdown(conn, error);
     conn->closing = true;

@@ -33,6 +33,10 @@
  * TLS sits between these buffers and the socket (conn_tls.c), and `out` is held until the handshake completes. A server
  * detects TLS from the client's first byte, so one port serves both TLS and plaintext.
  *
+ * Handshakes: each costs a server about a millisecond, and after a failover all clients start one at once. They wait in
+ * a queue that gets handshake_ns_max of each loop iteration, so that heartbeats stay on time. The newest runs first,
+ * because an old one may be about to time out. A client that closes its connection while it waits costs no handshake.
+ *
  * Redis clients: if a server connection has a `reader` and the client's first byte is text, the reader decodes all
  * input. Such a client may close its sending side and still expect its replies, and may write a whole pipeline before
  * it reads any reply. The end of its input therefore does not close the connection, and while its output is blocked,
@@ -48,6 +52,7 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/tls/link.h"
 
+#include <sys/queue.h>
 #include <uv.h>
 
 struct busy_poll;
@@ -58,6 +63,9 @@ struct io_uring;
 
 enum { CONN_LOOKAHEAD = 16 };
 
+/* When a server runs a client's TLS handshake. */
+enum conn_handshake { HANDSHAKE_AT_ONCE, HANDSHAKE_URGENT, HANDSHAKE_NORMAL };
+
 /* The buffers and limits shared by the connections of one event loop. */
 struct conn_group {
     uv_loop_t *loop;
@@ -66,6 +74,7 @@ struct conn_group {
     uint64_t input_bytes_max;
     uint64_t output_bytes; /* current size of all unsent replies */
     uint64_t output_bytes_max;
+    uint64_t handshake_ns_max;
     uint64_t bytes_in, bytes_out, reads, writes; /* counters, for `info` */
     /* The owner sets `batching` when no reply may be sent until before_flush has run. before_flush clears the flag, and
      * may modify the `out` of any connection. */
@@ -86,6 +95,7 @@ struct conn_group {
     struct conn *dirty_internal;      /* internal connections to flush */
     struct conn *flushing;            /* the list that is currently being processed */
     uv_idle_t *flusher; /* active while a connection is dirty; heap-allocated because it outlives the group */
+    LIST_HEAD(, conn) urgent_handshakes, handshakes; /* newest first */
     bool corked;
     struct io_uring *ring; /* NULL without conn_ring_open */
     /* Set with `ring`. Sends what it can of the output of a list of dirty connections, and removes that from `out`. */
@@ -179,6 +189,7 @@ struct conn {
     /* Set this before a pause. Up to LEASE_WAITER_BYTES_MAX of input are then still read, and the end of the input
      * closes the connection. */
     bool closes_at_eof;
+    enum conn_handshake handshake; /* set it before conn_start */
     /* The fields below are private. */
     enum conn_protocol protocol;
     struct conn_reader *reader;
@@ -186,6 +197,8 @@ struct conn {
     struct tls *server_tls; /* used while detecting_tls is set; if NULL, TLS clients are rejected */
     struct buf plaintext;   /* output released for sending, of which encrypted_bytes have been encrypted */
     size_t encrypted_bytes;
+    struct buf client_hello; /* the input of a queued handshake; empty unless the connection is in that queue */
+    LIST_ENTRY(conn) handshake_link;
     struct buf in;           /* a partial message; while paused, also complete messages */
     size_t in_handled_bytes; /* the start of a long backlog in `in` that has been handled; 0 unless paused */
     struct frame_scan scan;

@@ -59,6 +59,12 @@ void conn_tls_after_read(struct conn *conn, bool handshake_completed);
 /* Sends a close_notify or the pending alert for `error`, if the socket accepts it without blocking. */
 void conn_tls_shutdown(struct conn *conn, int error);
 
+/* Runs queued handshakes: at least one, and more until their time is used up. Returns whether any remain. */
+bool conn_run_handshakes(struct conn_group *group);
+
+/* Makes the next loop iteration flush the group's connections and call conn_run_handshakes. */
+void conn_group_wake(struct conn_group *group);
+
 /* Starts reading, unless the connection is paused or closing. Returns 0 or a libuv error. */
 int conn_read_start(struct conn *conn);
 void conn_read_stop(struct conn *conn);

@@ -18,6 +18,7 @@
 enum {
     COPY_BACK_BYTES_MAX = 16384, /* longest partial message that is copied back to the shared buffer */
     INPUT_STEP_BYTES = 256,
+    CLIENT_HELLO_BYTES_MAX = 16384,
     PING_PERIOD_MS = 200,
     PREALLOC_BYTES_MAX = 2 << 20, /* a mount's longest read or write, with its envelope */
     /* A larger buffer uses mmap, so that it grows without copying. realloc would copy a message about three times. */
@@ -391,24 +392,72 @@ static void reject_tls(struct conn *conn)
     buf_close(&reply);
 }
 
+static void start_handshake(struct conn *conn, struct bytes first)
+{
+    int rc = conn->server_tls->link_new(conn->server_tls, NULL, &conn->link);
+    if (rc < 0) {
+        conn_close(conn, rc);
+        return;
+    }
+    if (conn->waives_certificate)
+        conn->link->ops->waive_certificate(conn->link);
+    process_encrypted(conn, first);
+}
+
+/* Also takes the further parts of a ClientHello that has been queued. */
+static void queue_handshake(struct conn *conn, struct bytes input)
+{
+    struct conn_group *group = conn->group;
+    bool is_queued = conn->client_hello.len;
+    int rc = conn->client_hello.len + input.len > CLIENT_HELLO_BYTES_MAX
+                 ? -E2BIG
+                 : buf_append(&conn->client_hello, input.data, input.len);
+    if (rc < 0)
+        conn_close(conn, rc);
+    else if (!is_queued && conn->handshake == HANDSHAKE_URGENT)
+        LIST_INSERT_HEAD(&group->urgent_handshakes, conn, handshake_link);
+    else if (!is_queued)
+        LIST_INSERT_HEAD(&group->handshakes, conn, handshake_link);
+    conn_group_wake(group);
+}
+
+static struct conn *next_handshake(const struct conn_group *group)
+{
+    return LIST_EMPTY(&group->urgent_handshakes) ? LIST_FIRST(&group->handshakes)
+                                                 : LIST_FIRST(&group->urgent_handshakes);
+}
+
+bool conn_run_handshakes(struct conn_group *group)
+{
+    struct conn *conn = next_handshake(group);
+    if (!conn)
+        return false;
+    uint64_t start_ns = uv_hrtime();
+    do {
+        struct buf input = conn->client_hello;
+        conn->client_hello = (struct buf){0};
+        LIST_REMOVE(conn, handshake_link);
+        start_handshake(conn, buf_bytes(&input));
+        buf_close(&input);
+    } while ((conn = next_handshake(group)) && uv_hrtime() - start_ns < group->handshake_ns_max);
+    return conn;
+}
+
 /* Detects TLS from the client's first bytes, which are in the wire buffer. */
 static void process_first_bytes(struct conn *conn, struct bytes first)
 {
-    int rc = 0;
     conn->detecting_tls = false;
     if (first.data[0] != TLS_FIRST_BYTE) {
         memcpy(input_begin(conn).base, first.data, first.len);
         input_end(conn, first.len);
     } else if (!conn->server_tls) {
         reject_tls(conn);
-        rc = KV_TLS;
-    } else if ((rc = conn->server_tls->link_new(conn->server_tls, NULL, &conn->link)) == 0) {
-        if (conn->waives_certificate)
-            conn->link->ops->waive_certificate(conn->link);
-        process_encrypted(conn, first);
+        conn_close(conn, KV_TLS);
+    } else if (conn->handshake == HANDSHAKE_AT_ONCE) {
+        start_handshake(conn, first);
+    } else {
+        queue_handshake(conn, first);
     }
-    if (rc < 0)
-        conn_close(conn, rc);
 }
 
 /* --- the socket --- */
@@ -417,7 +466,7 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *ret_buf)
 {
     (void)suggested;
     struct conn *conn = handle->data;
-    *ret_buf = conn->link || conn->detecting_tls || conn->paused
+    *ret_buf = conn->link || conn->client_hello.len || conn->detecting_tls || conn->paused
                    ? uv_buf_init(conn->group->wire_buffer, CONN_READ_BYTES)
                    : input_begin(conn);
     if (conn->message_bytes_max && ret_buf->len > conn->message_bytes_max)
@@ -449,6 +498,8 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
     liveness_report((size_t)count); /* libuv reads up to 32 times before the loop continues */
     if (conn->link)
         process_encrypted(conn, bytes_make(buf->base, (size_t)count));
+    else if (conn->client_hello.len)
+        queue_handshake(conn, bytes_make(buf->base, (size_t)count));
     else if (conn->detecting_tls)
         process_first_bytes(conn, bytes_make(buf->base, (size_t)count));
     else if (conn->paused)

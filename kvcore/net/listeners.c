@@ -14,9 +14,9 @@
 #include <unistd.h>
 
 enum {
-    LISTEN_BACKLOG = 1024,
-    ACCEPTS_MAX = 64, /* per socket and event-loop iteration */
-    RETRY_MS = 100,   /* delay after accept(2) has failed */
+    LISTEN_BACKLOG = 4096, /* the default of net.core.somaxconn; a client beyond it waits a second to retransmit */
+    ACCEPTS_MAX = 64,      /* per socket and event-loop iteration */
+    RETRY_MS = 100,        /* delay after accept(2) has failed */
 };
 
 struct listener {

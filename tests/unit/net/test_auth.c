@@ -531,6 +531,96 @@ static void client_certificate_alone_permits_a_large_first_request(void **state)
     assert_int_equal(last_reply(client), 0);
 }
 
+/* Starts a server that runs one TLS handshake in each loop iteration, and returns a client's first message. */
+static struct buf start_server_with_handshake_queue(void)
+{
+    struct errmsg errmsg;
+    struct tls_settings client_settings = certificates_settings("client", "ca");
+    struct tls *tls;
+    struct tls_link *link;
+    struct buf client_hello = {0};
+    settings.tls = certificates_settings("server", "ca");
+    start_server();
+    f.group.handshake_ns_max = 0;
+    assert_int_equal(tls_new(&client_settings, TLS_CLIENT, &tls, &errmsg), 0);
+    assert_int_equal(tls->link_new(tls, "127.0.0.1", &link), 0);
+    assert_int_equal(link->ops->read(link, (char[1]){0}, 1), 0);
+    assert_int_equal(buf_append(&client_hello, link->wire.data, link->wire.len), 0);
+    link->ops->free(link);
+    tls_free(tls);
+    return client_hello;
+}
+
+static void await_input(unsigned client)
+{
+    struct pollfd readable = {.events = POLLIN};
+    assert_int_equal(uv_fileno(&f.accepted[client].conn.handle, &readable.fd), 0);
+    assert_int_equal(poll(&readable, 1, 60000), 1);
+}
+
+/* Delivers bytes to the server's socket, without running the loop. */
+static void deliver(unsigned client, char *data, size_t len)
+{
+    assert_int_equal(uv_try_write(&f.clients[client].conn.stream, &(uv_buf_t){data, len}, 1), len);
+    await_input(client);
+}
+
+static void handshakes_share_the_loop_and_those_from_a_daemons_address_run_first(void **state)
+{
+    (void)state;
+    static const unsigned order[] = {3, 6, 5, 4};
+    struct buf client_hello = start_server_with_handshake_queue();
+    f.auth->seed = 1; /* with which the addresses share no bucket */
+    struct kv_request hello = {.op = KV_OP_HELLO,
+                               .options = KV_OPT_CLIENT | KV_OPT_PASSWORD | KV_OPT_USER,
+                               .name = bytes_of("kvsentinel"),
+                               .user = bytes_of("bob"),
+                               .value = bytes_of("birch")};
+    send_request(connect_from(2), hello);
+    assert_int_equal(last_reply(&f.clients[0]), 0);
+    hello.user = bytes_of("alice"); /* not an admin */
+    hello.value = bytes_of("apple");
+    send_request(connect_from(3), hello);
+    assert_int_equal(last_reply(&f.clients[1]), 0);
+    assert_int_equal(log_in(connect_from(4), "", "sesame"), 0);
+    for (int host = 2; host < 6; host++)
+        connect_from(host);
+    for (unsigned client = 3; client < 7; client++)
+        deliver(client, client_hello.data, client_hello.len);
+    uv_run(&f.loop, UV_RUN_NOWAIT);
+    for (size_t i = 0; i < 4; i++) {
+        assert_null(f.accepted[order[i]].conn.link);
+        uv_run(&f.loop, UV_RUN_NOWAIT);
+        assert_non_null(f.accepted[order[i]].conn.link);
+    }
+    buf_close(&client_hello);
+}
+
+static void a_queued_handshake_takes_further_input_and_ends_with_its_connection(void **state)
+{
+    (void)state;
+    enum { CLOSING, SPLIT, FLOODING, OTHERS, COUNT = OTHERS + 5 };
+    static char zeros[UNAUTH_BYTES_MAX];
+    struct buf client_hello = start_server_with_handshake_queue();
+    for (unsigned client = 0; client < COUNT; client++)
+        connect_from(1);
+    for (unsigned client = 0; client < COUNT; client++)
+        deliver(client, client_hello.data, client == SPLIT ? 10 : client_hello.len);
+    uv_run(&f.loop, UV_RUN_NOWAIT);
+    conn_shutdown(&f.clients[CLOSING].conn);
+    await_input(CLOSING);
+    deliver(SPLIT, client_hello.data + 10, client_hello.len - 10);
+    for (int i = 0; i < 2; i++) {
+        deliver(FLOODING, zeros, sizeof zeros);
+        uv_run(&f.loop, UV_RUN_NOWAIT);
+    }
+    assert_true(f.accepted[CLOSING].conn.closing && !f.accepted[CLOSING].conn.link);
+    assert_int_equal(f.accepted[FLOODING].conn.error, -E2BIG);
+    loop_until(&f.loop, f.clients[SPLIT].conn.bytes_in);
+    assert_int_equal(f.auth->tls_failures, 0);
+    buf_close(&client_hello);
+}
+
 static void only_required_certificates_replace_a_password(void **state)
 {
     (void)state;
@@ -570,6 +660,8 @@ int main(void)
         AUTH_TEST(invalid_missing_or_partial_users_file_is_ignored),
         AUTH_TEST(users_file_is_reloaded_when_its_writer_closes_it),
         AUTH_TEST(plaintext_is_rejected_before_the_password_check_if_tls_is_required),
+        AUTH_TEST(handshakes_share_the_loop_and_those_from_a_daemons_address_run_first),
+        AUTH_TEST(a_queued_handshake_takes_further_input_and_ends_with_its_connection),
         AUTH_TEST(client_certificate_alone_permits_a_large_first_request),
         cmocka_unit_test(only_required_certificates_replace_a_password),
     };
