@@ -14,7 +14,8 @@
  *
  * A TLS handshake costs a node as much as hundreds of requests, so a few clients in fast retry could saturate the next
  * primary. A TLS connection is therefore kept after MOVED and reused by the next attempts, but only for TLS_REUSE_MS,
- * because a load balancer may direct a new connection to another node.
+ * because a load balancer may direct a new connection to another node. A connection to a member's own address is
+ * kept for MEMBER_REUSE_MS, so that a thousand clients do not repeat their handshakes during a failover.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/link_machine_internal.h"
@@ -27,6 +28,7 @@ enum {
     STALE_MS = 100,               /* an older connect is restarted if the node has become the primary */
     LEASE_RETRY_MS = 150,         /* maximum backoff if a new primary would wait for this client's leases */
     TLS_REUSE_MS = 500,           /* how long a TLS connection is reused after a MOVED reply */
+    MEMBER_REUSE_MS = 10000,
 };
 
 /* --- scheduling --- */
@@ -237,7 +239,7 @@ void attempts_reject(struct link_machine *machine, struct link_socket *sock, con
         unlist_socket(machine, sock);
         sock->state = SOCKET_IDLE;
         if (!sock->reuse_until_ms)
-            sock->reuse_until_ms = machine->now_ms + TLS_REUSE_MS;
+            sock->reuse_until_ms = machine->now_ms + (node->is_member ? MEMBER_REUSE_MS : TLS_REUSE_MS);
         TAILQ_INSERT_TAIL(&machine->idle, sock, list);
     } else {
         attempts_close_socket(machine, sock, reply->error);

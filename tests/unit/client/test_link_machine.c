@@ -114,6 +114,21 @@ static void the_session_is_requested_only_from_the_selected_node(void **state)
     assert_int_equal(actions.report, LINK_REPORT_UP);
 }
 
+static void a_tls_connection_is_kept_longer_to_a_member_than_to_a_possible_load_balancer(void **state)
+{
+    (void)state;
+    address.is_secure = true;
+    machine.options.checks_store = true;
+    step((struct link_event){.kind = LINK_MEMBERS_LISTED, .addresses = bytes_of("b:1")});
+    for (unsigned node = 0; node < 2; node++) {
+        step((struct link_event){
+            .kind = LINK_HELLO_REPLY, .socket = socket_to[node], .reply = &(struct hello_reply){.error = KV_MOVED}});
+        assert_int_equal(socket_to[node]->state, SOCKET_IDLE);
+    }
+    assert_true(socket_to[0]->reuse_until_ms < now_ms + 1000);
+    assert_true(socket_to[1]->reuse_until_ms > now_ms + CLIENT_CONNECT_MS);
+}
+
 static void a_round_fails_with_its_last_node(void **state)
 {
     (void)state;
@@ -422,6 +437,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(the_session_is_requested_only_from_the_selected_node),
+        TEST(a_tls_connection_is_kept_longer_to_a_member_than_to_a_possible_load_balancer),
         TEST(a_round_fails_with_its_last_node),
         TEST(the_owner_learns_of_a_failover_before_the_session_is_resumed),
         TEST(a_suspect_primary_is_kept_if_it_replies),
