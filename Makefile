@@ -118,6 +118,7 @@ FUZZERS := $(call test_programs,fuzz_%)
 COHERENCE_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/coherence/*.c))
 REDIS_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/redis_mount/*.c))
 BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
+SOAK_SIMULATOR := $(BUILD)/tests/soak/simulated_mounts
 
 # --- targets -----------------------------------------------------------------------------------------
 
@@ -130,7 +131,7 @@ all: $(PROGRAMS)
 test-programs: all $(UNIT_TESTS) $(COHERENCE_TOOLS) $(REDIS_TOOLS)
 
 # Every program but the fuzzers, which need clang.
-dev-programs: test-programs $(call test_programs,simulate%) $(BENCH_TOOLS)
+dev-programs: test-programs $(call test_programs,simulate%) $(BENCH_TOOLS) $(SOAK_SIMULATOR)
 
 help:
 	@echo 'make                 build the programs into $(BIN)'
@@ -158,6 +159,7 @@ help:
 	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
 	@echo '                     then kill, freeze and throttle 20 mounts in turn (SECONDS=300); ON=fleet: only that'
 	@echo '                     then run uv, Go and cargo on a full cache (RUNS=200); ON=packages or ON="go cargo": only that'
+	@echo '                     ON=large-fleet: instead start 1,000 simulated mounts and fail over; needs root (MOUNTS=)'
 	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
 	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
@@ -256,12 +258,16 @@ stress: all
 	@KV_BIN='$(CURDIR)/$(BIN)' STRESS_SECONDS='$(or $(SECONDS),5)' tests/stress/run $(ON)
 
 # ON="joblib keys" runs some programs of the first part, ON=fleet the second part, and ON=packages or ON="go cargo" the
-# third. SECONDS applies to each of the first two parts, and RUNS to the third.
+# third. SECONDS applies to each of the first two parts, and RUNS to the third. ON=large-fleet needs root, so it runs
+# only if it is named.
 SOAK_TOOLS = $(filter uv go go-modcacherw cargo,$(ON))
-SOAK_PROGRAMS = $(filter-out fleet packages $(SOAK_TOOLS),$(ON))
+SOAK_PROGRAMS = $(filter-out fleet large-fleet packages $(SOAK_TOOLS),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
-soak: all
+soak: all $(if $(filter large-fleet,$(ON)),$(SOAK_SIMULATOR))
+ifneq ($(filter large-fleet,$(ON)),)
+	@$(call run_soak,large_fleet) $(SOAK_SECONDS) $(if $(MOUNTS),--mounts '$(MOUNTS)') --logs '$(BUILD)/soak/large-fleet'
+endif
 ifneq ($(if $(ON),$(SOAK_PROGRAMS),all),)
 	@$(call run_soak,run) $(SOAK_SECONDS) --logs '$(BUILD)/soak' $(if $(SOAK_PROGRAMS),--programs $(SOAK_PROGRAMS))
 endif
@@ -504,7 +510,7 @@ $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
 # Keeps the input from naming a file to read.
 $(call test_programs,fuzz_mount_options): EXTRA_LIBS += -Wl,--wrap=password_read
 # Benchmarks use the same allocator as the programs.
-$(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
+$(BENCH_TOOLS) $(SOAK_SIMULATOR): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 
 -include $(patsubst %.o,%.d,$(MAINS) $(CORE) $(FSD) $(call objects,tests/%))
 
