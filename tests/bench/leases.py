@@ -1,22 +1,18 @@
-"""Measures what leases cost at scale: a server with many leasing clients, and a mount with a million cached inodes."""
+"""Measures what leases cost a mount with a million cached inodes. fleet.py has the node's side."""
 import contextlib
 import os
 import re
-import resource
 import signal
 import sys
 import time
-
-import msgpack
 
 import harness
 from harness import cpu_ns, progress, resident_bytes
 
 sys.path.insert(0, os.path.join(harness.TOP, "tests/lib"))
-from raw_client import NOTIFICATION, RawClient  # pylint: disable=wrong-import-position
+from raw_client import RawClient  # pylint: disable=wrong-import-position
 
-CLIENTS, INODES, FILES_PER_DIR = (100, 1000), 1000000, 1000
-PING_INTERVAL_S, PING_ROUNDS, WRITES = 0.25, 16, 10
+INODES, FILES_PER_DIR = 1000000, 1000
 IDLE_S = PAUSE_S = 3
 MIB = 1 << 20
 
@@ -32,49 +28,6 @@ def cpu_row(report, what, pid, divisor=1):
     before_ns = cpu_ns(pid)
     yield
     report.at_most(f"{what}, CPU ms", (cpu_ns(pid) - before_ns) / 1e6 / divisor, None, digits=1)
-
-
-def ping_evenly(clients):
-    """Spreads the pings over their interval, as independent hosts do. A burst would cost the server less."""
-    start_s = time.monotonic()
-    for number, client in enumerate(clients * PING_ROUNDS):
-        time.sleep(max(0, start_s + number * PING_INTERVAL_S / len(clients) - time.monotonic()))
-        client.call("ping")
-
-
-def write_leased_file(writer, clients, key):
-    writer.send(writer.request("set", key, "y"))
-    for client in clients:
-        _, method, (sequence, *_) = client.receive()
-        assert method == "recall", method
-        client.send(msgpack.packb([NOTIFICATION, "recalled", [sequence]]))
-    assert writer.receive()[2] is None
-
-
-def many_clients(runner, count, report):
-    progress(f"{count} leasing clients")
-    address, server = runner.kvcored("--lease", "10m")  # the clients send no pings during the setup
-    writer, first = RawClient(address), len(report.rows)
-    fill(writer, 1)
-    directory, empty_bytes = writer.call("stat", "d0")[0], resident_bytes(server.pid)
-    clients = [RawClient(address) for _ in range(count)]
-    for client in clients:
-        offer_ms = client.call("hello", {"lease": True, "session": 0}).get("cache_lease_ms")
-        client.call("supports", f"cache-lease={offer_ms}")
-    report.at_most("memory for the sessions, MiB", (resident_bytes(server.pid) - empty_bytes) / MIB, None, digits=1)
-    with cpu_row(report, "granting the leases", server.pid):
-        for client in clients:
-            client.call("readdir", directory, 0, {"lease": True, "limit": FILES_PER_DIR})
-    report.at_most("leases", writer.call("info", "leases")["leases"]["count"], None, digits=0)
-    report.at_most("memory with the leases, MiB", (resident_bytes(server.pid) - empty_bytes) / MIB, None, digits=1)
-    with cpu_row(report, "the pings of one second", server.pid, PING_ROUNDS * PING_INTERVAL_S):
-        ping_evenly(clients)
-    with cpu_row(report, "a write that recalls from every client", server.pid, WRITES):
-        for file in range(WRITES):
-            write_leased_file(writer, clients, f"d0/f{file}")
-    runner.kill([server])
-    progress("")
-    report.table(f"A server with {count:,} clients that each lease {FILES_PER_DIR:,} files", first)
 
 
 def read_number(path, name):
@@ -131,8 +84,4 @@ def many_inodes(runner, directories, report):
 
 
 def run(runner, options, report):
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    for count in CLIENTS:
-        many_clients(runner, max(1, int(count * options.scale)), report)
     many_inodes(runner, max(1, int(INODES * options.scale) // FILES_PER_DIR), report)

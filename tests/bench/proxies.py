@@ -3,6 +3,7 @@
 No node writes a log. The server's CPU time in a row is that of the proxy and its nodes together.
 """
 import os
+import re
 import shutil
 import subprocess
 from argparse import Namespace
@@ -72,6 +73,8 @@ def compare(runner: Runner, options: Namespace, report: Report, nodes: str, comp
         keyload.fill(runner, server)
     for case in CASES:
         load = f"{case.test}, pipeline {case.pipeline}, {nodes}"
+        if not re.search(options.rows, load):
+            continue
         progress(f"proxy: {load}")
         rows = [row for row in comparisons if case.pipeline >= row.pipeline_min]
         servers = servers_of(rows)
