@@ -1,5 +1,6 @@
 """make soak ON=large-fleet: 1,000 simulated and 20 real mounts use the store that `kv setup` creates for three hosts.
 
+  burst  The primary gets a TLS handshake for each simulated mount at the same moment. There must be no failover.
   start  All simulated mounts start at once. There must be no failover.
   cache  The cache is full, and a tenth of the simulated mounts write to it. The primary must stay within its memory
          limit, and must not be saturated.
@@ -39,7 +40,7 @@ from harness import wait_until  # topology has extended sys.path
 from mount_processes import kill_all
 from raw_client import RawClient
 
-TRIALS = ("start", "cache", "kill", "stop")
+TRIALS = ("cache", "kill", "stop")
 MEMBERS, CLIENT_IP = ("10.0.0.1", "10.0.0.2", "10.0.0.3"), "10.0.0.100"
 CLONE_NEWNET, CLONE_NEWNS = 0x40000000, 0x20000
 SIMULATOR = Path(BIN).parent / "tests/soak/simulated_mounts"
@@ -266,6 +267,13 @@ class Fleet:
         if epochs != failovers:
             self.results.fail(trial, f"{epochs} new epochs instead of {failovers}")
 
+    def burst(self):
+        with self.measure("burst", MEMBERS, failovers=0) as figures:
+            subprocess.run([*self.store.on_client, sys.executable, Path(__file__).with_name("handshake_burst.py"),
+                            self.store.find_primary(), str(self.mounts)], check=True)
+            self.await_writes()
+            figures.append(f"slowest write of a real mount {max(host.slowest_s for host in self.hosts):.1f} s")
+
     def start(self):
         with self.measure("start", MEMBERS, failovers=0) as figures:
             start_s = time.monotonic()
@@ -329,6 +337,7 @@ def soak(options, results):
         store.fill(options.real_mounts)
         fleet = Fleet(store, options, results)
         cleanup.callback(setattr, results, "fail", lambda *_: None)  # the loads' calls fail when their mounts end
+        fleet.burst()
         fleet.start()
         for trial in options.trials:
             if trial == "cache":
@@ -340,7 +349,7 @@ def soak(options, results):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--trials", nargs="*", choices=TRIALS[1:], default=TRIALS[1:], help="after start (all)")
+    parser.add_argument("--trials", nargs="*", choices=TRIALS, default=TRIALS, help="after burst and start (all)")
     parser.add_argument("--seconds", type=float, default=60, help="duration of the trial cache (%(default)s)")
     parser.add_argument("--mounts", type=int, default=1000, help="simulated mounts (%(default)s)")
     parser.add_argument("--real-mounts", type=int, default=20, help="at least 2 (%(default)s)")
