@@ -189,6 +189,9 @@ struct conn {
     /* Set this before a pause. Up to LEASE_WAITER_BYTES_MAX of input are then still read, and the end of the input
      * closes the connection. */
     bool closes_at_eof;
+    /* Set this before a pause in which input is unlikely. The socket is then watched until input arrives, which saves
+     * two system calls. */
+    bool pauses_lazily;
     enum conn_handshake handshake; /* set it before conn_start */
     /* The fields below are private. */
     enum conn_protocol protocol;

@@ -22,7 +22,7 @@ static inline bool conn_has_excess_output(const struct conn *conn)
  * never read the replies that pause it. */
 static inline bool conn_wants_backlog(const struct conn *conn)
 {
-    return (conn_is_redis(conn) && conn_is_congested(conn)) ||
+    return (conn_is_redis(conn) && conn_is_congested(conn)) || (conn->pauses_lazily && !conn->in.len) ||
            (conn->closes_at_eof && conn->in.len < LEASE_WAITER_BYTES_MAX);
 }
 

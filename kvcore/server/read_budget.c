@@ -86,8 +86,8 @@ __attribute__((noinline)) static bool begin_beside_large_reads(struct client_con
 bool read_budget_begin_request(struct client_conn *client)
 {
     const struct server *server = client->server;
-    bool is_usual = !(client->reader.reply_ms | client->reader.slow_until_ms | server->read_budget.bytes) &&
-                    !conn_group_has_much_output(&server->group);
+    bool is_usual = !(client->reader.reply_ms | client->reader.slow_until_ms) &&
+                    server->read_budget.bytes < ITERATION_BYTES && !conn_group_has_much_output(&server->group);
     return is_usual || begin_beside_large_reads(client);
 }
 

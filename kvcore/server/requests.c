@@ -195,6 +195,7 @@ static bool execute(struct client_conn *client, const struct message *message, b
         client->yielded_times = *times;
     if (outcome.large_reply_bytes)
         read_budget_on_wait(server);
+    client->conn.pauses_lazily = outcome.large_reply_bytes;
     return !outcome.parks;
 }
 
@@ -335,6 +336,7 @@ void requests_retry_large_reads(struct server *server)
 {
     server->read_budget.bytes = 0;
     for (struct time_slice *slice; (slice = read_budget_next(server)) && may_retry(server);) {
+        conn_reuse_buffer(slice->conn);
         time_slice_retry(&server->slices, slice, execute_again);
         conn_flush(slice->conn); /* so that the unsent output includes what the socket has not taken */
         if (slice->list == &server->slices.yielded)

@@ -71,6 +71,7 @@ void time_slice_drop(struct time_slice *slice)
 static void resume_conn(struct time_slice *slice)
 {
     time_slice_drop(slice);
+    slice->conn->pauses_lazily = false;
     conn_pause(slice->conn, false);
 }
 

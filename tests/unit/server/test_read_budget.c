@@ -359,6 +359,20 @@ static void a_reply_that_the_socket_took_at_once_does_not_make_a_client_slow(voi
     assert_true(receive(&f.other, 2 * MIB));
 }
 
+static void a_waiting_client_cannot_fill_the_node_with_further_requests(void **state)
+{
+    (void)state;
+    f.server->group.output_bytes_max = 4 * MIB;
+    request_large(5);
+    send_request(&f.other, get("large"));
+    run(3);
+    for (int i = 0; i < 50; i++) {
+        send(f.other.fd, value, sizeof value, MSG_NOSIGNAL);
+        run(1);
+    }
+    assert_in_range(f.server->group.input_bytes, 1, 2 * CONN_READ_BYTES);
+}
+
 static void an_mget_without_budget_copies_no_large_value(void **state)
 {
     (void)state;
@@ -455,6 +469,7 @@ int main(void)
         ENTRY(only_stalled_readers_are_disconnected_for_memory),
         ENTRY(a_mount_keeps_its_session_while_its_read_waits),
         ENTRY(a_reply_that_the_socket_took_at_once_does_not_make_a_client_slow),
+        ENTRY(a_waiting_client_cannot_fill_the_node_with_further_requests),
         ENTRY(an_mget_without_budget_copies_no_large_value),
         ENTRY(other_clients_cannot_make_a_mount_wait_for_memory),
         ENTRY(a_client_with_unsent_replies_waits_without_blocking_others_or_keeping_its_session),
