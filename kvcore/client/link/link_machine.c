@@ -67,6 +67,8 @@ static void update_members(struct link_machine *machine, const struct link_socke
         if (!reply->identity.is_replica && node != sock->node && node->origin != NODE_GIVEN &&
             !nodes_is_listed(node, reply->members))
             attempts_remove_node(machine, node);
+        else
+            node->is_member |= nodes_is_listed(node, reply->members);
     }
     machine->in_shard = reply->members.len || machine->nodes.count > 1;
 }
@@ -76,8 +78,11 @@ static void add_members(struct link_machine *machine, struct bytes members)
     struct client_node *node;
     if (machine->state != LINK_UP) /* otherwise the current node's list is authoritative */
         nodes_add_members(&machine->nodes, members);
-    TAILQ_FOREACH(node, &machine->nodes.list, list)
-        node->is_whole_shard = nodes_is_listed(node, members) && !memchr(members.data, ' ', members.len);
+    TAILQ_FOREACH(node, &machine->nodes.list, list) {
+        bool is_listed = nodes_is_listed(node, members);
+        node->is_member |= is_listed;
+        node->is_whole_shard = is_listed && !memchr(members.data, ' ', members.len);
+    }
 }
 
 /* Tries the target of a redirect immediately. A target that has already failed in this round waits for its backoff,

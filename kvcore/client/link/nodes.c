@@ -15,7 +15,6 @@ static struct client_node *append_node(struct nodes *nodes, const char *host, in
     if (!node)
         return NULL;
     node->origin = origin;
-    node->is_member = origin == NODE_MEMBER;
     node->at.port = port;
     node->backoff_ms = CLIENT_BACKOFF_FIRST_MS;
     snprintf(node->at.host, sizeof node->at.host, "%s", host);
@@ -78,7 +77,6 @@ struct client_node *nodes_add(struct nodes *nodes, struct bytes host_port, enum 
     TAILQ_FOREACH(node, &nodes->list, list)
         if (is_at(node, &address)) {
             node->origin = origin < node->origin ? origin : node->origin;
-            node->is_member |= origin == NODE_MEMBER;
             return node;
         }
     return append_node(nodes, address.host, address.port, origin);

@@ -129,6 +129,21 @@ static void a_tls_connection_is_kept_longer_to_a_member_than_to_a_possible_load_
     assert_true(socket_to[1]->reuse_until_ms > now_ms + CLIENT_CONNECT_MS);
 }
 
+static void only_a_shards_own_list_shows_that_an_address_is_a_member(void **state)
+{
+    (void)state;
+    struct nodes copy = {.list = TAILQ_HEAD_INITIALIZER(copy.list)};
+    const struct client_node *node = TAILQ_FIRST(&machine.nodes.list);
+    nodes_copy_members(&copy, &machine.nodes);
+    bool is_copy_member = TAILQ_FIRST(&copy.list)->is_member;
+    nodes_close(&copy);
+    nodes_add_members(&machine.nodes, bytes_of("a:1")); /* as a resumed mount does */
+    assert_int_equal(is_copy_member + node->is_member, 0);
+    accept_hello(0, 1);
+    accept_hello(0, 1);
+    assert_true(node->is_member);
+}
+
 static void a_round_fails_with_its_last_node(void **state)
 {
     (void)state;
@@ -438,6 +453,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(the_session_is_requested_only_from_the_selected_node),
         TEST(a_tls_connection_is_kept_longer_to_a_member_than_to_a_possible_load_balancer),
+        TEST(only_a_shards_own_list_shows_that_an_address_is_a_member),
         TEST(a_round_fails_with_its_last_node),
         TEST(the_owner_learns_of_a_failover_before_the_session_is_resumed),
         TEST(a_suspect_primary_is_kept_if_it_replies),
