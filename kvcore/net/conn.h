@@ -33,9 +33,9 @@
  * TLS sits between these buffers and the socket (conn_tls.c), and `out` is held until the handshake completes. A server
  * detects TLS from the client's first byte, so one port serves both TLS and plaintext.
  *
- * Handshakes: each costs a server about a millisecond, and after a failover all clients start one at once. They wait in
- * a queue that gets handshake_ns_max of each loop iteration, so that heartbeats stay on time. The newest runs first,
- * because an old one may be about to time out. A client that closes its connection while it waits costs no handshake.
+ * Handshakes wait in two queues that share handshake_ns_max of each loop iteration, so that heartbeats stay on time.
+ * The oldest of each queue runs, so that none starves, and then the newest, because old ones may soon time out. Only a
+ * connection's first input waits: a ClientHello after a HelloRetryRequest, or a client certificate, is handled at once.
  *
  * Redis clients: if a server connection has a `reader` and the client's first byte is text, the reader decodes all
  * input. Such a client may close its sending side and still expect its replies, and may write a whole pipeline before
@@ -94,7 +94,7 @@ struct conn_group {
     struct conn *dirty;               /* connections to flush before the loop blocks */
     struct conn *dirty_internal;      /* internal connections to flush */
     struct conn *flushing;            /* the list that is currently being processed */
-    uv_idle_t *flusher; /* active while a connection is dirty; heap-allocated because it outlives the group */
+    uv_idle_t *flusher; /* active while output or a handshake waits; heap-allocated because it outlives the group */
     LIST_HEAD(, conn) urgent_handshakes, handshakes; /* newest first */
     bool corked;
     struct io_uring *ring; /* NULL without conn_ring_open */
@@ -197,7 +197,7 @@ struct conn {
     enum conn_protocol protocol;
     struct conn_reader *reader;
     struct tls_link *link;  /* NULL for plaintext */
-    struct tls *server_tls; /* used while detecting_tls is set; if NULL, TLS clients are rejected */
+    struct tls *server_tls; /* used until the handshake starts; if NULL, TLS clients are rejected */
     struct buf plaintext;   /* output released for sending, of which encrypted_bytes have been encrypted */
     size_t encrypted_bytes;
     struct buf client_hello; /* the input of a queued handshake; empty unless the connection is in that queue */

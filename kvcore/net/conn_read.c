@@ -427,20 +427,36 @@ static struct conn *next_handshake(const struct conn_group *group)
                                                  : LIST_FIRST(&group->urgent_handshakes);
 }
 
+static struct conn *oldest_handshake(struct conn *conn)
+{
+    while (conn && LIST_NEXT(conn, handshake_link))
+        conn = LIST_NEXT(conn, handshake_link);
+    return conn;
+}
+
+/* Accepts NULL. */
+static void run_handshake(struct conn *conn)
+{
+    if (!conn)
+        return;
+    struct buf input = conn->client_hello;
+    conn->client_hello = (struct buf){0};
+    LIST_REMOVE(conn, handshake_link);
+    start_handshake(conn, buf_bytes(&input));
+    buf_close(&input);
+}
+
 bool conn_run_handshakes(struct conn_group *group)
 {
-    struct conn *conn = next_handshake(group);
-    if (!conn)
+    if (!next_handshake(group))
         return false;
     uint64_t start_ns = uv_hrtime();
-    do {
-        struct buf input = conn->client_hello;
-        conn->client_hello = (struct buf){0};
-        LIST_REMOVE(conn, handshake_link);
-        start_handshake(conn, buf_bytes(&input));
-        buf_close(&input);
-    } while ((conn = next_handshake(group)) && uv_hrtime() - start_ns < group->handshake_ns_max);
-    return conn;
+    run_handshake(oldest_handshake(LIST_FIRST(&group->urgent_handshakes)));
+    run_handshake(oldest_handshake(LIST_FIRST(&group->handshakes)));
+    do
+        run_handshake(next_handshake(group));
+    while (next_handshake(group) && uv_hrtime() - start_ns < group->handshake_ns_max);
+    return next_handshake(group);
 }
 
 /* Detects TLS from the client's first bytes, which are in the wire buffer. */

@@ -531,7 +531,7 @@ static void client_certificate_alone_permits_a_large_first_request(void **state)
     assert_int_equal(last_reply(client), 0);
 }
 
-/* Starts a server that runs one TLS handshake in each loop iteration, and returns a client's first message. */
+/* Starts a server that runs the fewest TLS handshakes in each iteration, and returns a client's first message. */
 static struct buf start_server_with_handshake_queue(void)
 {
     struct errmsg errmsg;
@@ -565,10 +565,11 @@ static void deliver(unsigned client, char *data, size_t len)
     await_input(client);
 }
 
-static void handshakes_share_the_loop_and_those_from_a_daemons_address_run_first(void **state)
+static void handshakes_run_oldest_then_from_a_daemons_address_then_newest(void **state)
 {
     (void)state;
-    static const unsigned order[] = {3, 6, 5, 4};
+    enum { FIRST = 3, COUNT = 7 };
+    static const int hosts[COUNT] = {2, 2, 2, 3, 4, 5, 5}, iterations[COUNT] = {1, 2, 1, 1, 2, 3, 2};
     struct buf client_hello = start_server_with_handshake_queue();
     f.auth->seed = 1; /* with which the addresses share no bucket */
     struct kv_request hello = {.op = KV_OP_HELLO,
@@ -583,15 +584,14 @@ static void handshakes_share_the_loop_and_those_from_a_daemons_address_run_first
     send_request(connect_from(3), hello);
     assert_int_equal(last_reply(&f.clients[1]), 0);
     assert_int_equal(log_in(connect_from(4), "", "sesame"), 0);
-    for (int host = 2; host < 6; host++)
-        connect_from(host);
-    for (unsigned client = 3; client < 7; client++)
-        deliver(client, client_hello.data, client_hello.len);
-    uv_run(&f.loop, UV_RUN_NOWAIT);
-    for (size_t i = 0; i < 4; i++) {
-        assert_null(f.accepted[order[i]].conn.link);
+    for (unsigned i = 0; i < COUNT; i++)
+        connect_from(hosts[i]);
+    for (unsigned i = 0; i < COUNT; i++)
+        deliver(FIRST + i, client_hello.data, client_hello.len);
+    for (int iteration = 0; iteration <= 3; iteration++) {
         uv_run(&f.loop, UV_RUN_NOWAIT);
-        assert_non_null(f.accepted[order[i]].conn.link);
+        for (unsigned i = 0; i < COUNT; i++)
+            assert_int_equal(f.accepted[FIRST + i].conn.link != NULL, iterations[i] <= iteration);
     }
     buf_close(&client_hello);
 }
@@ -599,7 +599,7 @@ static void handshakes_share_the_loop_and_those_from_a_daemons_address_run_first
 static void a_queued_handshake_takes_further_input_and_ends_with_its_connection(void **state)
 {
     (void)state;
-    enum { CLOSING, SPLIT, FLOODING, OTHERS, COUNT = OTHERS + 5 };
+    enum { CLOSING = 3, SPLIT, FLOODING, COUNT = 9 }; /* the middle of the queue runs last */
     static char zeros[UNAUTH_BYTES_MAX];
     struct buf client_hello = start_server_with_handshake_queue();
     for (unsigned client = 0; client < COUNT; client++)
@@ -660,7 +660,7 @@ int main(void)
         AUTH_TEST(invalid_missing_or_partial_users_file_is_ignored),
         AUTH_TEST(users_file_is_reloaded_when_its_writer_closes_it),
         AUTH_TEST(plaintext_is_rejected_before_the_password_check_if_tls_is_required),
-        AUTH_TEST(handshakes_share_the_loop_and_those_from_a_daemons_address_run_first),
+        AUTH_TEST(handshakes_run_oldest_then_from_a_daemons_address_then_newest),
         AUTH_TEST(a_queued_handshake_takes_further_input_and_ends_with_its_connection),
         AUTH_TEST(client_certificate_alone_permits_a_large_first_request),
         cmocka_unit_test(only_required_certificates_replace_a_password),
