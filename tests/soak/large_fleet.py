@@ -4,12 +4,15 @@
   start  All simulated mounts start at once. There must be no failover.
   cache  The cache is full, and a tenth of the simulated mounts write to it. The primary must stay within its memory
          limit, and must not be saturated.
-  kill   The primary is killed. There must be exactly one failover.
+  kill   The primary is killed. There must be exactly one failover, and the real mounts must write again within 3 s.
   stop   The same with SIGSTOP, which closes no connection.
+  power  All members and mounts are killed. The members and the simulated mounts start again together. The store must
+         serve all of them and a new real mount, and keep the primary that has served the first.
 
 Each real mount keeps one file locked and one cache entry open. It writes a counter under its lock, reads the counters
-of the others, and tries to take their locks. A run also fails if any call fails, a counter is stale, a lock is lost, a
-session expires, or an open entry is evicted.
+of the others, and tries to take their locks. A separate reader keeps reading one counter, also while the writer waits.
+A run also fails if any call fails, a counter is stale, a lock is lost, a session expires, or an open entry is evicted.
+An unopened entry of the same age must be evicted.
 
 The members and the mounts are in two private network namespaces, so the test needs root. The simulated mounts run at
 the lowest priority, because real hosts have their own CPUs.
@@ -40,16 +43,17 @@ from harness import wait_until  # topology has extended sys.path
 from mount_processes import kill_all
 from raw_client import RawClient
 
-TRIALS = ("cache", "kill", "stop")
+TRIALS = ("cache", "kill", "stop", "power")
 MEMBERS, CLIENT_IP = ("10.0.0.1", "10.0.0.2", "10.0.0.3"), "10.0.0.100"
 CLONE_NEWNET, CLONE_NEWNS = 0x40000000, 0x20000
 SIMULATOR = Path(BIN).parent / "tests/soak/simulated_mounts"
 SIMULATORS = 2  # processes
-STORE_BYTES, ENTRY_BYTES = 64 * MIB, 16384
+STORE_BYTES, ENTRY_BYTES = 16 * MIB, 16384
 ENTRIES = 5 * STORE_BYTES // ENTRY_BYTES
 WRITER_SHARE = 0.1
 STEP_PAUSE_S = 1  # of a real mount, on average
-SETTLE_S, TIMEOUT_S = 3, 30
+READ_PAUSE_S = 0.1
+SETTLE_S, FAILOVER_S_MAX, TIMEOUT_S = 3, 3, 30
 BUSY_SHARE_MAX = 0.8  # of one CPU
 OVERHEAD_BYTES, MOUNT_BYTES = 64 * MIB, 128 << 10  # the allowed resident memory beyond STORE_BYTES
 
@@ -145,6 +149,9 @@ class Store:
     def find_primary(self):
         return next(each for each in MEMBERS if self.info(each)["replication"]["role"] == "primary")
 
+    def find_epoch(self):
+        return max(self.info(each)["replication"]["epoch"] for each in MEMBERS)
+
     def fill(self, hosts):
         with self.connect(self.find_primary()) as client:
             client.call("mkdir", "counters")
@@ -165,6 +172,7 @@ class Host:
         store.cleanup.callback(subprocess.run, ["umount", "-l", self.path], stderr=subprocess.DEVNULL, check=False)
         process = store.spawn(self.path.name, *store.on_client, f"{BIN}/kvfs", "-f", "-o",
                               f"tls-ca-cert-file={store.ca}", store.address, self.path)
+        self.pid, self.is_running = process.pid, True
         store.cleanup.callback(kill_all, process.pid)
         wait_until(self.path.is_mount, f"nothing was mounted at {self.path}")
         self.locked_fd = os.open(self.path / f"counters/{number}", os.O_WRONLY)
@@ -172,10 +180,11 @@ class Host:
         self.entry, self.contents = self.path / f"cache/open-{number}", self.random.randbytes(ENTRY_BYTES)
         self.entry.write_bytes(self.contents)
         self.entry_fd = os.open(self.entry, os.O_RDONLY | os.O_DIRECT)
-        self.wakeup = threading.Event()
+        (self.path / f"cache/unopened-{number}").write_bytes(self.contents)
+        self.wakeup, self.reads = threading.Event(), 0
 
     def run(self, hosts, results):
-        while True:
+        while self.is_running:
             self.wakeup.wait(self.random.uniform(0, 2 * STEP_PAUSE_S))
             self.wakeup.clear()
             try:
@@ -184,18 +193,31 @@ class Host:
             except OSError as error:
                 results.fail(f"host {self.number}", str(error))
 
+    def run_reader(self, other, results):
+        with open(self.path / f"counters/{other.number}", "rb", buffering=0) as file:
+            while self.is_running:
+                time.sleep(READ_PAUSE_S)
+                try:
+                    self.check_counter(other, file, results)
+                    self.reads += 1
+                except OSError as error:
+                    results.fail(f"reader {self.number}", str(error))
+
     def write_counter(self):
         start_s = time.monotonic()
         os.pwrite(self.locked_fd, (self.counter + 1).to_bytes(8, "big"), 0)
         self.counter += 1
         self.slowest_s = max(self.slowest_s, time.monotonic() - start_s)
 
-    def check_host(self, other, results):
+    def check_counter(self, other, file, results):
         acknowledged = other.counter
+        value = int.from_bytes(os.pread(file.fileno(), 8, 0), "big")
+        if not acknowledged <= value <= other.counter + 1:
+            results.fail(f"host {self.number}", f"read {value} after host {other.number} had written {acknowledged}")
+
+    def check_host(self, other, results):
         with open(self.path / f"counters/{other.number}", "rb", buffering=0) as file:
-            value = int.from_bytes(file.read(8), "big")
-            if not acknowledged <= value <= other.counter + 1:
-                results.fail(f"host {self.number}", f"read {value} after host {other.number} had written {acknowledged}")
+            self.check_counter(other, file, results)
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 results.fail(f"host {self.number}", f"has taken the lock of host {other.number}")
@@ -210,17 +232,23 @@ class Fleet:
     def __init__(self, store, options, results):
         self.store, self.options, self.results = store, options, results
         self.hosts = [Host(store, number, options.seed) for number in range(options.real_mounts)]
-        share = options.mounts // SIMULATORS
-        self.mounts = share * SIMULATORS
+        self.mounts = options.mounts // SIMULATORS * SIMULATORS
+        self.simulators = self.spawn_simulators()
+        self.threads = [threading.Thread(target=target, args=(argument, results), daemon=True) for host in self.hosts
+                        for target, argument in ((host.run, self.hosts), (host.run_reader, self.hosts[host.number - 1]))]
+        for thread in self.threads:
+            thread.start()
+
+    def spawn_simulators(self):
+        store, share = self.store, self.mounts // SIMULATORS
         command = [*store.on_client, "unshare", "--mount", "nice", "-n", "19", SIMULATOR, store.address, store.ca,
                    *map(str, (share, math.ceil(share * WRITER_SHARE), len(self.hosts), ENTRIES))]
-        self.simulators = [store.spawn("simulated", *command, stdout=subprocess.PIPE) for _ in range(SIMULATORS)]
-        for process in self.simulators:
+        simulators = [store.spawn("simulated", *command, stdout=subprocess.PIPE) for _ in range(SIMULATORS)]
+        for process in simulators:
             if process.stdout.readline() != "ready\n":
                 raise SystemExit(f"{SIMULATOR} has not started; see {store.logs}/simulated.log")
             hide_descriptors(process)
-        for host in self.hosts:
-            threading.Thread(target=host.run, args=(self.hosts, results), daemon=True).start()
+        return simulators
 
     def count(self):
         """Returns the totals of the simulated mounts. The first call starts them."""
@@ -290,18 +318,23 @@ class Fleet:
             while (elapsed_s := time.monotonic() - start_s) < seconds:
                 time.sleep(0.5)
                 info = self.store.info(primary)
-                peak |= {name: info["memory"][name] for name in ("used_bytes", "resident_bytes")}
+                memory = info["memory"]
+                peak |= {"used_bytes": memory["used_bytes"] - memory["not_counted_bytes"],
+                         "resident_bytes": memory["resident_bytes"]}
             busy_share, after = (cpu_s(self.store.nodes[primary]) - start_cpu_s) / elapsed_s, self.count()
             evicted = info["keyspace"]["evicted"] - evicted
             rates = ", ".join(f"{(after[name] - counts[name]) / elapsed_s:,.0f} {name}"
                               for name in ("reads", "writes", "queries"))
             figures += [f"{rates} and {evicted / elapsed_s:,.0f} evictions a second",
                         f"slowest write {after['slowest_write_ms']} ms",
-                        f"the primary uses {busy_share:.0%} of a CPU and {peak['resident_bytes'] // MIB} MiB"]
+                        f"the primary uses {busy_share:.0%} of a CPU and {peak['resident_bytes'] // MIB} MiB",
+                        f"{peak['used_bytes'] / STORE_BYTES:.1%} of maxmemory"]
         if not evicted:
             self.results.fail("cache", "nothing was evicted")
         if busy_share > BUSY_SHARE_MAX:
             self.results.fail("cache", "the primary is saturated")
+        if peak["used_bytes"] > STORE_BYTES * 65 // 64:  # a store accepts 1/64 more while it searches for cold files
+            self.results.fail("cache", f"the primary has exceeded maxmemory: {dict(peak)}")
         if peak["resident_bytes"] > STORE_BYTES + OVERHEAD_BYTES + self.mounts * MOUNT_BYTES:
             self.results.fail("cache", f"the primary has used too much memory: {dict(peak)}")
 
@@ -312,8 +345,14 @@ class Fleet:
             node.send_signal(signal.SIGKILL if trial == "kill" else signal.SIGSTOP)
             start_s = time.monotonic()
             time.sleep(0.05)  # for the replies that the primary has sent
+            reads = sum(host.reads for host in self.hosts)
+            time.sleep(0.5)  # no member is promoted that early, so only caches can serve these reads
+            figures.append(f"{sum(host.reads for host in self.hosts) - reads} reads without a primary")
             self.await_writes()
-            figures.append(f"all real mounts have written after {time.monotonic() - start_s:.1f} s")
+            failover_s = time.monotonic() - start_s
+            figures.append(f"all real mounts have written after {failover_s:.1f} s")
+            if failover_s > FAILOVER_S_MAX:
+                self.results.fail(trial, f"writes have resumed after {failover_s:.1f} s; the limit is {FAILOVER_S_MAX} s")
             self.await_leases(disconnects + self.mounts)
             figures.append(f"all simulated ones have leases after {time.monotonic() - start_s:.1f} s")
         if trial == "kill":
@@ -322,8 +361,40 @@ class Fleet:
             node.send_signal(signal.SIGCONT)
         self.store.await_health()
 
+    def power(self):
+        for host in self.hosts:
+            host.is_running = False
+        for thread in self.threads:
+            thread.join()
+        old_epoch = self.store.find_epoch()
+        for process in [*self.store.nodes.values(), *self.simulators]:
+            process.kill()
+        for host in self.hosts:
+            kill_all(host.pid)
+        for process in [*self.store.nodes.values(), *self.simulators]:
+            process.wait()
+        self.simulators = self.spawn_simulators()
+        start_s = time.monotonic()
+        for member in MEMBERS:
+            self.store.start_node(member)
+        wait_until(lambda: time.sleep(0.1) or self.count()["leased"], "the store does not serve", TIMEOUT_S)
+        first_s, epoch = time.monotonic() - start_s, self.store.find_epoch()
+        self.await_leases()
+        all_s = time.monotonic() - start_s
+        self.results.log_line(f"power: the first mount has a lease after {first_s:.1f} s, and all after {all_s:.1f} s; "
+                              f"new epochs: {epoch - old_epoch}", is_printed=True)
+        Host(self.store, len(self.hosts), self.options.seed).write_counter()
+        self.store.await_health()
+        time.sleep(SETTLE_S)
+        if self.store.find_epoch() != epoch:
+            self.results.fail("power", "the store has not kept its primary")
+        if errors := self.count()["errors"]:
+            self.results.fail("power", f"{errors} requests have failed; see simulated.log")
+
     def check(self):
         self.await_writes()
+        wait_until(lambda: not any(self.hosts[0].path.glob("cache/unopened-*")),
+                   "eviction has not reached the age of the open entries", TIMEOUT_S * max(1, 1000 / self.mounts))
         for host in self.hosts:
             host.check_host(self.hosts[host.number - 1], self.results)
             host.check_entry(self.results)
@@ -334,7 +405,7 @@ class Fleet:
 def soak(options, results):
     with tempfile.TemporaryDirectory(prefix="kvfs-fleet.") as workdir, contextlib.ExitStack() as cleanup:
         store = Store(Path(workdir), options.logs, cleanup)
-        store.fill(options.real_mounts)
+        store.fill(options.real_mounts + 1)  # the last counter is for the trial power
         fleet = Fleet(store, options, results)
         cleanup.callback(setattr, results, "fail", lambda *_: None)  # the loads' calls fail when their mounts end
         fleet.burst()
@@ -342,9 +413,11 @@ def soak(options, results):
         for trial in options.trials:
             if trial == "cache":
                 fleet.cache()
-            else:
+            elif trial != "power":
                 fleet.fail_over(trial)
         fleet.check()
+        if "power" in options.trials:  # last, because the sessions of the killed mounts expire
+            fleet.power()
 
 
 def main():
