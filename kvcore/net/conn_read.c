@@ -522,7 +522,7 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
         process_backlog(conn, bytes_make(buf->base, (size_t)count));
     else
         input_end(conn, (size_t)count);
-    if ((conn->closes_at_eof || (conn->pauses_lazily && conn->paused)) && !conn_wants_backlog(conn))
+    if ((conn->closes_at_eof || conn->paused) && !conn_wants_backlog(conn))
         conn_read_stop(conn);
 }
 
