@@ -441,12 +441,16 @@ int run_dump(struct cli *cli, int argc, char **argv)
     int fd = open_dump(part, in_place);
     if (fd < 0)
         cli_error(cli, "%s: %s", part, strerror(errno));
-    struct stat opened = {0}, current;
-    struct item_sink *sink = fd < 0 || fstat(fd, &opened) < 0 ? NULL : sink_archive_new(cli, part, fd);
+    struct item_sink *sink = fd < 0 ? NULL : sink_archive_new(cli, part, fd);
     if (!sink)
         return EXIT_FAILED;
+    int kept_fd = in_place ? -1 : dup(fd); /* the sink closes `fd`, and another file could then get its inode number */
     int exit_code = dump_store(&copy, sink, in_place ? NULL : file, to_stdout ? stderr : stdout);
-    bool is_ours = in_place || (lstat(part, &current) == 0 && current.st_ino == opened.st_ino);
+    struct stat opened, current;
+    bool is_ours =
+        in_place || (fstat(kept_fd, &opened) == 0 && lstat(part, &current) == 0 && current.st_ino == opened.st_ino);
+    if (kept_fd >= 0)
+        close(kept_fd);
     if (!is_ours) {
         cli_error(cli, "%s: not written, because another program has removed or replaced %s", file, part);
         return exit_code == EXIT_OK ? EXIT_FAILED : exit_code;
