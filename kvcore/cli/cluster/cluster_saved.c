@@ -36,7 +36,7 @@ int cluster_check_primary_copy(struct cluster_admin *admin, const struct node_vi
         if (query_copy(admin, address, &copy) == 0 &&
             (generation ? saved_state_version(copy).generation > generation : saved_state_has_values(copy)))
             return cluster_fail(admin, -EEXIST,
-                                "%s has saved settings or users that the primary %s lacks, and the sentinels take only "
+                                "%s has newer saved settings or users than the primary %s, and the sentinels take only "
                                 "the primary's: run `kv failover %s`, and repeat this command",
                                 address, primary->address, address);
     return 0;
