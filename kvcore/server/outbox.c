@@ -111,7 +111,7 @@ static int fail_unflushed(struct outbox *outbox, int error)
         if (rc == 0)
             rc = encode_failure(outbox, &rewritten, entries[i].id, error);
     }
-    if (rc == 0)
+    if (rc == 0 && at < out->len)
         rc = buf_append(&rewritten, out->data + at, out->len - at);
     if (rc < 0) {
         buf_close(&rewritten);
