@@ -12,11 +12,13 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
+#include <sys/sysmacros.h>
 #include <unistd.h>
 
 struct system_disk {
@@ -197,17 +199,38 @@ static uint64_t unique_mount_id(const struct disk *disk)
     return found.stat.stx_mask & MOUNT_ID_UNIQUE ? found.words[AT_MOUNT_ID] : 0;
 }
 
-/* Combines the kernel's boot id (random(4)) with the mount id, because an unplugged disk loses unsynced data without a
- * reboot. */
+/* Returns an id that all mounts of the directory's file system share until the last one ends, or 0 if unavailable. For
+ * that time, ext4 and XFS have a directory in sysfs, whose inode number the kernel does not reuse. */
+static uint64_t superblock_id(const struct disk *disk)
+{
+    static const char *const types[] = {"ext4", "xfs"};
+    char path[PATH_MAX], device[PATH_MAX] = "";
+    struct stat found;
+    if (fstat(directory_fd(disk), &found) < 0)
+        return 0;
+    snprintf(path, sizeof path, "/sys/dev/block/%u:%u", major(found.st_dev), minor(found.st_dev));
+    const char *name = readlink(path, device, sizeof device - 1) < 0 ? NULL : strrchr(device, '/');
+    for (size_t i = 0; name && i < sizeof types / sizeof *types; i++) {
+        snprintf(path, sizeof path, "/sys/fs/%s%.255s", types[i], name);
+        if (stat(path, &found) == 0)
+            return ~(uint64_t)found.st_ino; /* differs from each mount id */
+    }
+    return 0;
+}
+
+/* Combines the kernel's boot id (random(4)) with an id of the file system, because an unplugged disk loses unsynced
+ * data without a reboot. The mount id is the second choice: a container or a systemd service gets new mounts at each
+ * start, so a killed process would look like a power failure. */
 static uint64_t system_boot_id(struct disk *disk)
 {
+    uint64_t superblock = superblock_id(disk), file_system = superblock ? superblock : unique_mount_id(disk);
     unsigned long long high = 0, low = 0;
     FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
     if (!file)
         return 0;
     int found = fscanf(file, "%8llx-%*x-%*x-%*x-%*4x%8llx", &high, &low);
     fclose(file);
-    return found == 2 ? (high << 32 | low) ^ unique_mount_id(disk) * 0x9e3779b97f4a7c15ull : 0;
+    return found == 2 ? (high << 32 | low) ^ file_system * 0x9e3779b97f4a7c15ull : 0;
 }
 
 static void system_free(struct disk *disk)

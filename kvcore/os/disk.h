@@ -100,8 +100,8 @@ int disk_sync_names(struct disk *disk);
 uint64_t disk_oldest_call(const struct disk *disk);
 /* Returns the free space in bytes, or UINT64_MAX if unknown. */
 uint64_t disk_free_bytes(struct disk *disk);
-/* Returns an id for the current boot and mount, or 0 if unknown. While the id is unchanged, no written data has been
- * lost, synced or not. */
+/* Returns an id for the current boot and the mounted file system, or 0 if unknown. While the id is unchanged, no
+ * written data has been lost, synced or not. */
 uint64_t disk_boot_id(struct disk *disk);
 
 static inline bool disk_is_full_error(int error) { return error == -ENOSPC || error == -EDQUOT; }
