@@ -30,6 +30,11 @@ void own_writes_add_reply(struct own_writes *writes, struct bytes name, const st
     add(writes, hash_write((uint64_t)time_ns, name));
 }
 
+void own_writes_add_time(struct own_writes *writes, int64_t time_ns)
+{
+    add(writes, hash_write((uint64_t)time_ns, bytes_of("")));
+}
+
 static bool is_kind(const struct event *event, const char *kind) { return bytes_equal(event->kind, bytes_of(kind)); }
 
 bool own_writes_has(const struct own_writes *writes, const struct event *event)
@@ -37,7 +42,8 @@ bool own_writes_has(const struct own_writes *writes, const struct event *event)
     if (is_kind(event, "expire") || is_kind(event, "evict")) /* a write can cause these, but the kernel sees neither */
         return false;
     const char *slash = memrchr(event->key.data, '/', event->key.len), *name = slash ? slash + 1 : event->key.data;
-    bool has_name = !writes->store_index && !is_kind(event, "change") && !is_kind(event, "attr");
+    bool has_name =
+        !writes->store_index && !is_kind(event, "change") && !is_kind(event, "attr") && !is_kind(event, "close");
     size_t len = has_name ? (size_t)(event->key.data + event->key.len - name) : 0;
     return hash_set_has(writes->set,
                         hash_write(writes->store_index ? event->index : event->time_ns, bytes_make(name, len)));

@@ -28,6 +28,8 @@ void own_writes_close(struct own_writes *writes);
 void own_writes_add_index(struct own_writes *writes);
 /* Records a server's reply. `name` is the first name that the request has changed, or empty if it has changed none. */
 void own_writes_add_reply(struct own_writes *writes, struct bytes name, const struct kv_reply *reply);
+/* Records a write that has changed no name, by the time of its event. */
+void own_writes_add_time(struct own_writes *writes, int64_t time_ns);
 
 bool own_writes_has(const struct own_writes *writes, const struct event *event);
 

@@ -4,6 +4,22 @@
 
 #include <inttypes.h>
 
+static void read_long_field(const struct kv_field *field, struct event *event)
+{
+    if (strcmp(field->name, "id") == 0)
+        event->id = field->number;
+    else if (strcmp(field->name, "parent") == 0)
+        event->parent = field->number;
+    else if (strcmp(field->name, "to_parent") == 0)
+        event->to_parent = field->number;
+    else if (strcmp(field->name, "mode") == 0)
+        event->mode = (uint32_t)field->number;
+    else if (strcmp(field->name, "closed") == 0)
+        event->closed = field->number;
+    else if (strcmp(field->name, "moved") == 0)
+        event->moved = field->number;
+}
+
 bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_event)
 {
     if (*at >= reply->count)
@@ -35,6 +51,8 @@ bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_eve
             ret_event->to_shard = (uint32_t)field->number;
         else if (strcmp(field->name, "emptied") == 0)
             ret_event->emptied = field->number;
+        else
+            read_long_field(field, ret_event);
     } while (*at < reply->count && !reply->fields[*at].starts_row);
     return true;
 }

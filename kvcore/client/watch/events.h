@@ -22,6 +22,11 @@ struct event {
     uint64_t migration;  /* if not 0, the row is the marker of this migration, with the fields below */
     uint32_t from_shard, to_shard;
     bool emptied; /* the migration left the shard without slots */
+    /* Only with the option `long`. Each is 0 if the node does not know it. */
+    uint64_t id, parent, to_parent; /* the inode, and the directories of `key` and `to` */
+    uint32_t mode;                  /* the inode's st_mode */
+    bool closed;                    /* no writer has the file open after this "create" or "change" */
+    bool moved;                     /* this "create" is a rename from a hidden key */
 };
 
 /* Reads the row at *at, which starts at 0, and advances *at. Returns false if no rows are left. The event borrows from
