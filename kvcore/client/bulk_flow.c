@@ -35,6 +35,7 @@ static enum bulk_order order_of(enum kv_op op)
     case KV_OP_CREATE:
     case KV_OP_MKDIR:
     case KV_OP_SYNC:
+    case KV_OP_CLOSE:
         return BULK_NAMED;
     case KV_OP_READDIR:
     case KV_OP_MGET:

@@ -148,7 +148,7 @@ void unsynced_on_reply(struct unsynced *unsynced, const struct unsynced_request 
         RESUME_LOG_PUT(unsynced->log, RESUME_SYNC, unsynced->serial, unsynced->synced_number);
     }
     bool is_synced = !verifier->has_no_log && (request->is_synced || verifier->syncs_writes);
-    if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE)
+    if (!(kv_op_info(op)->flags & KV_OP_W) || op == KV_OP_RELEASE || op == KV_OP_CLOSE)
         return;
     const uint64_t ids[WRITE_IDS] = {request->ids[0], request->ids[1],
                                      reply->kind == KV_REPLY_ATTR && op != KV_OP_LINK ? reply->attr.id : 0};

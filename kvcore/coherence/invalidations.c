@@ -74,6 +74,8 @@ size_t invalidations_for_effect(const struct effect *effect, struct kv_invalidat
         add_inode(&list, effect->id, true);
         break;
     case EFFECT_ATTR:
+        if (effect->flags & EFFECT_CLOSED)
+            break;
         add_inode(&list, effect->id, false);
         if (effect->mask & (EFFECT_MODE | EFFECT_UID | EFFECT_GID))
             add_permission_change(&list, effect->ret_inode);

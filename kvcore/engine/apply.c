@@ -27,6 +27,13 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
     return 0;
 }
 
+static bool is_from_mount(const struct store_state *state, const struct record *record)
+{
+    const struct resumable_session *resumable =
+        record->header.message ? sessions_by_id(&state->sessions, record->header.session) : NULL;
+    return resumable && resumable->lease_ms;
+}
+
 int apply_record(struct store_state *state, const struct record *record, struct store_sink *sinks)
 {
     struct effect effect;
@@ -36,6 +43,8 @@ int apply_record(struct store_state *state, const struct record *record, struct 
     size_t at = 0;
     int rc;
     while ((rc = record_next(record, &at, &effect)) > 0) {
+        if (effect.kind == EFFECT_SET && is_from_mount(state, record))
+            effect.flags |= EFFECT_OPEN; /* releases up to 0.3.0 do not log this flag */
         rc = state_apply(state, &effect);
         if (rc < 0)
             return rc;

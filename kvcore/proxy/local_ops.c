@@ -25,6 +25,7 @@ static void add_hello(const struct downstream *downstream, const struct kv_reque
     fields_text(fields, "version", KVFS_VERSION);
     fields_number(fields, "protocol", 1);
     fields_number(fields, "spread", 1);
+    fields_number(fields, "closes", 1);
     /* the client would mistake the number for the key of a resumable session */
     if (!(hello->options & KV_OPT_SESSION))
         fields_number(fields, "session", downstream->number);

@@ -56,7 +56,7 @@
     X(KILL, "kill", "k", 0, 0, NIL)                                                                                    \
     X(CONFIG, "config", "x?v", 0, KV_OP_I | KV_OP_L, ROWS)                                                             \
     X(SNAPSHOT, "snapshot", "", 0, KV_OP_I, UINT)                                                                      \
-    X(WATCH, "watch", "?N", KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_LIMIT | KV_OPT_MAP | KV_OPT_CURSOR,                 \
+    X(WATCH, "watch", "?N", KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_LIMIT | KV_OPT_MAP | KV_OPT_CURSOR | KV_OPT_LONG,   \
       KV_OP_I | KV_OP_T, ROWS)                                                                                         \
     /* replication */                                                                                                  \
     X(MEMBER, "member", "?v", 0, KV_OP_I | KV_OP_L | KV_OP_M, BYTES)                                                   \
@@ -156,7 +156,8 @@
     X(CARRY, "carry", "v", 0, KV_OP_W, BYTES)                                                                          \
     X(PIN, "pin", "n", KV_OPT_MAP, KV_OP_W | KV_OP_I, UINT)                                                            \
     X(DUMP, "dump", "xk?l", KV_OPT_SHARD, KV_OP_I, BYTES)                                                              \
-    X(SUPPORTS, "supports", "x", 0, KV_OP_I | KV_OP_L, NIL)
+    X(SUPPORTS, "supports", "x", 0, KV_OP_I | KV_OP_L, NIL)                                                            \
+    X(CLOSE, "close", "n", 0, KV_OP_W | KV_OP_I, INT)
 
 /* The table of options: X(SYMBOL, "name", TYPE, field of struct kv_request). A BOOL option has no field: true sets its
  * bit in request->options, and false is the same as omitting the option. */

@@ -158,6 +158,7 @@ struct kv_attr {
     int64_t expires_ns; /* 0 if the inode has no TTL */
     bool leased;        /* the session may cache these attributes, and the dentry that was looked up, until a recall */
     bool no_xattrs;     /* leased, and the inode has no xattrs; set only if the request has KV_OPT_LEASE */
+    bool watched;       /* a watcher wants the operation `close` for this file, or for those below this directory */
     /* A version below `version` since which the value has not changed, or 0. It is sent only with a lease. */
     uint64_t data_version;
 };

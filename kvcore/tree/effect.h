@@ -69,6 +69,11 @@ enum effect_flag {
     /* CREATE, RENAME, UNLINK: `name` exists only within this record. The change history omits that name, and reports
      * the rename as a change of its target. Earlier releases ignore the flag. */
     EFFECT_TEMPORARY = 256,
+    /* The flags below only affect the change history, and earlier releases ignore them. A file is complete after a SET,
+     * and after a CREATE with a value, so the most common records need no flag. */
+    EFFECT_CLOSED = 512, /* CREATE, WRITE: the file is complete. A quiet ATTR: its last writer has closed it */
+    EFFECT_OPEN = 1024,  /* SET: the writer still has the file open */
+    EFFECT_MOVED = 2048, /* LINK: the file has come from another shard */
 };
 
 enum effect_mask {

@@ -54,7 +54,7 @@ def check_one_node(address):
     assert s.call("info", "keyspace")["keyspace"]["nodes"] >= 3
     s.expect_error("EINVAL", "no section", "info", "nonsense")
     assert s.call("hello")["server"] == "kvproxy"
-    assert set(s.call("hello", {"session": 0, "lease": True})) == {"server", "version", "protocol", "spread"}
+    assert set(s.call("hello", {"session": 0, "lease": True})) == {"server", "version", "protocol", "spread", "closes"}
     assert s.call("map")
     for method, *params in ("failover",), ("replicas",), ("kill", 1), ("join", b""), ("carry", b""), ("promote",):
         s.expect_error("ENOTSUP", "send that to a node of its store, kv", method, *params)

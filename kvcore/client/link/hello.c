@@ -68,7 +68,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
         {"min_size", PEER_MIN_SIZE},     {"spread", PEER_SPREAD},
         {"fencing", PEER_FENCING},       {"short_stat", PEER_SHORT_STAT},
         {"file_cache", PEER_FILE_CACHE}, {"peek_stat", PEER_PEEK_STAT},
-        {"statfs_id", PEER_STATFS_ID},
+        {"statfs_id", PEER_STATFS_ID},   {"closes", PEER_CLOSES},
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),

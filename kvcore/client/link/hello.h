@@ -40,6 +40,8 @@ enum {
     PEER_LOGGED = 1 << 12,     /* the notification `logged` */
     PEER_PEEK_STAT = 1 << 13,  /* the option `peek` of stat */
     PEER_STATFS_ID = 1 << 14,  /* the option `id` of statfs */
+    PEER_CLOSES = 1 << 15,     /* the option `long` of watch, and the operation `close` */
+    PEER_WATCHED = 1 << 16,    /* at the hello, some client was watching for closes */
 };
 
 struct link_session {

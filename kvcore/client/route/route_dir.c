@@ -198,7 +198,8 @@ void route_dir_record_reply(struct router_shard *shard, const struct route *rout
 {
     struct router *router = shard->router;
     struct kv_attr *post_op = reply->error ? NULL : (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
-    bool is_blind = !post_op && kv_op_info(route->request.op)->flags & KV_OP_W && route->request.op != KV_OP_RELEASE;
+    bool is_blind = !post_op && kv_op_info(route->request.op)->flags & KV_OP_W && route->request.op != KV_OP_RELEASE &&
+                    route->request.op != KV_OP_CLOSE;
     for (uint32_t i = 0; is_blind && i < router->dir_count; i++)
         if (shard->parts[i].attr.leased)
             invalidate_part(router, &shard->parts[i]);

@@ -161,7 +161,7 @@ bool watch_cursor_prepare_request(const struct watch_cursor *cursor, size_t numb
     const struct cursor_part *part = &cursor->parts[number];
     if (is_idle(part) || (part->stage == CURSOR_UNREAD && !cursor->cluster))
         return false;
-    request->options &= KV_OPT_LIMIT;
+    request->options &= KV_OPT_LIMIT | KV_OPT_LONG;
     request->options |= (cursor->cluster ? KV_OPT_MAP : 0) | (part->stage == CURSOR_STARTING ? 0 : KV_OPT_SINCE) |
                         (part->has_history ? KV_OPT_HISTORY : 0);
     request->map_version = cursor->start_version;

@@ -454,6 +454,7 @@ static bool continues(const struct mux_watcher *watcher, const struct kv_request
                     ? bytes_equal(request->after, buf_bytes(&watcher->cursor_text))
                     : (request->options & both) == both && request->if_version == watcher->history &&
                           request->offset == watcher->index;
+    same = same && !((request->options ^ watcher->request.options) & KV_OPT_LONG);
     same = same && request->inode_count == watcher->request.inode_count;
     for (size_t i = 0; same && i < request->inode_count; i++)
         same = request->inodes[i].kind == KV_REF_KEY &&

@@ -196,6 +196,14 @@ int exec_admit_record(struct exec *exec, struct storage_need more);
 /* Returns whether the current request's reply can be cached, and replayed if the client resends the request. */
 static inline bool exec_can_replay(const struct session *session) { return session->resumable && session->message; }
 
+/* Returns whether the files that the request writes are complete afterwards. A mount's are not: it creates them empty,
+ * and appends by id. */
+static inline bool exec_completes_file(const struct exec *exec)
+{
+    enum kv_op op = exec->request->op;
+    return op != KV_OP_CREATE && op != KV_OP_MKNOD && (op != KV_OP_APPEND || exec->request->inode.kind != KV_REF_ID);
+}
+
 /* --- effects --- */
 
 /* Returns a new effect with this request's time and version. */

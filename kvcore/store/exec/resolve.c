@@ -415,6 +415,8 @@ static void init_create(struct effect *effect, const struct exec *exec, const st
 static int create(struct exec *exec, const struct inode *dir, struct effect *effect, struct inode **ret_inode)
 {
     int rc;
+    if (!effect->value.len && S_ISREG(effect->mode) && !(effect->flags & EFFECT_HOLD) && exec_completes_file(exec))
+        effect->flags |= EFFECT_CLOSED;
     if (exec_inherits_acl(dir, effect->mode & S_IFMT)) {
         rc = exec_create_inheriting(exec, dir, effect, ret_inode);
     } else {

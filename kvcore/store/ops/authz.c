@@ -78,6 +78,7 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_WRITE] = {.node = PERM_WRITE, .flags = REWRITES},
     [KV_OP_FALLOCATE] = {.node = PERM_WRITE, .flags = REWRITES},
     [KV_OP_COPY] = {.node = PERM_READ, .target = PERM_WRITE, .flags = REWRITES},
+    [KV_OP_CLOSE] = {.node = PERM_WRITE},
     [KV_OP_SETXATTR] = {.node = PERM_WRITE},
     [KV_OP_REMOVEXATTR] = {.node = PERM_WRITE},
     [KV_OP_EXPIRE] = {.node = PERM_WRITE},

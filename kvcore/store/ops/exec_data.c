@@ -26,6 +26,7 @@ static int rewrite(struct exec *exec, struct inode *inode)
     if (rc < 0)
         return rc;
     struct effect effect = exec_inode_effect(exec, EFFECT_SET, inode);
+    effect.flags = EFFECT_OPEN;
     effect.value = request->value;
     rc = exec_apply(exec, &effect);
     if (rc == 0)
@@ -207,6 +208,19 @@ int exec_COPY(struct exec *exec)
     if (source == target && from < to + length && to < from + length)
         return kv_reply_fail(exec->reply, -EINVAL, "copy: the two ranges of the file overlap");
     return copy(exec, target, source->id, length);
+}
+
+/* Only adds an event to the change history. A file that has no name has no events. */
+int exec_CLOSE(struct exec *exec)
+{
+    struct inode *inode;
+    int rc = exec_find_file(exec, &exec->request->inode, &inode);
+    if (rc < 0)
+        return rc;
+    struct effect effect = exec_inode_effect(exec, EFFECT_ATTR, inode);
+    effect.flags = EFFECT_QUIET | EFFECT_CLOSED;
+    exec_reply_int(exec, exec->now_ns);
+    return inode_nlink(inode) ? exec_apply(exec, &effect) : 0;
 }
 
 /* The reply waits until all writes so far, to this inode and all others, are synced (commit_wait_of). */

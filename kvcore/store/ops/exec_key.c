@@ -40,6 +40,7 @@ int exec_write_value(struct exec *exec, struct inode *inode, uint64_t offset, st
 {
     struct effect effect;
     exec_effect_init(&effect, exec, EFFECT_WRITE);
+    effect.flags = exec_completes_file(exec) ? EFFECT_CLOSED : 0;
     effect.id = inode->id;
     effect.cached_inode = inode;
     effect.offset = offset;

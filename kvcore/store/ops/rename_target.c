@@ -159,6 +159,7 @@ static int link_file(struct exec *exec, uint64_t id, struct lookup_result *looku
     effect.name = bytes_make(memcpy(name, lookup->name.data, lookup->name.len), lookup->name.len);
     struct effect link = effect;
     link.kind = EFFECT_LINK;
+    link.flags = EFFECT_MOVED;
     link.id = id;
     exec->session = NULL;
     int rc = lookup->inode ? exec_remove(exec, &effect) : exec_remove_expired(exec, lookup);

@@ -471,6 +471,7 @@ int exec_HELLO(struct exec *exec)
     fields_text(&fields, "version", "%s", KVFS_VERSION);
     fields_number(&fields, "protocol", 1);
     fields_number(&fields, "session", session->resumable ? session->resumable->key : session->id);
+    fields_number(&fields, "closes", 1);
     if (resumable)
         fields_number(&fields, "session_id", session->id);
     if (is_resumable) {

@@ -13,6 +13,7 @@ enum {
     WATCH_IDLE_INDEXES = 16384,
     WATCH_IDLE_MS = 10000,
     SCAN_MAX = 1 << 16,
+    REPLY_ITEMS_MAX = MESSAGE_ITEMS_MAX - 64, /* leaves space for the envelope and the last row */
     BULK_BLOCKS = 2, /* a reply that spans more blocks of the history is a bulk reply (deferred.h) */
     /* For one write: how many events are checked and found hidden from non-admin watchers. Beyond that, watchers are
      * woken without a check, and may get a reply without events. */
@@ -25,6 +26,7 @@ struct watch_query {
     uint64_t since;
     uint32_t limit;
     bool wants_markers; /* if false, replies end where slots migrated away from the shard */
+    bool is_long;       /* the option `long`: the reply also has inodes and closes */
     size_t count;
     const struct bytes *prefixes;
 };
@@ -95,7 +97,7 @@ static bool filter_event(const struct watch_query *query, const struct history_e
 {
     const struct user *user = query->session->non_admin;
     *ret_visible = *event;
-    if (!is_reported_here(query, event))
+    if ((event->kind == HISTORY_CLOSE && !query->is_long) || !is_reported_here(query, event))
         return false;
     if (!user)
         return is_watched(query, event);
@@ -107,6 +109,11 @@ static bool filter_event(const struct watch_query *query, const struct history_e
     bool watched = is_watched(query, ret_visible);
     ret_visible->kind = has_to || event->kind == HISTORY_EXCHANGE ? HISTORY_CREATE : HISTORY_REMOVE;
     ret_visible->to = (struct bytes){0};
+    ret_visible->moved = ret_visible->kind == HISTORY_CREATE;
+    ret_visible->parent = has_key ? event->parent : event->to_parent;
+    ret_visible->to_parent = 0;
+    if (event->kind == HISTORY_EXCHANGE && has_key) /* the event's inode now has the hidden name */
+        ret_visible->id = ret_visible->mode = 0;
     return watched;
 }
 
@@ -159,6 +166,23 @@ static int add_event(struct buf *rows, const struct history_event *event)
     return buf_append(rows, fields, count * sizeof *fields);
 }
 
+/* Extends the last row by the fields of the option `long` that are not 0. */
+static int add_long_fields(struct buf *rows, const struct history_event *event)
+{
+    const struct kv_field fields[] = {
+        {.name = "id", .number = event->id},
+        {.name = "parent", .number = event->parent},
+        {.name = "to_parent", .number = event->to_parent},
+        {.name = "mode", .number = event->mode},
+        {.name = "closed", .number = event->closed},
+        {.name = "moved", .number = event->moved},
+    };
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < sizeof fields / sizeof *fields; i++)
+        rc = fields[i].number ? buf_append(rows, &fields[i], sizeof *fields) : 0;
+    return rc;
+}
+
 static int add_marker(struct buf *rows, const struct history_event *event)
 {
     struct history_marker marker = history_marker_of(event);
@@ -201,9 +225,13 @@ static int gather(struct watches *watches, const struct watch_query *query, stru
         if (is_marker ? !query->wants_markers : !filter_event(query, &event, &visible))
             continue;
         rc = is_marker ? add_marker(rows, &event) : add_event(rows, &visible);
+        if (rc == 0 && !is_marker && query->is_long)
+            rc = add_long_fields(rows, &visible);
         if (rc < 0)
             return rc;
         count++;
+        if (count + 2 * rows->len / sizeof(struct kv_field) > REPLY_ITEMS_MAX) /* possible only with `long` */
+            return -ERANGE;
         bytes += is_marker ? event.key.len + event.to.len : visible.key.len + visible.to.len;
     }
     *ret_index = history->index;
@@ -344,6 +372,8 @@ static struct watch_entry *wake_entry(struct event_matcher *matcher, struct watc
     struct watch_request *watch = entry->watch;
     struct history_event visible;
     matcher->watches->steps++;
+    if (matcher->event.kind == HISTORY_CLOSE && !watch->query.is_long)
+        return next;
     if (!watch->deferred.ready && watch->query.session->non_admin && matcher->hidden < HIDDEN_EVENTS_MAX &&
         !filter_event(&watch->query, &matcher->event, &visible)) {
         matcher->hidden += watch->query.count;
@@ -619,6 +649,7 @@ int exec_WATCH(struct exec *exec)
                                                                          : watches->store->state.history.index,
                                 .limit = request->options & KV_OPT_LIMIT ? request->limit : LISTING_DEFAULT,
                                 .wants_markers = request->options & KV_OPT_MAP,
+                                .is_long = request->options & KV_OPT_LONG,
                                 .count = request->inode_count ? request->inode_count : 1,
                                 .prefixes = prefixes};
     query.limit = query.limit < LISTING_MAX ? query.limit : LISTING_MAX;

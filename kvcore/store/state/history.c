@@ -1,6 +1,6 @@
 /* A block holds consecutive events, each aligned to 8 bytes:
  *
- *   struct event_header | key | to | padding
+ *   struct event_header | key | to | id of the directory of `to`, if there is a `to` | padding
  */
 #include "kvcore/store/state/history.h"
 
@@ -20,9 +20,13 @@ struct history_block {
 struct event_header {
     uint64_t index;
     int64_t time_ns;
-    uint16_t key_len, to_len;
-    uint8_t kind, dir, side;
+    uint64_t id, parent;
+    uint16_t key_len, to_len, mode;
+    uint8_t kind, flags;
 };
+
+/* The flags of a header. The bits from SIDE_SHIFT up are an enum history_side. */
+enum { IS_DIR = 1, IS_CLOSED = 2, IS_MOVED = 4, SIDE_SHIFT = 3 };
 
 static_assert(sizeof(struct history_block) == HISTORY_BLOCK_BYTES, "a block is a power of two");
 static_assert(sizeof(struct event_header) + 2 * (KEY_BYTES_MAX + 1) < HISTORY_BLOCK_BYTES / 3,
@@ -62,7 +66,7 @@ void history_close(struct history *history)
 
 static size_t event_bytes(size_t key_len, size_t to_len)
 {
-    return (sizeof(struct event_header) + key_len + to_len + 7) & ~(size_t)7;
+    return (sizeof(struct event_header) + key_len + (to_len ? to_len + sizeof(uint64_t) : 0) + 7) & ~(size_t)7;
 }
 
 static uint64_t blocks_to_keep(const struct history *history)
@@ -96,11 +100,29 @@ static struct history_block *add_block(struct history *history)
 /* A key in two parts: the directory's key with a trailing '/' (empty for the root), and the name in that directory. */
 struct split_key {
     struct bytes dir, name;
+    uint64_t dir_id; /* 0 if unknown */
 };
+
+static unsigned file_flags(const struct effect *effect)
+{
+    switch (effect->kind) {
+    case EFFECT_SET:
+        return effect->flags & EFFECT_OPEN ? 0 : IS_CLOSED;
+    case EFFECT_CREATE: /* a mount creates only empty files */
+        return S_ISREG(effect->mode) && (effect->value.len || effect->flags & EFFECT_CLOSED) ? IS_CLOSED : 0;
+    case EFFECT_WRITE:
+        return effect->flags & EFFECT_CLOSED ? IS_CLOSED : 0;
+    case EFFECT_RENAME:
+        return effect->flags & EFFECT_TEMPORARY ? IS_CLOSED : 0;
+    default:
+        return effect->flags & EFFECT_MOVED ? IS_MOVED : 0;
+    }
+}
 
 static void append_event(struct history *history, const struct effect *effect, enum history_kind kind, bool dir,
                          const struct split_key *key, struct bytes to)
 {
+    const struct inode *inode = effect->ret_inode;
     size_t key_len = key->dir.len + key->name.len, bytes = event_bytes(key_len, to.len);
     struct history_block *block = history->last;
     if (!block || block->len + bytes > sizeof block->bytes)
@@ -115,14 +137,23 @@ static void append_event(struct history *history, const struct effect *effect, e
                                                                                : HISTORY_TARGET;
     /* Write the header in place. A temporary would be read back immediately, which stalls on all earlier stores. */
     *(struct event_header *)(void *)at = (struct event_header){
-        effect->version, effect->time_ns, (uint16_t)key_len, (uint16_t)to.len, (uint8_t)kind, dir, (uint8_t)side};
+        .index = effect->version,
+        .time_ns = effect->time_ns,
+        .id = inode ? inode->id : effect->ret_other,
+        .parent = key->dir_id,
+        .key_len = (uint16_t)key_len,
+        .to_len = (uint16_t)to.len,
+        .mode = inode ? inode->mode : 0,
+        .kind = (uint8_t)kind,
+        .flags = (uint8_t)((dir ? IS_DIR : file_flags(effect)) | side << SIDE_SHIFT),
+    };
     at += sizeof(struct event_header);
     if (key->dir.len)
         memcpy(at, key->dir.data, key->dir.len);
     if (key->name.len)
         memcpy(at + key->dir.len, key->name.data, key->name.len);
     if (to.len)
-        memcpy(at + key_len, to.data, to.len);
+        memcpy(mempcpy(at + key_len, to.data, to.len), &effect->to_dir, sizeof effect->to_dir);
     block->len += bytes;
     /* the event after the next is written here, and this memory is not cached */
     __builtin_prefetch(at + 2 * bytes, 1);
@@ -139,7 +170,7 @@ static bool find_key(const struct tree *tree, const struct inode *dir, struct by
     if (!dir)
         return false;
     const struct dir_path *path = dir_path_of(tree, dir);
-    *ret_key = (struct split_key){{path->key, path->len}, name};
+    *ret_key = (struct split_key){{path->key, path->len}, name, dir->id};
     return path->top == tree->root && path->len + name.len <= KEY_BYTES_MAX;
 }
 
@@ -247,6 +278,8 @@ void history_record(struct history *history, const struct tree *tree, const stru
     case EFFECT_EXPIRE:
         if (!(effect->flags & EFFECT_QUIET))
             record_inode(history, tree, effect, HISTORY_ATTR);
+        else if (effect->flags & EFFECT_CLOSED)
+            record_inode(history, tree, effect, HISTORY_CLOSE);
         return;
     case EFFECT_RELEASE:
     case EFFECT_RESTORE_TIMES:
@@ -343,9 +376,22 @@ int history_next(const struct history *history, struct history_cursor *cursor, s
     const char *key = block->bytes + cursor->at + sizeof(struct event_header);
     struct event_header header;
     cursor->at += read_header(block, cursor->at, &header);
-    *ret_event = (struct history_event){header.index, header.time_ns,        header.kind,
-                                        header.dir,   {key, header.key_len}, {key + header.key_len, header.to_len},
-                                        header.side};
+    *ret_event = (struct history_event){
+        .index = header.index,
+        .time_ns = header.time_ns,
+        .kind = header.kind,
+        .dir = header.flags & IS_DIR,
+        .key = {key, header.key_len},
+        .to = {key + header.key_len, header.to_len},
+        .side = header.flags >> SIDE_SHIFT,
+        .id = header.id,
+        .parent = header.parent,
+        .mode = header.mode,
+        .closed = header.flags & IS_CLOSED,
+        .moved = header.flags & IS_MOVED,
+    };
+    if (header.to_len)
+        memcpy(&ret_event->to_parent, key + header.key_len + header.to_len, sizeof ret_event->to_parent);
     return 1;
 }
 

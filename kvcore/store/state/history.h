@@ -33,6 +33,7 @@
     X(REMOVE, "remove")                                                                                                \
     X(EXPIRE, "expire") /* removed because it, or all of its contents, expired */                                      \
     X(EVICT, "evict")   /* removed because the store was full */                                                       \
+    X(CLOSE, "close")   /* the last writer on a mount has closed the file */                                           \
     X(MARKER, "mark")   /* migration marker, without a key: see history_marker_of */
 
 enum history_kind {
@@ -52,6 +53,10 @@ struct history_event {
     struct bytes key;
     struct bytes to; /* empty except for RENAME and EXCHANGE */
     enum history_side side;
+    uint64_t id, parent, to_parent; /* the inode, and the directories of `key` and `to`; each is 0 if unknown */
+    uint32_t mode;                  /* the inode's st_mode, or 0 if it was freed */
+    bool closed;                    /* CREATE, CHANGE: the file is complete, so no CLOSE follows */
+    bool moved;                     /* CREATE: the key is the target of a rename whose source is not reported */
 };
 
 struct history_marker {

@@ -99,6 +99,8 @@ struct session {
     char mount[MOUNT_LABEL_BYTES]; /* HOST:MOUNTPOINT if the client has sent `mounted`; otherwise "" */
     bool supports_spread;          /* the client has sent `supports "spread"` */
     bool supports_logged;          /* likewise for "logged" */
+    bool supports_closes;          /* likewise for "closes" */
+    struct buf watched_keys;       /* the keys that the session has registered (close_watchers.h) */
     uint32_t restarts;             /* from `supports "restarts=N"` */
     uint64_t requests;             /* requests executed by this node */
     int64_t started_ms, last_recv_ms;
@@ -149,6 +151,7 @@ struct resumable_session {
     bool revocation_unlogged; /* `locks_unchecked` is not logged yet */
     bool must_reconnect;      /* a lock was revoked since the last `hello` */
     bool rejects_reclaims;    /* in the grace period: there was no memory to extend `failed_reclaims` */
+    bool watches_closes;      /* the client has sent `watch` with the option `long`, to this node or an earlier one */
     uint32_t lease_ms;        /* lease duration; 0 if the client requested no leases */
     uint32_t cache_lease_ms;  /* the cache lease that the client obeys at every node, or 0 (coherence.h) */
     uint64_t hello_index;     /* index of the last record that `hello` has logged in this process, or 0 */
