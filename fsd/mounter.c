@@ -44,9 +44,10 @@ static char *join_options(const struct options *options)
     char *joined, *source;
     if (asprintf(&source, "fsname=%s", options->is_redis ? options->redis.url.text : options->store.text) < 0)
         return NULL;
-    if (asprintf(&joined, "%snoatime,subtype=kvfs,max_read=%d%s%s",
+    if (asprintf(&joined, "%snoatime,subtype=kvfs,max_read=%d%s%s%s",
                  mounter_uses_default_permissions(options) ? "default_permissions," : "", KERNEL_IO_BYTES,
-                 options->mount_options.data ? options->mount_options.data : "", contexts) < 0)
+                 options->mount_options.data ? options->mount_options.data : "", contexts,
+                 options->notify_count ? ",rw" : "") < 0) /* the kernel raises no event on a read-only mount */
         joined = NULL;
     /* fusermount3 would watch only the first daemon, so the keeper implements auto_unmount. */
     for (char *at; joined && !options->is_redis && (at = strstr(joined, AUTO_UNMOUNT));)

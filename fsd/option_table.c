@@ -59,7 +59,7 @@ const struct mount_option option_table[] = {
      .error[ON_EMBEDDED] = "an embedded store has no round trips to save" OMIT,
      .error[ON_REDIS] = "does not apply to a mount of Redis" OMIT},
     {"notify=PREFIX", OPTION_NOTIFY, REMOUNT_FIXED, OPTION_FIELD(notify), NOT_WITH_AT,
-     .help = "raise inotify events for other clients' changes below this path in the mount; / for all",
+     .help = "raise inotify events for other clients' changes below this path in the mount; / for all; repeatable",
      .error[ON_REDIS] = "does not apply to a mount of Redis" OMIT},
     {"nolock", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(nolock),
      .help = "keep file locks local to this mount, as NFS does; opens and closes are then faster"},

@@ -140,22 +140,24 @@ static int parse_context(struct parse *parse, const char *option)
 static int parse_notify(struct parse *parse, const char *text)
 {
     struct options *options = parse->options;
+    char path[1024] = "";
     size_t len = 0, name_len;
-    if (!text[0] || strlen(text) >= sizeof options->notify)
+    if (!text[0] || strlen(text) >= sizeof path)
         return errmsg_set(parse->errmsg, -EINVAL, "option notify: give a path of 1 to %zu bytes, or / for all keys",
-                          sizeof options->notify - 1);
-    if (options->has_notify)
-        return errmsg_set(parse->errmsg, -EINVAL, "option notify is given twice; give a common parent directory");
+                          sizeof path - 1);
+    if (options->notify_count++ == WATCH_PREFIXES_MAX)
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option notify is given more than %d times; give a common parent directory",
+                          WATCH_PREFIXES_MAX);
     for (const char *name = text; *name; name += name_len + (name[name_len] == '/')) {
         name_len = strcspn(name, "/");
         if (name_len > NAME_BYTES_MAX || (name_len == 2 && strncmp(name, "..", 2) == 0))
             return errmsg_set(parse->errmsg, -EINVAL, "option notify: a name must not be .. or longer than %d bytes",
                               NAME_BYTES_MAX);
         if (name_len > 1 || (name_len && name[0] != '.'))
-            len += (size_t)sprintf(options->notify + len, "%s%.*s", len ? "/" : "", (int)name_len, name);
+            len += (size_t)sprintf(path + len, "%s%.*s", len ? "/" : "", (int)name_len, name);
     }
-    options->has_notify = true;
-    return 0;
+    return buf_append(&options->notify, path, len + 1);
 }
 
 static int parse_at(struct parse *parse, const char *text)
@@ -531,16 +533,18 @@ static int check_notify(const struct options *options, struct errmsg *errmsg)
 {
     const char *mountpoint = options->mountpoint + strspn(options->mountpoint, "/");
     size_t len = strlen(mountpoint);
-    if (options->from_replica || options->mount_flags & MS_RDONLY)
-        return errmsg_set(errmsg, -EINVAL,
-                          "options notify and %s conflict: a read-only mount cannot raise events; omit one of them, "
-                          "and use a read-only bind mount to prevent writes",
-                          options->from_replica ? "replica" : "ro");
+    if (options->from_replica)
+        return errmsg_set(
+            errmsg, -EINVAL,
+            "options notify and replica conflict: a watcher could read older data than its event reports; "
+            "use ro instead of replica");
     /* /config is a plausible key on a mount at /config, but /mnt/kv/config on one at /mnt/kv is a mistake. */
-    if (strchr(mountpoint, '/') && strncmp(options->notify, mountpoint, len) == 0 &&
-        (!options->notify[len] || options->notify[len] == '/'))
-        return errmsg_set(errmsg, -EINVAL, "option notify takes a path inside the mount; use notify=%s",
-                          options->notify[len] ? options->notify + len + 1 : "/");
+    for (size_t at = 0; at < options->notify.len; at += strlen(options->notify.data + at) + 1) {
+        const char *path = options->notify.data + at;
+        if (strchr(mountpoint, '/') && strncmp(path, mountpoint, len) == 0 && (!path[len] || path[len] == '/'))
+            return errmsg_set(errmsg, -EINVAL, "option notify takes a path inside the mount; use notify=%s",
+                              path[len] ? path + len + 1 : "/");
+    }
     return 0;
 }
 
@@ -595,7 +599,7 @@ static int resolve_operands(struct parse *parse)
     if (rc < 0 || parse->options->remount)
         return rc;
     rc = resolve_store(parse);
-    if (rc == 0 && parse->options->has_notify)
+    if (rc == 0 && parse->options->notify_count)
         rc = check_notify(parse->options, parse->errmsg);
     return rc == 0 && parse->options->at.kind ? resolve_at(parse) : rc;
 }
@@ -661,6 +665,15 @@ void options_close(struct options *options)
     buf_close(&options->mount_options);
     buf_close(&options->selinux_options);
     buf_close(&options->store_options);
+    buf_close(&options->notify);
+}
+
+static int format_notify(const struct buf *paths, struct buf *text)
+{
+    int rc = 0;
+    for (size_t at = 0; rc == 0 && at < paths->len; at += strlen(paths->data + at) + 1)
+        rc = buf_printf(text, "%s/%s", at ? "," : "notify: ", paths->data + at);
+    return rc == 0 && paths->len ? buf_printf(text, "\n") : rc;
 }
 
 /* Appends the option's line of .kvfs/config, if its type has one and its value is not the default. */
@@ -677,8 +690,8 @@ static int format_option(const struct options *options, const struct mount_optio
                           *(const uint32_t *)field);
     if (field == options->keeper && options->keeper[0])
         return buf_printf(text, "keeper: %s\n", options->keeper);
-    if (row->type == OPTION_NOTIFY && options->has_notify)
-        return buf_printf(text, "notify: /%s\n", options->notify);
+    if (row->type == OPTION_NOTIFY)
+        return format_notify(&options->notify, text);
     if (row->type == OPTION_TIMEO && options->timeout_ms)
         return buf_printf(text, "timeo: %u\n", options->timeout_ms / 1000);
     if (row->type == OPTION_USER && options->store.login.user[0])

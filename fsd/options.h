@@ -48,8 +48,9 @@ struct options {
     uint64_t cache_bytes; /* the option cache-size */
     struct moment at;     /* the earlier state to show; implies a read-only mount */
     char at_text[64];
-    char notify[1024]; /* a path relative to the mount point, without a leading or trailing slash */
-    bool has_notify;
+    /* Paths relative to the mount point, without a leading or trailing slash. A null byte follows each. */
+    struct buf notify;
+    size_t notify_count;
     bool foreground;
     bool debug;
     bool soft;

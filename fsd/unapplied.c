@@ -141,9 +141,13 @@ static int check_flags(const struct options *options, const char *current, struc
     if (!(options->mount_flags & MS_RDONLY) && (find_value(current, "at")[0] || find_value(current, "replica")[0]))
         return errmsg_set(errmsg, -EINVAL, "%s: cannot remount with rw: a mount with at or replica is always read-only",
                           options->mountpoint);
-    if (options->mount_flags & MS_RDONLY && find_value(current, "notify")[0])
-        return errmsg_set(errmsg, -EINVAL, "%s: cannot remount with ro: a mount with notify must stay writable",
-                          options->mountpoint);
+    const char *last_ro = find_name("ro", flags);
+    bool rejects_writes = last_ro && !find_name("rw", last_ro);
+    if (find_value(current, "notify")[0] && (options->mount_flags & MS_RDONLY || rejects_writes))
+        return errmsg_set(errmsg, -EINVAL,
+                          "%s: cannot remount with %s: kvfs itself rejects the writes on a mount with notify and ro; "
+                          "unmount and mount again",
+                          options->mountpoint, options->mount_flags & MS_RDONLY ? "ro" : "rw");
     if (syncs_dirs != !!(options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC)))
         log_print(STDERR_FILENO,
                   "kvfs: warning: a remount does not change whether directory updates are synchronous\n");

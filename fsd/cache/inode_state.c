@@ -62,6 +62,7 @@ static unsigned add_reply(struct inode_state *state, enum inode_reply_state repl
     state->writer = event->thread;
     state->reply_sets_size = event->kind == INODE_SET;
     state->reply_keeps_size = event->keeps_size;
+    state->reply_is_old = false;
     if (state->is_file) {
         state->reply_bytes = state->reply_sets_size ? event->attr->size : event->end;
         state->read_pages = 0;
@@ -102,7 +103,7 @@ static unsigned compare_attr(struct inode_state *state, const struct inode_event
         state->perms = PART_STALE;
     if (!S_ISDIR(attr->mode))
         compare_size(state, attr->size);
-    if (may_be_foreign)
+    if (may_be_foreign || state->reply_is_old)
         overtake_reply(state);
     if (has_changed)
         outdate_listing(state);
@@ -157,6 +158,14 @@ static unsigned on_set(struct inode_state *state, const struct inode_event *even
     state->reply = REPLY_APPLIED;
     unsigned results = on_fetched(state, event);
     return results | add_reply(state, truncates ? REPLY_TRUNCATING : REPLY_PENDING, event);
+}
+
+static unsigned on_kept(struct inode_state *state, uint32_t thread)
+{
+    const struct kv_attr attr = {.size = state->bytes};
+    add_reply(state, REPLY_PENDING, &(struct inode_event){INODE_SET, &attr, .thread = thread, .keeps_size = true});
+    state->reply_is_old = true;
+    return INODE_REPLY;
 }
 
 static unsigned on_written(struct inode_state *state, const struct inode_event *event)
@@ -281,6 +290,8 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
         return on_fetched(state, event);
     case INODE_SET:
         return on_set(state, event);
+    case INODE_KEPT:
+        return on_kept(state, event->thread);
     case INODE_WRITTEN:
         return on_written(state, event);
     case INODE_MISWRITTEN:

@@ -90,6 +90,7 @@ struct inode_state {
     enum inode_reply_state reply;
     bool reply_sets_size : 1;
     bool reply_keeps_size : 1; /* the kernel had that size already when the reply was sent */
+    bool reply_is_old : 1;     /* the reply's times may be older than those of the newest reply */
     bool is_appending : 1;     /* the rest of a split append may follow (rule 8) */
     bool has_direct_write : 1; /* a write is in flight whose data is not in the cached pages */
     bool is_file : 1;
@@ -106,6 +107,7 @@ struct inode_state {
 enum inode_event_kind {
     INODE_FETCHED,             /* the store has returned `attr` */
     INODE_SET,                 /* the kernel gets `attr` in an unchecked reply */
+    INODE_KEPT,                /* the kernel gets the attributes that it has, in an unchecked reply */
     INODE_WRITTEN,             /* a write up to `end` has succeeded; `attr` may be NULL */
     INODE_MISWRITTEN,          /* a write has failed, or an append has not ended at `end`, as the kernel assumes */
     INODE_PAGES_READ,          /* the kernel is reading from `start` to `end` into its page cache */

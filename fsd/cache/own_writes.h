@@ -11,7 +11,7 @@
 #include "kvcore/base/hash_set.h"
 #include "kvcore/client/watch/events.h"
 
-enum { OWN_WRITES_MAX = 4096 };
+enum { OWN_WRITES_MAX = 4096, OWN_WRITES_NAMES = 1024 };
 
 /* A zeroed struct is empty, and suits a server. */
 struct own_writes {
@@ -20,17 +20,25 @@ struct own_writes {
     struct hash_set *set;
     uint64_t hashes[OWN_WRITES_MAX]; /* a ring */
     size_t next;
+    uint64_t last_index;
+    struct own_name {
+        uint64_t hash;
+        int64_t time_ns;   /* of the name's last change */
+        int64_t others_ns; /* the latest time of the names that it has displaced */
+    } names[OWN_WRITES_NAMES];
 };
 
 void own_writes_close(struct own_writes *writes);
 
 /* Records the last write of an embedded store. */
 void own_writes_add_index(struct own_writes *writes);
-/* Records a server's reply. `name` is the first name that the request has changed, or empty if it has changed none. */
+/* Records a server's reply. Call this for each name that the request has changed, or with an empty one. */
 void own_writes_add_reply(struct own_writes *writes, struct bytes name, const struct kv_reply *reply);
 /* Records a write that has changed no name, by the time of its event. */
 void own_writes_add_time(struct own_writes *writes, int64_t time_ns);
 
 bool own_writes_has(const struct own_writes *writes, const struct event *event);
+/* Returns whether this mount may have changed the name, in any directory, after the write with this index and time. */
+bool own_writes_may_follow(const struct own_writes *writes, struct bytes name, uint64_t index, int64_t time_ns);
 
 #endif

@@ -106,7 +106,8 @@ static void add_notify(const struct replay *replay, struct kv_fields *fields)
 {
     fields_gauge(fields, "notify.watching", !replay->feed.error,
                  "0 if the store rejects the watch for inotify events.");
-    fields_gauge(fields, "notify.queued_bytes", replay->queue.bytes, "Memory of the inotify events that wait.");
+    fields_gauge(fields, "notify.queued_bytes", replay->queue.bytes + replay->background.bytes,
+                 "Memory of the inotify events that wait.");
     fields_counter(fields, "notify.calls", replay->steps, "Attempts to raise an inotify event.");
     fields_counter(fields, "notify.failures", replay->failures, "Changes for which no inotify event could be raised.");
     fields_counter(fields, "notify.overflows", replay->overflows, "Times that IN_ATTRIB replaced the waiting events.");
@@ -135,7 +136,7 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
                        "Files and directories whose unsynced changes the store may have lost.");
     if (fs->buffers_writes)
         add_writeback(fs->writeback, fields);
-    if (fs->replay->prefix)
+    if (fs->own_writes)
         add_notify(fs->replay, fields);
     fields_gauge(fields, "trace.readers", fs->trace->reader_count, "Programs that have .kvfs/trace open.");
 }

@@ -11,11 +11,11 @@
 
 static int result_of(int rc) { return rc < 0 ? -errno : rc; }
 
-int event_calls_open(const char *path)
+int event_calls_open(int dir_fd, const char *path)
 {
     static const struct open_how how = {.flags = O_PATH | O_NOFOLLOW | O_CLOEXEC,
                                         .resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS | RESOLVE_NO_XDEV};
-    return result_of((int)syscall(SYS_openat2, AT_FDCWD, path, &how, sizeof how));
+    return result_of((int)syscall(SYS_openat2, dir_fd, path, &how, sizeof how));
 }
 
 int event_calls_attrib(int fd)
@@ -30,6 +30,16 @@ int event_calls_modify(int fd)
 {
     static const struct timespec times[] = {{.tv_nsec = UTIME_OMIT}, {.tv_nsec = UTIME_NOW}};
     return result_of(utimensat(fd, "", times, AT_EMPTY_PATH));
+}
+
+int event_calls_close_write(int fd)
+{
+    char path[sizeof "/proc/self/fd/" + 12];
+    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    int opened = result_of(open(path, O_WRONLY | O_NONBLOCK | O_CLOEXEC));
+    if (opened >= 0)
+        close(opened);
+    return opened >= 0 ? 0 : opened == -ENOENT ? -ENOSYS : opened;
 }
 
 int event_calls_create(int dir_fd, const char *name, bool is_dir)

@@ -9,14 +9,16 @@
 
 #include <stdbool.h>
 
-/* Returns an O_PATH descriptor for inode_probe_close. The path is relative to the working directory, and can leave it
- * neither by a symlink nor by a nested mount. */
-int event_calls_open(const char *path);
+/* Returns an O_PATH descriptor for inode_probe_close. The path is relative to `dir_fd`, which may be AT_FDCWD, and can
+ * leave it neither by a symlink nor by a nested mount. */
+int event_calls_open(int dir_fd, const char *path);
 
 /* Raises IN_ATTRIB by a REMOVEXATTR, which needs no permission. Fails with -ENOSYS without /proc. */
 int event_calls_attrib(int fd);
 /* Raises IN_MODIFY by a SETATTR of the mtime alone, which needs ownership. */
 int event_calls_modify(int fd);
+/* Raises IN_CLOSE_WRITE by an open for writing, during which execve(2) of the file fails with ETXTBSY. */
+int event_calls_close_write(int fd);
 
 /* These need write permission for the directories. */
 int event_calls_create(int dir_fd, const char *name, bool is_dir);

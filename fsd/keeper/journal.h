@@ -22,10 +22,18 @@ enum {
     JOURNAL_LAYOUT_VERSION = 1,
     JOURNAL_VERSION = 1, /* of records.h, and of all else that only daemons read */
     JOURNAL_TABLES_BYTES = 8 << 10,
+    JOURNAL_CURSOR_BYTES = 8 << 10,
     JOURNAL_CHUNK_BYTES = 128 << 10,
     JOURNAL_LOG_CHUNKS_MAX = 1 << 16,
     JOURNAL_SLOT_CHUNKS_MAX = 1 << 10,
     JOURNAL_SLOT_STREAM = 2, /* the logs are streams 0 and 1 */
+};
+
+/* A position of the operation `watch`. */
+struct journal_position {
+    uint64_t index, history;
+    uint64_t cursor_len;
+    char cursor[JOURNAL_CURSOR_BYTES];
 };
 
 /* Later versions may add fields at the end. */
@@ -51,6 +59,9 @@ struct journal_header {
     uint32_t root_mode, root_uid, root_gid;
     uint32_t padding;
     uint64_t tables[JOURNAL_TABLES_BYTES / sizeof(uint64_t)]; /* struct journaled_tables */
+    /* The option notify has raised all events up to positions[position - 1]. Older daemons leave `position` 0. */
+    _Atomic uint64_t position;
+    struct journal_position positions[2];
 };
 
 /* When a keeper expires the attributes of a record's inode. */

@@ -1,6 +1,7 @@
 #include "fsd/notify/change_feed.h"
 
 #include "fsd/cache/own_writes.h"
+#include "fsd/keeper/journal.h"
 #include "fsd/state/subdir.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
@@ -13,16 +14,50 @@ static void reset_position(struct change_feed *feed)
     feed->request = (struct kv_request){.op = KV_OP_DIRKEY, .inode = kv_ref_id(ROOT_ID)};
 }
 
-static int set_key(struct change_feed *feed, struct bytes subdir)
+/* A crash leaves the previous position intact. */
+static void save_position(struct journal_header *header, const struct kv_request *request)
 {
-    feed->key.len = 0;
-    int rc = buf_printf(&feed->key, "%.*s%s%.*s", (int)subdir.len, subdir.len ? subdir.data : "",
-                        subdir.len && feed->prefix.len ? "/" : "", (int)feed->prefix.len, feed->prefix.data);
+    uint64_t slot = header->position % 2;
+    struct journal_position *position = &header->positions[slot];
+    bool fits = request->after.len <= sizeof position->cursor;
+    position->index = request->offset;
+    position->history = request->if_version;
+    position->cursor_len = request->after.len;
+    if (fits && request->after.len)
+        memcpy(position->cursor, request->after.data, request->after.len);
+    header->position = fits ? slot + 1 : 0;
+}
+
+static void resume_position(struct change_feed *feed)
+{
+    const struct journal_header *header = feed->fs->journal->header;
+    const struct journal_position *position = &header->positions[header->position - 1];
+    const struct event last = {.index = position->index,
+                               .history = position->history,
+                               .cursor = bytes_make(position->cursor, position->cursor_len)};
+    event_continue(&feed->request, &last, &feed->cursor);
+    feed->is_resumed = false;
+}
+
+static int set_keys(struct change_feed *feed, struct bytes subdir)
+{
+    size_t count = 0;
+    feed->keys.len = 0;
+    int rc = buf_reserve(&feed->keys, feed->prefixes.len + WATCH_PREFIXES_MAX * (subdir.len + 2));
+    for (size_t at = 0; rc == 0 && at < feed->prefixes.len; at += strlen(feed->prefixes.data + at) + 1) {
+        const char *prefix = feed->prefixes.data + at;
+        size_t start = feed->keys.len;
+        rc = buf_printf(&feed->keys, "%.*s%s%s", (int)subdir.len, subdir.len ? subdir.data : "",
+                        subdir.len && prefix[0] ? "/" : "", prefix);
+        feed->refs[count++] = kv_ref_key(bytes_make(feed->keys.data + start, feed->keys.len - start));
+    }
     if (rc < 0)
         return rc;
     feed->subdir_len = subdir.len;
-    feed->ref = kv_ref_key(buf_bytes(&feed->key));
-    feed->request = (struct kv_request){.op = KV_OP_WATCH, .inodes = &feed->ref, .inode_count = 1};
+    feed->request =
+        (struct kv_request){.op = KV_OP_WATCH, .options = KV_OPT_LONG, .inodes = feed->refs, .inode_count = count};
+    if (feed->is_resumed)
+        resume_position(feed);
     return 0;
 }
 
@@ -32,10 +67,29 @@ static bool moves_subdir(struct bytes subdir, const struct event *event)
     return subdir.len && event->to.len && (subdir_strip(event->key, &below_key) || subdir_strip(event->to, &below_to));
 }
 
+/* Makes the event relative to the mount point. Returns false if it happened outside. */
+static bool translate_event(struct bytes subdir, struct event *event)
+{
+    bool is_rename = bytes_equal(event->kind, bytes_of("rename")), had_to = event->to.data;
+    if (!subdir_translate_event(subdir, event))
+        return false;
+    if (had_to && !event->to.data && bytes_equal(event->kind, bytes_of("create"))) {
+        event->moved = is_rename;
+        event->parent = is_rename ? event->to_parent : 0;
+    }
+    if (event->parent && !memchr(event->key.data, '/', event->key.len))
+        event->parent = ROOT_ID;
+    if (event->to_parent && event->to.data && !memchr(event->to.data, '/', event->to.len))
+        event->to_parent = ROOT_ID;
+    if (!event->key.len)
+        event->id = event->parent = event->mode = 0;
+    return true;
+}
+
 static void read_events(struct change_feed *feed, const struct kv_reply *reply)
 {
-    const struct bytes subdir = bytes_make(feed->key.data, feed->subdir_len);
-    bool is_first = !feed->request.options;
+    const struct bytes subdir = bytes_make(feed->keys.data, feed->subdir_len);
+    bool has_gap = !(feed->request.options & KV_OPT_SINCE);
     struct event event;
     for (size_t at = 0; events_next(reply, &at, &event);) {
         bool is_own = event.kind.data && own_writes_has(feed->fs->own_writes, &event);
@@ -43,13 +97,13 @@ static void read_events(struct change_feed *feed, const struct kv_reply *reply)
             event_continue(&feed->request, &event, &feed->cursor);
         } else if (moves_subdir(subdir, &event)) {
             reset_position(feed);
-            return;
-        } else if (subdir_translate_event(subdir, &event)) {
+            break;
+        } else if (translate_event(subdir, &event)) {
             feed->on_event(feed, &event, is_own);
         }
     }
-    if (is_first)
-        feed->on_start(feed);
+    feed->is_paused = true;
+    feed->on_reply(feed, has_gap);
 }
 
 static void on_retry(uv_timer_t *timer);
@@ -61,10 +115,10 @@ static bool handle_reply(struct change_feed *feed, const struct kv_reply *reply)
     if (error == -ECANCELED || uv_is_closing((uv_handle_t *)&feed->timer))
         return false;
     if (feed->request.op == KV_OP_DIRKEY) /* an older server lacks that operation */
-        error = set_key(feed, error ? feed->fs->subdir : kv_reply_bytes(reply));
+        error = set_keys(feed, error ? feed->fs->subdir : kv_reply_bytes(reply));
     else if (!error)
         read_events(feed, reply);
-    if (error == -ERANGE && feed->request.options) {
+    if (error == -ERANGE && feed->request.options & KV_OPT_SINCE) {
         log_warning("notify: the store no longer has the changes that this mount has missed, so watchers get only "
                     "IN_ATTRIB for them; a larger watch-history keeps more");
         reset_position(feed);
@@ -76,7 +130,7 @@ static bool handle_reply(struct change_feed *feed, const struct kv_reply *reply)
     if (error)
         uv_timer_start(&feed->timer, on_retry, CHANGE_FEED_RETRY_MS, 0);
     feed->error = error;
-    return !error;
+    return !error && !feed->is_paused;
 }
 
 static void send_requests(struct change_feed *feed)
@@ -103,7 +157,18 @@ void change_feed_start(struct change_feed *feed, uv_loop_t *loop)
 {
     feed->call = (struct kv_call){.on_reply = on_reply, .no_deadline = true};
     CHECK(uv_timer_init(loop, &feed->timer) == 0);
+    feed->is_resumed = feed->fs->journal && feed->fs->journal->header->position;
     reset_position(feed);
+    send_requests(feed);
+}
+
+void change_feed_continue(struct change_feed *feed, bool is_done)
+{
+    if (is_done && feed->fs->journal && feed->request.options & KV_OPT_SINCE)
+        save_position(feed->fs->journal->header, &feed->request);
+    if (!feed->is_paused)
+        return;
+    feed->is_paused = false;
     send_requests(feed);
 }
 
@@ -111,6 +176,6 @@ void change_feed_stop(struct change_feed *feed) { uv_close((uv_handle_t *)&feed-
 
 void change_feed_close(struct change_feed *feed)
 {
-    buf_close(&feed->key);
+    buf_close(&feed->keys);
     buf_close(&feed->cursor);
 }

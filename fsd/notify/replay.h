@@ -6,16 +6,13 @@
  *   change_feed.h ──> replay_queue.h ──> replay_worker.h ──> the kernel ──> replay_gate.h
  *                                                                └──> watchers
  *
- * One step runs at a time. Writers do not wait for steps, but a step leases its key, as a program's stat(2) does. The
- * store sends an event only after it has invalidated all caches, so a watcher that reads after an event sees that
- * change.
+ * One step runs at a time. An event names its inode and its directory, so a step needs neither a request nor a lease
+ * (replay_names.h). The store sends an event only after it has invalidated all caches, so a watcher that reads after an
+ * event sees that change.
  *
- * Changes are unknown after an overflow, a gap in the feed or a restart. A scan then raises IN_ATTRIB on every inode
- * that the kernel has below the prefix, which includes each watched one. After the loss of leases, a scan only finds
- * the inodes that were deleted without an in-use query.
- *
- * Rejected: IN_CLOSE_WRITE. The store knows no closes, so the event would announce half-written files, and the open
- * would make exec(2) fail with ETXTBSY.
+ * Changes are unknown after a gap in the feed. A scan then raises IN_ATTRIB on every inode that the kernel has below
+ * the prefixes, which includes each watched one. After the loss of leases, a scan only finds the inodes that were
+ * deleted without an in-use query. Those steps need the store, so they run only while no event waits.
  */
 #ifndef KV_FSD_NOTIFY_REPLAY_H
 #define KV_FSD_NOTIFY_REPLAY_H
@@ -27,23 +24,23 @@
 enum {
     REPLAY_RETRY_MS = 100,
     REPLAY_STALE_ATTEMPTS_MAX = 50,
+    REPLAY_SEARCHES_MAX = 4,
     REPLAY_BATCH_STEPS = 1024, /* steps without the worker in one iteration of the event loop */
     REPLAY_LOG_MS = 60000,     /* the minimum interval between warnings of one kind */
 };
 
 struct replay_scan {
     struct buf ids;                    /* the inodes that remain */
-    struct buf path, to;               /* the scan covers both */
+    struct buf paths;                  /* that the scan covers, each followed by a null byte */
     enum replay_kind kind;             /* REPLAY_ATTRIB or REPLAY_VERIFY */
-    bool is_attrib_due, is_verify_due; /* such a scan of the prefix follows this one */
+    bool is_attrib_due, is_verify_due; /* such a scan of the prefixes follows this one */
 };
 
 /* A zeroed struct raises no events. */
 struct replay {
-    const char *prefix; /* borrowed; relative to the mount point; NULL without the option */
     struct own_writes own_writes;
     uint64_t steps, failures, overflows;
-    struct replay_queue queue;
+    struct replay_queue queue, background; /* the steps of events, and the others */
     struct change_feed feed;
     struct replay_gate gate;
     struct replay_step *step; /* the worker's, or NULL */
@@ -51,14 +48,17 @@ struct replay {
     struct fs *fs;
     bool is_running, is_paused;
     bool awaits_notifier;
+    struct replay_queue *origin;  /* of the step that runs or searches */
+    struct replay_step *searcher; /* the step that waits for the path of `gate.worker.lost_dir`, or NULL */
+    struct kv_call search;
     struct replay_scan scan;
     uv_work_t work;
-    uv_timer_t timer; /* starts the next step */
+    uv_timer_t timer; /* starts the next step, or ends a search */
     uint64_t next_failure_log_ms, next_overflow_log_ms;
 };
 
-/* Call this after fs_init. `store_index` is as in struct own_writes. */
-void replay_enable(struct fs *fs, const char *prefix, const uint64_t *store_index);
+/* Call this after fs_init. `prefixes` is as in struct change_feed, and `store_index` as in struct own_writes. */
+void replay_enable(struct fs *fs, struct bytes prefixes, const uint64_t *store_index);
 /* Call this when the notifier runs, even without the option: the previous daemon may have had it. */
 void replay_start(struct fs *fs, uv_loop_t *loop);
 /* Starts no step while the mount is paused for an upgrade. */

@@ -1,7 +1,9 @@
 #include "fsd/notify/replay_gate.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/coherence/deferred_requests.h"
 #include "fsd/fuse/kernel_dispatch.h"
+#include "fsd/host/inode_probe.h"
 #include "fsd/host/signals.h"
 #include "fsd/keeper/journal.h"
 #include "fsd/request/call.h"
@@ -10,17 +12,47 @@
 
 #include <errno.h>
 
-enum { PLACEHOLDER_TIMEOUT_S = 3600 }; /* of its attributes, so that a permission check sends no getattr */
+enum {
+    PLACEHOLDER_TIMEOUT_S = 3600, /* of its attributes, so that a permission check sends no getattr */
+    EXEC_POLL_MS = 100,           /* how often a waiting execve(2) checks for signals */
+};
 
-void replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct replay_target *target)
+/* Only an inode that the kernel has can be watched. An alias must have the inode's exact type, and would replace the
+ * dentry of a directory that still has a name. */
+static int prepare_self(struct fs *fs, struct replay_target *target)
 {
-    *gate = (struct replay_gate){.worker = {.fs = fs, .target = *target}};
+    target->is_dir = lookup_counts_has_flag(&fs->inodes, target->id, LOOKUP_DIRECTORY);
+    bool may_have_alias = target->is_dir ? lookup_counts_is_unlinked(&fs->inodes, target->id)
+                                         : attr_barrier_state(fs->barrier, target->id)->is_file;
+    return may_have_alias && kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0;
+}
+
+int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct replay_target *step)
+{
+    struct replay_target *target = &gate->worker.target;
+    gate->worker = (struct replay_worker){.fs = fs, .target = *step};
     gate->worker.journaled_thread = fs->journal ? &fs->journal->header->replay_thread : NULL;
+    gate->is_checked[REPLAY_FIRST_NAME] = gate->is_checked[REPLAY_SECOND_NAME] = false;
+    gate->modified_id = gate->error = 0;
+    if (target->kind == REPLAY_SELF)
+        return prepare_self(fs, target);
+    if (!replay_names_locate(fs, target, gate->paths))
+        return 0;
+    /* Such an attempt may drop the dentry before any lookup. */
+    if (target->early_attempts && (target->uses_placeholder || replay_target_changes_name(target)) &&
+        !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, target->dirs[REPLAY_FIRST_NAME]))
+        return -EBUSY;
+    const struct open_inode *opened = open_files_find_inode(&fs->open_files, target->id);
+    gate->worker.may_be_executed = !fs_has_handles(fs) || (opened && opened->exec_count);
+    gate->written_id = target->kind == REPLAY_CLOSE ? target->id : 0;
+    return 1;
 }
 
 int replay_gate_end(struct replay_gate *gate)
 {
     struct attr_barrier *barrier = gate->worker.fs->barrier;
+    gate->written_id = 0;
+    deferred_requests_wake(gate->worker.fs, DEFERRED_REPLAY);
     const struct inode_state *state = attr_barrier_state(barrier, gate->modified_id);
     if (state->reply != REPLY_APPLIED && state->writer == (uint32_t)gate->worker.thread)
         attr_barrier_record(barrier, gate->modified_id, &(struct inode_event){INODE_REPAIRED, .parts = INODE_REPLY});
@@ -39,127 +71,198 @@ bool replay_gate_poll_old_thread(struct replay_gate *gate, struct fs *fs)
     return false;
 }
 
-/* --- IN_MODIFY --- */
+/* --- inodes --- */
 
-static const struct kv_request *finish_setattr(struct fs_call *call, const struct kv_reply *reply)
+static bool is_placeholder(uint64_t ino)
 {
-    struct attr_barrier *barrier = call->fs->barrier;
-    if (reply->error)
-        return finish_none(call, reply);
-    /* The worker holds the inode's lock, so the kernel has applied the previous unchecked reply. */
-    attr_barrier_record(barrier, call->id, &(struct inode_event){INODE_REPAIRED, .parts = INODE_REPLY});
-    struct kv_attr attr = fs_record_attr(call, &reply->attr);
-    const struct inode_state *state = attr_barrier_state(barrier, call->id);
-    if (inode_state_stale(state) || state->version != attr.version || state->bytes != attr.size ||
-        attr_barrier_is_resizing(barrier, call->id))
-        return finish_none(call, &(struct kv_reply){.error = -EAGAIN});
-    call->fs->replay_gate->modified_id = call->id;
-    fs_reply_setattr(call->req, &reply->attr, fs_is_leased(call, &attr), false);
-    return NULL;
+    return ino >= CONTROL_INO_PLACEHOLDER_FILE && ino <= CONTROL_INO_PLACEHOLDER_PARENT;
 }
 
-/* --- path walks --- */
-
-/* A directory that is newer than the change is not the one that has changed. Its own IN_CREATE is still to come, and
- * needs the kernel not to have it. */
-static const struct kv_request *finish_walk(struct fs_call *call, const struct kv_reply *reply)
+static struct stat placeholder_attr(const struct kernel_request *req, uint64_t ino)
 {
-    struct replay_gate *gate = call->fs->replay_gate;
-    struct kernel_request *req = call->req;
-    if (reply->error && reply->error != -ENOENT)
-        return finish_none(call, reply);
-    if (!reply->error && S_ISDIR(reply->attr.mode) && reply->attr.btime_ns > gate->worker.target.time_ns &&
-        !fs_kernel_has_inode(call->fs, reply->attr.id)) {
-        gate->error = -ENOENT;
-        kernel_reply_error(req, ENOMEM);
-    } else {
-        req->conn->driver->ops->lookup(req, req->ino, call->second_bytes.data);
-    }
-    return NULL;
+    return (struct stat){.st_ino = id_of_ino(ino),
+                         .st_mode = (ino == CONTROL_INO_PLACEHOLDER_FILE ? S_IFREG : S_IFDIR) | S_IRWXU,
+                         .st_nlink = 1,
+                         .st_uid = req->caller.uid,
+                         .st_gid = req->caller.gid};
 }
 
-/* Returns false for the lookup of the changed file itself. */
-static bool serve_walk(const struct replay_target *target, struct kernel_request *req, const char *name)
+static void reply_placeholder(struct kernel_request *req, uint64_t ino)
 {
-    const char *last = replay_path_name(target->path);
-    if (!target->time_ns || (!target->is_dir && strcmp(name, last) == 0 && strstr(target->path.data, name) == last))
-        return false;
-    struct fs_call *call = fs_call(req, finish_walk, 0);
-    if (call && buf_append(&call->second_bytes, name, strlen(name) + 1) < 0)
-        fs_resume(call, NULL, -ENOMEM);
-    else if (call)
-        fs_submit(call,
-                  &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(id_of_ino(req->ino), bytes_of(name))});
-    return true;
-}
-
-/* --- names --- */
-
-static void reply_placeholder(struct kernel_request *req, bool is_dir)
-{
-    const struct kernel_entry entry = {.ino = is_dir ? CONTROL_INO_PLACEHOLDER_DIR : CONTROL_INO_PLACEHOLDER_FILE,
-                                       .attr = {.st_mode = (is_dir ? S_IFDIR : S_IFREG) | S_IRWXU,
-                                                .st_nlink = 1,
-                                                .st_uid = req->caller.uid,
-                                                .st_gid = req->caller.gid},
+    const struct kernel_entry entry = {ino, .attr = placeholder_attr(req, ino),
                                        .attr_timeout_s = PLACEHOLDER_TIMEOUT_S};
     kernel_reply_entry(req, &entry);
 }
 
-static void reply_lookup(const struct replay_gate *gate, struct kernel_request *req, enum replay_name name)
+static uint64_t placeholder_of(const struct replay_target *target)
 {
-    if (name == REPLAY_OLD_NAME)
-        reply_placeholder(req, gate->worker.target.is_dir);
-    else
+    return target->is_dir ? CONTROL_INO_PLACEHOLDER_DIR : CONTROL_INO_PLACEHOLDER_FILE;
+}
+
+/* The worker holds the inode's lock, so the kernel has applied the previous unchecked reply. The invalidation makes it
+ * discard the other replies that it has yet to apply. */
+static void serve_setattr(struct replay_gate *gate, struct kernel_request *req)
+{
+    struct attr_barrier *barrier = fs_of(req)->barrier;
+    uint64_t id = id_of_ino(req->ino);
+    struct stat attr;
+    attr_barrier_record(barrier, id, &(struct inode_event){INODE_REPAIRED, .parts = INODE_REPLY});
+    kernel_notify_attrs(req->conn, req->ino);
+    int rc = inode_probe_peek(gate->worker.fd, &attr);
+    const struct inode_state *state = attr_barrier_state(barrier, id);
+    if (rc < 0 || inode_state_stale(state) & ~INODE_CONTENTS || state->bytes != (uint64_t)attr.st_size ||
+        attr_barrier_is_resizing(barrier, id)) {
+        kernel_reply_error(req, EAGAIN);
+        return;
+    }
+    gate->modified_id = id;
+    attr_barrier_record(barrier, id, &(struct inode_event){INODE_KEPT, .thread = (uint32_t)req->caller.pid});
+    kernel_reply_attr(req, &attr, 0);
+}
+
+/* --- lookups --- */
+
+static void record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id)
+{
+    if (control_inodes_has_ino(ino_of_id(dir)))
+        return;
+    if (!id || dentries_find(&fs->dentries, dir, name) != id)
+        fs_journal_name(fs, dir, name, id);
+    fs_record_name(fs, dir, name, id);
+}
+
+static bool is_dir(const struct fs *fs, uint64_t id)
+{
+    return id && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY);
+}
+
+/* Returns false if the store must reply. Of several records of a directory, only one names its dentry. */
+static bool serve_walk(const struct replay_worker *worker, struct kernel_request *req, struct bytes name)
+{
+    struct fs *fs = fs_of(req);
+    uint64_t dir = id_of_ino(req->ino), id = dentries_find(&fs->dentries, dir, name);
+    if (!worker->target.mode || !fs_records_dentries(fs) || fs->dentries.incomplete)
+        return false;
+    if (worker->phase == REPLAY_RESTORING && (!id || lookup_counts_is_unlinked(&fs->inodes, id))) {
         kernel_reply_error(req, ENOENT);
+        return true;
+    }
+    if (!is_dir(fs, id) || dentries_visit_aliases(&fs->dentries, id, NULL, NULL) != 1)
+        return false;
+    record_name(fs, dir, name, id);
+    attr_barrier_reply_alias(req, id, S_IFDIR);
+    return true;
+}
+
+/* The records follow a directory to its new name, where the worker will look it up. Any other new dentry pins its
+ * directory, so it needs a record too. */
+static void record_lookup(struct replay_worker *worker, enum replay_name name, struct bytes text)
+{
+    struct fs *fs = worker->fs;
+    const struct replay_target *target = &worker->target;
+    uint64_t dir = id_of_ino(worker->dirs[name]), id = dentries_find(&fs->dentries, dir, text);
+    bool adds = replay_target_adds(target, name), is_unused = !id || lookup_counts_is_unlinked(&fs->inodes, id);
+    worker->needs_restore[name] =
+        target->dirs[name] != REPLAY_HIDDEN_DIR && (target->is_dir || is_dir(fs, id) || !fs_records_dentries(fs));
+    if (adds && is_unused && is_dir(fs, target->id) && !dentries_visit_aliases(&fs->dentries, target->id, NULL, NULL))
+        record_name(fs, dir, text, target->id);
+    else if (!id || (!adds && target->is_dir && id == target->id))
+        record_name(fs, dir, text, 0);
+}
+
+static void reply_name(struct replay_gate *gate, struct kernel_request *req, enum replay_name name, int error)
+{
+    struct replay_worker *worker = &gate->worker;
+    const struct replay_target *target = &worker->target;
+    if (!error && !gate->is_checked[name] && !replay_names_may_drop(worker->fs, target, name, id_of_ino(req->ino)))
+        error = -EBUSY;
+    gate->error = error;
+    gate->is_checked[name] = !error;
+    if (!error)
+        record_lookup(worker, name, bytes_of(replay_path_name(replay_target_path(target, name))));
+    if (error || replay_target_adds(target, name))
+        kernel_reply_error(req, error ? ENOMEM : ENOENT);
+    else
+        reply_placeholder(req, placeholder_of(target));
 }
 
 /* Returns 0 if the store's reply for the name permits the event, and -ENOENT if a later change has superseded it. */
-static int check_name(const struct fs *fs, enum replay_name name, bool is_dir, const struct kv_reply *reply)
+static int check_name(const struct replay_target *target, enum replay_name name, const struct kv_reply *reply)
 {
+    bool must_exist = replay_target_adds(target, name) || !replay_target_changes_name(target);
     if (reply->error)
-        return reply->error == -ENOENT && name == REPLAY_OLD_NAME ? 0 : reply->error;
-    if (name == REPLAY_OLD_NAME || S_ISDIR(reply->attr.mode) != is_dir)
-        return -ENOENT;
-    return is_dir && fs_kernel_has_inode(fs, reply->attr.id) ? -EBUSY : 0;
+        return reply->error == -ENOENT && !must_exist ? 0 : reply->error;
+    return must_exist && S_ISDIR(reply->attr.mode) == target->is_dir ? 0 : -ENOENT;
 }
 
-static const struct kv_request *finish_lookup(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_check(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct fs *fs = call->fs;
-    struct replay_gate *gate = fs->replay_gate;
-    const struct fs_dentry *dentry = &call->dentry;
+    struct replay_gate *gate = call->fs->replay_gate;
     enum replay_name name = (enum replay_name)call->flags;
-    gate->error = -error_to_errno(check_name(fs, name, gate->worker.target.is_dir, reply));
-    gate->is_checked[name] = !gate->error;
-    if (gate->error) {
-        kernel_reply_error(call->req, ENOMEM);
-        return NULL;
-    }
-    /* The new dentry pins its directory, so it needs a record. */
-    if (!dentries_find(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
-        fs_record_dentry(fs, dentry, 0);
-    reply_lookup(gate, call->req, name);
+    reply_name(gate, call->req, name, -error_to_errno(check_name(&gate->worker.target, name, reply)));
     return NULL;
 }
 
-static void serve_lookup(const struct replay_gate *gate, struct kernel_request *req, const char *text)
+static void serve_name(struct replay_gate *gate, struct kernel_request *req, struct bytes text)
 {
     const struct replay_worker *worker = &gate->worker;
-    bool is_old = req->ino == worker->dirs[REPLAY_OLD_NAME] &&
-                  strcmp(text, replay_path_name(*replay_worker_path(worker, REPLAY_OLD_NAME))) == 0;
-    enum replay_name name = is_old ? REPLAY_OLD_NAME : REPLAY_NEW_NAME;
+    const struct replay_target *target = &worker->target;
+    bool is_first =
+        req->ino == worker->dirs[REPLAY_FIRST_NAME] && bytes_equal(text, bytes_of(replay_path_name(target->path)));
+    enum replay_name name = is_first ? REPLAY_FIRST_NAME : REPLAY_SECOND_NAME;
     /* A call on a directory may have released its lock for a retry, if the kernel could not move a dentry. */
-    if (gate->is_checked[name] && !worker->target.is_dir) {
-        reply_lookup(gate, req, name);
+    if ((gate->is_checked[name] && !target->is_dir) || !replay_names_needs_check(worker->fs, target, name)) {
+        reply_name(gate, req, name, 0);
         return;
     }
-    struct fs_call *call = fs_call(req, finish_lookup, 0);
+    struct fs_call *call = fs_call(req, finish_check, 0);
     if (!call)
         return;
     call->flags = (int)name;
-    fs_submit(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(id_of_ino(req->ino), bytes_of(text))});
+    fs_submit(call, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(id_of_ino(req->ino), text)});
 }
+
+/* Serves the lookup of a step that changes no name. Returns false if the store must reply. */
+static bool serve_inode(struct replay_gate *gate, struct kernel_request *req, struct bytes text)
+{
+    const struct replay_target *target = &gate->worker.target;
+    struct fs *fs = fs_of(req);
+    uint64_t dir = id_of_ino(req->ino), id = dentries_find(&fs->dentries, dir, text);
+    if (target->uses_placeholder) {
+        serve_name(gate, req, text);
+        return true;
+    }
+    if (!target->mode || is_dir(fs, id) || replay_names_needs_check(fs, target, REPLAY_FIRST_NAME) ||
+        (id != target->id && !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, dir)))
+        return false;
+    if (!target->is_dir && fs_kernel_has_inode(fs, target->id) &&
+        kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0) {
+        record_name(fs, dir, text, target->id);
+        attr_barrier_reply_alias(req, target->id, target->mode & S_IFMT);
+    } else {
+        gate->is_checked[REPLAY_FIRST_NAME] = true;
+        reply_name(gate, req, REPLAY_FIRST_NAME, 0);
+    }
+    return true;
+}
+
+static bool serve_lookup(struct replay_gate *gate, struct kernel_request *req, struct bytes text)
+{
+    const struct replay_target *target = &gate->worker.target;
+    if (req->ino == CONTROL_INO_DIR && target->kind == REPLAY_SELF)
+        attr_barrier_reply_alias(req, target->id, target->is_dir ? S_IFDIR : S_IFREG);
+    else if (req->ino == CONTROL_INO_DIR)
+        reply_placeholder(req, CONTROL_INO_PLACEHOLDER_PARENT);
+    else if (gate->worker.phase != REPLAY_NAMING)
+        return serve_walk(&gate->worker, req, text);
+    else if (!replay_target_changes_name(target))
+        return serve_inode(gate, req, text);
+    else
+        serve_name(gate, req, text);
+    return true;
+}
+
+/* --- dispatch --- */
 
 static void serve_name_change(struct replay_gate *gate, struct kernel_request *req)
 {
@@ -167,7 +270,7 @@ static void serve_name_change(struct replay_gate *gate, struct kernel_request *r
     const struct inode_event changed = {.kind = INODE_NAME_CHANGED, .thread = (uint32_t)req->caller.pid};
     for (int i = 0; i < REPLAY_NAMES; i++) {
         if (worker->dirs[i] && !gate->is_checked[i]) { /* the kernel has a valid dentry, so the name exists again */
-            gate->error = -ENOENT;
+            gate->error = replay_names_needs_check(worker->fs, &worker->target, i) ? -ENOENT : -EAGAIN;
             kernel_reply_error(req, EBUSY);
             return;
         }
@@ -176,37 +279,62 @@ static void serve_name_change(struct replay_gate *gate, struct kernel_request *r
         if (worker->dirs[i])
             attr_barrier_record(worker->fs->barrier, id_of_ino(worker->dirs[i]), &changed);
     if (req->opcode == FUSE_MKNOD || req->opcode == FUSE_MKDIR)
-        reply_placeholder(req, worker->target.is_dir);
+        reply_placeholder(req, placeholder_of(&worker->target));
     else
         kernel_reply_error(req, 0);
 }
 
-/* --- dispatch --- */
+/* A getattr during a change of names must not wait, because it holds the directory's lock. */
+static bool serve_getattr(const struct replay_worker *worker, struct kernel_request *req)
+{
+    const struct replay_target *target = &worker->target;
+    bool is_own_file = !target->is_dir && req->ino == ino_of_id(target->id);
+    if (worker->phase != REPLAY_NAMING &&
+        (worker->phase == REPLAY_FETCHING || !target->mode || control_inodes_has_ino(req->ino)))
+        return false;
+    attr_barrier_reply_unchanged(req, is_own_file ? target->mode & S_IFMT : S_IFDIR);
+    return true;
+}
+
+/* After EAGAIN, the kernel ignores the ACL for this one check. Root needs none. */
+static bool skips_acl(const struct kernel_request *req) { return req->opcode == FUSE_GETXATTR && req->caller.uid == 0; }
 
 static bool serve_worker(struct replay_gate *gate, struct kernel_request *req, const void *body)
 {
     const struct replay_worker *worker = &gate->worker;
-    const struct replay_target *target = &worker->target;
-    bool changes_names = worker->dirs[REPLAY_OLD_NAME] || worker->dirs[REPLAY_NEW_NAME];
-    uint64_t id = id_of_ino(req->ino);
-    if (req->opcode == FUSE_LOOKUP && req->ino == CONTROL_INO_DIR && target->kind == REPLAY_SELF)
-        attr_barrier_reply_alias(req, target->id, target->is_dir ? S_IFDIR : S_IFREG);
-    else if (req->opcode == FUSE_LOOKUP && changes_names)
-        serve_lookup(gate, req, body);
-    else if (req->opcode == FUSE_LOOKUP)
-        return serve_walk(target, req, body);
-    else if (req->opcode == FUSE_GETATTR && changes_names) /* must not wait, because it holds the directory's lock */
-        attr_barrier_reply_unchanged(req, S_IFDIR);
+    const struct stat placeholder = placeholder_attr(req, req->ino);
+    if (req->opcode == FUSE_LOOKUP)
+        return serve_lookup(gate, req, bytes_of(body));
+    if ((req->opcode == FUSE_GETATTR || req->opcode == FUSE_SETATTR) && is_placeholder(req->ino))
+        kernel_reply_attr(req, &placeholder, PLACEHOLDER_TIMEOUT_S);
+    else if (req->opcode == FUSE_GETATTR)
+        return serve_getattr(worker, req);
+    else if (skips_acl(req))
+        kernel_reply_error(req, EAGAIN);
+    else if (req->opcode == FUSE_OPEN) /* a FLUSH would block the exit of a killed kvfs */
+        kernel_reply_open(req, &(struct kernel_file){.keep_cache = true, .noflush = true});
+    else if (req->opcode == FUSE_REMOVEXATTR || req->opcode == FUSE_FLUSH)
+        kernel_reply_error(req, 0);
     else if (!kernel_dispatch_is_write(req->opcode))
         return false;
-    else if (req->opcode == FUSE_REMOVEXATTR)
-        kernel_reply_error(req, 0);
     else if (req->opcode == FUSE_SETATTR)
-        fs_run(req, finish_setattr, id, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)});
-    else if (changes_names)
+        serve_setattr(gate, req);
+    else if (worker->phase == REPLAY_NAMING && replay_target_changes_name(&worker->target))
         serve_name_change(gate, req);
     else
         kernel_reply_error(req, EPERM);
+    return true;
+}
+
+/* execve(2) denies writes only after its OPEN. */
+static bool defer_exec(const struct replay_gate *gate, struct kernel_request *req, const struct fuse_in_header *message)
+{
+    const struct fuse_open_in *open = (const void *)(message + 1);
+    if (req->opcode != FUSE_OPEN || !gate->written_id || req->ino != ino_of_id(gate->written_id) ||
+        !(open->flags & OPEN_FILES_EXEC_FLAG))
+        return false;
+    struct deferred_request deferred = deferred_requests_copy(DEFERRED_REPLAY, req, message);
+    deferred_requests_add(&deferred, EXEC_POLL_MS, deferred_requests_resume);
     return true;
 }
 
@@ -214,6 +342,8 @@ static bool serve_worker(struct replay_gate *gate, struct kernel_request *req, c
 bool replay_gate_serve(struct replay_gate *gate, struct kernel_request *req, const struct fuse_in_header *message)
 {
     pid_t thread = req->caller.pid;
+    if (defer_exec(gate, req, message))
+        return true;
     if (!thread || req->opcode == FUSE_WRITE || !kernel_dispatch_needs_reply(req->opcode))
         return false;
     if (thread == gate->old_thread && replay_gate_poll_old_thread(gate, fs_of(req))) {

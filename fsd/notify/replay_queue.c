@@ -29,7 +29,12 @@ static size_t step_bytes(const struct replay_target *target)
 
 static uint64_t hash_target(const struct replay_target *target, uint64_t seed)
 {
-    const uint64_t fields[] = {target->kind, target->is_dir, target->id,
+    if (replay_target_changes_name(target) || target->kind == REPLAY_CLOSE)
+        return 0;
+    const uint64_t fields[] = {target->kind,
+                               target->is_dir | target->closes << 1 | target->uses_placeholder << 2,
+                               target->id,
+                               target->dirs[REPLAY_FIRST_NAME],
                                XXH3_64bits_withSeed(target->path.data, target->path.len, seed),
                                XXH3_64bits_withSeed(target->to.data, target->to.len, seed)};
     return XXH3_64bits(fields, sizeof fields) | 1;
@@ -47,10 +52,10 @@ static void insert(struct replay_queue *queue, struct replay_step *next, struct 
 {
     uint64_t hash = hash_target(&target, queue->seed);
     size_t bytes = step_bytes(&target);
-    if (hash_set_has(queue->hashes, hash))
+    if (hash && hash_set_has(queue->hashes, hash))
         return;
     struct replay_step *step = queue->bytes + bytes <= REPLAY_QUEUE_BYTES_MAX ? calloc(1, bytes) : NULL;
-    if (!step || !hash_set_add(&queue->hashes, hash)) {
+    if (!step || (hash && !hash_set_add(&queue->hashes, hash))) {
         free(step);
         queue->has_overflowed = true;
         return;
@@ -85,7 +90,8 @@ struct replay_step *replay_queue_take(struct replay_queue *queue)
     if (!step)
         return NULL;
     TAILQ_REMOVE(&queue->steps, step, link);
-    hash_set_remove(&queue->hashes, step->hash);
+    if (step->hash)
+        hash_set_remove(&queue->hashes, step->hash);
     queue->bytes -= step_bytes(&step->target);
     queue->taken++;
     return step;
@@ -99,71 +105,126 @@ void replay_queue_clear(struct replay_queue *queue)
 
 /* --- decisions --- */
 
-static struct replay_target derive(const struct replay_target *origin, enum replay_kind kind, bool is_dir,
-                                   struct bytes path)
+/* Returns a step for one name of the same change. */
+static struct replay_target derive(const struct replay_target *origin, enum replay_kind kind, enum replay_name name)
 {
-    return (struct replay_target){.kind = kind, .is_dir = is_dir, .path = path, .time_ns = origin->time_ns};
+    return (struct replay_target){kind,
+                                  origin->is_dir,
+                                  origin->id,
+                                  replay_target_path(origin, name),
+                                  .dirs = {origin->dirs[name]},
+                                  .mode = origin->mode,
+                                  .closes = origin->closes && kind == REPLAY_MODIFY,
+                                  .is_late = origin->is_late,
+                                  .index = origin->index,
+                                  .time_ns = origin->time_ns};
 }
 
-void replay_queue_add_event(struct replay_queue *queue, const struct event *event, bool is_own)
+static struct replay_target target_of(const struct event *event, bool *ret_moves_contents)
 {
     static const struct {
         const char *name;
         enum replay_kind kind;
         bool moves_contents; /* of a directory, which get no events of their own */
-    } kinds[] = {{"change", REPLAY_MODIFY, false}, {"create", REPLAY_CREATE, false}, {"exchange", REPLAY_CREATE, true},
-                 {"rename", REPLAY_MOVE, true},    {"remove", REPLAY_DELETE, false}, {"evict", REPLAY_DELETE, false},
-                 {"expire", REPLAY_DELETE, true}};
-    struct replay_target target = {REPLAY_ATTRIB, event->dir, .path = event->key, .to = event->to,
+    } kinds[] = {{"change", REPLAY_MODIFY, false},  {"close", REPLAY_CLOSE, false}, {"create", REPLAY_CREATE, false},
+                 {"exchange", REPLAY_CREATE, true}, {"rename", REPLAY_MOVE, true},  {"remove", REPLAY_DELETE, false},
+                 {"evict", REPLAY_DELETE, false},   {"expire", REPLAY_DELETE, true}};
+    struct replay_target target = {REPLAY_ATTRIB,
+                                   event->dir,
+                                   event->id,
+                                   event->key,
+                                   event->to,
+                                   {event->parent, event->to_parent},
+                                   event->mode,
+                                   event->closed,
+                                   .index = event->index,
                                    .time_ns = (int64_t)event->time_ns};
-    bool moves_contents = false;
+    if (event->id && !event->mode) /* a removed inode */
+        target.mode = event->dir ? S_IFDIR : S_IFREG;
+    *ret_moves_contents = false;
     for (size_t i = 0; event->key.len && i < sizeof kinds / sizeof kinds[0]; i++) {
         if (bytes_equal(event->kind, bytes_of(kinds[i].name))) {
             target.kind = kinds[i].kind;
-            moves_contents = kinds[i].moves_contents;
+            *ret_moves_contents = kinds[i].moves_contents && event->dir;
         }
     }
+    return target;
+}
+
+/* Returns a rename to this name, from where nobody watches. */
+static struct replay_target derive_arrival(const struct replay_target *origin, enum replay_name name)
+{
+    struct replay_target arrival = derive(origin, REPLAY_MOVE, name);
+    arrival.to = arrival.path;
+    arrival.dirs[REPLAY_SECOND_NAME] = origin->dirs[name];
+    arrival.dirs[REPLAY_FIRST_NAME] = REPLAY_HIDDEN_DIR;
+    return arrival;
+}
+
+void replay_queue_add_event(struct replay_queue *queue, const struct event *event, bool is_own)
+{
+    bool moves_contents;
+    struct replay_target target = target_of(event, &moves_contents);
     bool is_exchange = target.kind == REPLAY_CREATE && event->to.len;
     if (!is_own && !is_exchange)
-        replay_queue_add(queue, target);
+        replay_queue_add(queue, event->moved ? derive_arrival(&target, REPLAY_FIRST_NAME) : target);
     /* The event has only one type. The steps with the wrong type count as superseded. */
     for (int i = 0; !is_own && is_exchange && i < 4; i++)
-        replay_queue_add(queue, derive(&target, REPLAY_CREATE, i % 2, i < 2 ? event->key : event->to));
-    /* An earlier change inside the directory may be replayed under a path that is gone. */
+        replay_queue_add(queue, (struct replay_target){REPLAY_CREATE, i % 2, .path = i < 2 ? event->key : event->to,
+                                                       .time_ns = target.time_ns});
+    /* An older node's event from inside the directory may be replayed under a path that is gone. */
     bool may_have_missed = queue->bytes || queue->taken || target.time_ns - queue->superseded_ns < MISSED_CHANGE_NS;
-    if (moves_contents && event->dir && (!is_own || may_have_missed))
+    if (moves_contents && (!is_own || (may_have_missed && !event->id)))
         replay_queue_add(queue, (struct replay_target){REPLAY_SCAN, .path = event->key,
                                                        .to = event->to.len ? event->to : event->key});
 }
 
-/* Returns false if no step can replace one that has not raised its event. */
-static bool add_successors(struct replay_queue *queue, const struct replay_target *target, enum replay_result result)
+static void add_move_successors(struct replay_queue *queue, const struct replay_target *move, enum replay_result result)
 {
     struct replay_step *next = TAILQ_FIRST(&queue->steps);
-    switch (target->kind) {
-    case REPLAY_MOVE:
-        if (result == REPLAY_DONE) { /* in place of IN_MOVE_SELF */
-            insert(queue, next, derive(target, REPLAY_ATTRIB, target->is_dir, target->to));
-            return true;
-        }
-        insert(queue, next, derive(target, REPLAY_DELETE, target->is_dir, target->path));
-        insert(queue, next, derive(target, REPLAY_CREATE, target->is_dir, target->to));
-        return true;
-    case REPLAY_CREATE:
-    case REPLAY_DELETE:
-        if (result == REPLAY_DENIED || result == REPLAY_FAILED)
-            insert(queue, next, derive(target, REPLAY_ATTRIB, true, replay_path_parent(target->path)));
-        if (target->kind != REPLAY_CREATE || result == REPLAY_SUPERSEDED)
-            return true;
-        /* Either lookup also drops the placeholder's dentry, which the kernel would have to move for its next use. */
-        bool is_complete = result == REPLAY_DONE && target->is_dir;
-        insert(queue, next, derive(target, is_complete ? REPLAY_VERIFY : REPLAY_MODIFY, target->is_dir, target->path));
-        return true;
-    default:
-        if (result == REPLAY_SUPERSEDED && target->id && target->kind != REPLAY_SELF)
-            insert(queue, next, (struct replay_target){REPLAY_SELF, .id = target->id});
-        return result == REPLAY_DONE || result == REPLAY_SUPERSEDED || target->kind == REPLAY_VERIFY;
+    bool has_source = move->dirs[REPLAY_FIRST_NAME] != REPLAY_HIDDEN_DIR;
+    if (result == REPLAY_DONE) { /* in place of IN_MOVE_SELF */
+        insert(queue, next, derive(move, REPLAY_ATTRIB, REPLAY_SECOND_NAME));
+    } else if (has_source) {
+        insert(queue, next, derive(move, REPLAY_DELETE, REPLAY_FIRST_NAME));
+        insert(queue, next, derive_arrival(move, REPLAY_SECOND_NAME));
+    } else {
+        insert(queue, next, derive(move, REPLAY_CREATE, REPLAY_SECOND_NAME));
     }
+}
+
+static void add_name_successors(struct replay_queue *queue, const struct replay_target *target,
+                                enum replay_result result)
+{
+    struct replay_step *next = TAILQ_FIRST(&queue->steps);
+    uint64_t dir = target->dirs[REPLAY_FIRST_NAME];
+    if (result == REPLAY_DENIED || result == REPLAY_FAILED)
+        insert(queue, next,
+               (struct replay_target){REPLAY_ATTRIB, true, dir, replay_path_parent(target->path),
+                                      .mode = dir ? S_IFDIR : 0});
+    if (target->kind == REPLAY_CREATE && result != REPLAY_SUPERSEDED && !(target->is_dir && result == REPLAY_DONE))
+        insert(queue, next, derive(target, target->is_dir ? REPLAY_ATTRIB : REPLAY_MODIFY, REPLAY_FIRST_NAME));
+}
+
+/* The watchers of an inode and those of its directory get the same event, unless one of the two is out of reach. */
+static bool add_inode_successors(struct replay_queue *queue, const struct replay_target *target,
+                                 enum replay_result result)
+{
+    struct replay_step *next = TAILQ_FIRST(&queue->steps);
+    struct replay_target retry = derive(target, target->kind, REPLAY_FIRST_NAME);
+    uint64_t dir = target->dirs[REPLAY_FIRST_NAME];
+    bool may_retry = dir && dir != REPLAY_HIDDEN_DIR && !target->is_dir && !target->uses_placeholder;
+    if (may_retry && (result == REPLAY_DENIED || result == REPLAY_SUPERSEDED)) {
+        retry.uses_placeholder = result == REPLAY_DENIED;
+        retry.dirs[REPLAY_FIRST_NAME] = retry.uses_placeholder ? dir : REPLAY_HIDDEN_DIR;
+        insert(queue, next, retry);
+        return true;
+    }
+    if (target->closes)
+        insert(queue, next, derive(target, REPLAY_CLOSE, REPLAY_FIRST_NAME));
+    if (result == REPLAY_SUPERSEDED && target->id && !dir && target->kind != REPLAY_SELF)
+        insert(queue, next, (struct replay_target){REPLAY_SELF, .id = target->id});
+    return result == REPLAY_DONE || result == REPLAY_SUPERSEDED || target->kind == REPLAY_VERIFY;
 }
 
 bool replay_queue_finish(struct replay_queue *queue, struct replay_step *step, enum replay_result result)
@@ -172,14 +233,18 @@ bool replay_queue_finish(struct replay_queue *queue, struct replay_step *step, e
     queue->taken--;
     if (result == REPLAY_SUPERSEDED)
         queue->superseded_ns = MAX(queue->superseded_ns, step->target.time_ns);
-    if (result == REPLAY_POSTPONED) /* the other steps may concern reachable shards */
+    if (result == REPLAY_POSTPONED) { /* the other steps may concern reachable shards */
+        step->target.is_late = true;
         replay_queue_add(queue, step->target);
-    else if (result == REPLAY_TOO_EARLY && hash_set_has(queue->hashes, step->hash)) /* it may never stop changing */
-        replay_queue_add_first(queue, derive(&step->target, REPLAY_ATTRIB, false, step->target.path));
-    else if (result == REPLAY_TOO_EARLY)
+    } else if (result == REPLAY_TOO_EARLY) {
         replay_queue_add_first(queue, step->target);
-    else
-        is_covered = add_successors(queue, &step->target, result);
+    } else if (step->target.kind == REPLAY_MOVE) {
+        add_move_successors(queue, &step->target, result);
+    } else if (replay_target_changes_name(&step->target)) {
+        add_name_successors(queue, &step->target, result);
+    } else {
+        is_covered = add_inode_successors(queue, &step->target, result);
+    }
     free(step);
     return is_covered;
 }

@@ -1,7 +1,6 @@
 /* Turns the store's events into the steps that raise them (replay.h), and chooses what follows each step. Does no I/O.
  *
- * A step does not describe a past state: it checks the store when it runs, and is dropped if a later change has
- * superseded it. So a step that equals a waiting one is merged into it, and a failed step may be repeated in any order.
+ * Steps keep the order of the events. One that changes no name is merged into an equal step that waits.
  */
 #ifndef KV_FSD_NOTIFY_REPLAY_QUEUE_H
 #define KV_FSD_NOTIFY_REPLAY_QUEUE_H
@@ -11,11 +10,14 @@
 
 #include <sys/queue.h>
 
-enum { REPLAY_QUEUE_BYTES_MAX = 2 << 20 }; /* about as many steps as inotify queues events by default */
+enum { REPLAY_QUEUE_BYTES_MAX = 32 << 20 }; /* enough for the largest reply to `watch` */
+
+#define REPLAY_HIDDEN_DIR UINT64_MAX /* a directory that no program on this host can watch */
 
 enum replay_kind {
     REPLAY_ATTRIB, /* IN_ATTRIB */
     REPLAY_MODIFY, /* IN_MODIFY, or else IN_ATTRIB */
+    REPLAY_CLOSE,  /* IN_CLOSE_WRITE */
     REPLAY_CREATE, /* IN_CREATE */
     REPLAY_DELETE, /* IN_DELETE */
     REPLAY_MOVE,   /* IN_MOVED_FROM and IN_MOVED_TO */
@@ -26,20 +28,46 @@ enum replay_kind {
 
 enum { REPLAY_EARLY_ATTEMPTS_MAX = 9 }; /* their delays double from 1 ms */
 
+enum replay_name { REPLAY_FIRST_NAME, REPLAY_SECOND_NAME, REPLAY_NAMES }; /* `path` and `to` */
+
 /* What to raise. Paths are relative to the mount point, whose own path is empty. */
 struct replay_target {
     enum replay_kind kind;
     bool is_dir;
     uint64_t id; /* if not 0, the inode that the path should lead to */
     struct bytes path, to;
-    int64_t time_ns;         /* of the change, on the store's clock; 0 in a scan */
+    /* The directories of both names. Without one, as in a scan or from an older node, the store resolves the path. */
+    uint64_t dirs[REPLAY_NAMES];
+    uint32_t mode;           /* st_mode at the time of the change, or 0 if unknown */
+    bool closes;             /* a REPLAY_CLOSE follows */
+    bool uses_placeholder;   /* the real inode has not raised the event, so only its directory gets it */
+    bool is_late;            /* the steps of later changes may have run first */
+    uint64_t index;          /* of the change; 0 in a scan */
+    int64_t time_ns;         /* likewise, on the store's clock */
+    unsigned searches;       /* how often the store was asked for the path of a directory */
     unsigned stale_attempts; /* those that have failed with ESTALE */
     unsigned early_attempts; /* those that have failed with EAGAIN */
 };
 
+static inline bool replay_target_changes_name(const struct replay_target *target)
+{
+    return target->kind == REPLAY_CREATE || target->kind == REPLAY_DELETE || target->kind == REPLAY_MOVE;
+}
+
+static inline struct bytes replay_target_path(const struct replay_target *target, enum replay_name name)
+{
+    return name == REPLAY_FIRST_NAME ? target->path : target->to;
+}
+
+/* Returns whether the step gives its inode this name. */
+static inline bool replay_target_adds(const struct replay_target *target, enum replay_name name)
+{
+    return target->kind == (name == REPLAY_FIRST_NAME ? REPLAY_CREATE : REPLAY_MOVE);
+}
+
 struct replay_step {
     struct replay_target target; /* both paths are in `text`, and end with a null byte */
-    uint64_t hash;
+    uint64_t hash;               /* 0 if the step merges with no other */
     TAILQ_ENTRY(replay_step) link;
     char text[];
 };
@@ -74,7 +102,7 @@ enum replay_result {
     REPLAY_SUPERSEDED, /* the name or its directory has changed again */
     REPLAY_DENIED,     /* the step lacks a permission, or would disturb programs */
     REPLAY_POSTPONED,  /* the store is unreachable */
-    REPLAY_TOO_EARLY,  /* the kernel's inode is not current yet */
+    REPLAY_TOO_EARLY,  /* the kernel's inode is not current yet, or its dentry is still valid */
     REPLAY_FAILED,
 };
 

@@ -5,18 +5,19 @@
 #include "fsd/state/control_inodes.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <unistd.h>
 
 enum { ATTEMPTS_MAX = 5 }; /* of a call whose result a concurrent change can void */
 
 /* Returns a descriptor, and the attributes that the kernel has. */
-static int open_path(struct bytes path, struct stat *ret_attr)
+static int open_path(int dir_fd, struct bytes path, struct stat *ret_attr)
 {
     char text[PATH_MAX];
     if (snprintf(text, sizeof text, "./%.*s", (int)path.len, path.data) >= PATH_MAX)
         return -ENAMETOOLONG;
-    int fd = event_calls_open(text), rc = fd < 0 ? fd : inode_probe_peek(fd, ret_attr);
+    int fd = event_calls_open(dir_fd, text), rc = fd < 0 ? fd : inode_probe_peek(fd, ret_attr);
     if (fd >= 0 && rc < 0)
         inode_probe_close(fd);
     return rc < 0 ? rc : fd;
@@ -24,36 +25,70 @@ static int open_path(struct bytes path, struct stat *ret_attr)
 
 /* --- inodes --- */
 
-/* The gate fails the setattr with EAGAIN until the barrier has repaired the inode. */
-static int raise_modify(const struct replay_target *target, int fd)
+static bool is_final(int rc) { return rc == 0 || rc == -ENOMEM || rc == -ETIMEDOUT; }
+
+/* The gate fails the setattr with EAGAIN until the barrier has repaired the inode. Returns -EPERM after IN_ATTRIB, if
+ * a placeholder can still give the directory the right event. */
+static int raise_modify(struct replay_worker *worker, int fd)
 {
-    int rc = inode_probe_fetch(fd);
-    if (rc == 0)
+    const struct replay_target *target = &worker->target;
+    int rc = event_calls_modify(fd);
+    worker->phase = REPLAY_FETCHING;
+    if (rc == -EAGAIN && (rc = inode_probe_fetch(fd)) == 0)
         rc = event_calls_modify(fd);
-    if (rc == -EAGAIN && target->early_attempts < REPLAY_EARLY_ATTEMPTS_MAX)
+    if (is_final(rc) || (rc == -EAGAIN && target->early_attempts < REPLAY_EARLY_ATTEMPTS_MAX))
         return rc;
-    return rc == 0 || rc == -ENOMEM || rc == -ETIMEDOUT ? rc : event_calls_attrib(fd);
+    uint64_t dir = target->dirs[REPLAY_FIRST_NAME];
+    rc = event_calls_attrib(fd);
+    return rc == 0 && dir && dir != REPLAY_HIDDEN_DIR ? -EPERM : rc;
 }
 
-static int raise_by_path(const struct replay_target *target)
+static int raise_close(const struct replay_worker *worker, int fd, const struct stat *attr)
 {
+    bool is_executable = (attr->st_mode | worker->target.mode) & (S_IXUSR | S_IXGRP | S_IXOTH);
+    if (worker->may_be_executed && is_executable && attr->st_ino == worker->target.id)
+        return -EBUSY;
+    int rc = event_calls_close_write(fd);
+    return is_final(rc) || rc == -ENOSYS ? rc : -EBUSY;
+}
+
+static int raise_on_fd(struct replay_worker *worker, int fd, const struct stat *attr)
+{
+    const struct replay_target *target = &worker->target;
+    bool is_file = S_ISREG(attr->st_mode) && (!target->mode || S_ISREG(target->mode));
+    worker->fd = fd;
+    if (target->kind == REPLAY_CLOSE)
+        return is_file ? raise_close(worker, fd, attr) : 0;
+    if (target->kind == REPLAY_MODIFY && is_file)
+        return raise_modify(worker, fd);
+    return target->kind == REPLAY_VERIFY ? 0 : event_calls_attrib(fd);
+}
+
+/* A valid dentry needs no lookup, so the path may lead to another inode than the gate would have chosen. Only a scan
+ * raises its event there. */
+static int raise_on_inode(struct replay_worker *worker, int dir_fd)
+{
+    const struct replay_target *target = &worker->target;
     struct stat attr;
-    int fd = open_path(target->path, &attr), rc = 0;
+    int fd = open_path(dir_fd, dir_fd == AT_FDCWD ? target->path : bytes_of(replay_path_name(target->path)), &attr);
     if (fd < 0)
         return fd;
-    if (target->kind == REPLAY_MODIFY && S_ISREG(attr.st_mode))
-        rc = raise_modify(target, fd);
-    else if (target->kind != REPLAY_VERIFY)
-        rc = event_calls_attrib(fd);
+    worker->phase = REPLAY_WALKING;
+    bool is_placeholder = control_inodes_has_ino(ino_of_id(attr.st_ino));
+    bool is_other = target->id && target->id != attr.st_ino && !is_placeholder;
+    int rc = target->uses_placeholder && !is_placeholder && !is_other ? -EAGAIN : 0;
+    if (rc == 0 && !(is_other && target->mode))
+        rc = raise_on_fd(worker, fd, &attr);
     inode_probe_close(fd);
-    return rc == 0 && target->id && target->id != attr.st_ino ? -ENOENT : rc;
+    return rc == 0 && is_other ? -ENOENT : rc;
 }
 
 /* A lookup would move the dentry of a directory that is in use into .kvfs. Inside a rename between directories, it
  * fails with ESTALE instead (moved_dirs.h). This rename ends after its lookups, because the new name exists. */
 static int link_dir_alias(void)
 {
-    int control = event_calls_open(CONTROL_DIR_NAME), root = control < 0 ? control : event_calls_open(".");
+    int control = event_calls_open(AT_FDCWD, CONTROL_DIR_NAME);
+    int root = control < 0 ? control : event_calls_open(AT_FDCWD, ".");
     int rc = root < 0 ? root : event_calls_move(control, REPLAY_WORKER_ALIAS, root, CONTROL_DIR_NAME);
     if (root >= 0)
         inode_probe_close(root);
@@ -63,11 +98,12 @@ static int link_dir_alias(void)
 }
 
 /* The kernel raises IN_DELETE_SELF when it frees a dentry whose inode has no link. */
-static int raise_by_alias(const struct replay_worker *worker)
+static int raise_by_alias(struct replay_worker *worker)
 {
+    worker->phase = REPLAY_FETCHING;
     struct stat attr = {.st_nlink = 1};
     int rc = worker->target.is_dir ? link_dir_alias() : 0;
-    int fd = rc < 0 ? rc : event_calls_open(CONTROL_DIR_NAME "/" REPLAY_WORKER_ALIAS);
+    int fd = rc < 0 ? rc : event_calls_open(AT_FDCWD, CONTROL_DIR_NAME "/" REPLAY_WORKER_ALIAS);
     for (int i = 0; fd >= 0 && rc == 0 && attr.st_nlink && i < ATTEMPTS_MAX; i++)
         if ((rc = inode_probe_fetch(fd)) == 0)
             rc = inode_probe_peek(fd, &attr);
@@ -81,42 +117,67 @@ static int raise_by_alias(const struct replay_worker *worker)
 
 /* --- names --- */
 
-const struct bytes *replay_worker_path(const struct replay_worker *worker, enum replay_name name)
+/* Returns a descriptor of the directory of a name. */
+static int open_dir(struct replay_worker *worker, enum replay_name name)
 {
     const struct replay_target *target = &worker->target;
-    if (target->kind == REPLAY_MOVE)
-        return name == REPLAY_OLD_NAME ? &target->path : &target->to;
-    return target->kind == (name == REPLAY_OLD_NAME ? REPLAY_DELETE : REPLAY_CREATE) ? &target->path : NULL;
-}
-
-static int change_names(const struct replay_target *target, const int fds[REPLAY_NAMES])
-{
-    const char *name = replay_path_name(target->path);
-    if (target->kind == REPLAY_MOVE)
-        return event_calls_move(fds[REPLAY_OLD_NAME], name, fds[REPLAY_NEW_NAME], replay_path_name(target->to));
-    if (target->kind == REPLAY_DELETE)
-        return event_calls_delete(fds[REPLAY_OLD_NAME], name, target->is_dir);
-    return event_calls_create(fds[REPLAY_NEW_NAME], name, target->is_dir);
-}
-
-static int raise_names(struct replay_worker *worker)
-{
-    struct stat dirs[REPLAY_NAMES] = {0};
-    int fds[REPLAY_NAMES] = {-1, -1}, rc = 0;
-    for (int i = 0; rc >= 0 && i < REPLAY_NAMES; i++) {
-        const struct bytes *path = replay_worker_path(worker, i);
-        if (path)
-            rc = fds[i] = open_path(replay_path_parent(*path), &dirs[i]);
+    uint64_t id = target->dirs[name] == REPLAY_HIDDEN_DIR ? 0 : target->dirs[name];
+    struct stat attr;
+    int fd = open_path(AT_FDCWD, replay_path_parent(replay_target_path(target, name)), &attr);
+    if (fd >= 0 && (!S_ISDIR(attr.st_mode) || (id && attr.st_ino != id))) {
+        inode_probe_close(fd);
+        fd = -ENOENT;
     }
-    for (int i = 0; rc >= 0 && i < REPLAY_NAMES; i++)
-        worker->dirs[i] = fds[i] < 0 ? 0 : ino_of_id(dirs[i].st_ino);
+    if (fd == -ENOENT || fd == -ENOTDIR || fd == -ELOOP)
+        worker->lost_dir = id;
+    if (fd >= 0)
+        worker->dirs[name] = ino_of_id(attr.st_ino);
+    return fd;
+}
+
+static int call_in_dirs(struct replay_worker *worker, const int fds[REPLAY_NAMES])
+{
+    const struct replay_target *target = &worker->target;
+    const char *name = replay_path_name(target->path);
+    int fd = fds[REPLAY_FIRST_NAME];
+    /* A valid dentry has kept the previous attempt from sending its lookup. */
+    if (target->early_attempts && (target->uses_placeholder || replay_target_changes_name(target))) {
+        struct kernel_conn *conn = worker->fs->conn;
+        kernel_notify_entry(conn, worker->dirs[REPLAY_FIRST_NAME], name, conn->features.can_expire_entries);
+    }
+    worker->phase = REPLAY_NAMING;
+    if (target->kind == REPLAY_MOVE)
+        return event_calls_move(fd, name, fds[REPLAY_SECOND_NAME], replay_path_name(target->to));
+    if (target->kind == REPLAY_DELETE)
+        return event_calls_delete(fd, name, target->is_dir);
+    return target->kind == REPLAY_CREATE ? event_calls_create(fd, name, target->is_dir) : raise_on_inode(worker, fd);
+}
+
+/* The lookup also drops the dentry of a placeholder directory, which the kernel would have to move for its next use. */
+static void restore(struct replay_worker *worker, enum replay_name name, int dir_fd)
+{
+    worker->phase = REPLAY_RESTORING;
+    int fd = event_calls_open(dir_fd, replay_path_name(replay_target_path(&worker->target, name)));
+    if (fd >= 0)
+        inode_probe_close(fd);
+}
+
+static int raise_in_dirs(struct replay_worker *worker)
+{
+    const struct replay_target *target = &worker->target;
+    int fds[REPLAY_NAMES] = {-1, -1}, rc = 0;
+    for (int i = 0; rc >= 0 && i <= (target->kind == REPLAY_MOVE); i++)
+        rc = fds[i] = open_dir(worker, i);
     if (rc >= 0)
-        rc = change_names(&worker->target, fds);
-    for (int i = 0; i < REPLAY_NAMES; i++) {
-        worker->dirs[i] = 0;
+        rc = call_in_dirs(worker, fds);
+    for (int i = REPLAY_NAMES - 1; i >= 0; i--) {
+        if (fds[i] >= 0 && worker->needs_restore[i])
+            restore(worker, i, fds[i]);
         if (fds[i] >= 0)
             inode_probe_close(fds[i]);
     }
+    if (target->dirs[REPLAY_FIRST_NAME] == REPLAY_HIDDEN_DIR || target->dirs[REPLAY_SECOND_NAME] == REPLAY_HIDDEN_DIR)
+        kernel_notify_entry(worker->fs->conn, CONTROL_INO_DIR, REPLAY_WORKER_ALIAS, false);
     return rc;
 }
 
@@ -128,9 +189,9 @@ static int raise_event(struct replay_worker *worker)
     int rc = inode_probe_announce();
     if (rc != -EOPNOTSUPP || !worker->is_recognized)
         return rc == 0 || rc == -EOPNOTSUPP ? -ESRCH : rc;
-    if (replay_worker_path(worker, REPLAY_OLD_NAME) || replay_worker_path(worker, REPLAY_NEW_NAME))
-        return raise_names(worker);
-    return worker->target.kind == REPLAY_SELF ? raise_by_alias(worker) : raise_by_path(&worker->target);
+    if (replay_target_changes_name(&worker->target) || worker->target.dirs[REPLAY_FIRST_NAME])
+        return raise_in_dirs(worker);
+    return worker->target.kind == REPLAY_SELF ? raise_by_alias(worker) : raise_on_inode(worker, AT_FDCWD);
 }
 
 static void publish_thread(struct replay_worker *worker, int thread)

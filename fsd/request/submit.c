@@ -288,6 +288,8 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
     if (fs->own_writes && fs->backend->shared && call->sent.is_write) {
         const struct fs_dentry *changed = call->dentry.dir ? &call->dentry : &call->target;
         own_writes_add_reply(fs->own_writes, bytes_make(changed->name, changed->dir ? changed->name_len : 0), reply);
+        if (call->dentry.dir && call->target.dir)
+            own_writes_add_reply(fs->own_writes, fs_dentry_name(&call->target), reply);
     }
     advance(call, reply);
     busy_poll_served(&fs->busy);

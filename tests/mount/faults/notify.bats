@@ -42,7 +42,7 @@ while_stopped() {
     watch_config "$KV_STORE"
     change() { kill_server && start_server --dir "$T/data" && kv set config/new 2; }
     while_stopped change
-    events_are config 'CREATE config/new' 'MODIFY config/new'
+    events_are config 'CREATE config/new' 'MODIFY config/new' 'CLOSE_WRITE,CLOSE config/new'
 }
 
 @test "a file that is replaced just before a crash of the server raises an event on its own watch" {
@@ -81,46 +81,74 @@ while_stopped() {
     [ "$(notify_stat watching)" -eq 0 ]
 }
 
-@test "a change during a crash of the daemon raises IN_ATTRIB, and events continue after an upgrade" {
+@test "changes during a crash and an upgrade of the daemon raise their own events" {
     start_server
     watch_config "$KV_STORE"
     kill -STOP "$(daemon_of "$M")"
     kv set config/app 2
+    kv mkdir config/sub
     crash_daemon "$M"
-    await_events 'ATTRIB config/app'
+    await_events 'CLOSE_WRITE,CLOSE config/app' 'CREATE,ISDIR config/sub'
     forget_events config
     upgrade_daemon "$M"
-    await_events 'ATTRIB,ISDIR config'
-    kv set config/app 3
-    await_events 'MODIFY config/app'
+    kv set config/new 3
+    events_are config 'CREATE config/new' 'MODIFY config/new' 'CLOSE_WRITE,CLOSE config/new'
 }
 
-@test "a prefix that is created during a crash raises an event on its parent" {
-    start_server
+@test "a prefix that is created while the history runs out raises an event on its parent" {
+    start_server --watch-history 64k
     kv mkdir apps
     mount_kvfs "$KV_STORE" "$M" -o notify=apps/config
     start_watcher apps
+    seq 5000 | sed 's|.*|other/&,x|' >"$T/other.csv"
     kill -STOP "$(daemon_of "$M")"
     kv set apps/config 1
+    kv import --quiet --csv "$T/other.csv"
     crash_daemon "$M"
     await_events 'ATTRIB apps/config'
 }
 
-@test "a change is reported while another directory keeps overflowing the queue" {
-    local number
+@test "a directory that a program has entered before its event raises IN_CREATE" {
+    local program
     start_server
     watch_config "$KV_STORE"
-    seq 30000 | sed 's|.*|config/burst/a-long-name-that-fills-the-queue-sooner-&,x|' >"$T/burst.csv"
-    while [ ! -e "$T/end" ]; do kv import --quiet --csv "$T/burst.csv"; done 3>&- &
-    wait_until grep -q '^notify.overflows: [1-9]' "$M/.kvfs/stats"
-    for number in 2 3; do
-        : >"$T/events"
-        kv set config/app $number
-        await_events '\(MODIFY\|ATTRIB\) config/app'
-    done
-    touch "$T/end"
-    wait $!
-    [ "$(notify_stat queued_bytes)" -le $((2 << 20)) ]
+    mkfifo "$T/continue"
+    enter() { cd "$M/config/sub" && read -r <"$T/continue" && readlink /proc/self/cwd; }
+    change() {
+        kv mkdir config/sub
+        enter >"$T/cwd" 3>&- &
+        program=$!
+        wait_until grep -q 'request_wait_answer' "/proc/$program/wchan"
+    }
+    while_stopped change
+    await_events 'CREATE,ISDIR config/sub'
+    drain_events config
+    echo >"$T/continue"
+    wait "$program"
+    is "$M/config/sub" cat "$T/cwd"
+}
+
+@test "a change in a directory that has been renamed since raises its event there" {
+    start_server
+    kv mkdir -p config/old
+    watch_config "$KV_STORE"
+    start_watcher config/old
+    change() {
+        kv set config/first 1
+        kv mkdir config/old/sub && kv mv config/old config/new && kv mkdir config/old
+        ls "$M/config/old" 3>&- &
+    }
+    while_stopped change
+    await_events 'CREATE,ISDIR config/old/sub' 'MOVED_FROM,ISDIR config/old' 'MOVED_TO,ISDIR config/new'
+}
+
+@test "a burst in another directory reduces no event" {
+    start_server
+    watch_config "$KV_STORE"
+    seq 30000 | sed 's|.*|config/burst/a-long-name-that-would-fill-a-queue-&,x|' >"$T/burst.csv"
+    change() { kv import --quiet --csv "$T/burst.csv" && kv set config/new 2; }
+    while_stopped change
+    events_are config 'CREATE,ISDIR config/burst' 'CREATE config/new' 'MODIFY config/new' 'CLOSE_WRITE,CLOSE config/new'
 }
 
 @test "no replayed call reaches the store when the daemon is killed during a burst" {

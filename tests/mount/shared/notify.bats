@@ -29,9 +29,9 @@ watch_config() {
     watch_config
     index=$(kv watch --index)
     kv set config/app 22
-    events_are config 'MODIFY config/app'
+    events_are config 'MODIFY config/app' 'CLOSE_WRITE,CLOSE config/app'
     kv set config/new 333
-    events_are config 'CREATE config/new' 'MODIFY config/new'
+    events_are config 'CREATE config/new' 'MODIFY config/new' 'CLOSE_WRITE,CLOSE config/new'
     kv mv config/new config/app
     events_are config 'MOVED_FROM config/new' 'MOVED_TO config/app' 'ATTRIB config/app'
     kv expire config/app 1h
@@ -97,25 +97,87 @@ watch_config() {
     popd
 }
 
-@test "a directory that is in use keeps its dentry, and gets IN_ATTRIB for its new name" {
+@test "a directory that is in use raises the events of its rename, and keeps its dentry" {
     watch_config
     mkdir "$M/config/old"
     echo 1 >"$M/config/old/file"
     start_watcher config/old/file
     pushd "$M/config/old"
     kv mv config/old config/new
-    await_events 'DELETE,ISDIR config/old' 'ATTRIB,ISDIR config/new' 'ATTRIB config/old/file'
-    fails has_event '\(CREATE\|MOVED_TO\),ISDIR config/new'
+    await_events 'MOVED_FROM,ISDIR config/old' 'MOVED_TO,ISDIR config/new' 'ATTRIB config/old/file'
     is "$M/config/new" pwd -P
     is "$M/config/new" readlink /proc/self/cwd
     popd
 }
 
-@test "with submounts, a changed name raises IN_ATTRIB on its directory" {
-    watch_config submounts
-    kv set config/new 1
-    await_events 'ATTRIB,ISDIR config' 'MODIFY config/new'
-    fails has_event 'CREATE .*'
+@test "a renamed directory keeps a nested mount, and its parent gets IN_ATTRIB instead" {
+    needs_root 'to mount a tmpfs'
+    BATS_TEST_FILENAME=notify_over_unix.bats watch_config submounts
+    mkdir -p "$M/config/old/volume"
+    mount -t tmpfs tmpfs "$M/config/old/volume" || skip "cannot mount a tmpfs here"
+    forget_events config
+    kv mv config/old config/new
+    kv set config/file 1
+    await_events 'ATTRIB,ISDIR config' 'CREATE config/file'
+    umount "$M/config/new/volume"
+}
+
+@test "the watch of a file gets its changes, also if it is executable" {
+    BATS_TEST_FILENAME=notify_over_unix.bats watch_config
+    kill "${WATCHERS[0]}"
+    chmod +x "$M/config/app"
+    start_watcher config/app
+    kv set config/app 22
+    await_events 'MODIFY config/app' 'CLOSE_WRITE,CLOSE config/app'
+}
+
+@test "events need no request, and leave no lease for which a writer would wait" {
+    local requests
+    BATS_TEST_FILENAME=notify_over_unix.bats watch_config
+    start_watcher config/app
+    forget_events config
+    requests=$(grep '^requests.total:' "$M/.kvfs/stats")
+    kv set config/app 22
+    kv set config/sub/new 1
+    kv mv config/sub/new config/new
+    kv mv config/app config/sub/app
+    kv del config/new
+    await_events 'CLOSE_WRITE,CLOSE config/app' 'MOVED_TO config/new' 'MOVED_FROM config/app' 'DELETE config/new'
+    is "$requests" grep '^requests.total:' "$M/.kvfs/stats"
+}
+
+@test "no event makes the execution of a file fail" {
+    is_long
+    watch_config
+    printf '#!/bin/true\n' >"$M/config/app"
+    chmod +x "$M/config/app"
+    /usr/bin/python3 - "$M/config" "$([ -d "$KV_STORE" ] && echo "$KV_STORE/kvfs.sock" || echo "$T/s.sock")" <<'PYTHON'
+import socket, subprocess, sys
+
+store = socket.socket(socket.AF_UNIX)
+store.connect(sys.argv[2])
+for _ in range(500):
+    store.sendall(b"SETRANGE config/app 0 #\r\n")
+    assert store.recv(100).startswith(b":")
+    subprocess.run([sys.argv[1] + "/app"], check=True)
+PYTHON
+    await_events 'CLOSE_WRITE,CLOSE config/app'
+}
+
+@test "a read-only mount gets the events of several prefixes, and rejects writes" {
+    mount_empty_store -o ro,notify=config,notify=inbox
+    kv set config/app 1
+    kv mkdir inbox
+    start_watcher config inbox .
+    kv set other 1
+    kv set config/app 2
+    kv set inbox/job 1
+    await_events 'CLOSE_WRITE,CLOSE config/app' 'CREATE inbox/job' 'CLOSE_WRITE,CLOSE inbox/job'
+    fails has_event '.* ./other'
+    exits 1 'Read-only file system' bash -c ': >>"$0"' "$M/config/app"
+    exits 1 'Read-only file system' rm "$M/inbox/job"
+    exits 1 'cannot remount with rw' kvfs -o remount,rw "$KV_STORE" "$M"
+    grep -x 'notify: /config,/inbox' "$M/.kvfs/config"
 }
 
 @test "a watcher that reads after an event sees the change" {
@@ -161,7 +223,7 @@ PYTHON
     wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
     umount "$M/volume"
     kv set config/new 1
-    events_are config 'CREATE config/new' 'MODIFY config/new'
+    events_are config 'CREATE config/new' 'MODIFY config/new' 'CLOSE_WRITE,CLOSE config/new'
 }
 
 @test "a read-only bind mount gets the events, and the mount itself cannot become read-only" {
@@ -173,7 +235,7 @@ PYTHON
     kv set config/app 2
     wait_until grep -qx "MODIFY $T/bound/app" "$T/events"
     umount "$T/bound"
-    exits 1 'must stay writable' kvfs -o remount,ro "$KV_STORE" "$M"
+    exits 1 'cannot remount with ro' kvfs -o remount,ro "$KV_STORE" "$M"
 }
 
 @test "a file system on top of the mount point is never changed" {

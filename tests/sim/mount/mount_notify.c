@@ -28,6 +28,7 @@ bool notify_is_enabled(void)
 WRAP(event_calls_open);
 WRAP(event_calls_attrib);
 WRAP(event_calls_modify);
+WRAP(event_calls_close_write);
 WRAP(event_calls_create);
 WRAP(event_calls_delete);
 WRAP(event_calls_move);
@@ -49,14 +50,16 @@ static int record_inode_event(int rc, const char *event, const struct vfs_file *
     return record_event(rc, event, file->dentry ? file->dentry->dir : NULL, file->dentry ? file->dentry->name : "/");
 }
 
-static int open_path(const char *path)
+static int open_path(int dir_fd, const char *path)
 {
     struct vfs_file *file;
-    int rc = vfs_open(&fiber_self()->host->vfs, strcmp(path, "./") == 0 ? "." : path, O_PATH, &file);
+    int rc = dir_fd == AT_FDCWD
+                 ? vfs_open(&fiber_self()->host->vfs, strcmp(path, "./") == 0 ? "." : path, O_PATH, &file)
+                 : vfs_open_path_at(system_find_descriptor(dir_fd)->inode, basename(path), &file);
     return rc < 0 ? rc : system_add_descriptor(file);
 }
 
-int __wrap_event_calls_open(const char *path) { return FIBER_SYSCALL(open_path(path)); }
+int __wrap_event_calls_open(int dir_fd, const char *path) { return FIBER_SYSCALL(open_path(dir_fd, path)); }
 
 int __wrap_event_calls_attrib(int fd)
 {
@@ -71,6 +74,13 @@ int __wrap_event_calls_modify(int fd)
     const struct fuse_setattr_in change = {.valid = FATTR_MTIME | FATTR_MTIME_NOW};
     fiber_yield("replay");
     return record_inode_event(FIBER_SYSCALL(vfs_setattr(file, change)), "IN_MODIFY", file);
+}
+
+int __wrap_event_calls_close_write(int fd)
+{
+    struct vfs_file *file = system_find_descriptor(fd);
+    fiber_yield("replay");
+    return record_inode_event(FIBER_SYSCALL(vfs_reopen_and_close(file)), "IN_CLOSE_WRITE", file);
 }
 
 int __wrap_event_calls_create(int dir_fd, const char *name, bool is_dir)
@@ -131,8 +141,8 @@ bool __wrap_replay_queue_finish(struct replay_queue *queue, struct replay_step *
 static bool is_replaying(const struct host *host)
 {
     const struct fs *fs = host->device->conn.fs;
-    return fs->replay->step || fs->replay->queue.bytes || fs->replay->scan.ids.len || fs->replay->scan.is_attrib_due ||
-           fs->replay->scan.is_verify_due;
+    return fs->replay->step || fs->replay->queue.bytes || fs->replay->background.bytes || fs->replay->scan.ids.len ||
+           fs->replay->scan.is_attrib_due || fs->replay->scan.is_verify_due;
 }
 
 /* A successor raises events only for the inodes that the kernel has. Returns FILE_NAMES if no event is missing. */

@@ -137,6 +137,8 @@ int vfs_write_device(struct vfs *vfs, const struct iovec *parts, int count);
 /* Paths are relative to the mount point. */
 int vfs_open(struct vfs *vfs, const char *path, int flags, struct vfs_file **ret_file);
 int vfs_open_handle(struct vfs *vfs, uint64_t nodeid, struct vfs_file **ret_file);
+/* Opens the same dentry for writing, as through /proc/self/fd, and closes it. */
+int vfs_reopen_and_close(const struct vfs_file *path);
 /* Accepts NULL. */
 int vfs_close(struct vfs_file *file);
 int vfs_fsync(struct vfs_file *file);
@@ -144,6 +146,7 @@ int vfs_unlink(struct vfs *vfs, const char *path);
 int vfs_link(struct vfs_inode *inode, const char *path);
 int vfs_rename(struct vfs *vfs, const char *from, const char *to);
 /* These take one name in a directory that the caller has opened. */
+int vfs_open_path_at(struct vfs_inode *dir, const char *name, struct vfs_file **ret_file);
 int vfs_mknod_at(struct vfs_inode *dir, const char *name, bool is_dir);
 int vfs_unlink_at(struct vfs_inode *dir, const char *name);
 int vfs_rename_at(struct vfs_inode *from_dir, const char *from, struct vfs_inode *to_dir, const char *to);

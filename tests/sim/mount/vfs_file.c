@@ -92,6 +92,13 @@ int vfs_close(struct vfs_file *file)
     return rc;
 }
 
+int vfs_reopen_and_close(const struct vfs_file *path)
+{
+    struct vfs_file *file = vfs_new_file(vfs_get_inode(path->inode), NULL, O_WRONLY);
+    int rc = vfs_open_file(file, NULL), close_rc = vfs_close(file);
+    return rc < 0 ? rc : close_rc;
+}
+
 int vfs_fsync(struct vfs_file *file)
 {
     struct fuse_fsync_in in = {.fh = file->opened.fh};

@@ -8,6 +8,7 @@
 #include <sys/param.h>
 
 enum {
+    PLACEHOLDER_NODEID_MAX = 9, /* the directories of replayed names may lose their dentries */
     STALL_POLL_US = 10000,
     STALL_US_MAX = 60000000, /* a first lookup holds a lock for which the rest of the run may wait */
 };
@@ -226,8 +227,8 @@ static int revalidate(struct vfs_dentry *dentry, unsigned flags)
     }
     if (entry.nodeid)
         vfs_forget(vfs, entry.nodeid, 1);
-    /* The placeholder of a replayed name has no st_ino. */
-    vfs->has_detached_dir |= dentry->inode && S_ISDIR(dentry->inode->attr.mode) && dentry->inode->attr.ino;
+    vfs->has_detached_dir |=
+        dentry->inode && S_ISDIR(dentry->inode->attr.mode) && dentry->inode->nodeid > PLACEHOLDER_NODEID_MAX;
     unhash_dentry(dentry);
     return 0;
 }
@@ -363,6 +364,17 @@ static int open_once(struct vfs *vfs, const char *path, int open_flags, unsigned
         vfs_close(file);
     else
         *ret_file = file;
+    return rc;
+}
+
+int vfs_open_path_at(struct vfs_inode *dir, const char *name, struct vfs_file **ret_file)
+{
+    struct vfs_dentry *dentry = NULL;
+    int rc = vfs_access(dir, S_IXUSR);
+    if (rc == 0 && (rc = look_up_positive((struct path_end){dir, name}, 0, &dentry)) == 0)
+        *ret_file = vfs_new_file(vfs_get_inode(dentry->inode), dentry, O_PATH);
+    else
+        vfs_put_dentry(dentry);
     return rc;
 }
 

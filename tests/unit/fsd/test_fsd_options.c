@@ -290,19 +290,19 @@ static void submounts_with_soft_is_rejected_for_a_server(void **state)
     assert_int_equal(parse("kvfs /s /mnt -o submounts,soft"), 0);
 }
 
-static void notify_takes_a_path_in_a_writable_mount(void **state)
+static void notify_takes_paths_inside_the_mount(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs /d /m -o notify=/a//./b/"), 0);
-    assert_string_equal(options.notify, "a/b");
+    assert_string_equal(options.notify.data, "a/b");
     assert_int_equal(parse("kvfs /d /m -o notify=/"), 0);
-    assert_true(options.has_notify && !options.notify[0]);
+    assert_true(options.notify_count == 1 && !options.notify.data[0]);
     assert_int_equal(parse("kvfs /d /m -o notify="), -EINVAL);
     assert_int_equal(parse("kvfs /d /m -o keeper="), -EINVAL);
     assert_int_equal(parse("kvfs /d /dev/fd/3 -o mountpoint="), 0);
     assert_int_equal(parse("kvfs /d /m -o notify=a/../b"), -EINVAL);
-    assert_int_equal(parse("kvfs /d /m -o notify=a,notify=b"), -EINVAL);
-    assert_int_equal(parse("kvfs /d /m -o notify=a,ro"), -EINVAL);
+    assert_int_equal(parse("kvfs /d /m -o notify=a,notify=b,ro"), 0);
+    assert_true(bytes_equal(buf_bytes(&options.notify), bytes_make("a\0b", 4)));
     assert_int_equal(parse("kvfs kv://server /m -o notify=a,replica"), -EINVAL);
     assert_int_equal(parse("kvfs /d /mnt/kv -o notify=/mnt/kv/config"), -EINVAL);
     assert_non_null(strstr(errmsg.text, "use notify=config"));
@@ -603,7 +603,7 @@ int main(void)
         cmocka_unit_test(soft_enables_the_timeout_and_hard_disables_it),
         cmocka_unit_test(submounts_with_soft_is_rejected_for_a_server),
         cmocka_unit_test(cache_size_takes_a_size),
-        cmocka_unit_test(notify_takes_a_path_in_a_writable_mount),
+        cmocka_unit_test(notify_takes_paths_inside_the_mount),
         cmocka_unit_test(unknown_option_is_rejected_by_name),
         cmocka_unit_test(selinux_contexts_may_contain_quoted_commas),
         cmocka_unit_test(descriptor_replaces_the_mount_point),

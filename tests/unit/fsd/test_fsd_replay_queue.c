@@ -72,6 +72,7 @@ static void denied_rename_falls_back_to_attrib_before_later_changes(void **state
     run_step(REPLAY_MOVE, "d/a", REPLAY_DENIED);
     run_step(REPLAY_DELETE, "d/a", REPLAY_DENIED);
     run_step(REPLAY_ATTRIB, "d", REPLAY_DONE);
+    run_step(REPLAY_MOVE, "b", REPLAY_DENIED);
     run_step(REPLAY_CREATE, "b", REPLAY_DENIED);
     run_step(REPLAY_ATTRIB, "", REPLAY_DONE);
     run_step(REPLAY_MODIFY, "b", REPLAY_DONE);
@@ -107,15 +108,29 @@ static void early_step_keeps_its_place(void **state)
     run_step(REPLAY_DELETE, "b", REPLAY_DONE);
 }
 
-static void early_step_raises_attrib_if_its_file_has_changed_again(void **state)
+static void changes_of_names_never_merge(void **state)
 {
     (void)state;
-    add_event("change", "a", NULL, false);
-    struct replay_step *running = replay_queue_take(&queue);
-    add_event("change", "a", NULL, false);
-    replay_queue_finish(&queue, running, REPLAY_TOO_EARLY);
-    run_step(REPLAY_ATTRIB, "a", REPLAY_DONE);
-    run_step(REPLAY_MODIFY, "a", REPLAY_DONE);
+    for (int i = 0; i < 3; i++)
+        add_event(i % 2 ? "remove" : "create", "a", NULL, true);
+    for (int i = 0; i < 3; i++)
+        run_step(i % 2 ? REPLAY_DELETE : REPLAY_CREATE, "a", REPLAY_DONE);
+}
+
+static void close_follows_each_fallback_of_its_change(void **state)
+{
+    (void)state;
+    struct event event = event_of("create", "d/a", NULL, false);
+    event.id = 7, event.parent = 8, event.mode = S_IFREG, event.closed = true;
+    replay_queue_add_event(&queue, &event, false);
+    run_step(REPLAY_CREATE, "d/a", REPLAY_DONE);
+    run_step(REPLAY_MODIFY, "d/a", REPLAY_DENIED);
+    assert_true(TAILQ_FIRST(&queue.steps)->target.uses_placeholder);
+    run_step(REPLAY_MODIFY, "d/a", REPLAY_DONE);
+    run_step(REPLAY_CLOSE, "d/a", REPLAY_SUPERSEDED);
+    assert_true(TAILQ_FIRST(&queue.steps)->target.dirs[REPLAY_FIRST_NAME] == REPLAY_HIDDEN_DIR);
+    assert_false(run_step(REPLAY_CLOSE, "d/a", REPLAY_DENIED));
+    assert_int_equal(queue.bytes, 0);
 }
 
 static void exchange_creates_both_names_and_scans_a_directory(void **state)
@@ -179,6 +194,20 @@ static void own_write_needs_the_same_time_and_name(void **state)
     own_writes_close(&writes);
 }
 
+static void later_own_change_of_a_name_is_never_forgotten(void **state)
+{
+    (void)state;
+    static struct own_writes writes;
+    own_writes_add_reply(&writes, bytes_of("a"), &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.ctime_ns = 5});
+    assert_true(own_writes_may_follow(&writes, bytes_of("a"), 1, 4));
+    assert_false(own_writes_may_follow(&writes, bytes_of("a"), 1, 6));
+    assert_false(own_writes_may_follow(&writes, bytes_of("b"), 1, 4));
+    for (uint32_t name = 0; name < 20 * OWN_WRITES_NAMES; name++)
+        own_writes_add_reply(&writes, bytes_make((const char *)&name, sizeof name), &(struct kv_reply){0});
+    assert_true(own_writes_may_follow(&writes, bytes_of("a"), 1, 4));
+    own_writes_close(&writes);
+}
+
 static void own_writes_are_bounded_and_exclude_evictions(void **state)
 {
     (void)state;
@@ -202,12 +231,14 @@ int main(void)
         QUEUE_TEST(superseded_create_has_no_successor),
         QUEUE_TEST(postponed_step_lets_the_others_pass),
         QUEUE_TEST(early_step_keeps_its_place),
-        QUEUE_TEST(early_step_raises_attrib_if_its_file_has_changed_again),
+        QUEUE_TEST(changes_of_names_never_merge),
+        QUEUE_TEST(close_follows_each_fallback_of_its_change),
         QUEUE_TEST(exchange_creates_both_names_and_scans_a_directory),
         QUEUE_TEST(own_rename_of_a_directory_scans_only_after_a_missed_change),
         QUEUE_TEST(inode_whose_path_is_gone_gets_its_own_event),
         QUEUE_TEST(full_queue_drops_steps_and_says_so),
         cmocka_unit_test(own_write_needs_the_same_time_and_name),
+        cmocka_unit_test(later_own_change_of_a_name_is_never_forgotten),
         cmocka_unit_test(own_writes_are_bounded_and_exclude_evictions),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
