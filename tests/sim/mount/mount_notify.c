@@ -6,14 +6,15 @@
 #include "fsd/notify/replay.h"
 #include "fsd/state/control_inodes.h"
 #include "tests/sim/mount/mount_history.h"
-#include "tests/sim/mount/mount_restarts.h"
 #include "tests/sim/mount/mount_run.h"
 #include "tests/sim/mount/mount_system.h"
 #include "tests/sim/mount/mount_text.h"
+#include "tests/sim/mount/vfs_internal.h"
 
 enum { POLL_US = 10000, POLLS_MAX = 1000 };
 
 static uint64_t last_events['Z' + 1][FILE_NAMES]; /* ticks, by the name of the host */
+static struct vfs_inode *watches['Z' + 1][NAMES - FILE_NAMES];
 
 /* The other workloads are scripts, which depend on the exact requests of a mount. */
 bool notify_is_enabled(void)
@@ -21,6 +22,27 @@ bool notify_is_enabled(void)
     enum mount_workload workload = mount_run.options.workload;
     bool is_random = workload <= WORKLOAD_OUTAGES || workload == WORKLOAD_MIXED;
     return workload == WORKLOAD_NOTIFY || (mount_run.options.has_notify && is_random);
+}
+
+/* A watch keeps the inode, but not its dentry. */
+void notify_add_watches(struct host *host)
+{
+    for (unsigned name = FILE_NAMES; name < NAMES; name++) {
+        struct vfs_file *dir;
+        CHECK(vfs_open(&host->vfs, past_paths[name], O_PATH, &dir) == 0);
+        watches[(int)host->name][name - FILE_NAMES] = vfs_get_inode(dir->inode);
+        vfs_close(dir);
+    }
+    for (unsigned name = 0; name < FILE_NAMES; name++)
+        last_events[(int)host->name][name] = past_tick();
+}
+
+void notify_remove_watches(const struct host *host)
+{
+    for (unsigned i = 0; i < NAMES - FILE_NAMES; i++) {
+        vfs_put_inode(watches[(int)host->name][i]);
+        watches[(int)host->name][i] = NULL;
+    }
 }
 
 /* --- the system calls --- */
@@ -86,6 +108,8 @@ int __wrap_event_calls_close_write(int fd)
 int __wrap_event_calls_create(int dir_fd, const char *name, bool is_dir)
 {
     struct vfs_inode *dir = system_find_descriptor(dir_fd)->inode;
+    if (is_dir) /* kvfs(8) says that the event of a new directory drops its dentry for a moment */
+        mount_run.tolerated |= 1u << VIOLATION_DETACHED;
     fiber_yield("replay");
     return record_event(FIBER_SYSCALL(vfs_mknod_at(dir, name, is_dir)), "IN_CREATE", dir, name);
 }
@@ -145,11 +169,10 @@ static bool is_replaying(const struct host *host)
            fs->replay->scan.is_attrib_due || fs->replay->scan.is_verify_due;
 }
 
-/* A successor raises events only for the inodes that the kernel has. Returns FILE_NAMES if no event is missing. */
+/* Returns FILE_NAMES if no event is missing. */
 static unsigned find_missed(const struct host *host)
 {
-    bool checks = mount_run.options.workload == WORKLOAD_NOTIFY && !restarts_are_enabled();
-    for (unsigned name = 0; checks && name < FILE_NAMES; name++)
+    for (unsigned name = 0; watches[(int)host->name][0] && name < FILE_NAMES; name++)
         if (past_last_change(name) > last_events[(int)host->name][name])
             return name;
     return FILE_NAMES;

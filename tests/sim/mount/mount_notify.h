@@ -10,6 +10,11 @@
 
 bool notify_is_enabled(void);
 
+/* Pins both directories as inotify watches do. Call this on a mount's host. */
+void notify_add_watches(struct host *host);
+/* Does nothing without watches. */
+void notify_remove_watches(const struct host *host);
+
 /* Waits until the mount has raised its events, and checks them. Call this while no client writes. */
 void notify_check_mount(const struct host *host);
 

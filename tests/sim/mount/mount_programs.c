@@ -112,6 +112,8 @@ static void populate(struct actor *actor) { calls_populate(&actor->program); }
 
 static void close_files(struct actor *actor) { calls_close_files(&actor->program); }
 
+static void add_watches(struct actor *actor) { notify_add_watches(actor->program.host); }
+
 static enum call choose_call(unsigned calls)
 {
     for (;;) {
@@ -333,6 +335,11 @@ void programs_run(void)
     start_hosts(workload, mount_run.options.setting);
     start_task(&sim.actors[0], populate);
     await_tasks();
+    for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+        if (actor->is_first && actor->program.host->device && mount_run.options.workload == WORKLOAD_NOTIFY)
+            start_task(actor, add_watches);
+    if (mount_run.options.workload == WORKLOAD_NOTIFY)
+        await_tasks();
     limit_leases(FULL_TABLE_LEASES);
     for (unsigned round = 1; round <= ROUNDS; round++) {
         TRACE("--- round %u ---", round);
@@ -349,6 +356,8 @@ void programs_run(void)
     limit_leases(LEASES_DEFAULT);
     if (lists) {
         check_caching(VIOLATION_UNCACHED_LISTING);
+        for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
+            notify_remove_watches(actor->program.host);
         drop_caches();
     }
     check_caching(VIOLATION_UNCACHED);
