@@ -344,6 +344,9 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
     case INODE_LISTING_REQUESTED:
         on_listing_requested(state, event);
         break;
+    case INODE_RECREATED:
+        state->perms = state->size = PART_STALE;
+        break;
     case INODE_INHERITED:
         state->perms = state->size = state->contents = PART_STALE;
         state->reply = REPLY_OVERTAKEN;

@@ -127,6 +127,7 @@ enum inode_event_kind {
     INODE_LISTING_COMPLETED,   /* `thread` gets the empty reply */
     INODE_COMPLETER_RESUMED,
     INODE_NAME_CHANGED, /* `thread` has changed a name in the directory */
+    INODE_RECREATED,    /* the kernel may have evicted the inode, and created it from a reply without attributes */
     INODE_INHERITED,    /* an earlier daemon may have sent any reply; only its last writer or lister is known */
 };
 
