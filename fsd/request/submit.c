@@ -9,6 +9,7 @@
 #include "fsd/coherence/name_checks.h"
 #include "fsd/coherence/timed_names.h"
 #include "fsd/host/signals.h"
+#include "fsd/request/close_report.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
@@ -265,6 +266,7 @@ static bool advance(struct fs_call *call, const struct kv_reply *reply)
         if (!reply->error && reply->kind == KV_REPLY_ATTR)
             fs_report_paged_use(call->fs, reply->attr.id);
         name_checks_on_reply(call, reply);
+        close_report_on_reply(call, reply);
         if (!next)
             next = call->finish(call, reply);
         if (call->awaits_kernel)

@@ -164,6 +164,7 @@ static int replay_open(struct fs *fs, const struct journal_record *record, uint6
     if (!(record->flags & RECORD_MAY_WRITE))
         return 0;
     open_files_add_writer(&fs->open_files, file);
+    file->inode->has_inherited_writer = true;
     return fs->writeback && !(file->writeback = writeback_open(fs, file, opener)) ? -ENOMEM : 0;
 }
 

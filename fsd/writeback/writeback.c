@@ -4,6 +4,7 @@
 #include "fsd/host/proc.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/call.h"
+#include "fsd/request/close_report.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/client/client.h"
@@ -107,7 +108,10 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     }
     if (error == -ETIMEDOUT || error == -ENOTCONN) /* the backend would send the later writes after a reconnect */
         write_buffer_visit_dependents(call->change, cancel_change, error);
+    bool changes_data = call->change->request.op != KV_OP_SETATTR || call->change->request.options & KV_OPT_SIZE;
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
+    if (changes_data)
+        close_report_on_written_back(fs, call->id, reply);
     fs_record_write(call, reply, 0);
     bool is_cancelled = error == -ECANCELED || (error == -EIO && writeback_may_be_short(fs, call->id));
     if (error == -ETIMEDOUT || error == -ENOTCONN || is_cancelled || error == KV_UNCERTAIN) { /* no reply */

@@ -55,6 +55,11 @@ struct channel {
     void *on_closed_user;
 };
 
+/* --- channel_announce.c --- */
+
+/* Call this before the first request of a connection. */
+void channel_announce(struct channel *channel);
+
 /* --- channel_leases.c --- */
 
 /* Start the leases on a new connection, if the node grants any, and end them on disconnect. */

@@ -6,6 +6,7 @@
 #include "kvcore/client/route/ring.h"
 #include "kvcore/client/route/session_mux.h"
 #include "kvcore/client/route/subtree_root.h"
+#include "kvcore/client/watchers.h"
 #include "kvcore/os/clock.h"
 
 #include <stdlib.h>
@@ -210,6 +211,16 @@ bool client_lacks_short_stat(const struct client *client, uint64_t id)
 {
     struct channel *channel = find_channel(client, id);
     return channel && !(channel_link(channel)->machine.session.capabilities & PEER_SHORT_STAT);
+}
+
+bool client_may_have_watchers(const struct client *client)
+{
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (!conn->closing &&
+            (!conn->connected || channel_link(conn->channel)->machine.session.capabilities & PEER_WATCHED))
+            return true;
+    return false;
 }
 
 struct read_link client_read_link(const struct client *client, uint64_t id)

@@ -17,6 +17,8 @@ static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
         return false;
     const msgpack_object *at = object->via.array.ptr;
     uint32_t size = object->via.array.size;
+    ret_attr->watched = size > ATTR_FIELDS && at[size - 1].type == MSGPACK_OBJECT_NIL;
+    size -= ret_attr->watched;
     ret_attr->data_version = 0;
     if (size > ATTR_FIELDS + 1 && object_uint(at + size - 1, &ret_attr->data_version))
         size--;
@@ -330,7 +332,10 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
     case KV_REPLY_ROWS:
         return read_rows(decoder, result, reply);
     default:
-        reply->has_post_op = kv_op_has_post_op(op, options);
+        /* The write of a watched file has post-op attributes even without the option `lease`. */
+        reply->has_post_op =
+            kv_op_has_post_op(op, options) || (reply->kind == KV_REPLY_UINT && result->type == MSGPACK_OBJECT_ARRAY &&
+                                               kv_op_has_post_op(op, kv_op_info(op)->options));
         if (reply->has_post_op)
             return read_write_result(decoder, result, reply);
         if (options & KV_OPT_VALUE && result->type == MSGPACK_OBJECT_ARRAY && result->via.array.size == 2)

@@ -11,7 +11,7 @@
 enum {
     ENVELOPE_BYTES = 4 * WRITER_HEADER_BYTES,
     ATTR_FIELDS = 14,
-    ATTR_BYTES = (4 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the optional fields */
+    ATTR_BYTES = (5 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the optional fields */
     ENTRY_BYTES = 3 * WRITER_HEADER_BYTES,                /* without the name and the attributes */
     /* The headers of a field: its key, its value, and possibly the map of its section. */
     FIELD_BYTES = 3 * WRITER_HEADER_BYTES,
@@ -60,7 +60,8 @@ static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *rep
 static void write_attr(struct writer *writer, const struct kv_attr *attr)
 {
     bool has_data_version = attr->leased && attr->data_version;
-    writer_array(writer, ATTR_FIELDS + attr->leased + (attr->leased && attr->no_xattrs) + has_data_version);
+    writer_array(writer,
+                 ATTR_FIELDS + attr->leased + (attr->leased && attr->no_xattrs) + has_data_version + attr->watched);
     writer_uint64(writer, attr->id);
     writer_uint64(writer, attr->version);
     writer_uint32(writer, attr->mode);
@@ -81,6 +82,8 @@ static void write_attr(struct writer *writer, const struct kv_attr *attr)
         writer_true(writer);
     if (has_data_version)
         writer_uint64(writer, attr->data_version);
+    if (attr->watched)
+        writer_nil(writer);
 }
 
 static void write_entry(struct writer *writer, enum kv_entry_shape shape, const struct kv_entry *entry)

@@ -351,6 +351,7 @@ static void open_backend(struct embedded *embedded, uv_loop_t *loop)
     embedded->canceller.data = embedded;
     embedded->backend.ops = &embedded_ops;
     store_session_begin(&embedded->engine.store, &embedded->session);
+    embedded->session.supports_closes = true;
     embedded->sink.on_effect = on_effect;
     store_add_sink(&embedded->engine.store, &embedded->sink);
     embedded->holder = (struct store_holder){is_in_use, is_cached, query_open_inodes, &embedded->session, is_busy};

@@ -461,6 +461,34 @@ def check_moved_cause(address, cause):
     assert error[0] == "MOVED" and error[2:] == [None, 0, cause], error
 
 
+def check_register_key(address, key):
+    """Watches the key for closes, and disconnects like a watcher that has crashed."""
+    client = RawClient(address)
+    client.call("hello", {"session": 0})
+    client.call("watch", key, {"long": True})
+
+
+def check_print_closes(address, key):
+    """Prints the closes, complete writes and renames in the whole history."""
+    client = RawClient(address)
+    client.call("set", "last write", "")  # a watch without events would block
+    since = client.call("info", "watch")["watch"]["oldest_index"]
+    for row in client.call("watch", key, "last write", {"long": True, "since": since}):
+        if row.get("key") != "last write" and (row.get("event") in ("close", "rename") or row.get("closed")):
+            print(row["event"], row["key"])
+    client.call("bye")
+
+
+def check_await_close(address, key):
+    """Waits for the first close, through the proxy of a cluster."""
+    client = RawClient(address)
+    rows = client.call("watch", key, {"long": True})
+    print("watching", flush=True)
+    while not (closes := [row for row in rows if row.get("event") == "close"]):
+        rows = client.call("watch", key, {"long": True, "cursor": rows[-1]["cursor"]})
+    print("close", closes[0]["key"])
+
+
 def main():
     address, name, *arguments = sys.argv[1:]
     globals()["check_" + name](address, *arguments)

@@ -119,7 +119,7 @@ static const char *action_of(const struct effect *effect)
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
     case EFFECT_EXPIRE:
-        return "attributes";
+        return effect->flags & EFFECT_CLOSED ? NULL : "attributes";
     case EFFECT_RELEASE:
     case EFFECT_RESTORE_TIMES:
     case EFFECT_ALIGN:

@@ -14,6 +14,7 @@ enum {
     FLAG_WAS_EXPIRED = 8,
     FLAG_WAS_UNKNOWN = 16,
     FLAG_LOCKS_UNCHECKED = 32,
+    FLAG_WATCHES_CLOSES = 64,
     KEY_BYTES = 8
 };
 
@@ -41,7 +42,8 @@ int session_log_encode_event(struct buf *out, enum session_event event, const st
         return buf_append(out, header, 1);
     header[1] = (char)((session->expired ? FLAG_EXPIRED : 0) | (has_scopes(session) ? FLAG_SCOPES : 0) |
                        (session->was_expired ? FLAG_WAS_EXPIRED : 0) | (session->was_unknown ? FLAG_WAS_UNKNOWN : 0) |
-                       (session->locks_unchecked ? FLAG_LOCKS_UNCHECKED : 0));
+                       (session->locks_unchecked ? FLAG_LOCKS_UNCHECKED : 0) |
+                       (session->watches_closes ? FLAG_WATCHES_CLOSES : 0));
     char *at = put_varint(header + 2, session->lease_ms);
     put_u64(at, session->key);
     int rc = buf_append(out, header, (size_t)(at + KEY_BYTES - header));
@@ -116,6 +118,7 @@ static int restore_session(struct sessions *sessions, uint64_t id, struct bytes 
     session->was_expired = event.data[1] & FLAG_WAS_EXPIRED;
     session->was_unknown = event.data[1] & FLAG_WAS_UNKNOWN;
     session->locks_unchecked = event.data[1] & FLAG_LOCKS_UNCHECKED;
+    session->watches_closes = event.data[1] & FLAG_WATCHES_CLOSES;
     session->lease_ms = (uint32_t)lease_ms;
     memcpy(session->session.client, decode.at + KEY_BYTES, left - KEY_BYTES);
     session->session.client[left - KEY_BYTES] = '\0';

@@ -174,7 +174,7 @@ static bool shrinks(const struct kv_request *request)
     if (op == KV_OP_CARRY || op == KV_OP_JOIN)
         return request->value.len < RECORD_BASE_BYTES;
     return op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RELEASE || op == KV_OP_EXPIRE ||
-           op == KV_OP_PERSIST || op == KV_OP_REMOVEXATTR;
+           op == KV_OP_PERSIST || op == KV_OP_REMOVEXATTR || op == KV_OP_CLOSE;
 }
 
 static uint64_t ref_bytes(const struct kv_ref *ref) { return RECORD_NAME_BYTES + ref->name.len * RECORD_KEY_FACTOR; }

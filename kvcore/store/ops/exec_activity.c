@@ -71,6 +71,7 @@ int exec_SUPPORTS(struct exec *exec)
     accept_cache_lease(exec, parse_feature(exec->request->name, "cache-lease=", LEASE_MS_MIN, LEASE_MS_MAX));
     exec->session->supports_spread |= bytes_equal(exec->request->name, bytes_of("spread"));
     exec->session->supports_logged |= bytes_equal(exec->request->name, bytes_of("logged"));
+    exec->session->supports_closes |= bytes_equal(exec->request->name, bytes_of("closes"));
     exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));
     return 0;
 }

@@ -10,6 +10,7 @@
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/authz.h"
 #include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/session/close_watchers.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
@@ -378,6 +379,9 @@ static void run_handler(struct exec *exec, enum durability level)
         rc = call_after_eviction(exec);
     if (rc == 0)
         rc = exec_check_reply_size(exec, data_bytes(reply));
+    bool marks_watched = rc == 0 && exec->session->supports_closes && close_watchers_exist(store);
+    if (marks_watched)
+        close_watchers_mark_result(exec);
     if (rc == 0 && exec->changed && caches_reply)
         cache_reply(exec);
     exec_end(exec);
@@ -394,6 +398,8 @@ static void run_handler(struct exec *exec, enum durability level)
         reply->routing_version = slot_check_stale_version(store);
     if (exec->wants_post_op_attrs)
         exec_reply_post_op_attrs(exec);
+    if (marks_watched)
+        close_watchers_mark_post_op(exec);
     exec->outcome->commit_wait = commit_wait_of(exec, level);
 }
 

@@ -6,6 +6,7 @@
 #include "kvcore/base/version.h"
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/close_watchers.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/store/session/role_change.h"
@@ -58,6 +59,7 @@ static void release_all(struct store *store, struct session *session, enum sessi
 
 void store_session_end(struct store *store, struct session *session)
 {
+    close_watchers_remove(store, session, session->resumable ? 0 : SESSION_RETENTION_MS);
     release_all(store, session, SESSION_ENDED);
     CHECK(store->session_count > 0);
     TAILQ_REMOVE(&store->all_sessions, session, all);
@@ -296,7 +298,7 @@ static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expi
             return rc;
     }
     store_session_login(store, &resumable->session, exec->session->user);
-    resumable->must_reconnect = resumable->session.supports_logged = false;
+    resumable->must_reconnect = resumable->session.supports_logged = resumable->session.supports_closes = false;
     exec->outcome->session = resumable;
     return 0;
 }
@@ -480,6 +482,8 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "fencing", 1);
         fields_number(&fields, "min_size", 1);
     }
+    if (resumable && close_watchers_exist(store))
+        fields_number(&fields, "watched", 1);
     if (request->options & (KV_OPT_SESSION | KV_OPT_LEASE | KV_OPT_REPLICA)) {
         fields_number(&fields, "peek_stat", 1);
         fields_number(&fields, "statfs_id", 1);
@@ -511,6 +515,7 @@ int exec_HELLO(struct exec *exec)
 
 int exec_BYE(struct exec *exec)
 {
+    close_watchers_remove(exec->store, exec->session, 0);
     if (exec->session->resumable)
         exec->session->resumable->is_closing = true;
     return 0;

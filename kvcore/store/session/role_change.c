@@ -10,6 +10,7 @@
 
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/close_watchers.h"
 #include "kvcore/store/session/fencing.h"
 
 /* --- starting the grace period --- */
@@ -37,6 +38,8 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
     /* The inherited scopes are committed with the first record of this node's epoch. */
     resumable->scope_index = resumable->lease_scope.bounded || resumable->lock_scope.bounded ? store->state.index : 0;
     store->next_session = session->id > store->next_session ? session->id : store->next_session;
+    if (resumable->watches_closes)
+        close_watchers_inherit(store, session);
     if (resumable->awaiting_reclaim && resumable->lease_ms)
         open_inodes_await(store, session);
     /* If memory runs out here, writes do not wait for the client's kernel. */
@@ -100,6 +103,7 @@ void store_become_primary(struct store *store)
 
 void store_drop_unlogged_state(struct store *store, struct session *session)
 {
+    close_watchers_remove(store, session, 0);
     fencing_end_locks(store, session);
     if (store->coherence)
         coherence_end_session(store->coherence, &session->lease_client);

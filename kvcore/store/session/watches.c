@@ -6,6 +6,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
+#include "kvcore/store/session/close_watchers.h"
 
 #include <stdlib.h>
 
@@ -654,6 +655,8 @@ int exec_WATCH(struct exec *exec)
                                 .prefixes = prefixes};
     query.limit = query.limit < LISTING_MAX ? query.limit : LISTING_MAX;
     rc = check_perms(&query, exec->reply);
+    if (rc == 0 && query.is_long)
+        rc = close_watchers_add(exec, prefixes, query.count);
     if (rc < 0)
         return rc;
     uint64_t named = public_id(request->if_version);
@@ -703,7 +706,11 @@ int watches_open(struct watches *watches, struct store *store, uint64_t history_
     return 0;
 }
 
-void watches_close(struct watches *watches) { CHECK(watches->count == 0); }
+void watches_close(struct watches *watches)
+{
+    CHECK(watches->count == 0);
+    buf_close(&watches->watched_keys);
+}
 
 void watches_resume(struct watches *watches, uint64_t id, const uint64_t former_ids[HISTORY_FORMER_IDS_MAX])
 {

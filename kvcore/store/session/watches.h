@@ -38,6 +38,8 @@ struct watches {
     size_t waiting_bytes;          /* memory of the waiting requests */
     struct history_cursor matched; /* all events before this position have been matched against the waiting requests */
     uint64_t matched_index;        /* index of the last of those events */
+    struct buf watched_keys;       /* private to close_watchers.c */
+    int64_t purge_ms;              /* when the next of these keys ends, or 0 */
     struct store_sink sink;
     struct store_info_source info;
 };

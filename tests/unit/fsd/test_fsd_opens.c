@@ -1,4 +1,5 @@
 /* Tests which locks FLUSH and RELEASE end, in orders of messages that a real kernel produces only rarely. */
+#include "fsd/cache/own_writes.h"
 #include "fsd/locks/lock_release.h"
 #include "tests/support/fsd_fixture.h"
 
@@ -177,6 +178,36 @@ static void lost_lock_fences_its_handle_and_all_mappings_until_the_release(void 
 
 #define LOCK_TEST(name) cmocka_unit_test_setup_teardown(name, begin_locks, end_locks)
 
+static uint64_t open_and_write(struct kv_reply reply)
+{
+    struct fuse_write_in in = {.fh = open_with(O_WRONLY), .size = 2};
+    store.replies[store.count] = reply;
+    send_message(FUSE_WRITE, ID, &in, sizeof in, "x");
+    assert_int_equal(reply_error(), 0);
+    return in.fh;
+}
+
+static void last_writer_of_a_watched_file_sends_close_and_records_it(void **state)
+{
+    static struct own_writes own_writes;
+    (void)state;
+    send_lookup(ID, "file");
+    send_release(open_and_write(number(2)));
+    assert_int_equal(store.count, 2);
+    uint64_t first = open_and_write((struct kv_reply){.kind = KV_REPLY_UINT, .uint = 2, .has_post_op = true});
+    uint64_t second = open_and_write(number(2));
+    send_release(first);
+    assert_int_equal(store.count, 4);
+    fs.own_writes = &own_writes;
+    store.replies[4] = (struct kv_reply){.kind = KV_REPLY_INT, .integer = 77};
+    send_release(second);
+    fs.own_writes = NULL;
+    expect_last(5, KV_OP_CLOSE, 0);
+    assert_true(own_writes_has(&own_writes,
+                               &(struct event){.time_ns = 77, .kind = bytes_of("close"), .key = bytes_of("file")}));
+    own_writes_close(&own_writes);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -187,6 +218,7 @@ int main(void)
         LOCK_TEST(conflict_is_retried_until_the_release_has_arrived),
         LOCK_TEST(conflict_with_an_open_duplicate_is_final),
         LOCK_TEST(lost_lock_fences_its_handle_and_all_mappings_until_the_release),
+        LOCK_TEST(last_writer_of_a_watched_file_sends_close_and_records_it),
     };
     return cmocka_run_group_tests_name("fsd_opens", tests, NULL, NULL);
 }

@@ -174,6 +174,7 @@ static void mirror_apply(struct fixture *fixture, const struct history_event *ev
     snprintf(key, sizeof key, "%.*s", (int)event->key.len, event->key.data);
     snprintf(to, sizeof to, "%.*s", (int)event->to.len, event->to.data);
     switch (event->kind) {
+    case HISTORY_CLOSE:
     case HISTORY_MARKER: /* occurs only in a cluster */
         fail();
         break;

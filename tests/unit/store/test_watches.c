@@ -1,7 +1,9 @@
 /* Tests that a waiting watcher is woken by every matching write and by no other. */
 #include "kvcore/base/error.h"
+#include "kvcore/client/watch/events.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/close_watchers.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/watches.h"
 #include "tests/support/deferred_next.h"
@@ -263,6 +265,162 @@ static void events_wait_until_recalls_are_acknowledged(void **state)
     coherence_close(&coherence);
 }
 
+/* --- the option `long` --- */
+
+static const struct kv_reply *run(struct fixture *fixture, struct session *session, struct kv_request request)
+{
+    fixture->now_ns += 1000;
+    assert_null(store_execute(&fixture->store, session, &request, &fixture->reply).deferred);
+    assert_int_equal(fixture->reply.error, 0);
+    return &fixture->reply;
+}
+
+#define KEY(text)        kv_ref_key(bytes_of(text))
+#define RUN(symbol, ...) run(fixture, &fixture->session, (struct kv_request){.op = KV_OP_##symbol, __VA_ARGS__})
+
+static struct event next_event(struct fixture *fixture, uint64_t since)
+{
+    struct event event;
+    size_t at = 0;
+    assert_true(events_next(RUN(WATCH, .options = KV_OPT_SINCE | KV_OPT_LONG, .offset = since), &at, &event));
+    return event;
+}
+
+static struct event last_event(struct fixture *fixture) { return next_event(fixture, fixture->store.state.index - 1); }
+
+static void only_complete_writes_are_closed(void **state)
+{
+    struct fixture *fixture = *state;
+    const struct kv_ref file = kv_ref_id(RUN(CREATE, .inode = KEY("file"))->attr.id);
+    const struct bytes value = bytes_of("1");
+    assert_false(last_event(fixture).closed);
+    const struct {
+        struct kv_request request;
+        bool is_closed;
+    } cases[] = {
+        {{KV_OP_WRITE, .inode = file, .value = value}, false},
+        {{KV_OP_WRITE, KV_OPT_TRUNCATE, .inode = file, .value = value}, false},
+        {{KV_OP_APPEND, .inode = file, .value = value}, false},
+        {{KV_OP_SETATTR, KV_OPT_SIZE, .inode = file}, false},
+        {{KV_OP_FALLOCATE, .inode = file, .length = 9}, false},
+        {{KV_OP_LINK, .inode = file, .target = KEY("link")}, false},
+        {{KV_OP_SET, .inode = KEY("file"), .value = value}, true},
+        {{KV_OP_SET, KV_OPT_REPLACE, .inode = KEY("file"), .value = value}, true},
+        {{KV_OP_SET, .inode = KEY("new"), .value = value}, true},
+        {{KV_OP_SET, .inode = KEY("empty")}, true},
+        {{KV_OP_APPEND, .inode = KEY("new"), .value = value}, true},
+        {{KV_OP_APPEND, .inode = KEY("appended"), .value = value}, true},
+        {{KV_OP_SETRANGE, .inode = KEY("new"), .value = value}, true},
+        {{KV_OP_INCR, .inode = KEY("new"), .delta = 1}, true},
+        {{KV_OP_SYMLINK, .inode = KEY("symlink"), .value = value}, false},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        run(fixture, &fixture->session, cases[i].request);
+        assert_int_equal(last_event(fixture).closed, cases[i].is_closed);
+    }
+}
+
+static void events_keep_the_inodes_of_their_time(void **state)
+{
+    struct fixture *fixture = *state;
+    uint64_t dir = RUN(MKDIR, .inode = KEY("dir"))->attr.id;
+    uint64_t id = RUN(CREATE, .inode = KEY("dir/a"), .options = KV_OPT_MODE, .mode = 0640)->attr.id;
+    RUN(RENAME, .inode = KEY("dir/a"), .target = KEY("b"));
+    RUN(UNLINK, .inode = KEY("b"));
+    const struct event create = next_event(fixture, 1), rename = next_event(fixture, 2), remove = last_event(fixture);
+    assert_true(create.id == id && create.parent == dir && !create.to_parent && create.mode == (S_IFREG | 0640));
+    assert_true(rename.id == id && rename.parent == dir && rename.to_parent == ROOT_ID);
+    assert_true(remove.id == id && remove.parent == ROOT_ID && !remove.mode);
+    assert_null(kv_reply_field(RUN(WATCH, .options = KV_OPT_SINCE), "id"));
+}
+
+static void close_changes_nothing_and_wakes_only_long_watchers(void **state)
+{
+    struct fixture *fixture = *state;
+    const struct kv_attr before = RUN(CREATE, .inode = KEY("file"))->attr;
+    fixture->since[0] = fixture->since[1] = 1;
+    assert_true(start_watch(fixture, 0, KV_OPT_SINCE) && start_watch(fixture, 1, KV_OPT_SINCE | KV_OPT_LONG));
+    fixture->store.options.memory_bytes_max = 1;
+    uint64_t time_ns = (uint64_t)RUN(CLOSE, .inode = KEY("file"))->integer;
+    assert_true(!fixture->waiting[0]->ready && fixture->waiting[1]->ready);
+    const struct event event = last_event(fixture);
+    assert_true(bytes_equal(event.kind, bytes_of("close")) && event.id == before.id && event.time_ns == time_ns);
+    assert_true(start_watch(fixture, 0, KV_OPT_SINCE));
+    const struct kv_attr after = RUN(STAT, .inode = KEY("file"))->attr;
+    assert_true(after.version == before.version && after.ctime_ns == before.ctime_ns);
+    RUN(UNLINK, .inode = KEY("file"), .options = KV_OPT_HOLD);
+    RUN(CLOSE, .inode = kv_ref_id(before.id));
+    assert_int_equal(fixture->store.state.index, 3);
+}
+
+static void register_key(struct fixture *fixture, struct session *session, const char *key)
+{
+    const struct kv_ref ref = KEY(key);
+    run(fixture, session, (struct kv_request){KV_OP_WATCH, KV_OPT_LONG, .inodes = &ref, .inode_count = 1});
+}
+
+/* Returns whether a mount is told that the key is watched, which it must be in every form of reply or in none. */
+static bool is_marked(struct fixture *fixture, const char *key)
+{
+    RUN(SET, .inode = KEY(key));
+    const struct kv_attr attr = RUN(SETATTR, .inode = KEY(key))->attr;
+    const struct kv_ref file = kv_ref_id(attr.id);
+    assert_int_equal(RUN(WRITE, .inode = file, .value = bytes_of("x"))->has_post_op, attr.watched);
+    assert_int_equal(
+        RUN(APPEND, .options = KV_OPT_LEASE, .inode = file, .value = bytes_of("x"))->post_op_attrs[0].watched,
+        attr.watched);
+    return attr.watched;
+}
+
+static void replies_mark_the_files_below_a_registered_key(void **state)
+{
+    struct fixture *fixture = *state;
+    register_key(fixture, &fixture->session, "a/in");
+    assert_false(is_marked(fixture, "a/in/file"));
+    RUN(SUPPORTS, .name = bytes_of("closes"));
+    assert_true(is_marked(fixture, "a/in/file") && is_marked(fixture, "a/in/deep/file"));
+    assert_false(is_marked(fixture, "a/inner") || is_marked(fixture, "a/file") || is_marked(fixture, "in"));
+    assert_true(RUN(LINK, .inode = KEY("in"), .target = KEY("a/in/link"))->attr.watched);
+    assert_true(is_marked(fixture, "in"));
+}
+
+static void registration_ends_with_bye_or_an_hour_after_the_session(void **state)
+{
+    struct fixture *fixture = *state;
+    struct session clean, crashed;
+    RUN(SUPPORTS, .name = bytes_of("closes"));
+    store_session_begin(&fixture->store, &clean);
+    store_session_begin(&fixture->store, &crashed);
+    register_key(fixture, &clean, "clean");
+    register_key(fixture, &clean, "both");
+    register_key(fixture, &crashed, "both");
+    store_session_end(&fixture->store, &crashed);
+    run(fixture, &clean, (struct kv_request){.op = KV_OP_BYE});
+    store_session_end(&fixture->store, &clean);
+    fixture->now_ns += (SESSION_RETENTION_MS - 1000) * 1000000ll;
+    assert_true(is_marked(fixture, "both") && !is_marked(fixture, "clean"));
+    fixture->now_ns += 1000 * 1000000ll;
+    assert_false(is_marked(fixture, "both") || close_watchers_exist(&fixture->store));
+}
+
+static void every_file_is_watched_while_the_keys_are_unknown(void **state)
+{
+    struct fixture *fixture = *state;
+    RUN(SUPPORTS, .name = bytes_of("closes"));
+    close_watchers_inherit(&fixture->store, &fixture->session);
+    register_key(fixture, &fixture->session, "in");
+    assert_true(is_marked(fixture, "out"));
+    fixture->now_ns += 60 * 1000000000ll;
+    assert_true(is_marked(fixture, "in") && !is_marked(fixture, "out"));
+    for (int i = 0; i < CLOSE_WATCHERS_SESSION_KEYS_MAX + 9; i++) {
+        char key[16];
+        snprintf(key, sizeof key, "%d", i);
+        register_key(fixture, &fixture->session, key);
+    }
+    assert_true(is_marked(fixture, "out"));
+    assert_int_equal(fixture->session.watched_keys.len / sizeof(uint64_t), CLOSE_WATCHERS_SESSION_KEYS_MAX + 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -272,6 +430,12 @@ int main(void)
         cmocka_unit_test_setup_teardown(history_id_fits_a_double, setup, teardown),
         cmocka_unit_test_setup_teardown(total_size_of_watched_keys_is_bounded, setup, teardown),
         cmocka_unit_test_setup_teardown(events_wait_until_recalls_are_acknowledged, setup, teardown),
+        cmocka_unit_test_setup_teardown(only_complete_writes_are_closed, setup, teardown),
+        cmocka_unit_test_setup_teardown(events_keep_the_inodes_of_their_time, setup, teardown),
+        cmocka_unit_test_setup_teardown(close_changes_nothing_and_wakes_only_long_watchers, setup, teardown),
+        cmocka_unit_test_setup_teardown(replies_mark_the_files_below_a_registered_key, setup, teardown),
+        cmocka_unit_test_setup_teardown(registration_ends_with_bye_or_an_hour_after_the_session, setup, teardown),
+        cmocka_unit_test_setup_teardown(every_file_is_watched_while_the_keys_are_unknown, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,0 +1,108 @@
+#include "fsd/request/close_report.h"
+
+#include "fsd/cache/own_writes.h"
+#include "kvcore/client/watchers.h"
+
+#include <stdlib.h>
+
+struct close_call {
+    struct kv_call call; /* must be first */
+    struct fs *fs;
+};
+
+/* No program is left to receive an error. */
+static void on_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    const struct fs *fs = ((struct close_call *)call)->fs;
+    if (!reply->error && fs->own_writes && !fs->own_writes->store_index)
+        own_writes_add_time(fs->own_writes, reply->integer);
+    free(call);
+}
+
+/* Bypasses fs_submit, which would drop the mount's cache after a write without post-op attributes. */
+static void send_close(struct fs *fs, uint64_t id)
+{
+    const uint64_t *index = fs->own_writes ? fs->own_writes->store_index : NULL;
+    uint64_t old_index = index ? *index : 0;
+    struct close_call *close = malloc(sizeof *close);
+    if (!close)
+        return;
+    *close = (struct close_call){{.on_reply = on_reply, .no_deadline = true}, fs};
+    fs->calls.requests++;
+    const struct kv_request request = {.op = KV_OP_CLOSE, .inode = kv_ref_id(id)};
+    const struct kv_reply *reply = backend_submit(fs->backend, &request, &close->call);
+    if (index && *index != old_index)
+        own_writes_add_index(fs->own_writes);
+    if (reply)
+        on_reply(&close->call, reply);
+}
+
+/* Post-op attributes are also nil in a replayed reply and after a rename between shards. The mark is then unknown. */
+static bool may_be_watched(const struct kv_reply *reply, uint64_t id)
+{
+    if (reply->kind == KV_REPLY_ATTR && reply->attr.id == id && reply->attr.watched)
+        return true;
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        if (reply->post_op_attrs[i].id == id)
+            return reply->post_op_attrs[i].watched;
+    return reply->has_post_op && !reply->post_op_attrs;
+}
+
+static bool moves_watched_dir(const struct kv_reply *reply)
+{
+    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+        if (reply->post_op_attrs[i].watched && S_ISDIR(reply->post_op_attrs[i].mode))
+            return true;
+    return false;
+}
+
+static void record(struct fs *fs, uint64_t id, const struct kv_reply *reply, bool is_written)
+{
+    struct open_inode *opened = id ? open_files_find_inode(&fs->open_files, id) : NULL;
+    if (!opened || !opened->writer_count)
+        return;
+    opened->is_written |= is_written;
+    opened->is_watched |= may_be_watched(reply, id);
+}
+
+void close_report_on_reply(const struct fs_call *call, const struct kv_reply *reply)
+{
+    struct fs *fs = call->fs;
+    const struct open_file *file;
+    if (reply->error || reply == &fs->cached_reply || LIST_EMPTY(&fs->open_files.writers))
+        return;
+    uint32_t opcode = call->req ? call->req->opcode : 0;
+    bool is_written = call->req ? opcode == FUSE_WRITE || opcode == FUSE_SETATTR || opcode == FUSE_FALLOCATE ||
+                                      opcode == FUSE_COPY_FILE_RANGE || opcode == FUSE_CREATE
+                                : call->sent.is_write;
+    if (opcode != FUSE_RENAME && opcode != FUSE_RENAME2) {
+        record(fs, reply->kind == KV_REPLY_ATTR ? reply->attr.id : call->id, reply, is_written);
+        return;
+    }
+    record(fs, call->dentry.id, reply, false);
+    record(fs, call->target.id, reply, false);
+    /* The mount does not know which files are below a directory, or which inode an embedded store has moved. */
+    if (moves_watched_dir(reply) || (!fs->backend->shared && reply->has_post_op))
+        LIST_FOREACH(file, &fs->open_files.writers, writer_link)
+            file->inode->is_watched = true;
+}
+
+void close_report_on_release(struct fs *fs, struct open_inode *opened)
+{
+    if (opened->writer_count > 1)
+        return;
+    bool is_due = (opened->is_written && opened->is_watched) ||
+                  (opened->has_inherited_writer && fs->client && client_may_have_watchers(fs->client));
+    opened->is_written = opened->is_watched = opened->has_inherited_writer = false;
+    if (is_due && !(fs->writeback && write_buffer_has_data(fs->buffer.changes, opened->id)))
+        send_close(fs, opened->id);
+}
+
+void close_report_on_written_back(struct fs *fs, uint64_t id, const struct kv_reply *reply)
+{
+    if (reply->error || !may_be_watched(reply, id) || write_buffer_has_data(fs->buffer.changes, id))
+        return;
+    const struct open_inode *opened = open_files_find_inode(&fs->open_files, id);
+    if (!opened || !opened->writer_count)
+        send_close(fs, id);
+}

@@ -1,0 +1,157 @@
+#!/usr/bin/env bats
+# A mount reports the closes of watched files, and sends no request for other files.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/shard
+load ../../lib/cluster
+load ../../lib/proxy
+load ../../lib/restart
+
+setup() {
+    setup_nodes
+    M=$T/mnt
+}
+
+teardown() {
+    exec 5>&- 6>&-
+    umount_all
+    teardown_nodes
+}
+
+raw() { /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "${WATCHED_STORE:-$KV_STORE}" "$@"; }
+
+# events_are EVENT...: succeeds if these are the closes and renames below `in`.
+events_are() { [ "$(raw print_closes in | paste -sd,)" = "$(IFS=, && echo "$*")" ]; }
+
+has_close() { raw print_closes in | grep -qx "close $1"; }
+
+is_watching() { kv info watch | grep -qx waiting:1; }
+
+has_exited() { [ -z "$(kvfs_processes_of "$1")" ]; }
+
+requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
+
+start_one_node() {
+    start_node a
+    KV_STORE=kv://$(address_of a)
+    export KV_STORE
+}
+
+check_closes() {
+    mkdir "$M/in" "$M/out" "$M/out/dir"
+    raw register_key in
+    echo x >"$M/out/unwatched"
+    exec 5>"$M/in/a" 6>>"$M/in/a"
+    echo x >&5
+    exec 5>&-
+    touch "$M/in/b"
+    exec 6>&-
+    mv "$M/in/a" "$M/in/c"
+    cat "$M/in/c" >/dev/null
+    echo y >"$M/in/b"
+    : >"$M/in/c"
+    exec 5>"$M/out/d"
+    mv "$M/out/d" "$M/in/d"
+    exec 5>"$M/out/e"
+    ln "$M/out/e" "$M/in/e"
+    exec 5>&-
+    wait_until events_are 'close in/b' 'close in/a' 'rename in/a' 'close in/b' 'close in/c' 'rename out/d' \
+        'close in/d' 'close in/e'
+    [ "$(requests close)" = 6 ]
+}
+
+@test "the last writer's close is reported once, and before a later rename" {
+    start_one_node
+    mount_kvfs "$KV_STORE" "$M"
+    check_closes
+    exec 5>"$M/out/dir/f"
+    mv "$M/out/dir" "$M/in/dir"
+    exec 5>&-
+    wait_until has_close in/dir/f
+}
+
+@test "closes are reported with writeback" {
+    start_one_node
+    mount_kvfs "$KV_STORE" "$M" -o writeback
+    check_closes
+}
+
+@test "the mount of an embedded store reports closes if it has handles" {
+    mount_kvfs "$T/data" "$M" -o direct_io
+    export KV_STORE=kv+unix://$T/data/kvfs.sock
+    check_closes
+}
+
+@test "without a watcher, no close is sent, even after a restart of the node or the daemon" {
+    start_one_node
+    mount_kvfs "$KV_STORE" "$M"
+    raw print_closes '' # ends with `bye`
+    exec 5>"$M/a"
+    kill_node a
+    start_node a 5>&-
+    echo x >&5
+    crash_daemon "$M"
+    exec 5>&-
+    echo x >"$M/b"
+    mv "$M/b" "$M/c"
+    [ "$(requests close)" = 0 ]
+}
+
+@test "closes are sent only while a mount with notify exists" {
+    start_one_node
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir "$M/in"
+    mount_kvfs "$KV_STORE" "$T/watcher" -o notify=in
+    wait_until is_watching
+    echo x >"$M/in/a"
+    fusermount3 -u "$T/watcher"
+    wait_until has_exited "$T/watcher"
+    echo x >"$M/in/b"
+    mv "$M/in/b" "$M/in/c"
+    [ "$(requests close)" = 1 ]
+}
+
+@test "closes survive a failover while the watcher is disconnected, and a crash of the daemon" {
+    start_one_node
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir "$M/in"
+    raw register_key in
+    kv failover
+    WATCHED_STORE=kv://$(address_of b)
+    echo x >"$M/in/a"
+    exec 5>"$M/in/b"
+    crash_daemon "$M"
+    exec 5>&-
+    wait_until events_are 'close in/a' 'close in/b'
+}
+
+@test "a proxy passes on the closes of a file that has migrated while it was open" {
+    start_cluster 2
+    start_proxy proxy "$KV_STORE"
+    mount_kvfs "kv://$(address_of proxy)" "$M"
+    mkdir "$M/in"
+    WATCHED_STORE=kv://$(address_of proxy) raw await_close in >"$T/watch.out" 3>&- &
+    wait_until grep -q watching "$T/watch.out"
+    exec 5>"$M/in/a"
+    move_key in $((3 - $(shard_of in)))
+    exec 5>&-
+    wait $!
+    is 'close in/a' tail -1 "$T/watch.out"
+}
+
+@test "an old node gets no close, and the rewrites that it has logged are not complete" {
+    local old_bin
+    old_bin=$("$KV_TOP/tests/released/programs" 5eb34997 3>&-) || { [ $? = 77 ] && skip "$old_bin"; }
+    KV_BIN=$old_bin start_one_node
+    mount_kvfs "$KV_STORE" "$M" -o writeback
+    kv set in/key x
+    echo y >"$M/in/key"
+    [ "$(requests write)" = 1 ]
+    [ "$(requests close)" = 0 ]
+    kill_node a
+    start_node a
+    events_are 'create in/key'
+}
