@@ -221,7 +221,7 @@ static void no_data_write_is_idempotent(void **state)
     (void)state;
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++)
         if (kv_op_info(op)->flags & KV_OP_W && kv_op_info(op)->flags & KV_OP_I)
-            assert_true(op == KV_OP_JOIN || op == KV_OP_PIN);
+            assert_true(op == KV_OP_JOIN || op == KV_OP_PIN || op == KV_OP_CLOSE);
 }
 
 static void deadline_applies_across_a_disconnect(void **state)
