@@ -345,6 +345,10 @@ static void watcher_sees_only_the_visible_end_of_a_rename(void **state)
     EXPECT(0, env.root, RENAME, KEY("ro"), TO("hid3"));
     assert_int_equal(deferred_result(), 0);
     assert_string_equal(reply_text(), "create rw/g rename rw/g rw/h create rw/h remove ro ");
+    uint64_t visible_dir = env_id(&env, "rw");
+    EXPECT(0, al, WATCH, .options = KV_OPT_SINCE | KV_OPT_LONG | KV_OPT_LIMIT, .offset = since, .limit = 1);
+    assert_true(kv_reply_number(&env.reply, "moved") && !kv_reply_field(&env.reply, "to_parent"));
+    assert_int_equal(kv_reply_number(&env.reply, "parent"), visible_dir);
 }
 
 static void locks_are_listed_to_the_admin_of_their_prefix(void **state)
