@@ -48,6 +48,12 @@ follow_recipe() {
     follow_recipe 'Reload configuration with inotify'
 }
 
+@test "a hot folder processes old and new files" {
+    command -v inotifywait >/dev/null || skip "inotify-tools is not installed"
+    section recipes.md 'Process the files of a hot folder' | blocks sh >"$T/client/home/hot-folder.sh"
+    follow_recipe 'Process the files of a hot folder'
+}
+
 @test "a lock excludes the other host" {
     follow_recipe 'Run a job on one host at a time'
 }
