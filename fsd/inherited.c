@@ -46,8 +46,10 @@ static void format_contexts(const struct options *options, char ret_text[CONTEXT
 static void save_kernel_options(const struct options *options, struct keeper_message *message)
 {
     char text[CONTEXTS_BYTES];
-    snprintf(text, sizeof text, "%lu", options->mount_flags);
+    snprintf(text, sizeof text, "%lu", options_kernel_flags(options));
     keeper_message_add_field(message, "mount-flags", text);
+    keeper_message_add_field(message, "rejects-writes",
+                             options_kernel_flags(options) != options->mount_flags ? "yes" : "");
     format_contexts(options, text);
     keeper_message_add_field(message, "contexts", text);
     keeper_message_add_field(message, "allow_other", options->allow_other ? "yes" : "");
@@ -57,7 +59,10 @@ static void save_kernel_options(const struct options *options, struct keeper_mes
 static const char *find_changed_kernel_option(const struct keeper_message *message, const struct options *options)
 {
     char contexts[CONTEXTS_BYTES];
-    unsigned long changed = options->mount_flags ^ strtoul(keeper_message_field(message, "mount-flags"), NULL, 10);
+    unsigned long flags = options_kernel_flags(options);
+    unsigned long changed = flags ^ strtoul(keeper_message_field(message, "mount-flags"), NULL, 10);
+    if ((flags != options->mount_flags) == !keeper_message_field(message, "rejects-writes")[0])
+        return "ro or notify";
     for (const struct mount_option *row = option_table; row->syntax; row++)
         if (row->type == OPTION_SET_FLAG && row->value & changed)
             return row->syntax;

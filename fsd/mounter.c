@@ -47,7 +47,7 @@ static char *join_options(const struct options *options)
     if (asprintf(&joined, "%snoatime,subtype=kvfs,max_read=%d%s%s%s",
                  mounter_uses_default_permissions(options) ? "default_permissions," : "", KERNEL_IO_BYTES,
                  options->mount_options.data ? options->mount_options.data : "", contexts,
-                 options->notify_count ? ",rw" : "") < 0) /* the kernel raises no event on a read-only mount */
+                 options_kernel_flags(options) != options->mount_flags ? ",rw" : "") < 0)
         joined = NULL;
     /* fusermount3 would watch only the first daemon, so the keeper implements auto_unmount. */
     for (char *at; joined && !options->is_redis && (at = strstr(joined, AUTO_UNMOUNT));)

@@ -4,6 +4,7 @@
 #include "fsd/keeper/keeper_process.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/base/string_list.h"
 #include "kvcore/client/connect_options.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/resp/keymap.h"
@@ -539,8 +540,7 @@ static int check_notify(const struct options *options, struct errmsg *errmsg)
             "options notify and replica conflict: a watcher could read older data than its event reports; "
             "use ro instead of replica");
     /* /config is a plausible key on a mount at /config, but /mnt/kv/config on one at /mnt/kv is a mistake. */
-    for (size_t at = 0; at < options->notify.len; at += strlen(options->notify.data + at) + 1) {
-        const char *path = options->notify.data + at;
+    for (const char *path = NULL; (path = string_list_next(buf_bytes(&options->notify), path));) {
         if (strchr(mountpoint, '/') && strncmp(path, mountpoint, len) == 0 && (!path[len] || path[len] == '/'))
             return errmsg_set(errmsg, -EINVAL, "option notify takes a path inside the mount; use notify=%s",
                               path[len] ? path + len + 1 : "/");
@@ -658,6 +658,11 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
     return 0;
 }
 
+unsigned long options_kernel_flags(const struct options *options)
+{
+    return options->mount_flags & ~(unsigned long)(options->notify_count ? MS_RDONLY : 0);
+}
+
 void options_close(struct options *options)
 {
     for (struct given_option *given; (given = options->given); free(given))
@@ -671,8 +676,8 @@ void options_close(struct options *options)
 static int format_notify(const struct buf *paths, struct buf *text)
 {
     int rc = 0;
-    for (size_t at = 0; rc == 0 && at < paths->len; at += strlen(paths->data + at) + 1)
-        rc = buf_printf(text, "%s/%s", at ? "," : "notify: ", paths->data + at);
+    for (const char *path = NULL; rc == 0 && (path = string_list_next(buf_bytes(paths), path));)
+        rc = buf_printf(text, "%s/%s", path == paths->data ? "notify: " : ",", path);
     return rc == 0 && paths->len ? buf_printf(text, "\n") : rc;
 }
 

@@ -95,4 +95,7 @@ const char *options_find_reason(const struct options *options, const char *const
  * `http_url` is the address of the mount's HTTP server, or NULL. */
 char *options_text(const struct options *options, const char *http_url);
 
+/* Returns the flags of mount(2). The kernel raises no event on a read-only mount, so kvfs rejects the writes there. */
+unsigned long options_kernel_flags(const struct options *options);
+
 #endif

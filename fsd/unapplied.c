@@ -145,8 +145,8 @@ static int check_flags(const struct options *options, const char *current, struc
     bool rejects_writes = last_ro && !find_name("rw", last_ro);
     if (find_value(current, "notify")[0] && (options->mount_flags & MS_RDONLY || rejects_writes))
         return errmsg_set(errmsg, -EINVAL,
-                          "%s: cannot remount with %s: kvfs itself rejects the writes on a mount with notify and ro; "
-                          "unmount and mount again",
+                          "%s: cannot remount with %s: a remount keeps notify working only if the mount is and stays "
+                          "writable; unmount and mount again",
                           options->mountpoint, options->mount_flags & MS_RDONLY ? "ro" : "rw");
     if (syncs_dirs != !!(options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC)))
         log_print(STDERR_FILENO,

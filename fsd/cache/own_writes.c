@@ -18,26 +18,29 @@ static void add(struct own_writes *writes, uint64_t hash)
 
 void own_writes_close(struct own_writes *writes) { hash_set_free(&writes->set); }
 
-void own_writes_add_index(struct own_writes *writes)
-{
-    writes->last_index = *writes->store_index;
-    add(writes, hash_write(writes->last_index, bytes_of("")));
-}
-
-static void add_name(struct own_writes *writes, struct bytes name, int64_t time_ns)
+static void add_name(struct own_writes *writes, struct bytes name, uint64_t change)
 {
     uint64_t hash = XXH3_64bits(name.data, name.len);
     struct own_name *entry = &writes->names[hash % OWN_WRITES_NAMES];
     if (entry->hash != hash)
-        *entry = (struct own_name){hash, entry->others_ns, MAX(entry->others_ns, entry->time_ns)};
-    entry->time_ns = MAX(entry->time_ns, time_ns);
+        *entry = (struct own_name){hash, entry->others, MAX(entry->others, entry->change)};
+    entry->change = MAX(entry->change, change);
 }
 
 bool own_writes_may_follow(const struct own_writes *writes, struct bytes name, uint64_t index, int64_t time_ns)
 {
     uint64_t hash = XXH3_64bits(name.data, name.len);
     const struct own_name *entry = &writes->names[hash % OWN_WRITES_NAMES];
-    return writes->last_index > index || (entry->hash == hash ? entry->time_ns : entry->others_ns) > time_ns;
+    return (entry->hash == hash ? entry->change : entry->others) > (writes->store_index ? index : (uint64_t)time_ns);
+}
+
+void own_writes_add_index(struct own_writes *writes, const struct kv_request *request)
+{
+    add(writes, hash_write(*writes->store_index, bytes_of("")));
+    if (request->inode.kind == KV_REF_NAME)
+        add_name(writes, request->inode.name, *writes->store_index);
+    if (request->target.kind == KV_REF_NAME)
+        add_name(writes, request->target.name, *writes->store_index);
 }
 
 void own_writes_add_reply(struct own_writes *writes, struct bytes name, const struct kv_reply *reply)
@@ -49,7 +52,7 @@ void own_writes_add_reply(struct own_writes *writes, struct bytes name, const st
         time_ns = MAX(time_ns, reply->post_op_attrs[i].ctime_ns);
     add(writes, hash_write((uint64_t)time_ns, name));
     if (name.len)
-        add_name(writes, name, time_ns);
+        add_name(writes, name, (uint64_t)time_ns);
 }
 
 void own_writes_add_time(struct own_writes *writes, int64_t time_ns)

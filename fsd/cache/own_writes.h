@@ -20,18 +20,17 @@ struct own_writes {
     struct hash_set *set;
     uint64_t hashes[OWN_WRITES_MAX]; /* a ring */
     size_t next;
-    uint64_t last_index;
     struct own_name {
         uint64_t hash;
-        int64_t time_ns;   /* of the name's last change */
-        int64_t others_ns; /* the latest time of the names that it has displaced */
+        uint64_t change; /* the time of the name's last change, or its index in an embedded store */
+        uint64_t others; /* the latest such value of the names that it has displaced */
     } names[OWN_WRITES_NAMES];
 };
 
 void own_writes_close(struct own_writes *writes);
 
 /* Records the last write of an embedded store. */
-void own_writes_add_index(struct own_writes *writes);
+void own_writes_add_index(struct own_writes *writes, const struct kv_request *request);
 /* Records a server's reply. Call this for each name that the request has changed, or with an empty one. */
 void own_writes_add_reply(struct own_writes *writes, struct bytes name, const struct kv_reply *reply);
 /* Records a write that has changed no name, by the time of its event. */

@@ -32,7 +32,8 @@ enum {
 /* A position of the operation `watch`. */
 struct journal_position {
     uint64_t index, history;
-    uint64_t cursor_len;
+    uint32_t cursor_len;
+    uint32_t restarts; /* of the daemon that has saved it */
     char cursor[JOURNAL_CURSOR_BYTES];
 };
 
@@ -59,7 +60,7 @@ struct journal_header {
     uint32_t root_mode, root_uid, root_gid;
     uint32_t padding;
     uint64_t tables[JOURNAL_TABLES_BYTES / sizeof(uint64_t)]; /* struct journaled_tables */
-    /* The option notify has raised all events up to positions[position - 1]. Older daemons leave `position` 0. */
+    /* The option notify has raised all events up to positions[position - 1], unless `position` is 0. */
     _Atomic uint64_t position;
     struct journal_position positions[2];
 };

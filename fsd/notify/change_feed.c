@@ -7,6 +7,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/base/string_list.h"
 
 /* A mounted subdirectory may have been renamed, so its key is requested first. */
 static void reset_position(struct change_feed *feed)
@@ -22,10 +23,21 @@ static void save_position(struct journal_header *header, const struct kv_request
     bool fits = request->after.len <= sizeof position->cursor;
     position->index = request->offset;
     position->history = request->if_version;
-    position->cursor_len = request->after.len;
+    position->cursor_len = (uint32_t)request->after.len;
+    position->restarts = header->restarts;
     if (fits && request->after.len)
         memcpy(position->cursor, request->after.data, request->after.len);
     header->position = fits ? slot + 1 : 0;
+}
+
+/* A daemon of 0.3.0, or one without the option, may have run since the position was saved. */
+static bool inherit_position(struct journal_header *header)
+{
+    if (header->position && header->positions[header->position - 1].restarts + 1 != header->restarts)
+        header->position = 0;
+    if (header->position)
+        header->positions[header->position - 1].restarts = header->restarts;
+    return header->position;
 }
 
 static void resume_position(struct change_feed *feed)
@@ -44,8 +56,7 @@ static int set_keys(struct change_feed *feed, struct bytes subdir)
     size_t count = 0;
     feed->keys.len = 0;
     int rc = buf_reserve(&feed->keys, feed->prefixes.len + WATCH_PREFIXES_MAX * (subdir.len + 2));
-    for (size_t at = 0; rc == 0 && at < feed->prefixes.len; at += strlen(feed->prefixes.data + at) + 1) {
-        const char *prefix = feed->prefixes.data + at;
+    for (const char *prefix = NULL; rc == 0 && (prefix = string_list_next(feed->prefixes, prefix));) {
         size_t start = feed->keys.len;
         rc = buf_printf(&feed->keys, "%.*s%s%s", (int)subdir.len, subdir.len ? subdir.data : "",
                         subdir.len && prefix[0] ? "/" : "", prefix);
@@ -77,10 +88,6 @@ static bool translate_event(struct bytes subdir, struct event *event)
         event->moved = is_rename;
         event->parent = is_rename ? event->to_parent : 0;
     }
-    if (event->parent && !memchr(event->key.data, '/', event->key.len))
-        event->parent = ROOT_ID;
-    if (event->to_parent && event->to.data && !memchr(event->to.data, '/', event->to.len))
-        event->to_parent = ROOT_ID;
     if (!event->key.len)
         event->id = event->parent = event->mode = 0;
     return true;
@@ -157,7 +164,7 @@ void change_feed_start(struct change_feed *feed, uv_loop_t *loop)
 {
     feed->call = (struct kv_call){.on_reply = on_reply, .no_deadline = true};
     CHECK(uv_timer_init(loop, &feed->timer) == 0);
-    feed->is_resumed = feed->fs->journal && feed->fs->journal->header->position;
+    feed->is_resumed = feed->fs->journal && inherit_position(feed->fs->journal->header);
     reset_position(feed);
     send_requests(feed);
 }

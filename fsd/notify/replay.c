@@ -6,6 +6,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/base/string_list.h"
 #include "kvcore/os/random.h"
 
 #include <stdlib.h>
@@ -53,9 +54,15 @@ static void start_scan(struct replay *replay, enum replay_kind kind, struct byte
 static void start_due_scan(struct replay *replay)
 {
     struct replay_scan *scan = &replay->scan;
+    scan->covers_gap = scan->is_attrib_due;
+    if (!scan->is_attrib_due && scan->due_paths.len) {
+        start_scan(replay, REPLAY_ATTRIB, buf_bytes(&scan->due_paths));
+        buf_close(&scan->due_paths);
+        return;
+    }
+    buf_close(&scan->due_paths);
     start_scan(replay, scan->is_attrib_due ? REPLAY_ATTRIB : REPLAY_VERIFY, replay->feed.prefixes);
-    for (size_t at = 0; at < replay->feed.prefixes.len; at += strlen(replay->feed.prefixes.data + at) + 1) {
-        const char *prefix = replay->feed.prefixes.data + at;
+    for (const char *prefix = NULL; (prefix = string_list_next(replay->feed.prefixes, prefix));) {
         struct bytes path = bytes_of(prefix);
         for (; scan->is_attrib_due && path.len; path = replay_path_parent(path))
             replay_queue_add_first(&replay->background, (struct replay_target){REPLAY_ATTRIB, .path = path});
@@ -67,8 +74,8 @@ static void start_due_scan(struct replay *replay)
 
 static bool is_covered(const struct replay_scan *scan, struct bytes path)
 {
-    for (size_t at = 0; at < scan->paths.len; at += strlen(scan->paths.data + at) + 1)
-        if (subdir_strip(bytes_of(scan->paths.data + at), &(struct bytes){path.data, path.len}))
+    for (const char *dir = NULL; (dir = string_list_next(buf_bytes(&scan->paths), dir));)
+        if (subdir_strip(bytes_of(dir), &(struct bytes){path.data, path.len}))
             return true;
     return false;
 }
@@ -220,10 +227,10 @@ static void start_step(struct replay *replay, struct replay_step *step)
 {
     const struct replay_target *target = &step->target;
     int rc = target->kind == REPLAY_SCAN ? 0 : replay_gate_begin(&replay->gate, replay->fs, target);
-    if (target->kind == REPLAY_SCAN && replay->scan.ids.len)
+    struct buf *due = &replay->scan.due_paths;
+    if (target->kind == REPLAY_SCAN &&
+        (due->len > REPLAY_SCAN_BYTES_MAX || buf_append(due, step->text, target->path.len + target->to.len + 2) < 0))
         replay->scan.is_attrib_due = true;
-    else if (target->kind == REPLAY_SCAN)
-        start_scan(replay, REPLAY_ATTRIB, bytes_make(step->text, target->path.len + target->to.len + 2));
     if (rc <= 0) {
         finish_step(replay, step, rc);
         return;
@@ -241,11 +248,12 @@ static void advance(struct replay *replay)
     for (int i = 0; !replay->step && !replay->is_paused && i < REPLAY_BATCH_STEPS; i++) {
         if (replay->queue.has_overflowed || replay->background.has_overflowed)
             handle_overflow(replay);
-        if (!scan->ids.len && (scan->is_attrib_due || scan->is_verify_due))
+        if (!replay->queue.bytes && !scan->ids.len &&
+            (scan->is_attrib_due || scan->is_verify_due || scan->due_paths.len))
             start_due_scan(replay);
         replay->origin = replay->queue.bytes ? &replay->queue : &replay->background;
         if (!replay->queue.bytes) {
-            bool has_gap = scan->is_attrib_due || (scan->ids.len && scan->kind == REPLAY_ATTRIB);
+            bool has_gap = scan->is_attrib_due || (scan->ids.len && scan->covers_gap);
             change_feed_continue(&replay->feed, !has_gap);
             if (replay->feed.is_paused) /* the reply was immediate, and may have to wait for the notifier */
                 break;
@@ -255,7 +263,7 @@ static void advance(struct replay *replay)
         struct replay_step *step = replay_queue_take(replay->origin);
         if (step)
             start_step(replay, step);
-        else if (!scan->ids.len)
+        else if (!scan->ids.len && !scan->is_attrib_due && !scan->is_verify_due && !scan->due_paths.len)
             return;
     }
     schedule(replay, 1); /* without a delay, libuv would run the timer again before any I/O */
@@ -371,4 +379,5 @@ void replay_close(struct fs *fs)
     own_writes_close(&replay->own_writes);
     buf_close(&replay->scan.ids);
     buf_close(&replay->scan.paths);
+    buf_close(&replay->scan.due_paths);
 }

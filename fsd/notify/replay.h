@@ -25,8 +25,9 @@ enum {
     REPLAY_RETRY_MS = 100,
     REPLAY_STALE_ATTEMPTS_MAX = 50,
     REPLAY_SEARCHES_MAX = 4,
-    REPLAY_BATCH_STEPS = 1024, /* steps without the worker in one iteration of the event loop */
-    REPLAY_LOG_MS = 60000,     /* the minimum interval between warnings of one kind */
+    REPLAY_SCAN_BYTES_MAX = 64 << 10, /* of due_paths; beyond that, a scan covers all prefixes */
+    REPLAY_BATCH_STEPS = 1024,        /* steps without the worker in one iteration of the event loop */
+    REPLAY_LOG_MS = 60000,            /* the minimum interval between warnings of one kind */
 };
 
 struct replay_scan {
@@ -34,6 +35,8 @@ struct replay_scan {
     struct buf paths;                  /* that the scan covers, each followed by a null byte */
     enum replay_kind kind;             /* REPLAY_ATTRIB or REPLAY_VERIFY */
     bool is_attrib_due, is_verify_due; /* such a scan of the prefixes follows this one */
+    struct buf due_paths;              /* of renamed directories, likewise */
+    bool covers_gap;                   /* the scan stands for unknown changes */
 };
 
 /* A zeroed struct raises no events. */

@@ -14,6 +14,7 @@
 
 enum {
     PLACEHOLDER_TIMEOUT_S = 3600, /* of its attributes, so that a permission check sends no getattr */
+    MOUNT_SCAN_MS = 250,          /* less than a container needs to start */
     EXEC_POLL_MS = 100,           /* how often a waiting execve(2) checks for signals */
 };
 
@@ -30,7 +31,9 @@ static int prepare_self(struct fs *fs, struct replay_target *target)
 int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct replay_target *step)
 {
     struct replay_target *target = &gate->worker.target;
-    gate->worker = (struct replay_worker){.fs = fs, .target = *step};
+    bool has_nested = gate->worker.has_nested;
+    gate->is_own_thread |= gate->worker.is_recognized;
+    gate->worker = (struct replay_worker){.fs = fs, .target = *step, .has_nested = has_nested};
     gate->worker.journaled_thread = fs->journal ? &fs->journal->header->replay_thread : NULL;
     gate->is_checked[REPLAY_FIRST_NAME] = gate->is_checked[REPLAY_SECOND_NAME] = false;
     gate->modified_id = gate->error = 0;
@@ -40,8 +43,14 @@ int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct repl
         return 0;
     /* Such an attempt may drop the dentry before any lookup. */
     if (target->early_attempts && (target->uses_placeholder || replay_target_changes_name(target)) &&
-        !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, target->dirs[REPLAY_FIRST_NAME]))
+        !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, target->dirs[REPLAY_FIRST_NAME], gate->worker.has_nested))
         return -EBUSY;
+    int64_t now_ms = clock_now_ms();
+    gate->worker.scans_mounts = target->is_dir && replay_target_changes_name(target) && now_ms >= gate->next_scan_ms &&
+                                (!target->id || fs_kernel_has_inode(fs, target->id));
+    if (gate->worker.scans_mounts)
+        gate->next_scan_ms = now_ms + MOUNT_SCAN_MS;
+    gate->dir_count += target->is_dir;
     const struct open_inode *opened = open_files_find_inode(&fs->open_files, target->id);
     gate->worker.may_be_executed = !fs_has_handles(fs) || (opened && opened->exec_count);
     gate->written_id = target->kind == REPLAY_CLOSE ? target->id : 0;
@@ -75,7 +84,8 @@ bool replay_gate_poll_old_thread(struct replay_gate *gate, struct fs *fs)
 
 static bool is_placeholder(uint64_t ino)
 {
-    return ino >= CONTROL_INO_PLACEHOLDER_FILE && ino <= CONTROL_INO_PLACEHOLDER_PARENT;
+    return ino == CONTROL_INO_PLACEHOLDER_FILE || ino == CONTROL_INO_PLACEHOLDER_PARENT ||
+           (ino >= CONTROL_INO_PLACEHOLDER_DIR && ino < CONTROL_INO_PLACEHOLDER_DIR + CONTROL_PLACEHOLDER_DIRS);
 }
 
 static struct stat placeholder_attr(const struct kernel_request *req, uint64_t ino)
@@ -94,9 +104,11 @@ static void reply_placeholder(struct kernel_request *req, uint64_t ino)
     kernel_reply_entry(req, &entry);
 }
 
-static uint64_t placeholder_of(const struct replay_target *target)
+/* A program may still hold the dentry of the last directory, which a rename could not move. */
+static uint64_t placeholder_of(const struct replay_gate *gate)
 {
-    return target->is_dir ? CONTROL_INO_PLACEHOLDER_DIR : CONTROL_INO_PLACEHOLDER_FILE;
+    return gate->worker.target.is_dir ? CONTROL_INO_PLACEHOLDER_DIR + gate->dir_count % CONTROL_PLACEHOLDER_DIRS
+                                      : CONTROL_INO_PLACEHOLDER_FILE;
 }
 
 /* The worker holds the inode's lock, so the kernel has applied the previous unchecked reply. The invalidation makes it
@@ -174,7 +186,8 @@ static void reply_name(struct replay_gate *gate, struct kernel_request *req, enu
 {
     struct replay_worker *worker = &gate->worker;
     const struct replay_target *target = &worker->target;
-    if (!error && !gate->is_checked[name] && !replay_names_may_drop(worker->fs, target, name, id_of_ino(req->ino)))
+    if (!error && !gate->is_checked[name] &&
+        !replay_names_may_drop(worker->fs, target, name, id_of_ino(req->ino), gate->worker.has_nested))
         error = -EBUSY;
     gate->error = error;
     gate->is_checked[name] = !error;
@@ -183,7 +196,7 @@ static void reply_name(struct replay_gate *gate, struct kernel_request *req, enu
     if (error || replay_target_adds(target, name))
         kernel_reply_error(req, error ? ENOMEM : ENOENT);
     else
-        reply_placeholder(req, placeholder_of(target));
+        reply_placeholder(req, placeholder_of(gate));
 }
 
 /* Returns 0 if the store's reply for the name permits the event, and -ENOENT if a later change has superseded it. */
@@ -233,7 +246,7 @@ static bool serve_inode(struct replay_gate *gate, struct kernel_request *req, st
         return true;
     }
     if (!target->mode || is_dir(fs, id) || replay_names_needs_check(fs, target, REPLAY_FIRST_NAME) ||
-        (id != target->id && !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, dir)))
+        (id != target->id && !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, dir, gate->worker.has_nested)))
         return false;
     if (!target->is_dir && fs_kernel_has_inode(fs, target->id) &&
         kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0) {
@@ -279,7 +292,7 @@ static void serve_name_change(struct replay_gate *gate, struct kernel_request *r
         if (worker->dirs[i])
             attr_barrier_record(worker->fs->barrier, id_of_ino(worker->dirs[i]), &changed);
     if (req->opcode == FUSE_MKNOD || req->opcode == FUSE_MKDIR)
-        reply_placeholder(req, placeholder_of(&worker->target));
+        reply_placeholder(req, placeholder_of(gate));
     else
         kernel_reply_error(req, 0);
 }
@@ -353,7 +366,7 @@ bool replay_gate_serve(struct replay_gate *gate, struct kernel_request *req, con
     if (thread != fs_of(req)->replay_thread)
         return false;
     if (req->opcode != FUSE_STATFS)
-        return gate->worker.is_recognized && serve_worker(gate, req, message + 1);
+        return (gate->worker.is_recognized || gate->is_own_thread) && serve_worker(gate, req, message + 1);
     gate->worker.is_recognized = req->ino == FUSE_ROOT_ID;
     kernel_reply_error(req, EOPNOTSUPP);
     return true;

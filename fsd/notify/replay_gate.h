@@ -28,6 +28,9 @@ struct replay_gate {
     uint64_t written_id;  /* the inode that the worker may open for writing, or 0 */
     uint64_t modified_id; /* the inode for which the worker has got the reply to a setattr, or 0 */
     int error;            /* why the gate has rejected the step, which the worker's errno does not show; or 0 */
+    bool is_own_thread;   /* an earlier STATFS has shown that the kernel reports the workers by their ids */
+    unsigned dir_count;   /* the steps for directories so far */
+    int64_t next_scan_ms; /* until then, worker.has_nested counts as current */
     int old_thread;       /* the worker of the previous daemon while it may still send requests, or 0 */
 };
 

@@ -55,19 +55,23 @@ bool replay_names_locate(const struct fs *fs, struct replay_target *target, repl
     return is_watched || has_inode;
 }
 
-/* An overlay or a nested mount may depend on the dentry. If its inode has lost that name for good, the next lookup
+/* An overlay or a nested mount may depend on the dentry. If its inode was removed, the next lookup
  * by any program would drop it too. The mount of an embedded store records no dentries. */
-bool replay_names_may_drop(const struct fs *fs, const struct replay_target *target, enum replay_name name, uint64_t dir)
+bool replay_names_may_drop(const struct fs *fs, const struct replay_target *target, enum replay_name name, uint64_t dir,
+                           bool has_nested)
 {
     struct bytes text = bytes_of(replay_path_name(replay_target_path(target, name)));
     bool is_pinned = fs->submounts || (fs->recalls && fs->recalls->stacked.has_overlay);
     if (target->dirs[name] == REPLAY_HIDDEN_DIR)
         return true;
     if (!fs_records_dentries(fs) || fs->dentries.incomplete)
-        return !is_pinned && !(target->is_dir && moved_dirs_may_have_mount(fs, 0, text, 0));
+        return !is_pinned && !(target->is_dir && fs_kernel_has_inode(fs, target->id) && has_nested) &&
+               !(target->is_dir && moved_dirs_may_have_mount(fs, 0, text, 0));
     uint64_t id = dentries_find(&fs->dentries, dir, text);
-    if (!id || lookup_counts_is_unlinked(&fs->inodes, id) || (target->kind == REPLAY_DELETE && id == target->id))
+    if (!id || lookup_counts_is_unlinked(&fs->inodes, id) ||
+        (target->kind == REPLAY_DELETE && id == target->id && !target->is_dir))
         return true;
+    is_pinned |= has_nested && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY);
     return !is_pinned && !moved_dirs_may_have_mount(fs, dir, text, 0);
 }
 

@@ -151,7 +151,7 @@ static struct replay_target target_of(const struct event *event, bool *ret_moves
     return target;
 }
 
-/* Returns a rename to this name, from where nobody watches. */
+/* Returns a rename to this name, from a directory without watchers. */
 static struct replay_target derive_arrival(const struct replay_target *origin, enum replay_name name)
 {
     struct replay_target arrival = derive(origin, REPLAY_MOVE, name);
@@ -186,6 +186,8 @@ static void add_move_successors(struct replay_queue *queue, const struct replay_
     if (result == REPLAY_DONE) { /* in place of IN_MOVE_SELF */
         insert(queue, next, derive(move, REPLAY_ATTRIB, REPLAY_SECOND_NAME));
     } else if (has_source) {
+        if (move->is_dir && result == REPLAY_DENIED) /* this lookup moves the dentry, with its nested mounts */
+            insert(queue, next, (struct replay_target){REPLAY_VERIFY, .path = move->to});
         insert(queue, next, derive(move, REPLAY_DELETE, REPLAY_FIRST_NAME));
         insert(queue, next, derive_arrival(move, REPLAY_SECOND_NAME));
     } else {

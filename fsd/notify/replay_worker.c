@@ -2,6 +2,7 @@
 
 #include "fsd/host/event_calls.h"
 #include "fsd/host/inode_probe.h"
+#include "fsd/host/mountinfo.h"
 #include "fsd/state/control_inodes.h"
 
 #include <errno.h>
@@ -61,6 +62,11 @@ static int raise_on_fd(struct replay_worker *worker, int fd, const struct stat *
         return is_file ? raise_close(worker, fd, attr) : 0;
     if (target->kind == REPLAY_MODIFY && is_file)
         return raise_modify(worker, fd);
+    /* Later steps need a directory's new permissions, which the gate never fetches. */
+    if (target->is_dir && target->index && attr->st_ino == target->id && geteuid() != 0) {
+        worker->phase = REPLAY_FETCHING;
+        (void)inode_probe_fetch(fd);
+    }
     return target->kind == REPLAY_VERIFY ? 0 : event_calls_attrib(fd);
 }
 
@@ -204,6 +210,8 @@ static void publish_thread(struct replay_worker *worker, int thread)
 void replay_worker_run(struct replay_worker *worker)
 {
     worker->thread = gettid();
+    if (worker->scans_mounts)
+        worker->has_nested = mountinfo_find_nested(worker->fs->device_number, true) != 0;
     publish_thread(worker, worker->thread);
     worker->error = inode_probe_enter(worker->fs->mountpoint, worker->fs->device_number);
     if (worker->error == 0) {

@@ -32,7 +32,7 @@ static void send_close(struct fs *fs, uint64_t id)
     const struct kv_request request = {.op = KV_OP_CLOSE, .inode = kv_ref_id(id)};
     const struct kv_reply *reply = backend_submit(fs->backend, &request, &close->call);
     if (index && *index != old_index)
-        own_writes_add_index(fs->own_writes);
+        own_writes_add_index(fs->own_writes, &request);
     if (reply)
         on_reply(&close->call, reply);
 }

@@ -157,7 +157,7 @@ static const struct kv_reply *send_to_embedded(struct fs_call *call, const struc
     fs->calls.requests++;
     const struct kv_reply *reply = backend_submit(fs->backend, request, &call->call);
     if (index && *index != old_index)
-        own_writes_add_index(fs->own_writes);
+        own_writes_add_index(fs->own_writes, request);
     return reply;
 }
 

@@ -10,8 +10,9 @@ enum {
     CONTROL_INO_DIR = 2, /* .kvfs itself */
     /* These have no name there (fsd/notify/replay_gate.h). */
     CONTROL_INO_PLACEHOLDER_FILE = 7,
-    CONTROL_INO_PLACEHOLDER_DIR = 8,
-    CONTROL_INO_PLACEHOLDER_PARENT = 9,
+    CONTROL_INO_PLACEHOLDER_PARENT = 8,
+    CONTROL_INO_PLACEHOLDER_DIR = 512, /* the first of these: */
+    CONTROL_PLACEHOLDER_DIRS = 512,
 };
 
 /* Returns whether the inode number belongs to .kvfs or a file in it. Number 1 is the store's root. */

@@ -116,10 +116,25 @@ watch_config() {
     mkdir -p "$M/config/old/volume"
     mount -t tmpfs tmpfs "$M/config/old/volume" || skip "cannot mount a tmpfs here"
     forget_events config
+    sleep 0.3 # until the kernel's timeout for the name has ended, which nothing shows
     kv mv config/old config/new
     kv set config/file 1
     await_events 'ATTRIB,ISDIR config' 'CREATE config/file'
     umount "$M/config/new/volume"
+}
+
+@test "a renamed directory keeps a container's nested mount" {
+    is_long
+    needs_root 'to mount a tmpfs'
+    BATS_TEST_FILENAME=notify_over_unix.bats watch_config
+    mkdir -p "$M/config/old/volume"
+    unshare --mount sh -c 'mount -t tmpfs tmpfs "$0/volume" && touch "$1" && exec sleep infinity' "$M/config/old" "$T/mounted" 3>&- &
+    WATCHERS+=($!)
+    wait_until test -e "$T/mounted"
+    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+    kv mv config/old config/new
+    drain_events config
+    grep "$M/config/.*/volume" "/proc/$!/mountinfo"
 }
 
 @test "the watch of a file gets its changes, also if it is executable" {
@@ -136,14 +151,18 @@ watch_config() {
     BATS_TEST_FILENAME=notify_over_unix.bats watch_config
     start_watcher config/app
     forget_events config
-    requests=$(grep '^requests.total:' "$M/.kvfs/stats")
+    exec 4<"$M/.kvfs" # a path through the changed root would cost a request
+    requests=$(grep '^requests.total:' /proc/self/fd/4/stats)
     kv set config/app 22
     kv set config/sub/new 1
     kv mv config/sub/new config/new
     kv mv config/app config/sub/app
+    kv mv config/new new
+    kv mv new config/new
     kv del config/new
     await_events 'CLOSE_WRITE,CLOSE config/app' 'MOVED_TO config/new' 'MOVED_FROM config/app' 'DELETE config/new'
-    is "$requests" grep '^requests.total:' "$M/.kvfs/stats"
+    is "$requests" grep '^requests.total:' /proc/self/fd/4/stats
+    exec 4<&-
 }
 
 @test "no event makes the execution of a file fail" {

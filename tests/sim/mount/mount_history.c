@@ -338,7 +338,7 @@ static void check_name(const struct observer *observer, unsigned name, uint64_t 
 {
     if (is_allowed(past.names[name], observer->start, (struct claim){CLAIM_ID, .value = id}))
         return;
-    if (kind == VIOLATION_NAME && id && is_misrenamed(observer, name, id))
+    if (kind == VIOLATION_NAME && id && find_inode(id) && is_misrenamed(observer, name, id))
         kind = VIOLATION_OVERTAKING;
     report(observer, kind, past.names[name], run_format("%s for %s", text_of_id(id), past_paths[name]));
 }

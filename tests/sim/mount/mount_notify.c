@@ -144,7 +144,7 @@ bool __wrap_signals_is_exiting(pid_t thread) { return __wrap_signals_is_killed(t
 /* --- bugs --- */
 
 WRAP(kernel_reply_entry);
-WRAP(replay_queue_finish);
+WRAP(replay_names_locate);
 
 int __wrap_kernel_reply_entry(struct kernel_request *req, const struct kernel_entry *entry)
 {
@@ -154,10 +154,10 @@ int __wrap_kernel_reply_entry(struct kernel_request *req, const struct kernel_en
     return __real_kernel_reply_entry(req, &altered);
 }
 
-bool __wrap_replay_queue_finish(struct replay_queue *queue, struct replay_step *step, enum replay_result result)
+bool __wrap_replay_names_locate(const struct fs *fs, struct replay_target *target, replay_path_text texts[REPLAY_NAMES])
 {
-    bool is_lost = run_has_bug(BUG_LOST_STEP) && result != REPLAY_DONE;
-    return __real_replay_queue_finish(queue, step, is_lost ? REPLAY_DONE : result);
+    bool is_lost = run_has_bug(BUG_LOST_STEP) && !fs_kernel_has_inode(fs, target->id);
+    return __real_replay_names_locate(fs, target, texts) && !is_lost;
 }
 
 /* --- checks --- */
@@ -166,7 +166,7 @@ static bool is_replaying(const struct host *host)
 {
     const struct fs *fs = host->device->conn.fs;
     return fs->replay->step || fs->replay->queue.bytes || fs->replay->background.bytes || fs->replay->scan.ids.len ||
-           fs->replay->scan.is_attrib_due || fs->replay->scan.is_verify_due;
+           fs->replay->scan.is_attrib_due || fs->replay->scan.is_verify_due || fs->replay->scan.due_paths.len;
 }
 
 /* Returns FILE_NAMES if no event is missing. */

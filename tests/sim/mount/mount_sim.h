@@ -163,7 +163,7 @@
     X(LOST_HOLD, "lost-hold")                   /* `hello` starts no in-use query for the holds of cached replies */   \
     X(CACHED_PLACEHOLDER, "cached-placeholder") /* the dentry of a replayed name has a timeout */                      \
     X(OLD_WORKER, "old-worker") /* a successor executes the calls that its predecessor was replaying */                \
-    X(LOST_STEP, "lost-step")   /* a step that has raised no event has no successor */                                 \
+    X(LOST_STEP, "lost-step")   /* a file that the kernel does not have raises no event */                             \
     X(SHORT_READ, "short-read") /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,

@@ -8,7 +8,7 @@
 #include <sys/param.h>
 
 enum {
-    PLACEHOLDER_NODEID_MAX = 9, /* the directories of replayed names may lose their dentries */
+    PLACEHOLDER_NODEID_MAX = 1023, /* the directories of replayed names may lose their dentries */
     STALL_POLL_US = 10000,
     STALL_US_MAX = 60000000, /* a first lookup holds a lock for which the rest of the run may wait */
 };

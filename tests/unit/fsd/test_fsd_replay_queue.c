@@ -214,7 +214,7 @@ static void own_writes_are_bounded_and_exclude_evictions(void **state)
     static uint64_t index;
     static struct own_writes writes = {.store_index = &index};
     for (index = 1; index <= OWN_WRITES_MAX + 1; index++)
-        own_writes_add_index(&writes);
+        own_writes_add_index(&writes, &(struct kv_request){0});
     assert_false(is_own(&writes, "create", "a", 1));
     assert_true(is_own(&writes, "create", "a", 2));
     assert_false(is_own(&writes, "evict", "a", 2));
