@@ -297,11 +297,27 @@ static void serve_name_change(struct replay_gate *gate, struct kernel_request *r
         kernel_reply_error(req, 0);
 }
 
+/* The store may have freed the inode during an outage. Its watch still needs the kernel to see that it has no link. */
+static const struct kv_request *finish_self(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct stat attr;
+    if (!reply->error || fs_errno(call, reply->error) != ESTALE ||
+        inode_probe_peek(call->fs->replay_gate->worker.fd, &attr) < 0)
+        return finish_attr(call, reply);
+    attr.st_nlink = 0;
+    kernel_reply_attr(call->req, &attr, 0);
+    return NULL;
+}
+
 /* A getattr during a change of names must not wait, because it holds the directory's lock. */
 static bool serve_getattr(const struct replay_worker *worker, struct kernel_request *req)
 {
     const struct replay_target *target = &worker->target;
     bool is_own_file = !target->is_dir && req->ino == ino_of_id(target->id);
+    if (target->kind == REPLAY_SELF && worker->phase == REPLAY_FETCHING) {
+        fs_run(req, finish_self, target->id, &(struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(target->id)});
+        return true;
+    }
     if (worker->phase != REPLAY_NAMING &&
         (worker->phase == REPLAY_FETCHING || !target->mode || control_inodes_has_ino(req->ino)))
         return false;

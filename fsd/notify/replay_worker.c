@@ -106,14 +106,15 @@ static int link_dir_alias(void)
 /* The kernel raises IN_DELETE_SELF when it frees a dentry whose inode has no link. */
 static int raise_by_alias(struct replay_worker *worker)
 {
-    worker->phase = REPLAY_FETCHING;
     struct stat attr = {.st_nlink = 1};
     int rc = worker->target.is_dir ? link_dir_alias() : 0;
     int fd = rc < 0 ? rc : event_calls_open(AT_FDCWD, CONTROL_DIR_NAME "/" REPLAY_WORKER_ALIAS);
+    worker->fd = fd;
+    worker->phase = REPLAY_FETCHING;
     for (int i = 0; fd >= 0 && rc == 0 && attr.st_nlink && i < ATTEMPTS_MAX; i++)
         if ((rc = inode_probe_fetch(fd)) == 0)
             rc = inode_probe_peek(fd, &attr);
-    if (fd >= 0 && (rc == 0 || rc == -ESTALE)) /* the store may have deleted the inode during an outage */
+    if (fd >= 0 && rc == 0)
         rc = event_calls_attrib(fd);
     if (fd >= 0)
         inode_probe_close(fd);

@@ -49,9 +49,12 @@ while_stopped() {
     start_server --dir "$T/data"
     watch_config "$KV_STORE"
     kill "${WATCHERS[0]}"
-    change() { kv set --replace config/app 2 && kill_server && start_server --dir "$T/data"; }
+    change() {
+        kv set --replace config/app 2 && kill_server && start_server --dir "$T/data" --lease 100ms
+        wait_until grep -q 'released .* unlinked' "$T/server.log"
+    }
     while_stopped change
-    await_events '\(ATTRIB\|DELETE_SELF\) config/app'
+    await_events 'DELETE_SELF config/app'
 }
 
 @test "changes that the store no longer has raise IN_ATTRIB" {
