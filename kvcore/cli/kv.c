@@ -124,8 +124,8 @@ static const struct command commands[] = {
      "  -f, --force        ignore missing keys\n",
      run_rm},
     {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory atomically",
-     "As with rename(2), an existing TO is replaced. Between two shards of a cluster, only a file with a single\n"
-     "link can be renamed.\n\n"
+     "As with rename(2), an existing TO is replaced. Between two shards of a cluster, large directories, hard\n"
+     "links and --exchange fail with EXDEV; see \"Renames between shards\" in kv(1).\n\n"
      "  -n, --no-replace    fail if TO exists\n"
      "  --exchange          swap FROM and TO\n",
      run_mv},
@@ -190,9 +190,9 @@ static const struct command commands[] = {
      "reads.\n\n" QUIET_HELP,
      run_export},
     {"dump", "[-q] FILE", "Write the whole store to one file",
-     "FILE is a tar archive (pax, lz4) that tar can read; '-' is standard output. The dump is named FILE.part until\n"
-     "it is complete. It shows each shard at one instant, or warns if that is not possible. The data is first\n"
-     "stored uncompressed in $TMPDIR, or else beside FILE (for '-', in /var/tmp).\n\n" QUIET_HELP,
+     "FILE is a compressed archive that `tar -I lz4` reads; '-' is standard output. The dump is named FILE.part\n"
+     "until it is complete. It shows each shard at one instant, or warns if that is not possible. The data is\n"
+     "first stored uncompressed in $TMPDIR, or else beside FILE (for '-', in /var/tmp).\n\n" QUIET_HELP,
      run_dump},
     {"load", "[-q] [--merge | --replace | --check] FILE", "Restore a dump into the store",
      "The whole FILE is verified before anything is written, unless it is '-' (standard input).\n\n"
@@ -305,10 +305,7 @@ static const struct command commands[] = {
      "  --delete-data        reset, remove: also delete the server's data\n"
      "  --group GROUP        client: give only this group full access; by default, every local user has it\n"
      "  --root-only          client: only root can read the password, and the mount has ordinary file permissions\n\n"
-     "Every command can be repeated. For example:\n"
-     "  kv setup init a,b,c\n"
-     "  kv setup apply\n"
-     "  ssh root@x kv setup client --private /mnt/kv < kvfs-setup/client\n",
+     "Every command can be repeated.\n",
      run_setup},
     {"config", "[--node] ACTION [ARGUMENT...]", "Show or change the settings of running daemons",
      "  get [PATTERN]        show the settings, and whether each is live or needs a restart; PATTERN is a shell glob\n"
@@ -328,15 +325,14 @@ static const struct command commands[] = {
      "  permit NAME PERMISSION...    replace the permissions\n"
      "  remove NAME                  remove the user\n"
      "  list                         show the users and their permissions\n\n"
-     "PERMISSION is read=PREFIX, write=PREFIX, admin=PREFIX or monitor: kv user add alice read=config write=jobs\n",
+     "PERMISSION is read=PREFIX, write=PREFIX, admin=PREFIX or monitor.\n",
      run_user},
     {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
     {"passwd", "[-f FILE [-k | -D]] [USER [PERMISSION...]]",
      "Hash a password, or create or change a line of the users file",
      "Prompts for the password, or reads it from standard input. Needs no store. PERMISSION is\n"
      "read=PREFIX, write=PREFIX, admin=PREFIX, or monitor, which shows the servers' state and key names but no "
-     "values:\n"
-     "kv passwd alice read=config write=jobs\n\n"
+     "values.\n\n"
      "  -f, --file FILE        write the line to this users file; given permissions replace the old ones\n"
      "  -k, --keep-password    change only the user's permissions\n"
      "  -D, --delete           remove the user\n",

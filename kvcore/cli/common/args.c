@@ -1,6 +1,7 @@
 #include "kvcore/cli/common/args.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/cli/common/examples.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/config/long_options.h"
 #include "kvcore/text/duration.h"
@@ -16,6 +17,7 @@ void command_print_help(const struct command *command, FILE *out)
             command->summary);
     if (command->help)
         fprintf(out, "\n%s", command->help);
+    examples_print(command->name, out);
 }
 
 void args_fail(const struct args *args, const char *format, ...)
