@@ -3,6 +3,7 @@
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/hash_set.h"
+#include "kvcore/os/mount_table.h"
 #include "kvcore/topology/address.h"
 
 #include <dirent.h>
@@ -18,57 +19,13 @@
 #include <unistd.h>
 #include <xxhash.h>
 
-/* Decodes the kernel's octal escapes in place, such as "\040" for a space. */
-static void unescape(char *text)
-{
-    char *out = text;
-    for (const char *in = text; *in; out++) {
-        unsigned code;
-        if (in[0] == '\\' && sscanf(in + 1, "%3o", &code) == 1) {
-            *out = (char)code;
-            in += 4;
-        } else {
-            *out = *in++;
-        }
-    }
-    *out = '\0';
-}
-
-/* A line of mountinfo. */
-struct mountinfo_entry {
-    unsigned id, parent_id;
-    char device[32], root[PATH_MAX], path[PATH_MAX], type[64], source[PATH_MAX];
-};
-
-/* Parses the next valid line and advances *text. Returns false at the end. */
-static bool next_entry(const char **text, struct mountinfo_entry *ret_entry)
-{
-    while (*text && **text) {
-        char line[4 * PATH_MAX]; /* sscanf would measure the whole text for each line */
-        const char *end = strchrnul(*text, '\n');
-        snprintf(line, sizeof line, "%.*s", (int)(end - *text), *text);
-        *text = *end ? end + 1 : NULL;
-        const char *dash = strstr(line, " - ");
-        if (!dash ||
-            sscanf(line, "%u %u %31s %4095s %4095s", &ret_entry->id, &ret_entry->parent_id, ret_entry->device,
-                   ret_entry->root, ret_entry->path) != 5 ||
-            sscanf(dash, " - %63s %4095s", ret_entry->type, ret_entry->source) != 2)
-            continue;
-        unescape(ret_entry->root);
-        unescape(ret_entry->path);
-        unescape(ret_entry->source);
-        return true;
-    }
-    return false;
-}
-
 /* `type` is a pattern for fnmatch(3). */
 static bool find_device(const char *type, const char *path, const char *mountinfo, char *ret_device,
                         size_t device_bytes)
 {
     struct mountinfo_entry entry;
     bool found = false;
-    while (next_entry(&mountinfo, &entry)) {
+    while (mount_table_next(&mountinfo, &entry)) {
         if (strcmp(entry.path, path) != 0 || fnmatch(type, entry.type, 0) != 0)
             continue;
         snprintf(ret_device, device_bytes, "%s", entry.device);
@@ -93,7 +50,7 @@ bool mountinfo_find_path(const char *device, const char *mountinfo, char *path, 
     char old_path[PATH_MAX];
     bool found = false;
     snprintf(old_path, sizeof old_path, "%s", path);
-    while (next_entry(&mountinfo, &entry)) {
+    while (mount_table_next(&mountinfo, &entry)) {
         if (strcmp(entry.device, device) != 0) {
             found &= strcmp(entry.path, path) != 0; /* this mount covers the one found earlier */
         } else if (!found || strcmp(entry.path, old_path) == 0) {
@@ -118,7 +75,7 @@ static bool stores_overlap(const char *a, const char *b)
 bool mountinfo_find_store(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes)
 {
     struct mountinfo_entry entry;
-    while (next_entry(&mountinfo, &entry))
+    while (mount_table_next(&mountinfo, &entry))
         if (strcmp(entry.type, "fuse.kvfs") == 0 && stores_overlap(entry.source, store)) {
             snprintf(ret_path, path_bytes, "%s", entry.path);
             return true;
@@ -131,7 +88,7 @@ bool mountinfo_find_root(const char *store, const char *mountinfo, char *ret_pat
     struct mountinfo_entry entry;
     struct address wanted, shown;
     struct errmsg errmsg;
-    while (next_entry(&mountinfo, &entry)) {
+    while (mount_table_next(&mountinfo, &entry)) {
         if (strcmp(entry.type, "fuse.kvfs") != 0 || !stores_overlap(entry.source, store) ||
             address_parse(store, &wanted, &errmsg) < 0 || address_parse(entry.source, &shown, &errmsg) < 0 ||
             strlen(shown.path) > strlen(wanted.path))
@@ -162,7 +119,7 @@ static void visit_dirs(const char *device, const char *mountinfo, bool has_sourc
 {
     struct mountinfo_entry entry;
     struct buf found = {0};
-    for (const char *text = mountinfo; next_entry(&text, &entry);) {
+    for (const char *text = mountinfo; mount_table_next(&text, &entry);) {
         if (strcmp(entry.device, device) != 0)
             continue;
         if (has_sources && entry.root[0] == '/' && entry.root[1])
@@ -170,7 +127,7 @@ static void visit_dirs(const char *device, const char *mountinfo, bool has_sourc
         (void)buf_append(&found, &entry, sizeof entry);
     }
     /* A second pass, since a mount may be listed before its parent. */
-    while (found.len && next_entry(&mountinfo, &entry))
+    while (found.len && mount_table_next(&mountinfo, &entry))
         BUF_FOREACH(const struct mountinfo_entry, parent, &found)
             if (parent->id == entry.parent_id)
                 report_mount_point(parent, &entry, on_directory, user);

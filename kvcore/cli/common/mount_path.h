@@ -1,0 +1,27 @@
+/* Translates a local path inside a kvfs mount to the mount's store and a key.
+ *
+ * Everything comes from /proc/self/mountinfo, which contains no credentials. No request goes to a kvfs mount, because
+ * the mount may be unresponsive. Symbolic links are therefore followed only outside such mounts. Inside, ".." removes
+ * the previous component, and the store follows the links.
+ */
+#ifndef KV_CLI_COMMON_MOUNT_PATH_H
+#define KV_CLI_COMMON_MOUNT_PATH_H
+
+#include "kvcore/base/errmsg.h"
+
+#include <limits.h>
+#include <stdbool.h>
+
+struct mount_path {
+    char mountpoint[PATH_MAX];
+    char store[PATH_MAX];   /* the address of the whole store, even if only a directory of it is mounted */
+    char key[3 * PATH_MAX]; /* relative to the store's root, which is "" */
+    bool is_redis;          /* `store` is the URL of a Redis */
+    bool is_mountpoint;     /* the path is the mount point itself */
+};
+
+/* `path` may be relative, and need not exist. Returns -ENOENT if it is not inside a kvfs mount. Every error sets
+ * `errmsg`. Reads the mount table once in each process. */
+int mount_path_find(const char *path, struct mount_path *ret_mount, struct errmsg *errmsg);
+
+#endif

@@ -1,0 +1,17 @@
+/* Parses the text of /proc/PID/mountinfo (proc(5)). */
+#ifndef KV_OS_MOUNT_TABLE_H
+#define KV_OS_MOUNT_TABLE_H
+
+#include <limits.h>
+#include <stdbool.h>
+
+/* A line of mountinfo. */
+struct mountinfo_entry {
+    unsigned id, parent_id;
+    char device[32], root[PATH_MAX], path[PATH_MAX], type[64], source[PATH_MAX];
+};
+
+/* Parses the next valid line and advances *text. Returns false at the end. */
+bool mount_table_next(const char **text, struct mountinfo_entry *ret_entry);
+
+#endif
