@@ -206,6 +206,17 @@ static uint64_t hash_first_mount(pid_t process)
     return len > 0 ? XXH3_64bits(start, (size_t)len) : 0;
 }
 
+/* Returns the next process with a mount namespace that is not in `seen`, or 0. */
+static pid_t next_namespace(DIR *processes, const struct hash_set *seen, uint64_t *ret_hash)
+{
+    for (const struct dirent *entry; (entry = readdir(processes));) {
+        pid_t process = atoi(entry->d_name);
+        if (process && (*ret_hash = hash_first_mount(process)) && !hash_set_has(seen, *ret_hash))
+            return process;
+    }
+    return 0;
+}
+
 pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces)
 {
     int result = has_nested(0, device);
@@ -214,13 +225,10 @@ pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces)
         result = atoi(self);
     DIR *processes = result == 0 && in_all_namespaces ? opendir("/proc") : NULL;
     struct hash_set *seen = NULL;
+    uint64_t hash;
     if (!processes)
         return result;
-    for (const struct dirent *entry; result == 0 && (entry = readdir(processes));) {
-        pid_t process = atoi(entry->d_name);
-        uint64_t hash = process ? hash_first_mount(process) : 0;
-        if (!hash || hash_set_has(seen, hash))
-            continue;
+    for (pid_t process; result == 0 && (process = next_namespace(processes, seen, &hash));) {
         int found = has_nested(process, device);
         if (found == 0)
             (void)hash_set_add(&seen, hash);
@@ -229,6 +237,23 @@ pid_t mountinfo_find_nested(const char *device, bool in_all_namespaces)
     hash_set_free(&seen);
     closedir(processes);
     return result;
+}
+
+void mountinfo_visit_nested(const char *device, mountinfo_dir_visitor *on_directory, void *user)
+{
+    DIR *processes = opendir("/proc");
+    struct hash_set *seen = NULL;
+    uint64_t hash;
+    if (!processes)
+        return;
+    for (pid_t process; (process = next_namespace(processes, seen, &hash));) {
+        struct buf text = read_mountinfo(process);
+        if (text.data && hash_set_add(&seen, hash))
+            visit_dirs(device, text.data, false, on_directory, user);
+        buf_close(&text);
+    }
+    hash_set_free(&seen);
+    closedir(processes);
 }
 
 bool mountinfo_has_changed(int *fd)

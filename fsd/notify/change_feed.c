@@ -88,6 +88,10 @@ static bool translate_event(struct bytes subdir, struct event *event)
         event->moved = is_rename;
         event->parent = is_rename ? event->to_parent : 0;
     }
+    if (event->parent && !memchr(event->key.data, '/', event->key.len))
+        event->parent = ROOT_ID;
+    if (event->to_parent && event->to.data && !memchr(event->to.data, '/', event->to.len))
+        event->to_parent = ROOT_ID;
     if (!event->key.len)
         event->id = event->parent = event->mode = 0;
     return true;

@@ -186,7 +186,11 @@ static void on_found(struct kv_call *call, const struct kv_reply *reply)
         replay_queue_add_first(replay->origin,
                                (struct replay_target){REPLAY_VERIFY, .id = replay->gate.worker.lost_dir, .path = path});
         uv_timer_start(&replay->timer, on_timer, 0, 0);
+    } else if (step->target.kind == REPLAY_SELF && (reply->error == -ENOENT || reply->error == -ESTALE)) {
+        step->target.is_removed = true;
+        end_step(replay, step, -EAGAIN);
     } else {
+        step->target.searches -= reply->error == -ETIMEDOUT;
         end_step(replay, step, reply->error == -ETIMEDOUT ? reply->error : -ENOENT);
     }
 }
@@ -202,7 +206,7 @@ static void search_dir(struct replay *replay, struct replay_step *step, uint64_t
         on_found(&replay->search, reply);
 }
 
-static void on_work(uv_work_t *work) { replay_worker_run(&container_of(work, struct replay, work)->gate.worker); }
+static void on_work(uv_work_t *work) { replay_gate_run(&container_of(work, struct replay, work)->gate); }
 
 static void on_worked(uv_work_t *work, int status)
 {
@@ -232,7 +236,10 @@ static void start_step(struct replay *replay, struct replay_step *step)
         (due->len > REPLAY_SCAN_BYTES_MAX || buf_append(due, step->text, target->path.len + target->to.len + 2) < 0))
         replay->scan.is_attrib_due = true;
     if (rc <= 0) {
-        finish_step(replay, step, rc);
+        if (target->kind == REPLAY_SELF && replay->gate.worker.lost_dir)
+            search_dir(replay, step, target->id);
+        else
+            finish_step(replay, step, rc);
         return;
     }
     replay->steps++;
@@ -245,7 +252,7 @@ static void start_step(struct replay *replay, struct replay_step *step)
 static void advance(struct replay *replay)
 {
     const struct replay_scan *scan = &replay->scan;
-    for (int i = 0; !replay->step && !replay->is_paused && i < REPLAY_BATCH_STEPS; i++) {
+    for (int i = 0; !replay->step && !replay->searcher && !replay->is_paused && i < REPLAY_BATCH_STEPS; i++) {
         if (replay->queue.has_overflowed || replay->background.has_overflowed)
             handle_overflow(replay);
         if (!replay->queue.bytes && !scan->ids.len &&
@@ -377,6 +384,7 @@ void replay_close(struct fs *fs)
     replay_queue_clear(&replay->background);
     change_feed_close(&replay->feed);
     own_writes_close(&replay->own_writes);
+    hash_set_free(&replay->gate.mounted);
     buf_close(&replay->scan.ids);
     buf_close(&replay->scan.paths);
     buf_close(&replay->scan.due_paths);

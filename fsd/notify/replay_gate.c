@@ -20,41 +20,52 @@ enum {
 
 /* Only an inode that the kernel has can be watched. An alias must have the inode's exact type, and would replace the
  * dentry of a directory that still has a name. */
-static int prepare_self(struct fs *fs, struct replay_target *target)
+static int prepare_self(struct fs *fs, struct replay_worker *worker)
 {
+    struct replay_target *target = &worker->target;
     target->is_dir = lookup_counts_has_flag(&fs->inodes, target->id, LOOKUP_DIRECTORY);
-    bool may_have_alias = target->is_dir ? lookup_counts_is_unlinked(&fs->inodes, target->id)
+    bool may_have_alias = target->is_dir ? target->is_removed || lookup_counts_is_unlinked(&fs->inodes, target->id)
                                          : attr_barrier_state(fs->barrier, target->id)->is_file;
+    if (target->is_dir && !may_have_alias && !target->searches) /* no in-use query reaches a mount in an outage */
+        worker->lost_dir = target->id;
     return may_have_alias && kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0;
 }
 
 int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct replay_target *step)
 {
     struct replay_target *target = &gate->worker.target;
-    bool has_nested = gate->worker.has_nested;
     gate->is_own_thread |= gate->worker.is_recognized;
-    gate->worker = (struct replay_worker){.fs = fs, .target = *step, .has_nested = has_nested};
+    gate->worker = (struct replay_worker){.fs = fs, .target = *step};
     gate->worker.journaled_thread = fs->journal ? &fs->journal->header->replay_thread : NULL;
     gate->is_checked[REPLAY_FIRST_NAME] = gate->is_checked[REPLAY_SECOND_NAME] = false;
     gate->modified_id = gate->error = 0;
+    gate->scans_mounts = false;
     if (target->kind == REPLAY_SELF)
-        return prepare_self(fs, target);
+        return prepare_self(fs, &gate->worker);
     if (!replay_names_locate(fs, target, gate->paths))
         return 0;
     /* Such an attempt may drop the dentry before any lookup. */
     if (target->early_attempts && (target->uses_placeholder || replay_target_changes_name(target)) &&
-        !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, target->dirs[REPLAY_FIRST_NAME], gate->worker.has_nested))
+        !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, target->dirs[REPLAY_FIRST_NAME], gate->mounted))
         return -EBUSY;
     int64_t now_ms = clock_now_ms();
-    gate->worker.scans_mounts = target->is_dir && replay_target_changes_name(target) && now_ms >= gate->next_scan_ms &&
-                                (!target->id || fs_kernel_has_inode(fs, target->id));
-    if (gate->worker.scans_mounts)
+    gate->scans_mounts = target->is_dir && replay_target_changes_name(target) &&
+                         (gate->mounted || now_ms >= gate->next_scan_ms) &&
+                         (!target->id || fs_kernel_has_inode(fs, target->id));
+    if (gate->scans_mounts)
         gate->next_scan_ms = now_ms + MOUNT_SCAN_MS;
     gate->dir_count += target->is_dir;
     const struct open_inode *opened = open_files_find_inode(&fs->open_files, target->id);
     gate->worker.may_be_executed = !fs_has_handles(fs) || (opened && opened->exec_count);
     gate->written_id = target->kind == REPLAY_CLOSE ? target->id : 0;
     return 1;
+}
+
+void replay_gate_run(struct replay_gate *gate)
+{
+    if (gate->scans_mounts)
+        replay_names_scan_mounts(gate->worker.fs, &gate->mounted);
+    replay_worker_run(&gate->worker);
 }
 
 int replay_gate_end(struct replay_gate *gate)
@@ -187,7 +198,7 @@ static void reply_name(struct replay_gate *gate, struct kernel_request *req, enu
     struct replay_worker *worker = &gate->worker;
     const struct replay_target *target = &worker->target;
     if (!error && !gate->is_checked[name] &&
-        !replay_names_may_drop(worker->fs, target, name, id_of_ino(req->ino), gate->worker.has_nested))
+        !replay_names_may_drop(worker->fs, target, name, id_of_ino(req->ino), gate->mounted))
         error = -EBUSY;
     gate->error = error;
     gate->is_checked[name] = !error;
@@ -246,7 +257,7 @@ static bool serve_inode(struct replay_gate *gate, struct kernel_request *req, st
         return true;
     }
     if (!target->mode || is_dir(fs, id) || replay_names_needs_check(fs, target, REPLAY_FIRST_NAME) ||
-        (id != target->id && !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, dir, gate->worker.has_nested)))
+        (id != target->id && !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, dir, gate->mounted)))
         return false;
     if (!target->is_dir && fs_kernel_has_inode(fs, target->id) &&
         kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0) {

@@ -25,18 +25,22 @@ struct replay_gate {
     struct replay_worker worker;
     replay_path_text paths[REPLAY_NAMES]; /* the worker's */
     bool is_checked[REPLAY_NAMES];
-    uint64_t written_id;  /* the inode that the worker may open for writing, or 0 */
-    uint64_t modified_id; /* the inode for which the worker has got the reply to a setattr, or 0 */
-    int error;            /* why the gate has rejected the step, which the worker's errno does not show; or 0 */
-    bool is_own_thread;   /* an earlier STATFS has shown that the kernel reports the workers by their ids */
-    unsigned dir_count;   /* the steps for directories so far */
-    int64_t next_scan_ms; /* until then, worker.has_nested counts as current */
-    int old_thread;       /* the worker of the previous daemon while it may still send requests, or 0 */
+    uint64_t written_id;      /* the inode that the worker may open for writing, or 0 */
+    uint64_t modified_id;     /* the inode for which the worker has got the reply to a setattr, or 0 */
+    int error;                /* why the gate has rejected the step, which the worker's errno does not show; or 0 */
+    bool is_own_thread;       /* an earlier STATFS has shown that the kernel reports the workers by their ids */
+    unsigned dir_count;       /* the steps for directories so far */
+    struct hash_set *mounted; /* see replay_names_scan_mounts; the owner frees it */
+    bool scans_mounts;        /* the worker first updates `mounted` */
+    int64_t next_scan_ms;     /* until then, an empty `mounted` counts as current */
+    int old_thread;           /* the worker of the previous daemon while it may still send requests, or 0 */
 };
 
 /* Prepares the worker for a step, which must stay valid until replay_gate_end. Returns 1 if the worker must run, 0 if
  * no program can be watching, or the step's error. */
 int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct replay_target *target);
+/* Call this in the worker's thread. */
+void replay_gate_run(struct replay_gate *gate);
 /* Call this when the worker has returned. Returns the step's error. */
 int replay_gate_end(struct replay_gate *gate);
 

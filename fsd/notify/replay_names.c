@@ -3,10 +3,12 @@
 #include "fsd/cache/logged_path.h"
 #include "fsd/cache/own_writes.h"
 #include "fsd/coherence/moved_dirs.h"
+#include "fsd/host/mountinfo.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/notify/replay_worker.h"
 
 #include <stdio.h>
+#include <xxhash.h>
 
 struct bytes replay_names_find_path(const struct fs *fs, uint64_t id, replay_path_text out)
 {
@@ -55,23 +57,37 @@ bool replay_names_locate(const struct fs *fs, struct replay_target *target, repl
     return is_watched || has_inode;
 }
 
-/* An overlay or a nested mount may depend on the dentry. If its inode was removed, the next lookup
- * by any program would drop it too. The mount of an embedded store records no dentries. */
+static uint64_t hash_name(struct bytes name) { return XXH3_64bits(name.data, name.len) | 1; }
+
+static void add_components(void *user, const char *path)
+{
+    for (const char *at = path; *at; at = strchrnul(at + 1, '/'))
+        (void)hash_set_add(user, hash_name(bytes_make(at + 1, strcspn(at + 1, "/"))));
+}
+
+void replay_names_scan_mounts(const struct fs *fs, struct hash_set **mounted)
+{
+    hash_set_free(mounted);
+    mountinfo_visit_nested(fs->device_number, add_components, mounted);
+}
+
+/* An overlay or a nested mount may depend on the dentry. If its inode was removed, the next lookup by any program would
+ * drop it too. The mount of an embedded store records no dentries. */
 bool replay_names_may_drop(const struct fs *fs, const struct replay_target *target, enum replay_name name, uint64_t dir,
-                           bool has_nested)
+                           const struct hash_set *mounted)
 {
     struct bytes text = bytes_of(replay_path_name(replay_target_path(target, name)));
     bool is_pinned = fs->submounts || (fs->recalls && fs->recalls->stacked.has_overlay);
+    bool is_mounted = hash_set_has(mounted, hash_name(text));
     if (target->dirs[name] == REPLAY_HIDDEN_DIR)
         return true;
     if (!fs_records_dentries(fs) || fs->dentries.incomplete)
-        return !is_pinned && !(target->is_dir && fs_kernel_has_inode(fs, target->id) && has_nested) &&
-               !(target->is_dir && moved_dirs_may_have_mount(fs, 0, text, 0));
+        return !is_pinned && !(target->is_dir && (is_mounted || moved_dirs_may_have_mount(fs, 0, text, 0)));
     uint64_t id = dentries_find(&fs->dentries, dir, text);
     if (!id || lookup_counts_is_unlinked(&fs->inodes, id) ||
         (target->kind == REPLAY_DELETE && id == target->id && !target->is_dir))
         return true;
-    is_pinned |= has_nested && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY);
+    is_pinned |= is_mounted && lookup_counts_has_flag(&fs->inodes, id, LOOKUP_DIRECTORY);
     return !is_pinned && !moved_dirs_may_have_mount(fs, dir, text, 0);
 }
 

@@ -18,10 +18,11 @@ struct bytes replay_names_find_path(const struct fs *fs, uint64_t id, replay_pat
  * can be watching. */
 bool replay_names_locate(const struct fs *fs, struct replay_target *target, replay_path_text texts[REPLAY_NAMES]);
 
-/* Returns whether a lookup may drop the kernel's dentry of the step's name in the directory `dir`. `has_nested` means
- * that some mount namespace has a mount inside this one. */
+/* Replaces `mounted` by the names on the paths of nested mounts, in all mount namespaces. Reads /proc. */
+void replay_names_scan_mounts(const struct fs *fs, struct hash_set **mounted);
+/* Returns whether a lookup may drop the kernel's dentry of the step's name in the directory `dir`. */
 bool replay_names_may_drop(const struct fs *fs, const struct replay_target *target, enum replay_name name, uint64_t dir,
-                           bool has_nested);
+                           const struct hash_set *mounted);
 
 /* Returns whether the events may not show the name's last change after this step, so that the store must. */
 bool replay_names_needs_check(const struct fs *fs, const struct replay_target *target, enum replay_name name);

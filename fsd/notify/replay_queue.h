@@ -42,6 +42,7 @@ struct replay_target {
     bool closes;             /* a REPLAY_CLOSE follows */
     bool uses_placeholder;   /* the real inode has not raised the event, so only its directory gets it */
     bool is_late;            /* the steps of later changes may have run first */
+    bool is_removed;         /* the store has shown that the directory `id` is gone */
     uint64_t index;          /* of the change; 0 in a scan */
     int64_t time_ns;         /* likewise, on the store's clock */
     unsigned searches;       /* how often the store was asked for the path of a directory */

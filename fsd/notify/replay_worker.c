@@ -2,7 +2,6 @@
 
 #include "fsd/host/event_calls.h"
 #include "fsd/host/inode_probe.h"
-#include "fsd/host/mountinfo.h"
 #include "fsd/state/control_inodes.h"
 
 #include <errno.h>
@@ -211,8 +210,6 @@ static void publish_thread(struct replay_worker *worker, int thread)
 void replay_worker_run(struct replay_worker *worker)
 {
     worker->thread = gettid();
-    if (worker->scans_mounts)
-        worker->has_nested = mountinfo_find_nested(worker->fs->device_number, true) != 0;
     publish_thread(worker, worker->thread);
     worker->error = inode_probe_enter(worker->fs->mountpoint, worker->fs->device_number);
     if (worker->error == 0) {

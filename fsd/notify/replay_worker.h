@@ -21,11 +21,9 @@ struct replay_worker {
     _Atomic(uint32_t) *journaled_thread; /* where the next daemon finds the thread's id; may be NULL */
     struct replay_target target;         /* borrows the paths */
     bool may_be_executed;                /* the file must not be opened for writing if it is executable */
-    bool scans_mounts;                   /* the worker first updates has_nested */
 
     /* Shared with the event loop. */
     atomic_bool is_recognized; /* the loop has got a STATFS of the root with this thread's id */
-    atomic_bool has_nested;    /* some mount namespace has a mount inside this one */
     _Atomic(enum replay_phase) phase;
     _Atomic(uint64_t) dirs[REPLAY_NAMES]; /* the inode numbers of the directories of the names, or 0 */
     atomic_bool needs_restore[REPLAY_NAMES];

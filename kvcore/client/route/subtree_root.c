@@ -24,15 +24,6 @@ void subtree_root_reply(uint64_t root, struct kv_reply *reply)
         touched[i].id = subtree_root_swap(root, touched[i].id);
 }
 
-void subtree_root_events(uint64_t root, struct kv_reply *reply)
-{
-    struct kv_field *fields = (struct kv_field *)(uintptr_t)reply->fields;
-    for (size_t i = 0; root && !reply->error && i < reply->count; i++)
-        if (strcmp(fields[i].name, "id") == 0 || strcmp(fields[i].name, "parent") == 0 ||
-            strcmp(fields[i].name, "to_parent") == 0)
-            fields[i].number = subtree_root_swap(root, fields[i].number);
-}
-
 void subtree_root_recall(uint64_t root, const struct kv_recall *recall)
 {
     struct kv_invalidation *changes = (struct kv_invalidation *)(uintptr_t)recall->invalidations;

@@ -26,7 +26,6 @@ struct kv_request subtree_root_request(uint64_t root, const struct kv_request *r
 /* Translate the server's ids in a message to the caller's. Attributes and invalidations are modified in place, which is
  * safe because the decoder allocated them for this message. */
 void subtree_root_reply(uint64_t root, struct kv_reply *reply);
-void subtree_root_events(uint64_t root, struct kv_reply *reply);
 void subtree_root_recall(uint64_t root, const struct kv_recall *recall);
 
 #endif

@@ -202,6 +202,28 @@ while_stopped() {
     await_events 'CREATE config/promoted'
 }
 
+@test "a mounted subdirectory of a cluster raises the events of its own names" {
+    start_cluster 2 0
+    kv mkdir inbox
+    mount_kvfs "$KV_STORE/inbox" "$M" -o notify=/
+    start_watcher .
+    kv set staged 1
+    kv set inbox/job 1
+    kv mv staged inbox/moved
+    await_events 'CLOSE_WRITE,CLOSE ./job' 'MOVED_TO ./moved'
+}
+
+@test "the watch of a directory ends if it is removed during an outage" {
+    start_server --lease 200ms
+    kv mkdir -p config/sub
+    watch_config "$KV_STORE"
+    start_watcher config/sub
+    change() { kv set config/app 2 && kv rmdir config/sub && wait_until has_nodes 4; }
+    has_nodes() { [ "$(kv info keyspace | sed -n 's/^nodes://p')" -eq "$1" ]; }
+    while_stopped change
+    await_events 'DELETE_SELF.* config/sub'
+}
+
 @test "an eviction raises IN_DELETE" {
     start_server --maxmemory 16mb --maxmemory-policy allkeys-lru
     watch_config "$KV_STORE"

@@ -123,7 +123,7 @@ watch_config() {
     umount "$M/config/new/volume"
 }
 
-@test "a renamed directory keeps a container's nested mount" {
+@test "a renamed directory keeps a container's nested mount, and the others raise their events" {
     is_long
     needs_root 'to mount a tmpfs'
     BATS_TEST_FILENAME=notify_over_unix.bats watch_config
@@ -132,8 +132,10 @@ watch_config() {
     WATCHERS+=($!)
     wait_until test -e "$T/mounted"
     wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
+    mkdir "$M/config/other"
     kv mv config/old config/new
-    drain_events config
+    kv mv config/other config/moved
+    await_events 'MOVED_TO,ISDIR config/moved'
     grep "$M/config/.*/volume" "/proc/$!/mountinfo"
 }
 

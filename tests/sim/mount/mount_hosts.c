@@ -58,7 +58,7 @@ bool __wrap_mountinfo_has_changed(int *fd)
 pid_t __wrap_mountinfo_find_nested(const char *device, bool in_all_namespaces)
 {
     (void)device, (void)in_all_namespaces;
-    return mount_run.options.has_nested_mount;
+    return 1;
 }
 
 /* Most runs are shorter than the interval at which the daemon checks its mount table. */

@@ -2,6 +2,7 @@
 
 #include "fsd/device.h"
 #include "fsd/host/event_calls.h"
+#include "fsd/host/mountinfo.h"
 #include "fsd/host/signals.h"
 #include "fsd/notify/replay.h"
 #include "fsd/state/control_inodes.h"
@@ -54,6 +55,7 @@ WRAP(event_calls_close_write);
 WRAP(event_calls_create);
 WRAP(event_calls_delete);
 WRAP(event_calls_move);
+WRAP(mountinfo_visit_nested);
 WRAP(signals_check_fatal);
 WRAP(signals_is_killed);
 WRAP(signals_is_exiting);
@@ -128,6 +130,11 @@ int __wrap_event_calls_move(int from_fd, const char *from, int to_fd, const char
     fiber_yield("replay");
     int rc = FIBER_SYSCALL(vfs_rename_at(from_dir, from, to_dir, to));
     return record_event(record_event(rc, "IN_MOVED_FROM", from_dir, from), "IN_MOVED_TO", to_dir, to);
+}
+
+void __wrap_mountinfo_visit_nested(const char *device, mountinfo_dir_visitor *on_directory, void *user)
+{
+    (void)device, (void)on_directory, (void)user;
 }
 
 int __wrap_signals_check_fatal(pid_t thread, bool include_handled)
