@@ -76,7 +76,7 @@ static const struct {
     {"replicas", "kv -s kv://host1 replicas"},
     {"replicaof", "kv -s kv://host2 replicaof host1"},
     {"failover", "kv failover host2"},
-    {"forget", "kv forget host3"},
+    {"forget", "kv forget host2"},
     {"member", "kv member remove host3"},
     {"promote", "kv -s kv://host1 promote"},
     {"sentinel", "kv sentinel status"},
