@@ -1,5 +1,5 @@
 /* Declares each mount option as one row. The parser and .kvfs/config (options.h), the warnings and the check of a
- * remount (unapplied.h), and --help are all driven by the rows. The bash completion reads --help. */
+ * remount (unapplied.h), and --help=all are all driven by the rows. The bash completion reads that help. */
 #ifndef KV_FSD_OPTION_TABLE_H
 #define KV_FSD_OPTION_TABLE_H
 

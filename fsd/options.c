@@ -1,5 +1,6 @@
 #include "fsd/options.h"
 
+#include "fsd/help.h"
 #include "fsd/host/kernel.h"
 #include "fsd/keeper/keeper_process.h"
 #include "kvcore/base/error.h"
@@ -47,6 +48,7 @@ static const struct mount_option flag_table[] = {
     {"-d", OPTION_BOOL, OPTION_FIELD(debug), .value = true},
     {"-h", OPTION_BOOL, OPTION_FIELD(help), .value = true},
     {"--help", OPTION_BOOL, OPTION_FIELD(help), .value = true},
+    {"--help=all", OPTION_BOOL, OPTION_FIELD(help), .value = true},
     {"-V", OPTION_BOOL, OPTION_FIELD(version), .value = true},
     {"--version", OPTION_BOOL, OPTION_FIELD(version), .value = true},
     {"--restart", OPTION_BOOL, OPTION_FIELD(restart), .value = true},
@@ -88,7 +90,7 @@ static const struct mount_option *find_misused(struct parse *parse, const struct
 static int reject_unknown(struct parse *parse, const struct mount_option *rows, const char *option)
 {
     if (find_misused(parse, rows, option))
-        return errmsg_set(parse->errmsg, -EINVAL, "option %s: %s; see kvfs -h", option,
+        return errmsg_set(parse->errmsg, -EINVAL, "option %s: %s; see kvfs --help=all", option,
                           strchr(option, '=') ? "takes no value" : "needs a value");
     if (strncmp(option, "password=", 9) == 0)
         return errmsg_set(parse->errmsg, -EINVAL,
@@ -96,7 +98,12 @@ static int reject_unknown(struct parse *parse, const struct mount_option *rows, 
     if (parse->options->selinux_options.len && fnmatch("c[0-9]*", option, 0) == 0)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "unknown option: %s; an SELinux context that contains a comma needs double quotes", option);
-    return errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; see kvfs -h", option);
+    char name[HELP_NAME_BYTES];
+    if (help_find_nearest(rows, parse->store_table, option, name))
+        return errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; did you mean %s?", option, name);
+    if (help_find_nearest(option_table, parse->store_table, option + strspn(option, "-"), name))
+        return errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; did you mean -o %s?", option, name);
+    return errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; see kvfs --help=all", option);
 }
 
 /* For a user mount from fstab, mount(8) itself adds user=NAME with the caller's name, which is ignored. */
@@ -421,8 +428,7 @@ static int resolve_redis(struct parse *parse, const char *url)
     return rc;
 }
 
-/* A server written as for NFS, sshfs or SMB would become a new, private store. A name that may also be meant as a
- * directory only causes a warning. */
+/* A server written as for NFS, sshfs or SMB would become a new, private store. */
 static int check_new_directory(const struct parse *parse, const char *path)
 {
     char first[NAME_MAX + 1];
@@ -436,14 +442,11 @@ static int check_new_directory(const struct parse *parse, const char *path)
                           "%s: a server is written kv://HOST[:PORT][/DIRECTORY]; for a new data directory of this "
                           "name, put ./ before it",
                           address_without_login(path));
-    if (parse->from_mount || !first[0] || strchr(first, '.'))
-        log_print(STDERR_FILENO, "kvfs: warning: %s is a new local data directory; a server is written kv://HOST\n",
-                  path);
     return 0;
 }
 
 /* The directory alone proves nothing: `make install PREFIX=~/.local` also creates ~/.local/share/kvfs. */
-static bool has_store(const char *dir)
+bool options_has_store(const char *dir)
 {
     char path[PATH_MAX];
     return snprintf(path, sizeof path, "%s/node.conf", dir) < PATH_MAX && access(path, F_OK) == 0;
@@ -454,7 +457,7 @@ static bool has_store(const char *dir)
 static bool keeps_embedded_default(struct parse *parse)
 {
     char dir[PATH_MAX];
-    if (getenv("KV_CONFIG") || default_store(parse, dir, sizeof dir) < 0 || !has_store(dir))
+    if (getenv("KV_CONFIG") || default_store(parse, dir, sizeof dir) < 0 || !options_has_store(dir))
         return false;
     log_print(STDERR_FILENO, "kvfs: warning: using the existing store %s; to mount %s, name it on the command line\n",
               dir, parse->config.store.text);

@@ -88,6 +88,9 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
                   struct options *ret_options, struct errmsg *errmsg);
 void options_close(struct options *options);
 
+/* Returns whether the data directory already contains a store. */
+bool options_has_store(const char *dir);
+
 /* Returns the first of a row's errors or warnings that concerns this mount, or NULL. */
 const char *options_find_reason(const struct options *options, const char *const reasons[MOUNT_KINDS]);
 

@@ -44,8 +44,6 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         argp_error(state, "%s", errmsg.text);
     if (key == OPTION_HTTP)
         return 0;
-    if (key == 'h')
-        argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* does not return */
     if (key == 'V') {
         printf("kvsentinel %s\n%s", KVFS_VERSION, version_commit_line);
         exit(0);
@@ -59,6 +57,25 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     daemon->path = arg;
     return 0;
 }
+
+static const char summary[] = "Usage: kvsentinel [OPTION...] FILE\n"
+                              "Monitors shards with the other sentinels, and promotes a replica if a primary fails.\n"
+                              "A store from `kv setup`, or with the setting members, runs its own sentinels.\n"
+                              "\n"
+                              "Examples:\n"
+                              "  kvsentinel /etc/kvfs/kvsentinel.conf        # on each of three hosts\n"
+                              "  kvsentinel --check-config /etc/kvfs/kvsentinel.conf\n"
+                              "\n"
+                              "A minimal FILE; see kvsentinel.conf(5):\n"
+                              "  listen = 0.0.0.0:27400\n"
+                              "  dir = /var/lib/kvfs-sentinel\n"
+                              "  password-file = /etc/kvfs/password\n"
+                              "  sentinels = host1, host2, host3\n"
+                              "  monitor cache { nodes = host1:7400, host2:7400 }\n"
+                              "\n"
+                              "Common options:\n"
+                              "  --check-config    check the settings and the files that they name, and exit\n"
+                              "  --http HOST:PORT  serve metrics, probes and a status page\n";
 
 /* Exits on a usage error. */
 static void read_command_line(struct kvsentinel *daemon, int argc, char **argv)
@@ -80,7 +97,7 @@ static void read_command_line(struct kvsentinel *daemon, int argc, char **argv)
         .doc = "A kvfs sentinel: monitors shards with the other sentinels, and promotes a replica if a primary fails.\v"
                "kvsentinel stays in the foreground, stops on SIGTERM, and reloads its settings on SIGUSR1. See "
                "kvsentinel(8)."};
-    command_line_run_argp("kvsentinel", &argp, argc, argv, daemon);
+    command_line_run_argp("kvsentinel", summary, &argp, argc, argv, daemon);
 }
 
 /* Reads the file, and applies the options. `running` is NULL at startup. */

@@ -4,15 +4,17 @@
 #include "kvcore/base/redact.h"
 #include "kvcore/base/version.h"
 #include "kvcore/config/long_options.h"
+#include "kvcore/text/nearest.h"
 
 #include <errno.h>
 #include <limits.h>
 #include <stdlib.h>
+#include <string.h>
 
 enum { STATUS_FAILED = 1, STATUS_USAGE = 2 };
 
 /* The argp key of a setting without a short option is FIRST_KEY plus its index. */
-enum { CHECK_KEY = 256, FIRST_KEY };
+enum { CHECK_KEY = 256, FIRST_KEY, HELP_KEY = FIRST_KEY + SETTINGS_MAX };
 
 struct option_parser {
     const struct command_line *command_line;
@@ -38,6 +40,16 @@ static void apply_option(struct option_parser *parser, size_t index, const char 
         parser->status = ref->setting->flags & SETTING_READS_FILE ? STATUS_FAILED : STATUS_USAGE;
 }
 
+static bool has_split_list(const struct argp_state *state)
+{
+    for (int i = 1; i < state->argc; i++) {
+        const char *comma = strrchr(state->argv[i], ',');
+        if (comma && !comma[1])
+            return true;
+    }
+    return false;
+}
+
 static error_t on_option(int key, char *arg, struct argp_state *state)
 {
     struct option_parser *parser = state->input;
@@ -47,8 +59,6 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
         parser->checks_only = true;
         return 0;
     }
-    if (key == 'h')
-        argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* exits */
     if (key == 'V') {
         printf("%s %s\n%s", parser->command_line->program, KVFS_VERSION, version_commit_line);
         exit(0);
@@ -63,7 +73,8 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
     while (index < parser->count && parser->keys[index] != key)
         index++;
     if (key == ARGP_KEY_ARG && index == parser->count)
-        argp_error(state, "unexpected argument '%s'", arg); /* exits */
+        argp_error(state, "unexpected argument '%s'%s", arg, /* exits */
+                   has_split_list(state) ? "; quote a list that contains spaces" : "");
     if (key == ARGP_KEY_ARG && state->arg_num > 0)
         argp_error(state, "%s", parser->command_line->extra_argument);
     if (index == parser->count)
@@ -73,13 +84,32 @@ static error_t on_option(int key, char *arg, struct argp_state *state)
     return 0;
 }
 
-/* argp has no hook for matching names, so a getopt pass over the same options expands the abbreviations first. That
- * pass leaves values and operands unchanged, and leaves errors for argp to report. */
-static void expand_abbreviations(const char *program, const struct argp_option *options, int argc, char **argv)
+/* Exits if `arg` is a mistyped long option. */
+static void suggest_option(const char *program, const char *arg, const struct option *longs)
+{
+    struct nearest nearest = {.word = arg + 2};
+    size_t len = strcspn(nearest.word, "=");
+    for (const struct option *option = longs; option->name; option++) {
+        if (strncmp(option->name, nearest.word, len) == 0)
+            return; /* argp lists the options that an ambiguous prefix matches */
+        nearest_consider(&nearest, option->name);
+    }
+    if (!nearest.name)
+        return;
+    fprintf(stderr, "%s: unrecognized option '--%.*s'; did you mean --%s?\n", program, (int)len, nearest.word,
+            nearest.name);
+    exit(STATUS_USAGE);
+}
+
+/* argp has no hook for matching names or for a second help text, so a getopt pass over the same options comes first. It
+ * expands abbreviations, prints the summary, and turns --help=all into argp's --help. argp reports most errors. */
+static void scan_options(const char *program, const char *summary, const struct argp_option *options, int argc,
+                         char **argv)
 {
     enum { ARGP_BUILTINS = 3, OPTIONS_MAX = SETTINGS_MAX + 8 };
-    struct option longs[ARGP_BUILTINS + OPTIONS_MAX + 1] = {
-        {.name = "help"}, {.name = "usage"}, {.name = "program-name", .has_arg = required_argument}};
+    struct option longs[ARGP_BUILTINS + OPTIONS_MAX + 1] = {{"help", optional_argument, NULL, HELP_KEY},
+                                                            {.name = "usage"},
+                                                            {.name = "program-name", .has_arg = required_argument}};
     char shorts[sizeof "-:" + 2 * OPTIONS_MAX] = "-:";
     struct option *next_long = longs + ARGP_BUILTINS;
     char *next_short = shorts + 2;
@@ -95,13 +125,29 @@ static void expand_abbreviations(const char *program, const struct argp_option *
             *next_short++ = ':';
     }
     optind = 0;
-    while (long_options_next(program, argc, argv, shorts, longs, NULL) != -1)
-        continue;
+    for (int key; (key = long_options_next(program, argc, argv, shorts, longs, NULL)) != -1;) {
+        if (key == 'h' || (key == '?' && optopt == '?') || (key == HELP_KEY && !optarg)) {
+            printf("%s\n%s --help=all lists all options; see also %s(8).\n", summary, program, program);
+            exit(0);
+        }
+        if (key == HELP_KEY && strcmp(optarg, "all") != 0) {
+            fprintf(stderr, "%s: --help takes no value other than all\n", program);
+            exit(STATUS_USAGE);
+        }
+        if (key == HELP_KEY) {
+            static char help[] = "--help";
+            argv[optind - 1] = help;
+            return;
+        }
+        if (key == '?' && !optopt && strncmp(argv[optind - 1], "--", 2) == 0)
+            suggest_option(program, argv[optind - 1], longs);
+    }
 }
 
-void command_line_run_argp(const char *program, const struct argp *argp, int argc, char **argv, void *input)
+void command_line_run_argp(const char *program, const char *summary, const struct argp *argp, int argc, char **argv,
+                           void *input)
 {
-    expand_abbreviations(program, argp->options, argc, argv);
+    scan_options(program, summary, argp->options, argc, argv);
     argp_err_exit_status = STATUS_USAGE;
     FILE *original = redact_stderr_begin();
     argp_parse(argp, argc, argv, 0, NULL, input);
@@ -138,7 +184,7 @@ static void parse(struct option_parser *parser, int argc, char **argv)
                 .name = setting->name, .key = parser->keys[i], .arg = setting_placeholder(setting), .doc = help[i]};
         }
     }
-    command_line_run_argp(command_line->program, &argp, argc, argv, parser);
+    command_line_run_argp(command_line->program, command_line->summary, &argp, argc, argv, parser);
     parser->reads_files = false;
     if (!parser->status)
         argp_parse(&argp, argc, argv, 0, NULL, parser); /* the first pass has reported any syntax error */

@@ -10,7 +10,8 @@
 struct command_line {
     const char *program; /* the prefix of error messages */
     const struct config_schema *schema;
-    const char *doc;            /* for --help: the text before the options, '\v', the text after them */
+    const char *summary;        /* for --help: usage, examples and the common options */
+    const char *doc;            /* for --help=all: the text before the options, '\v', the text after them */
     const char *extra_argument; /* the message for a second positional argument, if the table accepts one */
     /* If not 0: the offset in the configuration of a bool[SETTINGS_MAX], which records the rows of settings_list that
      * the command line sets. */
@@ -29,8 +30,9 @@ int command_line_reparse(const struct command_line *command_line, int argc, char
                          const void *running, struct errmsg *errmsg);
 
 /* Calls argp_parse with the abbreviations of long_options.h, and with passwords redacted from its messages. Exits with
- * status 2 on a usage error. */
-void command_line_run_argp(const char *program, const struct argp *argp, int argc, char **argv, void *input);
+ * status 2 on a usage error. --help prints `summary`, and --help=all prints argp's help. */
+void command_line_run_argp(const char *program, const char *summary, const struct argp *argp, int argc, char **argv,
+                           void *input);
 
 /* The help text of --check-config. */
 #define COMMAND_LINE_CHECK_HELP "check the settings and the files that they name, and exit"

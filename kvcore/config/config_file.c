@@ -4,6 +4,7 @@
 
 #include "kvcore/config/config_lexer.h"
 #include "kvcore/config/credential.h"
+#include "kvcore/config/suggest.h"
 
 #include <errno.h>
 #include <string.h>
@@ -20,6 +21,7 @@ struct file_parser {
 struct scope {
     struct setting_ref refs[SETTINGS_MAX];
     struct buf values[SETTINGS_MAX]; /* for each setting, a sequence of: an int with the line, the text, a NUL */
+    const struct setting_table *table;
     size_t count;
     int brace_line;      /* line of the section's '{', or 0 at the top level */
     const char *section; /* the keyword that starts a section in this scope, or NULL */
@@ -27,7 +29,7 @@ struct scope {
 
 static void scope_init(struct scope *scope, const struct setting_table *table, void *config, int brace_line)
 {
-    *scope = (struct scope){.brace_line = brace_line};
+    *scope = (struct scope){.table = table, .brace_line = brace_line};
     scope->count = settings_list(table, config, scope->refs);
     for (size_t i = 0; i < scope->count; i++)
         if (scope->refs[i].setting->type == SETTING_SECTION)
@@ -47,12 +49,20 @@ static int add_location(struct file_parser *parser, int rc, int line)
     return errmsg_set(parser->errmsg, rc, "%s:%d: %s", parser->path, line, parser->errmsg->text);
 }
 
-/* Adds the location, the hint for `name` (may be NULL) and the manual page to the message. */
-static int fail_syntax(struct file_parser *parser, int rc, int line, const char *name)
+static const char *find_hint(const struct file_parser *parser, const char *name)
 {
     for (const struct config_hint *hint = parser->schema->hints; name && hint && hint->name; hint++)
         if (strcmp(hint->name, name) == 0)
-            errmsg_append(parser->errmsg, ": %s", hint->text);
+            return hint->text;
+    return NULL;
+}
+
+/* Adds the location, the hint for `name` (may be NULL) and the manual page to the message. */
+static int fail_syntax(struct file_parser *parser, int rc, int line, const char *name)
+{
+    const char *hint = find_hint(parser, name);
+    if (hint)
+        errmsg_append(parser->errmsg, ": %s", hint);
     errmsg_append(parser->errmsg, "; see %s", parser->schema->manual);
     return add_location(parser, rc, line);
 }
@@ -60,6 +70,17 @@ static int fail_syntax(struct file_parser *parser, int rc, int line, const char 
 static int fail_at_name(struct file_parser *parser, int line, const char *problem, const char *name)
 {
     return fail_syntax(parser, errmsg_set(parser->errmsg, -EINVAL, "%s '%.200s'", problem, name), line, name);
+}
+
+/* A hint takes precedence over the nearest name. */
+static int fail_unknown(struct file_parser *parser, const struct scope *scope, const char *name)
+{
+    struct nearest nearest = {.word = name};
+    suggest_consider_table(&nearest, scope->table);
+    if (!nearest.name || find_hint(parser, name))
+        return fail_at_name(parser, parser->lexer.line, "unknown setting", name);
+    errmsg_set(parser->errmsg, 0, "unknown setting '%s'; did you mean %s?", name, nearest.name);
+    return add_location(parser, -EINVAL, parser->lexer.line);
 }
 
 static int fail_unclosed(struct file_parser *parser, int brace_line)
@@ -101,6 +122,25 @@ static int parse_list(struct file_parser *parser, const char *name, struct buf *
     return rc;
 }
 
+/* A list without braces continues after each comma, also on the next line. */
+static int parse_bare_list(struct file_parser *parser, const struct scope *scope, struct buf *values)
+{
+    struct config_lexer *lexer = &parser->lexer;
+    int rc;
+    lexer->stops_before_comma = true;
+    do
+        rc = parse_value(parser, scope->brace_line ? CONFIG_IN_SECTION : CONFIG_AT_TOP, values);
+    while (rc == 0 && config_lexer_accept(lexer, ",") && !config_lexer_value_is_omitted(lexer, scope->section));
+    lexer->stops_before_comma = false;
+    return rc;
+}
+
+/* A setting with a syntax of its own, such as members, gets a list as one comma-separated text. */
+static bool accepts_list(const struct setting *setting)
+{
+    return setting->capacity || (setting->type == SETTING_CUSTOM && !(setting->flags & SETTING_READS_FILE));
+}
+
 /* Starts after the name. */
 static int parse_assignment(struct file_parser *parser, struct scope *scope, size_t index)
 {
@@ -112,19 +152,32 @@ static int parse_assignment(struct file_parser *parser, struct scope *scope, siz
         values->len = 0;
     else if (!config_lexer_accept(lexer, "+="))
         return fail_at_name(parser, line, "expected '=' after", setting->name);
-    else if (!setting->capacity)
+    else if (!accepts_list(setting))
         return fail_at_name(parser, line, "'+=' is only for lists, not for", setting->name);
     if (config_lexer_value_is_omitted(lexer, scope->section))
         return collect(parser, values, "");
-    if (!config_lexer_accept(lexer, "{"))
-        return parse_value(parser, scope->brace_line ? CONFIG_IN_SECTION : CONFIG_AT_TOP, values);
-    return setting->capacity ? parse_list(parser, setting->name, values)
-                             : fail_at_name(parser, line, "expected a single value, not a list, for", setting->name);
+    bool has_braces = config_lexer_accept(lexer, "{");
+    if (accepts_list(setting))
+        return has_braces ? parse_list(parser, setting->name, values) : parse_bare_list(parser, scope, values);
+    return has_braces ? fail_at_name(parser, line, "expected a single value, not a list, for", setting->name)
+                      : parse_value(parser, scope->brace_line ? CONFIG_IN_SECTION : CONFIG_AT_TOP, values);
 }
 
-static int apply_values(struct file_parser *parser, const struct scope *scope)
+/* Turns all values into one, with commas between them and the line of the first. */
+static void join_values(struct buf *values)
 {
-    for (size_t i = 0; i < scope->count; i++)
+    for (size_t end; values->len && (end = sizeof(int) + strlen(values->data + sizeof(int)) + 1) < values->len;) {
+        values->data[end - 1] = ',';
+        values->len -= sizeof(int);
+        memmove(values->data + end, values->data + end + sizeof(int), values->len - end);
+    }
+}
+
+static int apply_values(struct file_parser *parser, struct scope *scope)
+{
+    for (size_t i = 0; i < scope->count; i++) {
+        if (!scope->refs[i].setting->capacity)
+            join_values(&scope->values[i]);
         for (size_t at = 0; at < scope->values[i].len;) {
             int line;
             const char *text = scope->values[i].data + at + sizeof line;
@@ -134,6 +187,7 @@ static int apply_values(struct file_parser *parser, const struct scope *scope)
                 return add_location(parser, rc, line);
             at += sizeof line + strlen(text) + 1;
         }
+    }
     return 0;
 }
 
@@ -181,7 +235,7 @@ static int parse_statement(struct file_parser *parser, struct scope *scope)
         if (strcmp(scope->refs[i].setting->name, lexer->token.data) == 0)
             return scope->refs[i].setting->type == SETTING_SECTION ? parse_section(parser, &scope->refs[i])
                                                                    : parse_assignment(parser, scope, i);
-    return fail_at_name(parser, lexer->line, "unknown setting", lexer->token.data);
+    return fail_unknown(parser, scope, lexer->token.data);
 }
 
 static int parse_scope(struct file_parser *parser, struct scope *scope)

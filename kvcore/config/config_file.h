@@ -1,7 +1,7 @@
 /* Reads a configuration file into the struct that a table of settings describes.
  *
  *     name = value                     of several assignments to one name, only the last is parsed
- *     list = {a, b}    list += c       a single value needs no braces
+ *     list = a, b      list += c       braces are optional: {a, b}
  *     section TITLE { name = value }
  *
  * An unknown name is an error, so that a typo does not silently leave a setting at its default.

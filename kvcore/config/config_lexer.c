@@ -256,7 +256,7 @@ static const char *find_mistake(const char *text, const char *end, enum config_p
     if (position == CONFIG_IN_LIST || position == CONFIG_IN_TITLE)
         return NULL;
     if (end[-1] == ',')
-        return is_assignment(after) ? stray_comma : "a list needs braces: {a, b}";
+        return is_assignment(after) ? stray_comma : "this setting takes no list; quote a value that ends with ','";
     if (position == CONFIG_IN_SECTION && *after == '}')
         return NULL;
     if (*after && *after != '\n' && !is_comment(after) && !is_assignment(after))
@@ -277,6 +277,13 @@ int config_lexer_read_value(struct config_lexer *lexer, enum config_position pos
     if (strchr("{},", first))
         return errmsg_set(errmsg, -EINVAL, "expected a value, not '%c'", first);
     int rc = decode_unquoted(lexer, delimiters[position], errmsg);
+    if (rc == 0 && lexer->stops_before_comma && *skip_spaces(lexer->next) == ',')
+        return finish_token(lexer, rc, errmsg);
+    if (rc == 0 && lexer->stops_before_comma && lexer->next[-1] == ',' && !is_assignment(skip_spaces(lexer->next))) {
+        lexer->next--;
+        lexer->token.len--;
+        return finish_token(lexer, rc, errmsg);
+    }
     const char *mistake = rc == 0 ? find_mistake(lexer->start, lexer->next, position) : NULL;
     return mistake ? errmsg_set(errmsg, -EINVAL, "%s", mistake) : finish_token(lexer, rc, errmsg);
 }

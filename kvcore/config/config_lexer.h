@@ -24,12 +24,13 @@
 enum config_position { CONFIG_AT_TOP, CONFIG_IN_LIST, CONFIG_IN_SECTION, CONFIG_IN_TITLE };
 
 struct config_lexer {
-    struct buf text;    /* the whole file, with a terminating NUL */
-    const char *next;   /* the first byte that has not been consumed */
-    const char *start;  /* start of the token that was last read or examined */
-    int line;           /* line number of `start` */
-    struct buf token;   /* the last name or value, decoded, with a terminating NUL */
-    bool expects_value; /* set after punctuation, and by the parser before the title of a section */
+    struct buf text;         /* the whole file, with a terminating NUL */
+    const char *next;        /* the first byte that has not been consumed */
+    const char *start;       /* start of the token that was last read or examined */
+    int line;                /* line number of `start` */
+    struct buf token;        /* the last name or value, decoded, with a terminating NUL */
+    bool expects_value;      /* set after punctuation, and by the parser before the title of a section */
+    bool stops_before_comma; /* set by the parser in a list without braces: a value's final comma is punctuation */
 };
 
 /* Reads a whole file or pipe. On failure there is nothing to close. */

@@ -1,6 +1,7 @@
 #include "kvcore/config/live_config.h"
 
 #include "kvcore/base/log.h"
+#include "kvcore/config/suggest.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -74,7 +75,7 @@ static int assign(struct config_change *change, struct bytes line, struct errmsg
     while (i < change->count && strcmp(change->proposed[i].setting->name, name) != 0)
         i++;
     if (i == change->count)
-        return errmsg_set(errmsg, -EINVAL, "unknown setting '%.80s'; `kv config get` lists the settings", name);
+        return suggest_fail_unknown(change->live->table, name, errmsg);
     unsigned flags = change->proposed[i].setting->flags;
     if (!(flags & SETTING_LIVE))
         return errmsg_set(errmsg, -EINVAL, "%s needs a restart: change it in the configuration, then restart", name);

@@ -4,6 +4,7 @@
 #include "kvcore/config/credential.h"
 #include "kvcore/config/tilde.h"
 #include "kvcore/text/duration.h"
+#include "kvcore/text/list.h"
 #include "kvcore/text/size.h"
 
 #include <errno.h>
@@ -209,7 +210,7 @@ static uint32_t *count_of(const struct setting_ref *ref)
     return (uint32_t *)((char *)ref->config + ref->setting->count_offset);
 }
 
-int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *errmsg)
+static int set_value(const struct setting_ref *ref, const char *text, struct errmsg *errmsg)
 {
     const struct setting *setting = ref->setting;
     size_t index = setting->capacity ? *count_of(ref) : 0;
@@ -230,6 +231,24 @@ int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *
     if (ref->table->on_set)
         ref->table->on_set(ref->config, setting);
     return 0;
+}
+
+/* A text with '@' is not split, because an error message would then show a part of its password. */
+int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *errmsg)
+{
+    if (!ref->setting->capacity || ref->setting->type == SETTING_SECTION || strchr(text, '@'))
+        return set_value(ref, text, errmsg);
+    char *list = strdup(text);
+    if (!list)
+        return errmsg_set(errmsg, -ENOMEM, "out of memory");
+    uint32_t count = *count_of(ref);
+    int rc = 0;
+    for (char *rest = list_normalize(list); rc == 0 && rest;)
+        rc = set_value(ref, strsep(&rest, ","), errmsg);
+    if (rc < 0)
+        *count_of(ref) = count;
+    free(list);
+    return rc;
 }
 
 bool setting_names_pipe(const char *path)

@@ -4,6 +4,7 @@
 #include "kvcore/config/command_line.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/os/daemon.h"
+#include "kvcore/text/list.h"
 #include "kvcore/topology/daemon_settings.h"
 #include "kvcore/topology/member_status.h"
 #include "replica/host/replication.h"
@@ -11,6 +12,7 @@
 #include "sentinel/embedded_sentinel.h"
 #include "sentinel/hosted_sentinel.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -29,7 +31,10 @@ static int parse_node(const struct setting_input *input, struct errmsg *errmsg)
 static int parse_nodes(const struct setting_input *input, struct errmsg *errmsg)
 {
     char list[REPLICA_OF_BYTES] = "", given[2 * MEMBER_ADDRESS_BYTES], address[MEMBER_ADDRESS_BYTES];
-    const char *text = input->text;
+    char copy[2 * REPLICA_OF_BYTES];
+    if ((size_t)snprintf(copy, sizeof copy, "%s", input->text) >= sizeof copy)
+        return errmsg_set(errmsg, -EINVAL, "%s is longer than %zu bytes", input->setting->name, sizeof copy - 1);
+    const char *text = list_normalize(copy);
     size_t list_len = 0;
     bool has_more = strcmp(text, "none") != 0;
     if (strchr(text, '@')) /* checked first, because a comma would split the password */
@@ -48,7 +53,6 @@ static int parse_nodes(const struct setting_input *input, struct errmsg *errmsg)
         list_len += (size_t)snprintf(list + list_len, sizeof list - list_len, "%s%s", count ? "," : "", address);
         has_more = text[len] == ',';
         text += len + has_more;
-        text += strspn(text, " ");
     }
     memcpy(input->field, list, sizeof list);
     return 0;
@@ -139,8 +143,6 @@ static const struct config_hint hints[] = {
     {"tls-port", "TLS has no separate port: with tls-cert-file, every listen address accepts TLS"},
     {"tls-cluster", "a node with tls-cert-file connects to all other nodes with TLS"},
     {"aclfile", "write users-file = FILE; kv passwd generates its lines"},
-    {"replica-of", "write replica-of = \"HOST:PORT,HOST:PORT\" for several nodes"},
-    {"members", "write members = \"HOST,HOST,HOST\""},
     {"requirepass", "write password-file = FILE"},
     {"port", hint_listen},
     {"bind", hint_listen},
@@ -165,8 +167,34 @@ void config_init(struct config *config)
     settings_set_defaults(&table, config);
 }
 
+static const char summary[] =
+    "Usage: kvcored [OPTION...]\n"
+    "A kvfs store node: keeps keys in memory, and serves them to mounts, kv and Redis clients.\n"
+    "\n"
+    "Examples:\n"
+    "  kvcored --dir ./data                        # a store for this host, on 127.0.0.1:7400\n"
+    "  kvcored --maxmemory 1gb --maxmemory-policy allkeys-lru    # a cache, only in memory\n"
+    "  kvcored --dir ./data --listen 0.0.0.0:7400 --password-file ./password\n"
+    "  kvcored --dir ./data --members host1,host2,host3 --password-file ./password    # on each host\n"
+    "  kvcored --config /etc/kvfs/kvcored.conf --check-config\n"
+    "\n"
+    "Common options:\n"
+    "  -d, --dir DIR              the data directory; without one, the keys are lost at exit\n"
+    "  -l, --listen HOST:PORT     listen on this address (default: 127.0.0.1:7400)\n"
+    "  --password-file FILE       require the password in the first line of FILE\n"
+    "  --maxmemory SIZE           limit the memory for keys and values, such as 4gb\n"
+    "  --maxmemory-policy POLICY  at the limit, noeviction (default) rejects writes; allkeys-lru evicts\n"
+    "  --durability LEVEL         synced: reply only once a write is on disk, which is slower\n"
+    "  --members HOST,...         form a replicated store with automatic failover\n"
+    "  --http HOST:PORT           serve metrics, probes and a status page\n"
+    "  -c, --config FILE          read settings from FILE; other options override them\n"
+    "  --check-config             check the settings and the files that they name, and exit\n"
+    "\n"
+    "kvcored stays in the foreground. `kv setup` installs it as a service, with TLS and a password.\n";
+
 static const struct command_line command_line = {
     .program = "kvcored",
+    .summary = summary,
     .schema = &config_schema,
     .given_offset = offsetof(struct config, is_on_command_line),
     .doc = "A kvfs store node: keeps keys in memory and serves them over MessagePack-RPC.\v"
@@ -269,11 +297,14 @@ static int check_members(const struct config *config, struct errmsg *errmsg)
     _Static_assert((int)ADDRESS_NODES_MAX <= (int)SHARD_MEMBERS_MAX, "every listed node becomes a member");
     if (!strchr(config->members, ','))
         return errmsg_set(errmsg, -EINVAL, "members needs at least two nodes, and three for a failover");
-    char name[MEMBER_ADDRESS_BYTES];
-    for (const char *entry = config->members, *end; (end = strchr(entry, ',')); entry = end + 1) {
+    char name[MEMBER_ADDRESS_BYTES], lowercase[sizeof config->members];
+    for (size_t i = 0; i < sizeof lowercase; i++)
+        lowercase[i] = (char)tolower((unsigned char)config->members[i]);
+    for (const char *entry = lowercase, *end; (end = strchr(entry, ',')); entry = end + 1) {
         snprintf(name, sizeof name, "%.*s", (int)(end - entry), entry);
         if (formation_list_contains(end + 1, name))
-            return errmsg_set(errmsg, -EINVAL, "members lists %s twice", name);
+            return errmsg_set(errmsg, -EINVAL, "members lists %s twice%s", name,
+                              strcmp(lowercase, config->members) ? "; host names ignore letter case" : "");
     }
     if (config->restored)
         return errmsg_set(errmsg, -EINVAL,

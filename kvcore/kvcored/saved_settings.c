@@ -1,5 +1,7 @@
 #include "kvcore/kvcored/saved_settings.h"
 
+#include "kvcore/config/suggest.h"
+
 #include <errno.h>
 
 /* Applies the entry to a copy of `expected` in `scratch`. Returns the setting's index, or -EINVAL. */
@@ -10,9 +12,10 @@ static int try_entry(struct saved_settings *settings, const struct saved_entry *
     size_t index = 0, count = settings_list(config_schema.table, &settings->scratch, refs);
     while (index < count && !bytes_equal(entry->name, bytes_of(refs[index].setting->name)))
         index++;
-    if (index == count)
-        return errmsg_set(errmsg, -EINVAL, "unknown setting '%.*s'; `kv config get` lists the settings",
-                          (int)entry->name.len, entry->name.data);
+    if (index == count) {
+        snprintf(value, sizeof value, "%.*s", (int)entry->name.len, entry->name.data);
+        return suggest_fail_unknown(config_schema.table, value, errmsg);
+    }
     const struct setting *setting = refs[index].setting;
     if (!(setting->flags & SETTING_LIVE) || setting->flags & (SETTING_SECRET | SETTING_READS_FILE))
         return errmsg_set(errmsg, -EINVAL, "%s cannot be saved, because it %s: change it in the configuration",

@@ -85,8 +85,29 @@ int proxy_settings_check(const struct proxy_settings *settings, struct errmsg *e
     return 0;
 }
 
+static const char summary[] =
+    "Usage: kvproxy [OPTION...] STORE\n"
+    "Presents a kvfs store of many nodes as a single server, for example to Redis clients.\n"
+    "\n"
+    "Examples:\n"
+    "  kvproxy kv://host1,host2,host3              # then: redis-cli -p 7500\n"
+    "  kvproxy --listen 0.0.0.0:7500 --password-file ./password kv://host1,host2,host3\n"
+    "  kvproxy --eject kv+hash://host1,host2       # a cache on independent nodes\n"
+    "  kvproxy --config /etc/kvfs/kvproxy.conf --check-config\n"
+    "\n"
+    "Common options:\n"
+    "  -l, --listen HOST:PORT      listen on this address (default: 127.0.0.1:7500)\n"
+    "  --password-file FILE        require the password in the first line of FILE\n"
+    "  --store-password-file FILE  the store's password, if it differs from the proxy's\n"
+    "  --tls-ca-cert-file FILE     the CA of a store with TLS, whose address starts with kvs://\n"
+    "  --timeout TIME              how long a request waits for the store\n"
+    "  --http HOST:PORT            serve metrics, probes and a status page\n"
+    "  -c, --config FILE           read settings from FILE; other options override them\n"
+    "  --check-config              check the settings and the files that they name, and exit\n";
+
 static const struct command_line command_line = {
     .program = "kvproxy",
+    .summary = summary,
     .schema = &proxy_settings_schema,
     .extra_argument = "takes one STORE; write several nodes as kv://a,b or kv+hash://a,b",
     .doc = "Presents a kvfs store of many nodes to clients as a single server.\v"

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/redis_client/redis_text.h"
 #include "kvcore/resp/command.h"
+#include "kvcore/text/list.h"
 #include "kvcore/topology/password.h"
 
 #include <stdlib.h>
@@ -114,7 +115,7 @@ static int parse_tcp(struct bytes location, bool by_sentinels, struct redis_url 
     int rc, port = by_sentinels ? SENTINEL_PORT_DEFAULT : PORT_DEFAULT;
     struct bytes nodes = redis_take_until(&location, '/');
     do
-        rc = parse_node(redis_take_until(&nodes, ','), port, url, errmsg);
+        rc = parse_node(list_trim(redis_take_until(&nodes, ',')), port, url, errmsg);
     while (rc == 0 && nodes.len);
     if (rc < 0)
         return rc;

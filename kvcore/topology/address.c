@@ -2,6 +2,7 @@
 
 #include "kvcore/config/tilde.h"
 #include "kvcore/text/hex.h"
+#include "kvcore/text/list.h"
 #include "kvcore/topology/register_value.h"
 
 #include <arpa/inet.h>
@@ -191,9 +192,10 @@ static int parse_node(const char *text, size_t len, bool listed, struct address 
 {
     struct address node = {0};
     char server[sizeof address->host + 32]; /* with brackets and a port */
-    if (!copy_string(server, sizeof server, text, len))
+    struct bytes item = listed ? list_trim(bytes_make(text, len)) : bytes_make(text, len);
+    if (!copy_string(server, sizeof server, item.data, item.len))
         return errmsg_set(errmsg, -EINVAL, "the host name is longer than %zu bytes", sizeof address->host - 1);
-    if (listed && !len)
+    if (listed && !item.len)
         return errmsg_set(errmsg, -EINVAL, "a comma must separate two nodes, as in %sHOST:PORT,HOST:PORT",
                           scheme_of(address));
     char *zone = server[0] == '[' ? strstr(server, "%25") : NULL; /* RFC 6874 encodes the zone's '%': fe80::1%25eth0 */

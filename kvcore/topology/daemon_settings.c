@@ -6,11 +6,20 @@
 #include "kvcore/topology/password.h"
 
 #include <errno.h>
+#include <stdlib.h>
+#include <string.h>
 
 int daemon_settings_parse_listen(const struct setting_input *input, struct errmsg *errmsg)
 {
     if (!input->text[0])
         return errmsg_set(errmsg, -EINVAL, "%s takes HOST:PORT, but is empty", input->setting->name);
+    /* The resolver would read a port as the address 0.0.x.y. It reads 0 as 0.0.0.0, which is valid. */
+    unsigned long port = input->text[strspn(input->text, "0123456789")] ? 0 : strtoul(input->text, NULL, 10);
+    if (port && port <= UINT16_MAX)
+        return errmsg_set(
+            errmsg, -EINVAL,
+            "%s takes HOST:PORT, not only a port: write 127.0.0.1:%lu for this host, or 0.0.0.0:%lu for all hosts",
+            input->setting->name, port, port);
     return address_parse_with_port(input->text, input->setting->default_port, input->field, errmsg);
 }
 

@@ -1,13 +1,32 @@
 #include "kvcore/topology/password.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
 #include "kvcore/text/text.h"
 
+#include <ctype.h>
+#include <unistd.h>
+
 enum { LINE_BYTES = 4096 };
+
+/* Only a regular file is checked, because the rest of a pipe may block, or may be meant for another reader. */
+static void warn_of_ignored_text(FILE *file, const char *name, off_t password_end)
+{
+    char rest[LINE_BYTES];
+    ssize_t len = pread(fileno(file), rest, sizeof rest, password_end);
+    while (len > 0 && isspace((unsigned char)rest[len - 1]))
+        len--;
+    if (len > 0)
+        log_print(STDERR_FILENO,
+                  "%s: warning: %s has more than one line, or binary data; only the first line is the password, even "
+                  "if it is a comment\n",
+                  program_invocation_short_name, name);
+}
 
 int password_read_stream(FILE *file, const char *name, char *ret_password, size_t password_bytes, struct errmsg *errmsg)
 {
     char line[LINE_BYTES] = "";
+    off_t start = ftello(file); /* fails for a pipe or a terminal */
     if (!fgets(line, sizeof line, file) && ferror(file)) {
         int rc = -errno;
         return errmsg_set(errmsg, rc, "%s: %s", name, strerror(-rc));
@@ -21,6 +40,8 @@ int password_read_stream(FILE *file, const char *name, char *ret_password, size_
     if (strlen(password) >= password_bytes)
         return errmsg_set(errmsg, -EINVAL, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
     strcpy(ret_password, password);
+    if (errmsg && start >= 0)
+        warn_of_ignored_text(file, name, start + (off_t)strlen(line));
     return 0;
 }
 

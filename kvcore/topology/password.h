@@ -9,7 +9,7 @@
 
 /* Reads the first line of a file or pipe, without the newline and any byte order mark. Returns 0, or a negative error
  * and sets `errmsg`, which names the file. Fails if the password is empty or does not fit into `password_bytes` with
- * its NUL. */
+ * its NUL. Warns on stderr if a file contains more, unless `errmsg` is NULL. */
 int password_read(const char *path, char *ret_password, size_t password_bytes, struct errmsg *errmsg);
 
 /* Like password_read, for an open file. `name` identifies the file in error messages. */

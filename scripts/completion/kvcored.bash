@@ -1,4 +1,4 @@
-# bash completion for kvcored: options, taken from `kvcored --help`, and their values.
+# bash completion for kvcored: options, taken from `kvcored --help=all`, and their values.
 _kvcored() {
     local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD - 1]}
     case $prev in
@@ -22,7 +22,7 @@ _kvcored() {
         --keep-history | \
         --members | --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
         --sentinel-port | --announce-sentinel-port | --http) ;;
-    *) mapfile -t COMPREPLY < <(compgen -W "$(command kvcored --help | grep -oE -- '--[a-z][a-z-]*')" -- "$cur") ;;
+    *) mapfile -t COMPREPLY < <(compgen -W "$(command kvcored --help=all | grep -oE -- '--[a-z][a-z-]*')" -- "$cur") ;;
     esac
 }
 

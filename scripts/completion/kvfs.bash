@@ -1,9 +1,9 @@
-# bash completion for kvfs and mount.kvfs: store addresses, directories, and the mount options from `kvfs --help`.
+# bash completion for kvfs and mount.kvfs: store addresses, directories, and the mount options from `kvfs --help=all`.
 
 # Prints NAME or NAME= for each mount option, or NAME=CHOICE for each of its choices.
 _kvfs_options() {
     local option help choices choice list=': (([a-z+-]+, )*[a-z+-]+) or ([a-z+-]+) \(default'
-    command kvfs --help 2>/dev/null | sed -zE 's/\n {3,}/ /g' | sed -n 's/^  -o //p' | while read -r option help; do
+    command kvfs --help=all 2>/dev/null | sed -zE 's/\n {3,}/ /g' | sed -n 's/^  -o //p' | while read -r option help; do
         choices=
         [[ $option != *='yes|no' ]] || choices='yes no'
         [[ ! $help =~ $list ]] || choices="${BASH_REMATCH[1]//,/} ${BASH_REMATCH[3]}"

@@ -49,14 +49,6 @@ static int check_quorum(const struct monitor_settings *monitor, uint32_t sentine
 
 /* --- the settings ------------------------------------------------------------------------------------------------- */
 
-/* Rejects a bare port number, which would be taken for a host name. */
-static int parse_listen(const struct setting_input *input, struct errmsg *errmsg)
-{
-    if (input->text[0] && !input->text[strspn(input->text, "0123456789")])
-        return errmsg_set(errmsg, -EINVAL, "listen takes HOST:PORT, such as 0.0.0.0:%.16s", input->text);
-    return daemon_settings_parse_listen(input, errmsg);
-}
-
 static int parse_address(const struct setting *setting, const char *text, char *ret_address, struct errmsg *errmsg)
 {
     struct errmsg reason;
@@ -139,7 +131,7 @@ static const struct setting_table monitor_table = {.rows = monitor_rows};
 #define LIST(array, count) SETTING_LIST(struct settings, array, count)
 
 static const struct setting rows[] = {
-    {"listen", SETTING_CUSTOM, LIST(listen, listen_count), .parse = parse_listen,
+    {"listen", SETTING_CUSTOM, LIST(listen, listen_count), .parse = daemon_settings_parse_listen,
      .format = daemon_settings_format_listen, .default_port = KV_SENTINEL_PORT_DEFAULT, .placeholder = "HOST:PORT",
      .help = "the addresses to listen on (default: 127.0.0.1:27400)"},
     {"dir", SETTING_PATH, FIELD(dir), .placeholder = "DIR", .help = "the directory of the built-in registers"},

@@ -15,7 +15,9 @@ HAS_EPOCHS = [int(number) for number in re.findall(r"\d+", os.uname().release)[:
 
 def has_mount_option(runner: Runner, option: str) -> bool:
     """Returns whether the programs under test, which may be an older release, have this option."""
-    return option in runner.run(KVFS, "--help").replace(",", " ").split()
+    summary = runner.run(KVFS, "--help")
+    text = runner.run(KVFS, "--help=all") if "--help=all" in summary else summary
+    return option in text.replace(",", " ").split()
 
 
 def old_kernel_options(runner: Runner) -> tuple[str, ...]:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The bash completion and the manual follow the mount options in `kvfs --help`.
+# The bash completion and the manual follow the mount options in `kvfs --help=all`.
 
 load ../lib/common
 

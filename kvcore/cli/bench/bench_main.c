@@ -7,6 +7,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/text/list.h"
 #include "kvcore/text/size.h"
 
 #include <inttypes.h>
@@ -56,7 +57,7 @@ static void option_parse(const struct args *args, int option, struct bench_comma
     uint64_t bytes;
     switch (option) {
     case 't':
-        tests_parse(args, optarg, command);
+        tests_parse(args, list_normalize(optarg), command);
         break;
     case 'c':
         options->clients = (unsigned)number_parse(args, "-c", 1, BENCH_CLIENTS_MAX);

@@ -10,6 +10,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/text/list.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -437,7 +438,7 @@ static void parse_options(struct cluster_args *cmdline)
             cli_error(cmdline->args.cli, "only the last --%s applies", with == WITH_TO ? "to" : "sentinels");
         cmdline->options |= with;
         if (with == WITH_SENTINELS)
-            parse_sentinels(cmdline, optarg);
+            parse_sentinels(cmdline, list_normalize(optarg));
         else if (with == WITH_BY)
             parse_measure(cmdline, optarg);
         else if (with == WITH_TO)
@@ -477,6 +478,8 @@ static const struct verb *parse_verb(struct cluster_args *cmdline)
         args->operands++;
         args->count--;
     }
+    if (verb->run == verb_create || verb->run == verb_add || verb->run == verb_move)
+        args->count = list_join_arguments(args->operands, args->count);
     args_expect(args, verb->min, verb->max);
     for (const struct option *option = options; option->val != ARGS_JSON; option++)
         if (cmdline->options & ~verb->allowed_options & (unsigned)(option->val - OPTION_FIRST))

@@ -12,6 +12,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/status/row.h"
+#include "kvcore/text/nearest.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -316,6 +317,21 @@ static void encode_operands(const struct args *args, struct buf *out)
     }
 }
 
+static void report_no_match(struct config_run *run, struct bytes pattern)
+{
+    char word[256];
+    snprintf(word, sizeof word, "%.*s", (int)pattern.len, pattern.data);
+    struct nearest nearest = {.word = word};
+    json_t *rows = rows_json(config_run_call(run, 0, "get", bytes_of("*")));
+    for (size_t i = 0; i < json_array_size(rows); i++)
+        nearest_consider(&nearest, row_text(json_array_get(rows, i), "name"));
+    if (nearest.name)
+        cli_error(run->cli, "no setting matches '%s'; did you mean %s?", word, nearest.name);
+    else
+        cli_error(run->cli, "no setting matches '%s'", word);
+    json_decref(rows);
+}
+
 static int execute_and_print(struct config_run *run, const char *action, struct bytes value)
 {
     bool is_get = strcmp(action, "get") == 0;
@@ -330,7 +346,7 @@ static int execute_and_print(struct config_run *run, const char *action, struct 
         cli_error(run->cli, "the members may now differ; repeat the command when the errors above are resolved");
     if (exit_code != EXIT_OK || !is_get || json_array_size(run->rows))
         return exit_code;
-    cli_error(run->cli, "no setting matches '%.*s'", (int)value.len, value.data);
+    report_no_match(run, value);
     return EXIT_NO;
 }
 

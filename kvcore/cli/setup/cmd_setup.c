@@ -4,6 +4,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/setup/setup_internal.h"
+#include "kvcore/text/list.h"
 #include "kvcore/text/size.h"
 
 enum { NAME_CHARS_MAX = 32, LIMIT_BYTES_MIN = 4096 };
@@ -126,9 +127,11 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         given[option] = optarg ? optarg : "yes";
         if (option == 'N')
-            add_names(setup, &args, given[option]);
+            add_names(setup, &args, list_normalize(optarg));
     }
     const struct subcommand *subcommand = find_subcommand(&args);
+    if (takes_servers(subcommand))
+        args.count = 1 + list_join_arguments(args.operands + 1, args.count - 1);
     if (takes_servers(subcommand) && args.count > 2)
         args_fail(&args, "separate the servers with commas, as in a,b,c");
     int operands = given['f'] ? 0 : subcommand->operands;

@@ -195,25 +195,58 @@ const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle
     return setup_format(setup, "%s\n", text);
 }
 
+/* Returns the name of a field that is missing or invalid, or NULL. */
+static const char *decode_fields(json_t *json, struct bundle *bundle)
+{
+    const struct {
+        const char *name, **value;
+    } strings[] = {{"servers", &bundle->servers},
+                   {"cache", &bundle->cache},
+                   {"server", &bundle->server},
+                   {"password", &bundle->password},
+                   {"ca", &bundle->ca},
+                   {"identity", &bundle->identity},
+                   {"user", &bundle->user},
+                   {"shards", &bundle->shards},
+                   {"replaces", &bundle->replaces},
+                   {"second_password", &bundle->second_password}};
+    for (size_t i = 0; i < sizeof strings / sizeof strings[0]; i++)
+        if (json_unpack(json, "{s?s}", strings[i].name, strings[i].value) < 0)
+            return strings[i].name;
+    if (json_unpack(json, "{s?i}", "days", &bundle->days) < 0 || bundle->days < 0 || bundle->days > SETUP_DAYS_MAX)
+        return "days";
+    if (json_unpack(json, "{s?i}", "rotation", &bundle->rotation) < 0 || bundle->rotation < ROTATION_NONE ||
+        bundle->rotation > ROTATION_WITHDRAW)
+        return "rotation";
+    if (bundle->rotation && !bundle->second_password)
+        return "second_password";
+    if (bundle->user && !consists_of(bundle->user, ALPHANUMERIC "_-"))
+        return "user";
+    return bundle->servers ? NULL : "servers";
+}
+
+#define INCOMPLETE "%s is not a complete file from `kv setup init`: "
+
 int setup_decode_bundle(struct setup *setup, const char *name, const char *text, struct bundle *ret_bundle)
 {
     struct bundle bundle = {0};
     const char *entries[MEMBERS_MAX + 1];
-    json_t *json = json_loads(text + text_bom_len(bytes_of(text)), 0, NULL);
+    json_error_t error;
+    json_t *json = json_loads(text + text_bom_len(bytes_of(text)), 0, &error);
     json_int_t format = json_integer_value(json_object_get(json, "format"));
     CHECK(!json || json_array_append_new(setup->strings, json) == 0);
     if (format > BUNDLE_FORMAT)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s is from a newer release; upgrade kvfs on this host", name);
-    if (format < BUNDLE_FORMAT_0_3 ||
-        json_unpack(json, "{s?s s?s s?s s?s s?i s?i}", "user", &bundle.user, "shards", &bundle.shards,
-                    "second_password", &bundle.second_password, "replaces", &bundle.replaces, "rotation",
-                    &bundle.rotation, "days", &bundle.days) < 0 ||
-        bundle.days < 0 || bundle.days > SETUP_DAYS_MAX || bundle.rotation < ROTATION_NONE ||
-        bundle.rotation > ROTATION_WITHDRAW || (bundle.rotation && !bundle.second_password) ||
-        (bundle.user && !consists_of(bundle.user, ALPHANUMERIC "_-")) ||
-        json_unpack(json, "{ss s?s s?s s?s s?s s?s}", "servers", &bundle.servers, "cache", &bundle.cache, "server",
-                    &bundle.server, "password", &bundle.password, "ca", &bundle.ca, "identity", &bundle.identity) < 0)
-        return errmsg_set(&setup->errmsg, -EINVAL, "%s is not a complete file from `kv setup init`", name);
+    if (!json) { /* jansson's message ends with the text near the error, which may be a secret */
+        const char *near = strstr(error.text, " near ");
+        return errmsg_set(&setup->errmsg, -EINVAL, INCOMPLETE "invalid JSON in line %d: %.*s", name, error.line,
+                          near ? (int)(near - error.text) : (int)sizeof error.text,
+                          *text ? error.text : "the file is empty");
+    }
+    const char *field = format < BUNDLE_FORMAT_0_3 ? "format" : decode_fields(json, &bundle);
+    if (field)
+        return errmsg_set(&setup->errmsg, -EINVAL, INCOMPLETE "the field \"%s\" is %s", name, field,
+                          json_object_get(json, field) ? "invalid" : "missing");
     if (setup_split_all_servers(setup, &bundle, entries) < 0 || setup_check_cache(setup, bundle.cache) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "%s: %s", name, setup->errmsg.text);
     bool is_listed = !bundle.server;

@@ -43,7 +43,12 @@ int setup_open_directory(struct setup *setup, bool creates)
         return -EINVAL;
     const struct setup_file *file = setup_plan(setup, path, 0600);
     setup->file_count = 0;
-    return !file ? -EINVAL : file->text ? setup_decode_bundle(setup, path, file->text, &setup->bundle) : 0;
+    if (!file || !file->text)
+        return file ? 0 : -EINVAL;
+    int rc = setup_decode_bundle(setup, path, file->text, &setup->bundle);
+    if (rc < 0)
+        errmsg_append(&setup->errmsg, "; if you cannot repair the file, run `kv setup init --from SERVER --dir NEW`");
+    return rc;
 }
 
 /* --- the password and the CA --- */

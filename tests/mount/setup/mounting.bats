@@ -25,7 +25,7 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     is v cat "$M/file"
     is fuse.kvfs findmnt -no FSTYPE --mountpoint "$M"
     is "$T/data" findmnt -no SOURCE --mountpoint "$M"
-    [ ! -s "$T/out" ]
+    file_is "$T/out" "kvfs: created a new, empty embedded store in $T/data; a server is written kv://HOST"
 }
 
 @test "in the background, kvfs holds neither the terminal nor a directory, and prints nothing" {
@@ -176,7 +176,8 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
 }
 
 @test "kvfs closes its output once the mount is up" {
-    [ -z "$(timeout 20 kvfs "$T/data" "$M" 2>&1 3>&- | timeout 10 cat || echo "it never ended")" ]
+    timeout 20 kvfs "$T/data" "$M" 2>&1 3>&- | timeout 10 cat >"$T/out"
+    is 1 grep -c '' "$T/out"
     is_mounted "$M"
 }
 
@@ -639,9 +640,9 @@ c.recv(1)' >"$T/port" 3>&- &
         exits 2 'a server is written kv://' kvfs "$source" "$T/point"
     done
     is '' ls
-    for source in ./server:/cache server:/cache kv.example.org; do
+    for source in ./server:/cache server:/cache mount kv.example.org; do
         mount_kvfs "$source" "$T/point"
         fusermount3 -u "$T/point"
     done
-    grep 'kv.example.org is a new local data directory' "$T/kvfs.log"
+    grep 'new, empty embedded store in .*/kv.example.org; a server is written kv://' "$T/kvfs.log"
 }

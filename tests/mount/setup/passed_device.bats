@@ -56,7 +56,7 @@ teardown() {
     grep -q fuse_connection /proc/self/fdinfo/7 || skip "needs Linux 6.16"
     serve "$T/data"
     grep -qxF "mountpoint: $M" "$M/.kvfs/config"
-    [ ! -s "$T/kvfs.log" ]
+    fails grep -v 'created a new, empty embedded store' "$T/kvfs.log"
 }
 
 @test "a sidecar that cannot see the mount serves it, with a warning" {

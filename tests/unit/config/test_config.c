@@ -178,6 +178,25 @@ static void escapes_and_variables_are_expanded(void **state)
     }
 }
 
+static void every_list_has_the_same_syntax(void **state)
+{
+    (void)state;
+    static const char *const lists[] = {"a:1,b:2",    "a:1, b:2",   "a:1 , b:2",  "a:1 ,b:2,",   "a:1,\n  b:2 # two",
+                                        "{a:1, b:2}", "{a:1,b:2,}", "'a:1, b:2'", "'a:1', 'b:2'"};
+    for (size_t i = 0; i < sizeof lists / sizeof lists[0]; i++) {
+        struct config config;
+        char text[256];
+        snprintf(text, sizeof text, "members = %s\nlisten = %s\nreplica-of = %s\nreplica-of += c:3", lists[i], lists[i],
+                 lists[i]);
+        if (read_text(&config, text) < 0)
+            fail_msg("got \"%s\" for: %s", errmsg.text, text);
+        assert_string_equal(config.members, "a:1,b:2");
+        assert_string_equal(config.replica_of, "a:1,b:2,c:3");
+        assert_int_equal(config.listen_count, 2);
+        assert_string_equal(config.listen[1].host, "b");
+    }
+}
+
 static void only_the_last_assignment_counts(void **state)
 {
     (void)state;
@@ -197,7 +216,10 @@ static void syntax_error_is_reported_with_a_reason(void **state)
     } cases[] = {
         {"\ndir = \"/srv/data\";\n", ":2: a value does not end with ';'"},
         {"\ndir = ~/data\n", ":2: '~/data': only a shell expands ~: write /home/a/data, or ./~/data"},
-        {"\nlisten = a:1, b:2\n", ":2: a list needs braces"},
+        {"\npassword = a, b\n", ":2: this setting takes no list"},
+        {"\nlisten = a:1, dir = b\n", ":2: settings are not separated by ','"},
+        {"\nlisten = 7400\n", ":2: listen takes HOST:PORT, not only a port: write 127.0.0.1:7400"},
+        {"\nmaxmemory_policy = noeviction\n", ":2: unknown setting 'maxmemory_policy'; did you mean maxmemory-policy?"},
         {"\nsave = 3600 1 300 100\n", ":2: unexpected text after the value"},
         {"\ndir = /srv/data;\n", ":2: a value does not end with ';'"},
         {"\ndir = \xe2\x80\x9c/srv/data\xe2\x80\x9d\n", ":2: typographic quotes"},
@@ -212,7 +234,7 @@ static void syntax_error_is_reported_with_a_reason(void **state)
         {"\nlisten = {a,\n b\n", ":2: the '{' here has no matching '}'"},
         {"\nlisten = {a b}\n", ":2: expected ',' or '}'"},
         {"\ndir = {a}\n", ":2: expected a single value"},
-        {"\nreplica-of = {a, b}\n", "write replica-of = \"HOST:PORT,HOST:PORT\""},
+        {"\nreplica-of = a,, b\n", ":2: replica-of: the address is empty"},
         {"\ndir += a\n", ":2: '+=' is only for lists"},
         {"\ndir a\n", ":2: expected '=' after 'dir'"},
     };
@@ -466,6 +488,7 @@ int main(void)
         cmocka_unit_test(comment_characters_in_a_value_are_preserved),
         cmocka_unit_test(unquoted_value_is_taken_literally),
         cmocka_unit_test(escapes_and_variables_are_expanded),
+        cmocka_unit_test(every_list_has_the_same_syntax),
         cmocka_unit_test(only_the_last_assignment_counts),
         cmocka_unit_test(syntax_error_is_reported_with_a_reason),
         cmocka_unit_test(an_empty_file_changes_nothing),

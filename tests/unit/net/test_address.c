@@ -150,7 +150,7 @@ static void invalid_address_is_rejected_with_a_reason(void **state)
         {"kv://,a", "a comma must separate two nodes, as in kv://HOST:PORT,HOST:PORT"},
         {"kv://a,,b/dir", "a comma must separate two nodes, as in kv://HOST:PORT,HOST:PORT"},
         {"kv://,", "a comma must separate two nodes, as in kv://HOST:PORT,HOST:PORT"},
-        {"kv://a, b", "' b' is not a host name or address"},
+        {"kv://a b", "'a b' is not a host name or address"},
         {"kv://a,b:x", "'x' is not a port: 1 to 65535"},
         {"kv://a:0,b", "'0' is not a port: 1 to 65535"},
         {"kv://a,kv://b", "write 'kv://' only once, before the first node: kv://HOST:PORT,HOST:PORT"},
