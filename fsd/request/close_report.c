@@ -1,22 +1,40 @@
 #include "fsd/request/close_report.h"
 
 #include "fsd/cache/own_writes.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
 #include "kvcore/client/watchers.h"
 
 #include <stdlib.h>
+
+enum { WARNING_INTERVAL_MS = 60000 };
 
 struct close_call {
     struct kv_call call; /* must be first */
     struct fs *fs;
 };
 
-/* No program is left to receive an error. */
+/* No program is left to receive the error. A removed file needs no event, and an old node has none. */
+static void log_failure(struct fs *fs, int error)
+{
+    if (error == -ESTALE || error == -ENOENT || error == -ENOSYS || clock_now_ms() < fs->calls.close_warning_ms)
+        return;
+    fs->calls.close_warning_ms = clock_now_ms() + WARNING_INTERVAL_MS;
+    log_warning("cannot report the close of a watched file: %s; other hosts may miss IN_CLOSE_WRITE",
+                error_text(error));
+}
+
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
-    const struct fs *fs = ((struct close_call *)call)->fs;
-    if (!reply->error && fs->own_writes && !fs->own_writes->store_index)
+    struct fs *fs = ((struct close_call *)call)->fs;
+    if (reply->error)
+        log_failure(fs, reply->error);
+    else if (fs->own_writes && !fs->own_writes->store_index)
         own_writes_add_time(fs->own_writes, reply->integer);
     free(call);
+    fs->calls.close_count--;
+    if (fs->writeback)
+        fs->buffer.ops->closed(fs);
 }
 
 /* Bypasses fs_submit, which would drop the mount's cache after a write without post-op attributes. */
@@ -25,10 +43,13 @@ static void send_close(struct fs *fs, uint64_t id)
     const uint64_t *index = fs->own_writes ? fs->own_writes->store_index : NULL;
     uint64_t old_index = index ? *index : 0;
     struct close_call *close = malloc(sizeof *close);
-    if (!close)
+    if (!close) {
+        log_failure(fs, -ENOMEM);
         return;
+    }
     *close = (struct close_call){{.on_reply = on_reply, .no_deadline = true}, fs};
     fs->calls.requests++;
+    fs->calls.close_count++;
     const struct kv_request request = {.op = KV_OP_CLOSE, .inode = kv_ref_id(id)};
     const struct kv_reply *reply = backend_submit(fs->backend, &request, &close->call);
     if (index && *index != old_index)
@@ -48,9 +69,11 @@ static bool may_be_watched(const struct kv_reply *reply, uint64_t id)
     return reply->has_post_op && !reply->post_op_attrs;
 }
 
-static bool moves_watched_dir(const struct kv_reply *reply)
+static bool may_move_watched_dir(const struct fs *fs, const struct kv_reply *reply)
 {
-    for (size_t i = 0; reply->has_post_op && reply->post_op_attrs && i < reply->post_op_count; i++)
+    if (reply->has_post_op && !reply->post_op_attrs)
+        return fs->client && client_may_have_watchers(fs->client);
+    for (size_t i = 0; reply->has_post_op && i < reply->post_op_count; i++)
         if (reply->post_op_attrs[i].watched && S_ISDIR(reply->post_op_attrs[i].mode))
             return true;
     return false;
@@ -82,15 +105,13 @@ void close_report_on_reply(const struct fs_call *call, const struct kv_reply *re
     record(fs, call->dentry.id, reply, false);
     record(fs, call->target.id, reply, false);
     /* The mount does not know which files are below a directory, or which inode an embedded store has moved. */
-    if (moves_watched_dir(reply) || (!fs->backend->shared && reply->has_post_op))
+    if (may_move_watched_dir(fs, reply) || (!fs->backend->shared && reply->has_post_op))
         LIST_FOREACH(file, &fs->open_files.writers, writer_link)
             file->inode->is_watched = true;
 }
 
-void close_report_on_release(struct fs *fs, struct open_inode *opened)
+static void send_if_due(struct fs *fs, struct open_inode *opened)
 {
-    if (opened->writer_count > 1)
-        return;
     bool is_due = (opened->is_written && opened->is_watched) ||
                   (opened->has_inherited_writer && fs->client && client_may_have_watchers(fs->client));
     opened->is_written = opened->is_watched = opened->has_inherited_writer = false;
@@ -98,11 +119,25 @@ void close_report_on_release(struct fs *fs, struct open_inode *opened)
         send_close(fs, opened->id);
 }
 
+void close_report_on_release(struct fs *fs, struct open_inode *opened)
+{
+    if (opened->writer_count <= 1)
+        send_if_due(fs, opened);
+}
+
+void close_report_on_stop(struct fs *fs)
+{
+    const struct open_file *file;
+    LIST_FOREACH(file, &fs->open_files.writers, writer_link)
+        if (fs->conn->state == KERNEL_CONN_ENDED)
+            send_if_due(fs, file->inode);
+}
+
 void close_report_on_written_back(struct fs *fs, uint64_t id, const struct kv_reply *reply)
 {
     if (reply->error || !may_be_watched(reply, id) || write_buffer_has_data(fs->buffer.changes, id))
         return;
     const struct open_inode *opened = open_files_find_inode(&fs->open_files, id);
-    if (!opened || !opened->writer_count)
+    if (!opened || !opened->writer_count || fs->conn->state == KERNEL_CONN_ENDED)
         send_close(fs, id);
 }

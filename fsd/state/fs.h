@@ -136,6 +136,8 @@ struct fs_buffer_ops {
     void (*cancel)(struct fs_call *call);
     /* Runs when the kernel has forgotten an inode. */
     void (*forget)(struct fs *fs, uint64_t id);
+    /* Runs when a `close` is complete. */
+    void (*closed)(struct fs *fs);
 };
 
 /* The calls of a mount, which submit.c manages. */
@@ -148,6 +150,8 @@ struct fs_calls {
     int64_t unsent_ms;          /* when a check first saw it */
     uint32_t signal_timeout_ms; /* how long a call continues after an unknown signal */
     uint64_t requests;          /* requests to the store; with a server, each is a round trip */
+    size_t close_count;         /* `close` requests in flight (close_report.h) */
+    int64_t close_warning_ms;   /* when the next failed `close` may be logged */
     bool (*awaits_store)(const struct kernel_request *req); /* fs_awaits_store, for the modules that submit.c calls */
 };
 

@@ -465,6 +465,12 @@ static void end_stop(struct writeback *writeback)
 
 static void on_stop_timer(uv_timer_t *timer) { end_stop(timer->data); }
 
+static void stop_if_drained(struct fs *fs)
+{
+    if (fs->writeback->on_stopped && !fs->writeback->buffer.changes && !fs->calls.close_count)
+        uv_timer_start(&fs->writeback->stop_timer, on_stop_timer, 0, 0); /* not inside the backend's callback */
+}
+
 static struct writeback_waiter *first_flushed(const struct writeback *writeback)
 {
     struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
@@ -484,8 +490,7 @@ static void advance(struct writeback *writeback, bool is_closing)
         send_due(writeback);
     while ((waiter = first_flushed(writeback)))
         resume(writeback, waiter, is_closing);
-    if (writeback->on_stopped && !writeback->buffer.changes)
-        uv_timer_start(&writeback->stop_timer, on_stop_timer, 0, 0); /* not inside the backend's callback */
+    stop_if_drained(writeback->fs);
 }
 
 static void on_timer(uv_timer_t *timer) { advance(timer->data, false); }
@@ -705,7 +710,7 @@ int writeback_write_error(const struct fs_call *call, int error)
 
 void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs)
 {
-    static const struct fs_buffer_ops ops = {writeback_delay, writeback_cancel, writeback_forget};
+    static const struct fs_buffer_ops ops = {writeback_delay, writeback_cancel, writeback_forget, stop_if_drained};
     *writeback = (struct writeback){.fs = fs, .recovery.mountpoint = fs->mountpoint};
     write_buffer_init(&writeback->buffer);
     writeback->buffer.on_loss = save_change;
@@ -727,7 +732,8 @@ void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void 
         writeback->is_stopping = true;
         free_space_stop(&writeback->space);
     }
-    if (!writeback || !writeback->buffer.changes) {
+    close_report_on_stop(fs);
+    if (!writeback || (!writeback->buffer.changes && !fs->calls.close_count)) {
         on_stopped(user);
         return;
     }

@@ -1,6 +1,8 @@
 /* Tests which locks FLUSH and RELEASE end, in orders of messages that a real kernel produces only rarely. */
 #include "fsd/cache/own_writes.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/restart/recorder.h"
+#include "fsd/writeback/writeback.h"
 #include "tests/support/fsd_fixture.h"
 
 enum { ID = 42, PROCESS = 1001, OTHER_PROCESS = 1002, DESCRIPTION = 1003, OTHER_DESCRIPTION = 1004 };
@@ -208,6 +210,33 @@ static void last_writer_of_a_watched_file_sends_close_and_records_it(void **stat
     own_writes_close(&own_writes);
 }
 
+static void on_stopped(void *is_stopped) { *(bool *)is_stopped = true; }
+
+static void unmount_sends_the_due_closes_and_waits_for_them(void **state)
+{
+    static struct writeback writeback;
+    const struct kv_reply marked = {.kind = KV_REPLY_UINT, .uint = 2, .has_post_op = true};
+    bool is_stopped = false;
+    (void)state;
+    send_lookup(ID, "file");
+    open_and_write(marked);
+    open_and_write(marked);
+    writeback_init(&writeback, &loop, &fs);
+    store.defer_replies = true;
+    writeback_stop(&fs, 60000, on_stopped, &is_stopped); /* the unmount has timed out, so the file is still open */
+    assert_true(is_stopped && !store.waiting);
+    is_stopped = false;
+    conn.state = KERNEL_CONN_ENDED;
+    writeback_stop(&fs, 60000, on_stopped, &is_stopped);
+    expect_last(4, KV_OP_CLOSE, 0);
+    uv_run(&loop, UV_RUN_NOWAIT);
+    assert_true(!is_stopped && recorder_has_pending_write(&fs));
+    deliver(&(struct kv_reply){.error = -EIO});
+    uv_run(&loop, UV_RUN_NOWAIT);
+    assert_true(is_stopped && !recorder_has_pending_write(&fs));
+    assert_true(fs.calls.close_warning_ms);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -219,6 +248,7 @@ int main(void)
         LOCK_TEST(conflict_with_an_open_duplicate_is_final),
         LOCK_TEST(lost_lock_fences_its_handle_and_all_mappings_until_the_release),
         LOCK_TEST(last_writer_of_a_watched_file_sends_close_and_records_it),
+        LOCK_TEST(unmount_sends_the_due_closes_and_waits_for_them),
     };
     return cmocka_run_group_tests_name("fsd_opens", tests, NULL, NULL);
 }
