@@ -116,7 +116,8 @@ static void on_put(struct kv_call *call, const struct kv_reply *reply)
     cli_wake(put->store->cli);
     put->store->puts--;
     put->store->put_bytes -= put->bytes;
-    if (reply->error && reply->error != put->ignored_error) {
+    bool lacks_close = put->op == KV_OP_CLOSE && reply->error == -ENOSYS; /* an older node */
+    if (reply->error && reply->error != put->ignored_error && !lacks_close) {
         reject_item(put, reply);
         put->store->has_failed |= put->item == put->store->item;
         copy->items -= creates_name(put->op); /* the item was counted when the request was sent */
@@ -471,7 +472,10 @@ static int end_temporary(struct sink_store *store, const struct copy_item *item)
     else if ((rc = put(store, item->path, &rename, 0)) < 0)
         return rc;
     wait_for(store, 0, 0);
-    return store->has_failed ? put_unlink(store, item, store->temp_key) : 0;
+    if (store->has_failed)
+        return put_unlink(store, item, store->temp_key);
+    /* Watchers then see a complete file, as after a `set`. The key may already have expired. */
+    return put(store, item->path, &(struct kv_request){.op = KV_OP_CLOSE, .inode = rename.target}, -ENOENT);
 }
 
 static int store_end(struct item_sink *sink, const struct copy_item *item, int rc)
