@@ -5,6 +5,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/redis/admin.h"
+#include "kvcore/store/session/close_watchers.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 
@@ -45,6 +46,7 @@ static void on_session_timer(uv_timer_t *timer)
         if (session->connection)
             conn_close(&((struct client_conn *)session->connection)->conn, -ETIMEDOUT);
     store_review_scopes(server->store);
+    close_watchers_review(server->store);
     open_inodes_refresh(server->store);
     replies_send_recalls(server);
     if (!server->store->coherence && !server->store->holder &&

@@ -1,11 +1,15 @@
 /* The list consists of varints. First comes the number of sessions, and for each its key, its lease duration and its
  * client name (as bytes). Locks fill the rest: session key, inode id, owner, first byte, last byte, kind, 1 if shared,
  * pid.
+ *
+ * An entry with the session key 0 is a watched key (close_watchers.h): the id is its hash, and the owner its remaining
+ * milliseconds. Earlier releases skip it as the lock of an unknown session.
  */
 #include "kvcore/store/migrate/lock_handoff.h"
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/store/session/close_watchers.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
@@ -130,6 +134,11 @@ static bool is_handed_over(const struct session *session)
            (session->locker.count || (resumable->lease_ms && !resumable->disconnected));
 }
 
+static int put_watched_key(struct buf *out, uint64_t hash, uint64_t left_ms)
+{
+    return PEER_CODEC_PUT(out, 0, hash, left_ms, 0, 0, 0, 0, 0);
+}
+
 int lock_handoff_encode(struct buf *out, const struct store *store, const struct migrating_set *migrating)
 {
     struct lock_scan scan = {.store = store, .migrating = migrating, .out = out};
@@ -146,7 +155,7 @@ int lock_handoff_encode(struct buf *out, const struct store *store, const struct
     }
     if (scan.rc == 0)
         scan_locks(&scan);
-    return scan.rc;
+    return scan.rc == 0 && migrating->slots ? close_watchers_export(store, put_watched_key, out) : scan.rc;
 }
 
 void lock_handoff_drop_locks(struct store *store, uint64_t id)
@@ -162,7 +171,8 @@ void lock_handoff_drop_locks(struct store *store, uint64_t id)
 
 static int receive_lock(struct store *store, struct decode *decode)
 {
-    struct resumable_session *resumable = sessions_find(&store->state.sessions, decode_varint(decode));
+    uint64_t key = decode_varint(decode);
+    struct resumable_session *resumable = sessions_find(&store->state.sessions, key);
     uint64_t id = decode_varint(decode);
     struct lock_spec spec = {.owner = decode_varint(decode)};
     struct durability_wait scope_wait = {0};
@@ -174,6 +184,8 @@ static int receive_lock(struct store *store, struct decode *decode)
     spec.pid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
     if (decode->bad || spec.last < spec.start)
         return -EPROTO;
+    if (!key)
+        return close_watchers_import(store, id, spec.owner);
     if (!resumable) /* the client has sent `bye` */
         return 0;
     spec.locker = &resumable->session.locker;

@@ -20,6 +20,17 @@ struct watched_key {
 
 static uint64_t hash_byte(uint64_t hash, char byte) { return (hash ^ (uint8_t)byte) * 0x100000001b3ull; }
 
+static uint64_t hash_key(struct bytes key)
+{
+    uint64_t hash = ROOT_HASH;
+    for (size_t at = 0; at < key.len; at++)
+        hash = hash_byte(hash, key.data[at]);
+    return hash;
+}
+
+/* No key contains a null byte. */
+static uint64_t hash_wildcard(uint64_t prefix_hash) { return hash_byte(prefix_hash, '\0'); }
+
 static struct watched_key *keys_of(const struct watches *watches) { return (void *)watches->watched_keys.data; }
 
 static size_t key_count(const struct watches *watches)
@@ -82,13 +93,11 @@ static bool session_has(const struct session *session, uint64_t hash)
     return false;
 }
 
-static int add_hash(struct watches *watches, struct session *session, uint64_t hash)
+/* Returns NULL if memory runs out. */
+static struct watched_key *find_or_add_key(struct watches *watches, uint64_t hash)
 {
-    if (session_has(session, hash))
-        return 0;
-    if (buf_reserve(&watches->watched_keys, sizeof(struct watched_key)) < 0 ||
-        buf_append(&session->watched_keys, &hash, sizeof hash) < 0)
-        return -ENOMEM;
+    if (buf_reserve(&watches->watched_keys, sizeof(struct watched_key)) < 0)
+        return NULL;
     size_t index = lower_bound(watches, hash);
     struct watched_key *key = &keys_of(watches)[index];
     if (!find_key(watches, hash)) {
@@ -96,8 +105,46 @@ static int add_hash(struct watches *watches, struct session *session, uint64_t h
         *key = (struct watched_key){.hash = hash};
         watches->watched_keys.len += sizeof *key;
     }
+    return key;
+}
+
+static int add_hash(struct watches *watches, struct session *session, uint64_t hash)
+{
+    if (session_has(session, hash))
+        return 0;
+    struct watched_key *key =
+        buf_reserve(&session->watched_keys, sizeof hash) < 0 ? NULL : find_or_add_key(watches, hash);
+    if (!key)
+        return -ENOMEM;
     key->sessions++;
-    return 0;
+    return buf_append(&session->watched_keys, &hash, sizeof hash);
+}
+
+/* Registers the key if the session's user may read it, and otherwise the user's prefixes below it. */
+static int add_readable(struct watches *watches, struct session *session, struct bytes key)
+{
+    const struct user *user = session->non_admin;
+    if (!user || permissions_for_key(&user->permissions, key) >= PERM_READ)
+        return add_hash(watches, session, hash_key(key));
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < user->permissions.count; i++) {
+        const struct grant *grant = &user->permissions.grants[i];
+        uint64_t hash = hash_key(grant->prefix);
+        if (!grant_is_below(grant, key, &(struct bytes){0}, &(bool){false}))
+            continue;
+        watches->has_wildcards |= grant->is_wildcard;
+        rc = add_hash(watches, session, grant->is_wildcard ? hash_wildcard(hash) : hash);
+    }
+    return rc;
+}
+
+static void log_watcher(struct store *store, struct resumable_session *resumable, bool watches_closes)
+{
+    if (!resumable || resumable->watches_closes == watches_closes || !store_may_log(store))
+        return;
+    sessions_before_change(&store->state.sessions, resumable);
+    resumable->watches_closes = watches_closes;
+    store_log_session(store, resumable);
 }
 
 int close_watchers_add(struct exec *exec, const struct bytes *keys, size_t count)
@@ -107,26 +154,63 @@ int close_watchers_add(struct exec *exec, const struct bytes *keys, size_t count
     if (session_has(session, INHERITED_HASH))
         close_watchers_remove(store, session, INHERITED_DELAY_MS);
     for (size_t i = 0; i < count; i++) {
-        uint64_t hash = ROOT_HASH;
-        for (size_t at = 0; at < keys[i].len; at++)
-            hash = hash_byte(hash, keys[i].data[at]);
+        uint64_t hash = hash_key(keys[i]);
         bool is_full = key_count(store->watches) >= CLOSE_WATCHERS_KEYS_MAX ||
                        session->watched_keys.len / sizeof hash >= CLOSE_WATCHERS_SESSION_KEYS_MAX;
-        if (add_hash(store->watches, session, is_full && !session_has(session, hash) ? ROOT_HASH : hash) < 0)
+        if (add_readable(store->watches, session, is_full && !session_has(session, hash) ? bytes_of("") : keys[i]) < 0)
             return -ENOMEM;
     }
-    if (session->resumable && !session->resumable->watches_closes && store_may_log(store)) {
-        sessions_before_change(&store->state.sessions, session->resumable);
-        session->resumable->watches_closes = true;
-        store_log_session(store, session->resumable);
-    }
+    log_watcher(store, session->resumable, true);
     return 0;
 }
 
 void close_watchers_inherit(struct store *store, struct session *session)
 {
-    if (store->watches) /* if memory runs out, closes are lost until the watcher returns */
-        (void)add_hash(store->watches, session, INHERITED_HASH);
+    /* If memory runs out, closes are lost until the watcher returns. */
+    if (store->watches && add_hash(store->watches, session, INHERITED_HASH) == 0)
+        store->watches->inherited_end_ms = clock_mono_ms(store->options.clock) + SESSION_RETENTION_MS;
+}
+
+void close_watchers_review(struct store *store)
+{
+    struct session *session;
+    int64_t end_ms = store->watches ? store->watches->inherited_end_ms : 0;
+    if (!end_ms || clock_mono_ms(store->options.clock) < end_ms || !store_may_log(store))
+        return;
+    store->watches->inherited_end_ms = 0;
+    TAILQ_FOREACH(session, &store->all_sessions, all) {
+        if (!session_has(session, INHERITED_HASH))
+            continue;
+        close_watchers_remove(store, session, 0);
+        log_watcher(store, session->resumable, false);
+    }
+}
+
+int close_watchers_export(const struct store *store, int (*add)(struct buf *out, uint64_t hash, uint64_t left_ms),
+                          struct buf *out)
+{
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && store->watches && i < key_count(store->watches); i++) {
+        const struct watched_key *key = &keys_of(store->watches)[i];
+        int64_t left_ms = key->sessions ? SESSION_RETENTION_MS : key->end_ms - clock_mono_ms(store->options.clock);
+        rc = left_ms > 0 ? add(out, key->hash, (uint64_t)left_ms) : 0;
+    }
+    return rc;
+}
+
+int close_watchers_import(struct store *store, uint64_t hash, uint64_t left_ms)
+{
+    struct watches *watches = store->watches;
+    if (!watches || slot_set_count(&store->state.ownership.owned))
+        return 0;
+    struct watched_key *key = find_or_add_key(watches, hash);
+    if (!key)
+        return -ENOMEM;
+    int64_t now_ms = clock_mono_ms(store->options.clock);
+    key->end_ms = MAX(key->end_ms, now_ms + (int64_t)MIN(left_ms, SESSION_RETENTION_MS));
+    watches->purge_ms = now_ms;    /* the next purge finds the earliest end */
+    watches->has_wildcards = true; /* a hash does not show it */
+    return 0;
 }
 
 void close_watchers_remove(struct store *store, struct session *session, int64_t delay_ms)
@@ -149,10 +233,13 @@ void close_watchers_remove(struct store *store, struct session *session, int64_t
 static bool is_key_watched(const struct watches *watches, struct bytes key)
 {
     uint64_t hash = ROOT_HASH;
-    for (size_t at = 0; at < key.len; hash = hash_byte(hash, key.data[at++]))
-        if ((at == 0 || key.data[at] == '/') && find_key(watches, hash))
+    for (size_t at = 0;; hash = hash_byte(hash, key.data[at++])) {
+        if (((at == 0 || at == key.len || key.data[at] == '/') && find_key(watches, hash)) ||
+            (watches->has_wildcards && find_key(watches, hash_wildcard(hash))))
             return true;
-    return find_key(watches, hash) || find_key(watches, INHERITED_HASH);
+        if (at == key.len)
+            return find_key(watches, INHERITED_HASH);
+    }
 }
 
 /* `inode` may be NULL. */
@@ -196,15 +283,25 @@ void close_watchers_mark_result(struct exec *exec)
     }
 }
 
+/* Returns whether a rename may have given watched keys to files. Hashes do not show which are below a directory. */
+static bool moves_watched(const struct exec *exec, const struct inode *moved)
+{
+    return moved && (inode_is_dir(moved) || is_watched(exec, moved));
+}
+
 void close_watchers_mark_post_op(struct exec *exec)
 {
     struct kv_reply *reply = exec->reply;
-    const struct inode *moved = exec->request->op == KV_OP_RENAME ? find_inode(exec, &exec->request->target) : NULL;
-    if (moved && !reply->has_post_op)
-        reply->has_post_op = is_watched(exec, moved);
+    const struct kv_request *request = exec->request;
+    const struct inode *moved = request->op == KV_OP_RENAME ? find_inode(exec, &request->target) : NULL;
+    const struct inode *other = moved && request->options & KV_OPT_EXCHANGE ? find_inode(exec, &request->inode) : NULL;
+    if (!reply->has_post_op)
+        reply->has_post_op = moves_watched(exec, moved) || moves_watched(exec, other);
     for (size_t i = 0; reply->post_op_attrs && i < reply->post_op_count; i++) {
         struct kv_attr *attr = &exec->store->post_op_attrs.attrs[i];
-        if (S_ISREG(attr->mode) || (moved && attr->id == moved->id && S_ISDIR(attr->mode)))
+        if (S_ISREG(attr->mode))
             attr->watched = is_watched(exec, tree_find(exec->tree, attr->id));
+        else if (S_ISDIR(attr->mode))
+            attr->watched = (moved && attr->id == moved->id) || (other && attr->id == other->id);
     }
 }

@@ -40,6 +40,8 @@ struct watches {
     uint64_t matched_index;        /* index of the last of those events */
     struct buf watched_keys;       /* private to close_watchers.c */
     int64_t purge_ms;              /* when the next of these keys ends, or 0 */
+    int64_t inherited_end_ms;      /* when sessions stop standing for unknown keys, or 0 */
+    bool has_wildcards;            /* a wildcard has been among the keys */
     struct store_sink sink;
     struct store_info_source info;
 };

@@ -32,6 +32,9 @@ has_exited() { [ -z "$(kvfs_processes_of "$1")" ]; }
 
 requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
 
+# closes_at_are SHARD COUNT
+closes_at_are() { kv -s "kv://$(members_of "$1")" info --node calls | grep -qx "close:$2"; }
+
 start_one_node() {
     start_node a
     KV_STORE=kv://$(address_of a)
@@ -142,6 +145,39 @@ check_closes() {
     is 'close in/a' tail -1 "$T/watch.out"
 }
 
+@test "a shard gets the registrations with its first slots" {
+    start_cluster 1
+    raw register_key in
+    start_shard 2
+    kv cluster add --quiet --empty "$(members_of 2)"
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir "$M/in"
+    move_key in 2
+    echo x >"$M/in/a"
+    wait_until closes_at_are 2 1
+}
+
+@test "a file that was open while its directory moved to another shard is reported" {
+    start_cluster 2
+    local out
+    out=$(key_of $((3 - $(shard_of in))))
+    WATCHED_STORE=kv://$(members_of "$(shard_of in)") raw register_key in
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir -p "$M/in" "$M/$out/dir"
+    exec 5>"$M/$out/dir/a"
+    /usr/bin/python3 -c 'import os, sys; os.rename(*sys.argv[1:])' "$M/$out/dir" "$M/in/dir"
+    exec 5>&-
+    wait_until closes_at_are "$(shard_of in)" 1
+}
+
+@test "a large file of kv import is closed once, under its final name" {
+    start_one_node
+    mkdir "$T/source"
+    head -c 3M /dev/urandom >"$T/source/large"
+    kv import "$T/source" in
+    [ "$(raw print_closes in | grep -v ^rename)" = 'close in/large' ]
+}
+
 @test "an old node gets no close, and the rewrites that it has logged are not complete" {
     local old_bin
     old_bin=$("$KV_TOP/tests/released/programs" 5eb34997 3>&-) || { [ $? = 77 ] && skip "$old_bin"; }
@@ -151,6 +187,9 @@ check_closes() {
     echo y >"$M/in/key"
     [ "$(requests write)" = 1 ]
     [ "$(requests close)" = 0 ]
+    mkdir "$T/source"
+    head -c 3M /dev/urandom >"$T/source/large"
+    kv import "$T/source" out
     kill_node a
     start_node a
     events_are 'create in/key'

@@ -421,6 +421,61 @@ static void every_file_is_watched_while_the_keys_are_unknown(void **state)
     assert_int_equal(fixture->session.watched_keys.len / sizeof(uint64_t), CLOSE_WATCHERS_SESSION_KEYS_MAX + 1);
 }
 
+static void session_that_does_not_register_again_stops_being_a_watcher(void **state)
+{
+    struct fixture *fixture = *state;
+    struct resumable_session resumable = {.watches_closes = true};
+    fixture->session.resumable = &resumable;
+    close_watchers_inherit(&fixture->store, &fixture->session);
+    fixture->now_ns += (SESSION_RETENTION_MS - 1000) * 1000000ll;
+    close_watchers_review(&fixture->store);
+    assert_true(close_watchers_exist(&fixture->store) && resumable.watches_closes);
+    fixture->now_ns += 1000 * 1000000ll;
+    close_watchers_review(&fixture->store);
+    fixture->session.resumable = NULL;
+    assert_false(close_watchers_exist(&fixture->store) || resumable.watches_closes);
+}
+
+static void user_registers_only_readable_keys(void **state)
+{
+    struct fixture *fixture = *state;
+    struct grant grants[] = {{PERM_READ, bytes_of("a/in"), false, ""}, {PERM_WRITE, bytes_of("job"), true, ""}};
+    const struct user user = {.name = "tenant", .permissions = {grants, 2, false}};
+    struct session tenant;
+    RUN(SUPPORTS, .name = bytes_of("closes"));
+    store_session_begin(&fixture->store, &tenant);
+    tenant.user = tenant.non_admin = &user;
+    register_key(fixture, &tenant, "a");
+    assert_true(is_marked(fixture, "a/in/file") && !is_marked(fixture, "a/other") && !is_marked(fixture, "job"));
+    register_key(fixture, &tenant, "");
+    assert_true(is_marked(fixture, "job") && is_marked(fixture, "jobs/file"));
+    assert_false(is_marked(fixture, "jo") || is_marked(fixture, "other/job"));
+    store_session_end(&fixture->store, &tenant);
+}
+
+static size_t count_marked_dirs(const struct kv_reply *reply)
+{
+    size_t count = 0;
+    for (size_t i = 0; i < reply->post_op_count; i++)
+        count += reply->post_op_attrs[i].watched && S_ISDIR(reply->post_op_attrs[i].mode);
+    return count;
+}
+
+static void rename_marks_each_directory_that_may_contain_a_watched_key(void **state)
+{
+    struct fixture *fixture = *state;
+    struct kv_request swap = {KV_OP_RENAME, KV_OPT_LEASE | KV_OPT_EXCHANGE,
+                              .inode = kv_ref_name(ROOT_ID, bytes_of("a")),
+                              .target = kv_ref_name(ROOT_ID, bytes_of("b"))};
+    RUN(SUPPORTS, .name = bytes_of("closes"));
+    RUN(SET, .inode = KEY("a/in/file"));
+    RUN(SET, .inode = KEY("b"));
+    assert_int_equal(count_marked_dirs(run(fixture, &fixture->session, swap)), 0);
+    register_key(fixture, &fixture->session, "a/in");
+    assert_int_equal(count_marked_dirs(run(fixture, &fixture->session, swap)), 1); /* the second name's inode */
+    assert_int_equal(count_marked_dirs(run(fixture, &fixture->session, swap)), 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -436,6 +491,9 @@ int main(void)
         cmocka_unit_test_setup_teardown(replies_mark_the_files_below_a_registered_key, setup, teardown),
         cmocka_unit_test_setup_teardown(registration_ends_with_bye_or_an_hour_after_the_session, setup, teardown),
         cmocka_unit_test_setup_teardown(every_file_is_watched_while_the_keys_are_unknown, setup, teardown),
+        cmocka_unit_test_setup_teardown(session_that_does_not_register_again_stops_being_a_watcher, setup, teardown),
+        cmocka_unit_test_setup_teardown(user_registers_only_readable_keys, setup, teardown),
+        cmocka_unit_test_setup_teardown(rename_marks_each_directory_that_may_contain_a_watched_key, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
