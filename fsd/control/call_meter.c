@@ -92,7 +92,8 @@ bool call_meter_end(struct call_meter *meter, const struct iovec *reply, int cou
     if (!unique || !take_call(meter, unique, &call))
         return false;
     struct opcode_stats *stats = &meter->opcodes[kernel_dispatch_index(call.opcode)];
-    *ret_result = (struct call_result){error_of(call.opcode, reply, count), now_ns - call.start_ns, call.trace};
+    *ret_result =
+        (struct call_result){error_of(call.opcode, reply, count), now_ns - call.start_ns, call.trace, !is_inline};
     bool has_failed = is_failure(call.opcode, ret_result->error);
     stats->errors += has_failed;
     histogram_add(&stats->latency, ret_result->duration_ns);

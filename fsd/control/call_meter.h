@@ -44,6 +44,7 @@ struct call_result {
     int error; /* 0 or a negative errno */
     uint64_t duration_ns;
     struct trace_call *trace;
+    bool has_waited; /* the reply was deferred */
 };
 
 void call_meter_close(struct call_meter *meter);

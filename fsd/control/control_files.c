@@ -11,7 +11,15 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-enum { INO_DIR = CONTROL_INO_DIR, INO_STATS = 3, INO_CONFIG = 4, INO_WATCH_DIR = 5, INO_TRACE = 6, INO_SNAPSHOT = 16 };
+enum {
+    INO_DIR = CONTROL_INO_DIR,
+    INO_STATS = 3,
+    INO_CONFIG = 4,
+    INO_WATCH_DIR = 5,
+    INO_TRACE = 6,
+    INO_CALLS = 7,
+    INO_SNAPSHOT = 16
+};
 
 void control_files_close(struct control_files *control)
 {
@@ -79,8 +87,9 @@ static bool attr_of(struct fs *fs, uint64_t ino, struct kv_attr *ret_attr)
     if (snapshot) {
         ret_attr->id = id_of_ino(snapshot->file);
         ret_attr->mtime_ns = snapshot->time_ns;
-        ret_attr->size = snapshot->file == INO_TRACE ? TRACE_LINK_BYTES : snapshot->len;
-        if (snapshot->file == INO_TRACE)
+        bool is_link = snapshot->file == INO_TRACE || snapshot->file == INO_CALLS;
+        ret_attr->size = is_link ? TRACE_LINK_BYTES : snapshot->len;
+        if (is_link)
             ret_attr->mode = S_IFLNK | 0777;
     } else if (ino >= CONTROL_INO_WATCH && control_watch_get(fs, ino - CONTROL_INO_WATCH, &watch)) {
         ret_attr->size = watch.size;
@@ -212,6 +221,8 @@ bool control_files_lookup(struct kernel_request *req, uint64_t parent, const cha
         rc = snapshot_new(fs_of(req), name[0] == 'c' ? INO_CONFIG : INO_STATS, &ino);
     else if (parent == INO_DIR && strcmp(name, "trace") == 0)
         rc = snapshot_new(fs_of(req), INO_TRACE, &ino);
+    else if (parent == INO_DIR && strcmp(name, "calls") == 0)
+        rc = snapshot_new(fs_of(req), INO_CALLS, &ino);
     else if (parent == INO_DIR && strcmp(name, "watch") == 0)
         ino = INO_WATCH_DIR;
     else if (control_inodes_has_ino(parent) && strcmp(name, ".") == 0)
@@ -276,7 +287,9 @@ bool control_files_readlink(struct kernel_request *req, uint64_t ino)
     char target[TRACE_LINK_BYTES];
     if (!control_inodes_has_ino(ino))
         return false;
-    int rc = trace_offer(fs_of(req)->trace, req->caller.uid, req->caller.pid, target);
+    const struct control_snapshot *link = snapshot_of(fs_of(req), ino);
+    int rc = link ? trace_offer(fs_of(req)->trace, req->caller.uid, req->caller.pid, link->file == INO_CALLS, target)
+                  : -ESTALE;
     if (rc < 0)
         kernel_reply_error(req, -rc);
     else
@@ -291,8 +304,9 @@ bool control_files_readdir(struct kernel_request *req, uint64_t ino, size_t size
         const char *name;
         uint64_t ino;
         mode_t mode;
-    } entries[] = {{".", INO_DIR, S_IFDIR},         {"..", FUSE_ROOT_ID, S_IFDIR}, {"stats", INO_STATS, S_IFREG},
-                   {"config", INO_CONFIG, S_IFREG}, {"trace", INO_TRACE, S_IFLNK}, {"watch", INO_WATCH_DIR, S_IFDIR}};
+    } entries[] = {{".", INO_DIR, S_IFDIR},          {"..", FUSE_ROOT_ID, S_IFDIR}, {"stats", INO_STATS, S_IFREG},
+                   {"config", INO_CONFIG, S_IFREG},  {"trace", INO_TRACE, S_IFLNK}, {"calls", INO_CALLS, S_IFLNK},
+                   {"watch", INO_WATCH_DIR, S_IFDIR}};
     if (!control_inodes_has_ino(ino))
         return false;
     char data[1024];

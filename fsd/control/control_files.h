@@ -1,6 +1,6 @@
 /* The virtual directory .kvfs in the mount's root. Its files `stats` and `config` describe the mount in "name: value"
  * lines. The daemon serves them without the store, so they are readable while the server is disconnected. For
- * .kvfs/watch, see control_watch.h, and for .kvfs/trace, see trace.h.
+ * .kvfs/watch, see control_watch.h, and for .kvfs/trace and .kvfs/calls, see trace.h.
  *
  * The root's listing omits .kvfs, and the store rejects a top-level key of that name with EPERM, so the directory hides
  * no key. The inode numbers correspond to ids with sequence 0, which the store never assigns. fs_submit fails any store

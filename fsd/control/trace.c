@@ -66,10 +66,11 @@ static void on_timer(uv_timer_t *timer)
 void trace_write(struct trace *trace, const struct call_result *result)
 {
     char text[TRACE_LINE_BYTES];
-    struct bytes line = trace_line_format(result, text);
+    struct trace_lines lines = trace_line_format(result, text);
     free(result->trace);
     for (size_t i = 0; i < trace->pipe_count; i++) {
         struct trace_pipe *pipe = &trace->pipes[i];
+        struct bytes line = pipe->has_details ? lines.detailed : lines.plain;
         if (pipe->is_open && !(report_loss(pipe) && write(pipe->fd, line.data, line.len) >= 0))
             pipe->lost_lines++;
     }
@@ -97,7 +98,7 @@ static bool make_room(struct trace *trace)
     return trace->pipe_count < TRACE_READERS_MAX;
 }
 
-int trace_offer(struct trace *trace, uid_t uid, pid_t thread, char ret_path[TRACE_LINK_BYTES])
+int trace_offer(struct trace *trace, uid_t uid, pid_t thread, bool has_details, char ret_path[TRACE_LINK_BYTES])
 {
     int ends[2];
     char pid[16] = ""; /* as /proc has it, which may belong to an outer PID namespace */
@@ -111,7 +112,8 @@ int trace_offer(struct trace *trace, uid_t uid, pid_t thread, char ret_path[TRAC
         return -errno;
     close(ends[0]);
     (void)fcntl(ends[1], F_SETPIPE_SZ, TRACE_PIPE_BYTES); /* with the default size, lines are only lost sooner */
-    trace->pipes[trace->pipe_count++] = (struct trace_pipe){.fd = ends[1], .offered_ms = uv_now(trace->timer.loop)};
+    trace->pipes[trace->pipe_count++] =
+        (struct trace_pipe){.fd = ends[1], .has_details = has_details, .offered_ms = uv_now(trace->timer.loop)};
     if (trace->pipe_count == 1)
         uv_timer_start(&trace->timer, on_timer, POLL_MS, POLL_MS);
     snprintf(ret_path, TRACE_LINK_BYTES, "/proc/%s/fd/%d", pid, ends[1]);

@@ -1,4 +1,5 @@
 /* .kvfs/trace: a line for each FUSE call, for as long as a program reads it. trace_line.h has the format.
+ * .kvfs/calls works in the same way, and has more columns.
  *
  * The name is a symlink. Each time the kernel follows it, the daemon creates a pipe and returns /proc/PID/fd/N, so each
  * reader opens a pipe of its own. The daemon keeps only the write end, and never blocks on it. If the pipe is full, the
@@ -28,6 +29,7 @@ enum {
 struct trace_pipe {
     int fd; /* the write end */
     bool is_open;
+    bool has_details; /* the reader has opened .kvfs/calls */
     uint64_t offered_ms;
     uint64_t lost_lines; /* dropped since the last report to the reader */
 };
@@ -45,7 +47,7 @@ void trace_close(struct trace *trace);
 
 /* Creates a pipe for the calling thread, and writes the path that opens it. Returns -EACCES unless the caller is root
  * or the mount's owner, -EXDEV if it is in another PID namespace, and -ENFILE if there are too many readers. */
-int trace_offer(struct trace *trace, uid_t uid, pid_t thread, char ret_path[TRACE_LINK_BYTES]);
+int trace_offer(struct trace *trace, uid_t uid, pid_t thread, bool has_details, char ret_path[TRACE_LINK_BYTES]);
 
 /* Checks which pipes have a reader. Returns whether any has. */
 bool trace_poll(struct trace *trace);

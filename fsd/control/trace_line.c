@@ -5,6 +5,7 @@
 #include "fsd/state/fs.h"
 #include "kvcore/text/quote.h"
 
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,6 +19,8 @@ struct trace_call {
     int64_t time_ns;
     uint32_t opcode;
     struct proc_status caller;
+    uint32_t uid;
+    const char *kind;
     char arguments[]; /* the path and what follows it */
 };
 
@@ -165,6 +168,18 @@ static struct proc_status identify(pid_t thread)
     return caller;
 }
 
+static const char *classify(const struct fs *fs, const struct fuse_in_header *header)
+{
+    const struct fuse_write_in *in = (const void *)(header + 1);
+    if (header->opcode == FUSE_WRITE && (in->write_flags & FUSE_WRITE_CACHE || in->flags & (O_DSYNC | O_DIRECT)))
+        return "sync";
+    if (header->opcode == FUSE_WRITE)
+        return in->flags & O_APPEND ? "append" : "-";
+    bool is_dir = header->nodeid == FUSE_ROOT_ID ||
+                  (header->nodeid && lookup_counts_has_flag(&fs->inodes, id_of_ino(header->nodeid), LOOKUP_DIRECTORY));
+    return is_dir && !entry_name(header).len ? "dir" : "-";
+}
+
 struct trace_call *trace_line_describe(const struct fs *fs, const struct fuse_in_header *header)
 {
     char arguments[TRACE_LINE_BYTES - FIXED_COLUMNS_BYTES] = "-";
@@ -179,21 +194,25 @@ struct trace_call *trace_line_describe(const struct fs *fs, const struct fuse_in
     struct trace_call *call = malloc(sizeof *call + strlen(arguments) + 1);
     if (!call)
         return NULL;
-    *call = (struct trace_call){clock_real_ns(clock_system()), header->opcode, identify((pid_t)header->pid)};
+    *call = (struct trace_call){clock_real_ns(clock_system()), header->opcode, identify((pid_t)header->pid),
+                                header->uid, classify(fs, header)};
     strcpy(call->arguments, arguments);
     return call;
 }
 
-struct bytes trace_line_format(const struct call_result *result, char text[TRACE_LINE_BYTES])
+struct trace_lines trace_line_format(const struct call_result *result, char text[TRACE_LINE_BYTES])
 {
     const struct trace_call *call = result->trace;
     const char *outcome = result->error ? strerrorname_np(-result->error) : "OK";
     time_t seconds = call->time_ns / 1000000000;
     struct tm utc;
-    size_t len = strftime(text, TRACE_LINE_BYTES, "%Y-%m-%dT%H:%M:%S", gmtime_r(&seconds, &utc));
+    size_t start =
+        (size_t)sprintf(text, "%" PRIu32 " %s %s ", call->uid, result->has_waited ? "waited" : "inline", call->kind);
+    size_t len =
+        start + strftime(text + start, TRACE_LINE_BYTES - start, "%Y-%m-%dT%H:%M:%S", gmtime_r(&seconds, &utc));
     len += (size_t)snprintf(text + len, TRACE_LINE_BYTES - len, ".%06dZ %d %s %s %s %.6f %s\n",
                             (int)(call->time_ns % 1000000000 / 1000), (int)call->caller.process, call->caller.name,
                             kernel_dispatch_name(call->opcode), outcome ? outcome : "ERROR",
                             (double)result->duration_ns / 1e9, call->arguments);
-    return bytes_make(text, len);
+    return (struct trace_lines){bytes_make(text, len), bytes_make(text + start, len - start)};
 }

@@ -187,7 +187,7 @@ CASES
     grep -q '^calls.lookup: [0-9]*$' "$M/.kvfs/stats"
     grep -q '^requests.total: [1-9][0-9]*$' "$M/.kvfs/stats"
     grep -q "^mountpoint: $M\$" "$M/.kvfs/config"
-    [ "$(ls "$M/.kvfs")" = $'config\nstats\ntrace\nwatch' ]
+    [ "$(ls "$M/.kvfs")" = $'calls\nconfig\nstats\ntrace\nwatch' ]
     # Each read returns current values, and the length matches stat(2).
     [ "$(sed -n 's/^calls.total: //p' "$M/.kvfs/stats")" -lt "$(sed -n 's/^calls.total: //p' "$M/.kvfs/stats")" ]
     for i in {1..300}; do mapfile -t lines <"$M/.kvfs/config"; done

@@ -79,7 +79,8 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     kill $TAIL
     wait_until process_ended $TAIL
     grep -q ' gone /$' "$T/out"
-    is 'config
+    is 'calls
+config
 stats
 trace
 watch' ls "$T/shared/.kvfs"
