@@ -227,9 +227,12 @@ static const struct command commands[] = {
      "shards has one line per shard.\n\n"
      "  --node    show only the counters of the node that -s names\n",
      run_info},
-    {"top", "[--node] [-i DURATION] [-n COUNT]", "Show the load, health and problems of the store, live",
+    {"top", "[--node] [-i DURATION] [-n COUNT] [MOUNTPOINT]",
+     "Show the store's health, or why a program on a mount is slow",
      "Polls all members, shards and sentinels. q quits. If the output is not a terminal, prints one frame after\n"
      "another; with --json, one object for each frame.\n\n"
+     "With MOUNTPOINT, shows that mount's calls of the last 10 seconds instead, and mount options that would help.\n"
+     "Run it while the slow program runs. WAITED counts the calls that waited for the server or another host.\n\n"
      "  --node                    show only the node or proxy that -s names\n"
      "  -i, --interval DURATION   time between frames (default 1s)\n"
      "  -n, --count COUNT         exit after this many frames\n",
@@ -643,7 +646,10 @@ static int command_start(struct cli *cli, const char *store, struct connect_opti
     cli->command = command_find(argv[0]);
     if (!cli->command)
         return usage_fail("unknown command ", argv[0]);
-    if (needs_store(cli->command)) {
+    bool shows_mount = cli->command->run == run_top && top_has_operand(argc, argv);
+    if (shows_mount && store)
+        cli_error(cli, "-s has no effect with a mount point");
+    if (needs_store(cli->command) && !shows_mount) {
         int exit_code = connect_resolve(cli, store, connection);
         if (exit_code)
             return exit_code;

@@ -152,6 +152,7 @@ _kv() {
                 fi
                 ;;
             dump | load | check) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
+            top) mapfile -t COMPREPLY < <(compgen -d -- "$cur") ;;
             replicaof) mapfile -t COMPREPLY < <(compgen -W none -- "$cur") ;;
             failover | forget) mapfile -t COMPREPLY < <(compgen -W "$(_kv_replicas)" -- "$cur") ;;
             member)

@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/top/mount_top.h"
 #include "kvcore/cli/top/screen.h"
 #include "kvcore/status/collector.h"
 #include "kvcore/status/row.h"
@@ -81,7 +82,8 @@ static void on_status(void *user, json_t *status)
         print_frame(top, screen_size(), output_bytes);
 }
 
-static void read_options(struct top *top, int argc, char **argv, struct collector_options *options)
+/* Returns the mount point, or NULL. */
+static const char *read_options(struct top *top, int argc, char **argv, struct collector_options *options)
 {
     static const struct option longs[] = {{"node", no_argument, NULL, 'N'},
                                           {"interval", required_argument, NULL, 'i'},
@@ -98,13 +100,28 @@ static void read_options(struct top *top, int argc, char **argv, struct collecto
             interval_ms = args_duration_ms(&args, optarg);
         else
             top->count = args_integer(&args, "COUNT", optarg, 1, INT64_MAX);
-    args_expect(&args, 0, 0);
+    args_expect(&args, 0, 1);
+    if (args.count && options->this_node)
+        args_fail(&args, "--node shows a node, not a mount: omit it or the mount point");
     if (interval_ms < INTERVAL_MS_MIN || interval_ms > INTERVAL_MS_MAX)
         args_fail(&args, "the interval must be between 100ms and 1h");
     if (options->this_node && (address->by_sentinels || address->other_count))
         args_fail(&args, "--node shows one node, but %s names %s: name the node with -s kv://HOST:PORT", address->text,
                   address->by_sentinels ? "sentinels" : "several");
     options->interval_ms = (uint32_t)interval_ms;
+    return args.count ? args.operands[0] : NULL;
+}
+
+bool top_has_operand(int argc, char **argv)
+{
+    for (int i = 1; i < argc; i++) {
+        const char *arg = argv[i];
+        if (arg[0] != '-' || !arg[1] || strcmp(arg, "--") == 0)
+            return arg[0] != '-' || !arg[1] || i + 1 < argc;
+        /* Skip the value of -i, -n, --interval or --count, which may be abbreviated. */
+        i += arg[1] == '-' ? strchr("ic", arg[2]) && !strchr(arg, '=') : strchr("in", arg[1]) && !arg[2];
+    }
+    return false;
 }
 
 /* Reports the error of the last status, if any, like that of a request. */
@@ -122,9 +139,11 @@ int run_top(struct cli *cli, int argc, char **argv)
     struct top top = {.cli = cli, .screen = {.on_redraw = on_redraw, .on_quit = on_quit}};
     struct collector_options options = {.name = "kv top", .on_status = on_status, .user = &top};
     const char *no_color = getenv("NO_COLOR");
-    read_options(&top, argc, argv, &options);
+    const char *mountpoint = read_options(&top, argc, argv, &options);
     if (!setlocale(LC_CTYPE, "C.UTF-8"))
         setlocale(LC_CTYPE, "");
+    if (mountpoint)
+        return mount_top_run(cli, mountpoint, options.interval_ms, top.count);
     top.is_full_screen = !cli->json && screen_is_available();
     top.has_color = top.is_full_screen && !(no_color && no_color[0]);
     if (!options.this_node)
