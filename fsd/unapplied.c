@@ -145,9 +145,9 @@ static int check_flags(const struct options *options, const char *current, struc
     bool rejects_writes = last_ro && !find_name("rw", last_ro);
     if (find_value(current, "notify")[0] && (options->mount_flags & MS_RDONLY || rejects_writes))
         return errmsg_set(errmsg, -EINVAL,
-                          "%s: cannot remount with %s: a remount keeps notify working only if the mount is and stays "
-                          "writable; unmount and mount again",
-                          options->mountpoint, options->mount_flags & MS_RDONLY ? "ro" : "rw");
+                          "%s: cannot remount with %s: a mount with notify %s; unmount and mount again",
+                          options->mountpoint, options->mount_flags & MS_RDONLY ? "ro" : "rw",
+                          rejects_writes ? "and ro cannot be remounted" : "cannot become read-only");
     if (syncs_dirs != !!(options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC)))
         log_print(STDERR_FILENO,
                   "kvfs: warning: a remount does not change whether directory updates are synchronous\n");

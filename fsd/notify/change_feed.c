@@ -84,9 +84,10 @@ static bool translate_event(struct bytes subdir, struct event *event)
     bool is_rename = bytes_equal(event->kind, bytes_of("rename")), had_to = event->to.data;
     if (!subdir_translate_event(subdir, event))
         return false;
-    if (had_to && !event->to.data && bytes_equal(event->kind, bytes_of("create"))) {
+    if (had_to && !event->to.data) {
         event->moved = is_rename;
-        event->parent = is_rename ? event->to_parent : 0;
+        if (bytes_equal(event->kind, bytes_of("create")))
+            event->parent = is_rename ? event->to_parent : 0;
     }
     if (event->parent && !memchr(event->key.data, '/', event->key.len))
         event->parent = ROOT_ID;
@@ -95,6 +96,14 @@ static bool translate_event(struct bytes subdir, struct event *event)
     if (!event->key.len)
         event->id = event->parent = event->mode = 0;
     return true;
+}
+
+static void warn_of_old_node(struct change_feed *feed, const struct event *event)
+{
+    if (feed->has_warned || event->id || !bytes_equal(event->kind, bytes_of("change")))
+        return;
+    feed->has_warned = true;
+    log_warning("notify: a node is older than 0.4.0, so watchers get no IN_CLOSE_WRITE; upgrade the nodes");
 }
 
 static void read_events(struct change_feed *feed, const struct kv_reply *reply)
@@ -110,6 +119,7 @@ static void read_events(struct change_feed *feed, const struct kv_reply *reply)
             reset_position(feed);
             break;
         } else if (translate_event(subdir, &event)) {
+            warn_of_old_node(feed, &event);
             feed->on_event(feed, &event, is_own);
         }
     }

@@ -166,8 +166,15 @@ void replay_queue_add_event(struct replay_queue *queue, const struct event *even
     bool moves_contents;
     struct replay_target target = target_of(event, &moves_contents);
     bool is_exchange = target.kind == REPLAY_CREATE && event->to.len;
+    if (event->moved && target.kind == REPLAY_DELETE) {
+        target.kind = REPLAY_MOVE;
+        target.to = target.path;
+        target.dirs[REPLAY_SECOND_NAME] = REPLAY_HIDDEN_DIR;
+    } else if (event->moved) {
+        target = derive_arrival(&target, REPLAY_FIRST_NAME);
+    }
     if (!is_own && !is_exchange)
-        replay_queue_add(queue, event->moved ? derive_arrival(&target, REPLAY_FIRST_NAME) : target);
+        replay_queue_add(queue, target);
     /* The event has only one type. The steps with the wrong type count as superseded. */
     for (int i = 0; !is_own && is_exchange && i < 4; i++)
         replay_queue_add(queue, (struct replay_target){REPLAY_CREATE, i % 2, .path = i < 2 ? event->key : event->to,

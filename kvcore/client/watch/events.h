@@ -26,7 +26,7 @@ struct event {
     uint64_t id, parent, to_parent; /* the inode, and the directories of `key` and `to` */
     uint32_t mode;                  /* the inode's st_mode */
     bool closed;                    /* no writer has the file open after this "create" or "change" */
-    bool moved;                     /* this "create" is a rename from a hidden key */
+    bool moved;                     /* this "create" or "remove" is a rename from or to a hidden key */
 };
 
 /* Reads the row at *at, which starts at 0, and advances *at. Returns false if no rows are left. The event borrows from

@@ -210,7 +210,9 @@ while_stopped() {
     kv set staged 1
     kv set inbox/job 1
     kv mv staged inbox/moved
-    await_events 'CLOSE_WRITE,CLOSE ./job' 'MOVED_TO ./moved'
+    kv mkdir inbox/sub
+    kv mv inbox/sub outside
+    await_events 'CLOSE_WRITE,CLOSE ./job' 'MOVED_TO ./moved' 'MOVED_FROM,ISDIR ./sub'
 }
 
 @test "the watch of a directory ends if it is removed during an outage" {
@@ -222,6 +224,26 @@ while_stopped() {
     has_nodes() { [ "$(kv info keyspace | sed -n 's/^nodes://p')" -eq "$1" ]; }
     while_stopped change
     await_events 'DELETE_SELF.* config/sub'
+}
+
+@test "a node of 0.3.0 causes a warning, and its changes raise all events but IN_CLOSE_WRITE" {
+    local old
+    old=$("$KV_TOP/tests/released/programs" 5eb34997) || skip "$old"
+    KV_BIN=$old start_server
+    kv set config/app 1
+    mkdir "$M"
+    kvfs -f -o notify=config "$KV_STORE" "$M" 2>"$T/mount.log" </dev/null 3>&- &
+    wait_until test -e "$M/config/app"
+    start_watcher config
+    forget_events config
+    kv set config/app 2
+    kv mkdir config/old
+    await_events 'MODIFY config/app' 'CREATE,ISDIR config/old'
+    stat "$M/config/old"
+    kv mv config/old config/new
+    kv del config/app
+    await_events 'MOVED_TO,ISDIR config/new' 'DELETE config/app'
+    grep 'older than 0.4.0' "$T/mount.log"
 }
 
 @test "an eviction raises IN_DELETE" {
