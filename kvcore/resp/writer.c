@@ -82,6 +82,18 @@ void resp_write_ok(struct resp_writer *writer) { write_line(writer, '+', "OK", 2
 
 void resp_write_simple(struct resp_writer *writer, const char *text) { write_line(writer, '+', text, strlen(text)); }
 
+void resp_write_line(struct resp_writer *writer, char type, const char *prefix, struct bytes text)
+{
+    char *p = reserve(writer, strlen(prefix) + text.len + 3);
+    if (!p)
+        return;
+    *p = type;
+    p = stpcpy(p + 1, prefix);
+    for (size_t i = 0; i < text.len; i++)
+        *p++ = text.data[i] && text.data[i] != '\r' && text.data[i] != '\n' ? text.data[i] : ' ';
+    writer->out->len = put_crlf(p) - writer->out->data;
+}
+
 void resp_write_error(struct resp_writer *writer, const char *format, ...)
 {
     char text[ERROR_BYTES];

@@ -19,6 +19,8 @@ struct resp_writer {
 void resp_write_ok(struct resp_writer *writer);
 /* A simple string, such as "PONG". It must not contain CR or LF. */
 void resp_write_simple(struct resp_writer *writer, const char *text);
+/* A simple string (`type` is '+') or an error ('-') of any length. CR, LF and null bytes become spaces. */
+void resp_write_line(struct resp_writer *writer, char type, const char *prefix, struct bytes text);
 /* The text starts with the error's prefix: "ERR syntax error". It is cut at 1,023 bytes. CR and LF are dropped at the
  * end and become spaces elsewhere, as in Redis. */
 void resp_write_error(struct resp_writer *writer, const char *format, ...) __attribute__((format(printf, 2, 3)));

@@ -182,12 +182,49 @@ def check_lua_5_4(client):
     native = ["local a = 7 // 2", "local a = 1 << 2", "local a = ~1", "goto a ::a::", "local a <const> = 1",
               "local _ENV = _G", "math.type(1)", "if 1 < math.maxinteger then end", "table.unpack({})",
               "if math.maxinteger - 1 < 1 then end", "local a = ARGV[2] or math.maxinteger",
-              "local a = ARGV[2] and math.mininteger or 0", "local a = table.unpack"]
+              "local a = ARGV[1] and math.mininteger or 0", "local a = table.unpack"]
     portable = ["local a = '//' --[[ & ]]", "local a = 1 ~= 2", "local a = unpack or table.unpack",
                 "if math.type then math.type(1) end", "local a = type(table.unpack)", "local a = table.pack ~= nil",
                 "local a = {table = {}} a = a.table.move"]
     for start in (native + portable) * 2:
         assert client.eval(f"{start} {body}", 1, 'n', large) == [large if start in native else 2**53, b'5A'], start
+
+
+def check_branches(client):
+    """A function of Lua 5.4 matters only to a run that reaches it."""
+    body = "return (1700000000 * 1000000 + 123456) .. ''"
+    for start in ["local u if _VERSION == 'Lua 5.1' then u = unpack else u = table.unpack end",
+                  "if _VERSION > 'Lua 5.1' then local _ENV = {} end", "local function f() return math.type(1) end",
+                  "local a = ARGV[1] and math.mininteger or 0", "for i = 1, 0 do string.pack('i', i) end"]:
+        assert client.eval(f"{start} {body}", 0) == b'1.7000000001235e+15', start
+    script = f"""local n = redis.call('incr', KEYS[1])
+        if ARGV[1] then pcall(function() return math.type(n) end) redis.call('incr', KEYS[1]) end {body}"""
+    for _ in range(2):
+        assert client.eval(script, 1, 'runs', 'taken') == b'1700000000123456'
+        assert client.eval(script, 1, 'runs') == b'1.7000000001235e+15'
+    assert client.get('runs') == b'6'
+    script = "redis.call('set', KEYS[1], math.random(1e9)) if KEYS[1] then return redis.call('get', table.unpack(KEYS)) end"
+    assert len({client.eval(script, 1, 'token') for _ in range(3)}) > 1
+    for start in "redis.call('set', KEYS[1], ARGV[1] - 1)", "if ARGV[1] - 1 == ARGV[1] + 0 then redis.call('exists', 'n') end":
+        try:
+            client.eval(f"{start} if ARGV[1] then return math.type(1) end", 1, 'n', 2**60 + 3)
+        except redis.ResponseError as error:
+            assert '::lua54::' in str(error)
+        else:
+            raise AssertionError(start)
+
+
+def check_long_lines(client):
+    """A status or an error arrives whole."""
+    text, whole = "'A b' .. ('x'):rep(5000) .. '\\0\\nend'", 'A b' + 'x' * 5000 + '  end'
+    assert client.eval(f"return redis.status_reply({text})", 0) == whole.encode()
+    for script in f"return redis.error_reply({text})", f"return {{err = {text}}}", f"error({text})":
+        try:
+            client.eval(script, 0)
+        except redis.ResponseError as error:
+            assert str(error).endswith(whole), script
+        else:
+            raise AssertionError(script)
 
 
 def check_feature_tests(client):

@@ -63,6 +63,12 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check a feature_tests
 }
 
+@test "a branch that a script does not take changes no result, and long statuses and errors arrive whole" {
+    start_node a
+    check a branches
+    check a long_lines
+}
+
 @test "a metamethod of a rewritten operator gets its operand, or the script fails" {
     start_node a
     check a late_metamethods

@@ -7,8 +7,9 @@
  *    #a                  LENGTH ^ a
  *    for i = a, b do     for i = LOOP(a, b, nil), LOOP[1], LOOP[2] do
  *    if math.type then   if math.type_of_lua_5_4 then
+ *    math.type(a)        TRAP.type(a), in an undecided script
  *
- * The metamethods of these three objects are in lua51_operators.c. No parser is needed to find an operand: `..` and `^`
+ * The metamethods of the first three objects are in lua51_operators.c. No parser is needed to find an operand: `..` and `^`
  * associate to the right, and the right operand of `^` extends exactly as far as that of `%` or `#`.
  *
  * In a native script only `..` and strings are replaced. Malformed tokens are copied, so that Lua reports them.
@@ -176,7 +177,7 @@ static bool advance(struct lexer *lexer)
 
 static bool is_native_syntax(const struct bytes *tokens)
 {
-    return IS_ANY(tokens[0], "//", "&", "|", "~", "<<", ">>", "::", "_ENV") ||
+    return IS_ANY(tokens[0], "//", "&", "|", "~", "<<", ">>", "::") ||
            (is_token(tokens[2], "<") && IS_ANY(tokens[1], "const", "close") && is_token(tokens[0], ">"));
 }
 
@@ -205,21 +206,36 @@ static bool is_feature_test(const struct bytes *tokens)
            (is_token(tokens[5], "type") && is_token(before, "("));
 }
 
-static bool is_native_source(struct bytes source)
+/* `_ENV` is an ordinary name in Valkey, so a script that checks its version may have it in the branch for 5.4. */
+static enum lua51_mode choose_mode(struct bytes source)
 {
     struct lexer lexer = {.source = source};
     const struct bytes *tokens = lexer.tokens;
-    bool uses_field = false, tests_field = false;
+    bool uses_field = false, tests_field = false, tests_version = false, has_branched = false, is_certain = false;
     for (bool has_more = true; has_more;) {
         has_more = advance(&lexer);
-        if (is_native_syntax(tokens))
-            return true;
+        if (is_native_syntax(tokens) || (is_token(tokens[0], "_ENV") && !tests_version))
+            return LUA51_NATIVE;
         if (follows_native_field(&lexer)) {
             uses_field = true;
             tests_field |= is_feature_test(tokens);
+            is_certain |= !has_branched;
         }
+        tests_version |= is_token(tokens[0], "_VERSION");
+        has_branched |= IS_ANY(tokens[0], "then", "do", "break", "function", "and", "or");
     }
-    return uses_field && !tests_field;
+    return !uses_field || tests_field ? LUA51_PORTABLE : is_certain ? LUA51_NATIVE : LUA51_UNDECIDED;
+}
+
+/* Returns whether the current token is the library of a field that only 5.4 has. */
+static bool starts_native_field(const struct lexer *lexer)
+{
+    if (!library_bit(lexer->tokens[0]))
+        return false;
+    struct lexer ahead = *lexer;
+    for (int i = 0; i < 3; i++)
+        advance(&ahead);
+    return follows_native_field(&ahead);
 }
 
 /* --- replacing --- */
@@ -279,10 +295,11 @@ static void add_float_token(luaL_Buffer *out, const struct bytes *tokens, uint64
     }
 }
 
-bool lua51_rewrite(lua_State *lua, struct bytes source)
+enum lua51_mode lua51_rewrite(lua_State *lua, struct bytes source, bool force_native)
 {
     struct lexer lexer = {.source = source.len ? source : bytes_of("")};
-    bool is_native = is_native_source(lexer.source);
+    enum lua51_mode mode = force_native ? LUA51_NATIVE : choose_mode(lexer.source);
+    bool is_native = mode == LUA51_NATIVE;
     uint64_t loops = 0;
     luaL_Buffer out;
     luaL_buffinit(lua, &out);
@@ -296,6 +313,8 @@ bool lua51_rewrite(lua_State *lua, struct bytes source)
             add_quoted_string(&out, token);
         else if (is_token(token, ".."))
             luaL_addstring(&out, ".." LUA51_OPERAND "..");
+        else if (mode == LUA51_UNDECIDED && starts_native_field(&lexer))
+            luaL_addstring(&out, LUA51_TRAP);
         else if (is_native)
             luaL_addlstring(&out, token.data, token.len);
         else
@@ -303,5 +322,5 @@ bool lua51_rewrite(lua_State *lua, struct bytes source)
     }
     luaL_addlstring(&out, lexer.space.data, lexer.space.len);
     luaL_pushresult(&out);
-    return is_native;
+    return mode;
 }

@@ -29,9 +29,12 @@ static int status_reply(lua_State *lua) { return wrap_argument(lua, "ok"); }
 /* As in Redis, a text of one word is a message without an error code. */
 static int error_reply(lua_State *lua)
 {
-    const char *text = luaL_checkstring(lua, 1);
-    text += text[0] == '-';
-    lua_pushfstring(lua, "%s%s", strchr(text, ' ') ? "" : "ERR ", text);
+    size_t len;
+    const char *text = luaL_checklstring(lua, 1, &len);
+    size_t start = text[0] == '-';
+    lua_pushstring(lua, memchr(text, ' ', len) ? "" : "ERR ");
+    lua_pushlstring(lua, text + start, len - start);
+    lua_concat(lua, 2);
     lua_replace(lua, 1);
     return wrap_argument(lua, "err");
 }
