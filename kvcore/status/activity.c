@@ -134,6 +134,8 @@ static size_t add_clients(json_t *status, const struct sample *clients, const ch
             sample_rate_of(clients, row_number(client, "requests"), is_new ? 0 : row_number(before, "requests"));
         if (rate > 0 && !is_internal(client))
             append_client(status, "clients", client, "client address user session", node, rate);
+        if (row_number(client, "held_bytes") > 0)
+            append_client(status, "holders", client, "client address user session held held_bytes", node, rate);
         if (!is_mount(client))
             continue;
         add_mount(status, client, node, rate);
@@ -202,6 +204,7 @@ void activity_finish(json_t *status)
     row_sort(status, "clients", "requests_per_s");
     row_sort(status, "prefixes", "requests_per_s");
     row_sort(status, "mounts", "recall_ms");
+    row_sort(status, "holders", "held_bytes");
     row_sort(status, "locks", "");
     row_sort(status, "slowlog", "time_ms");
 }

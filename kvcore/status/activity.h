@@ -20,8 +20,8 @@ void traffic_add(struct traffic *traffic, const struct sample *info, enum kv_op 
 /* Sets requests_per_s, errors_per_s, p50_us and p99_us. */
 void traffic_set_fields(const struct traffic *traffic, json_t *row);
 
-/* Appends a node's rows to the status's lists `clients`, `mounts`, `prefixes`, `locks` and `slowlog`. Returns the
- * number of its mounts. */
+/* Appends a node's rows to the status's lists `clients`, `mounts`, `holders`, `prefixes`, `locks` and `slowlog`.
+ * Returns the number of its mounts. */
 size_t activity_add_node(json_t *status, const struct target *node, const char *name, int64_t now_ms);
 
 /* Sorts these lists and `operations`, and truncates each to STATUS_ROWS_MAX rows. */

@@ -1,6 +1,7 @@
 #include "kvcore/status/findings.h"
 
 #include "kvcore/base/limits.h"
+#include "kvcore/status/causes.h"
 #include "kvcore/status/rules.h"
 
 #include <ctype.h>
@@ -145,11 +146,11 @@ static bool contains(const json_t *rows, const json_t *row)
 
 static void add_finding(json_t *findings, const json_t *match, enum severity severity, double age_ms)
 {
-    json_array_append_new(findings,
-                          json_pack("{s:s,s:s,s:s,s:b,s:I,s:s,s:s,s:b}", "level", levels[severity][VIEW_STATUS], "kind",
-                                    row_text(match, "kind"), "subject", row_text(match, "subject"), "active", !age_ms,
-                                    "age_ms", (json_int_t)age_ms, "text", row_text(match, "text"), "remedy",
-                                    row_text(match, "remedy"), "precaution", severity == SEVERITY_PRECAUTION));
+    json_array_append_new(
+        findings, json_pack("{s:s,s:s,s:s,s:b,s:I,s:s,s:s,s:b,s:O?}", "level", levels[severity][VIEW_STATUS], "kind",
+                            row_text(match, "kind"), "subject", row_text(match, "subject"), "active", !age_ms, "age_ms",
+                            (json_int_t)age_ms, "text", row_text(match, "text"), "remedy", row_text(match, "remedy"),
+                            "precaution", severity == SEVERITY_PRECAUTION, "cause", json_object_get(match, "cause")));
 }
 
 static bool lingers(const json_t *finding)
@@ -157,7 +158,7 @@ static bool lingers(const json_t *finding)
     for (const struct rule *rule = rules; rule < rules + RULES; rule++)
         if (row_is(finding, "kind", rule->kind))
             return !(rule->flags & RULE_NO_LINGER);
-    return false;
+    return row_is(finding, "kind", "hosts-down");
 }
 
 static void add_lingering(json_t *findings, const json_t *status, const json_t *previous)
@@ -199,14 +200,19 @@ static void sort(json_t *status)
 void findings_add(json_t *status, const json_t *previous)
 {
     json_t *findings = json_array(), *matches = apply_rules(status, previous), *earlier = NULL;
+    json_t *listed = json_array();
     for (size_t i = 0; i < json_array_size(matches); i++) {
-        const json_t *match = json_array_get(matches, i);
+        json_t *match = json_array_get(matches, i);
         const struct rule *rule = rule_of(match);
         if (rule->flags & RULE_RACY && !earlier)
             earlier = apply_rules(previous, NULL);
-        if (levels[rule->severity][VIEW_STATUS] && (!(rule->flags & RULE_RACY) || contains(earlier, match)))
+        if (levels[rule->severity][VIEW_STATUS] && (!(rule->flags & RULE_RACY) || contains(earlier, match))) {
             add_finding(findings, match, rule->severity, row_number(match, "age_ms"));
+            json_array_append(listed, match);
+        }
     }
+    causes_add(findings, listed, status);
+    json_decref(listed);
     json_decref(matches);
     json_decref(earlier);
     add_lingering(findings, status, previous);

@@ -12,9 +12,10 @@ void rule_report(const struct rule_input *input, const char *format, ...)
     const char *text = both ? json_string_value(both) : "";
     size_t len = strcspn(text, "\n");
     json_array_append_new(input->matches,
-                          json_pack("{s:i,s:s,s:s,s:s,s:f,s:s%,s:s}", "rule", input->rule, "kind", input->kind,
+                          json_pack("{s:i,s:s,s:s,s:s,s:f,s:s%,s:s,s:s}", "rule", input->rule, "kind", input->kind,
                                     "subject", input->subject, "shard", row_text(input->shard, "name"), "age_ms",
-                                    input->age_ms, "text", text, len, "remedy", text + len + (text[len] == '\n')));
+                                    input->age_ms, "text", text, len, "remedy", text + len + (text[len] == '\n'),
+                                    "unreachable", row_text(input->row, "unreachable")));
     json_decref(both);
 }
 
@@ -29,6 +30,12 @@ bool rule_has_match(const json_t *matches, const char *kind, const char *subject
 const json_t *rule_primary(const json_t *shard)
 {
     return row_find(json_object_get(shard, "members"), "role", "primary");
+}
+
+/* The client gives every failure to connect the code ECONNREFUSED, so only libuv's text tells a missing route. */
+bool rule_is_cut_off(const json_t *daemon)
+{
+    return row_is(daemon, "error_code", "ETIMEDOUT") || strstr(row_text(daemon, "error"), "is unreachable");
 }
 
 struct size_text rule_size(const json_t *row, const char *field)

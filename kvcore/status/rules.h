@@ -46,6 +46,8 @@ bool rule_has_match(const json_t *matches, const char *kind, const char *subject
 
 /* Returns NULL if the shard has no primary. */
 const json_t *rule_primary(const json_t *shard);
+/* Returns whether a daemon that is down may still be running. */
+bool rule_is_cut_off(const json_t *daemon);
 struct size_text rule_size(const json_t *row, const char *field);
 
 struct title {

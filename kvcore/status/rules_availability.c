@@ -117,7 +117,6 @@ static void report_down(const struct rule_input *input)
 {
     const json_t *daemon = input->row;
     struct title title = rule_title(input->shard, daemon), lag = lag_of(daemon);
-    bool is_silent = row_is(daemon, "error_code", "ETIMEDOUT");
     const char *removal = " If it is lost, remove it with `kv forget`.";
     const json_t *member;
     for (size_t i = 0; (member = json_array_get(json_object_get(input->shard, "members"), i)); i++)
@@ -125,7 +124,7 @@ static void report_down(const struct rule_input *input)
             removal = " If it is lost, remove it with `kv member remove`.";
     rule_report(input, "%s is down: %s.%s%s%s\n%s%s", title.text, row_text(daemon, "error"), lag.text[0] ? " It " : "",
                 lag.text, lag.text[0] ? "." : "",
-                is_silent
+                rule_is_cut_off(daemon)
                     ? "Check whether its process is stopped, its disk stalls, or its host is overloaded or cut off."
                     : "Read its log, and start it again.",
                 row_is(daemon, "role", "replica") ? removal : "");
@@ -147,8 +146,8 @@ static void report_unreachable(const struct rule_input *input)
 {
     rule_report(
         input,
-        "%s is running, but cannot be polled from here: %s.\nCheck that this address is reachable, and that the "
-        "same login and TLS settings are valid there, with the permission `monitor`.",
+        "%s is running, but cannot be polled from here: %s.\nCheck the network from here, and that the same login "
+        "and TLS settings are valid there, with the permission `monitor`.",
         rule_title(input->shard, input->row).text, row_text(input->row, "error"));
 }
 

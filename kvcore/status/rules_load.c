@@ -10,6 +10,7 @@ enum {
     EVICTED_MISSED_PERCENT = 20,
     ALMOST_FULL_PERCENT = 90,
     FULL_PERCENT = 99,
+    HELD_PERCENT = 10,
     FULL_ROOM_BYTES = 1 << 20,
 };
 
@@ -164,6 +165,33 @@ static const char *imbalance_hint(const json_t *status, const json_t *member)
     return "";
 }
 
+/* Returns the end of a finding about memory: the holder of unlinked files if those matter, since `kv du` cannot show
+ * them, then the newline, and the start of the remedy. Several clients may hold one file, so the text has no sum. */
+static struct errmsg explain_usage(const struct rule_input *input)
+{
+    const json_t *largest = NULL, *holder;
+    struct errmsg text = {0};
+    double bytes = 0;
+    size_t count = 0;
+    for (size_t i = 0; (holder = json_array_get(json_object_get(input->status, "holders"), i)); i++) {
+        if (!row_is(holder, "node", input->subject))
+            continue;
+        largest = largest ? largest : holder;
+        bytes += row_number(holder, "held_bytes");
+        count++;
+    }
+    bool is_relevant = 100 * bytes / row_number(input->row, "used_bytes") >= HELD_PERCENT;
+    if (is_relevant)
+        errmsg_append(&text, " Removed files are still open: %s (%s) holds %s of them", row_text(largest, "client"),
+                      row_text(largest, "address"), rule_size(largest, "held_bytes").text);
+    if (is_relevant && count > 1)
+        errmsg_append(&text, ", and is the largest of %zu holders", count);
+    errmsg_append(&text, "%s%s",
+                  is_relevant ? ".\nClose those files; `lsof +L1` on the holder's host names the programs. " : "\n",
+                  imbalance_hint(input->status, input->row));
+    return text;
+}
+
 /* A low hit ratio alone is no evidence: more memory does not help with keys that are read only once. */
 void rule_cache_too_small(const struct rule_input *input)
 {
@@ -175,10 +203,10 @@ void rule_cache_too_small(const struct rule_input *input)
         !was_limit_raised(member, input->previous))
         rule_report(input,
                     "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and %.0f%% of them are "
-                    "soon needed again.\n"
+                    "soon needed again."
                     "%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
                     input->subject, rule_size(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions,
-                    missed_percent, imbalance_hint(input->status, member));
+                    missed_percent, explain_usage(input).text);
 }
 
 static double used_percent(const json_t *member)
@@ -207,18 +235,18 @@ void rule_store_full(const struct rule_input *input)
 {
     const json_t *member = input->row;
     if (is_full(input))
-        rule_report(input, "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.\n%s" FULL_REMEDY,
+        rule_report(input, "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.%s" FULL_REMEDY,
                     rule_title(input->shard, member).text, rule_size(member, "used_bytes").text,
                     rule_size(member, "max_bytes").text, row_text(member, "policy"),
                     row_is(member, "policy", "noeviction") ? "evicts nothing" : "finds nothing to evict",
-                    imbalance_hint(input->status, member));
+                    explain_usage(input).text);
 }
 
 void rule_store_almost_full(const struct rule_input *input)
 {
     const json_t *member = input->row;
     if (is_almost_full(member) && !is_full(input))
-        rule_report(input, "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.\n%s" FULL_REMEDY,
+        rule_report(input, "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.%s" FULL_REMEDY,
                     rule_title(input->shard, member).text, used_percent(member), rule_size(member, "used_bytes").text,
-                    rule_size(member, "max_bytes").text, imbalance_hint(input->status, member));
+                    rule_size(member, "max_bytes").text, explain_usage(input).text);
 }

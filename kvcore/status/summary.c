@@ -102,14 +102,14 @@ static const json_t *own_row(const struct summary *summary, const struct target 
 }
 
 /* Returns whether another daemon shows that a member which cannot be polled is working. The connections of a paused
- * process stay open, so after a timeout it is not enough that a replica is connected to its primary. */
+ * process or a disconnected host stay open, so it is not enough that a replica is connected to its primary. */
 static bool is_seen_by_peer(const struct summary *summary, const struct layout_shard *shard,
                             const struct layout_member *member)
 {
     const json_t *monitored = summary->sentinel ? target_last(summary->sentinel, QUERY_NODES) : NULL;
     const json_t *seen = row_find(monitored, "address", discovery_name(summary->discovery, member->target));
     bool is_silent = target_probe(member->target)->error == -ETIMEDOUT;
-    if (seen && is_silent)
+    if (seen && (is_silent || row_is(seen, "state", "silent")))
         return !row_is(seen, "state", "silent");
     if (!shard->view || !target_is_up(shard->view, summary->now_ms))
         return false;
@@ -315,6 +315,21 @@ static void add_totals(struct summary *summary)
     }
 }
 
+/* A mount stays connected to a node that cannot serve it. One that reads from a working replica does not wait. */
+static void mark_blocked_mounts(const struct summary *summary)
+{
+    json_t *mount, *shard;
+    for (size_t i = 0; (mount = json_array_get(list_of(summary, "mounts"), i)); i++) {
+        bool is_down = false, has_replica = false;
+        for (size_t j = 0; (shard = json_array_get(list_of(summary, "shards"), j)); j++) {
+            const json_t *node = row_find(json_object_get(shard, "members"), "address", row_text(mount, "node"));
+            is_down |= row_is(shard, "state", "down") || row_is(shard, "state", "failing-over");
+            has_replica |= row_is(node, "state", "following");
+        }
+        json_object_set_new(mount, "blocked", json_boolean(is_down && !has_replica));
+    }
+}
+
 /* Sentinels may monitor other stores too. */
 static bool is_about_store(const struct summary *summary, const json_t *row)
 {
@@ -345,9 +360,10 @@ static void add_sentinel_rows(struct summary *summary)
         const json_t *check = json_array_get(checks, i);
         if (is_about_store(summary, check))
             json_array_append_new(list_of(summary, "checks"),
-                                  json_pack("{s:s,s:s,s:b,s:s}", "shard", row_text(check, "name"), "level",
+                                  json_pack("{s:s,s:s,s:b,s:s,s:O?}", "shard", row_text(check, "name"), "level",
                                             row_text(check, "level"), "fault", row_number(check, "fault") > 0, "text",
-                                            row_text(check, "text")));
+                                            row_text(check, "text"), "unreachable",
+                                            json_object_get(check, "unreachable")));
     }
 }
 
@@ -409,8 +425,9 @@ static const char *kind_of(const struct discovery *discovery)
 
 json_t *summary_build(const struct discovery *discovery, const struct summary_time *time, const json_t *previous)
 {
-    static const char *const lists[] = {"findings", "shards", "proxies", "sentinels", "operations", "clients", "mounts",
-                                        "prefixes", "locks",  "slowlog", "events",    "checks",     "limits"};
+    static const char *const lists[] = {"findings", "shards", "proxies",  "sentinels", "operations",
+                                        "clients",  "mounts", "prefixes", "locks",     "slowlog",
+                                        "events",   "checks", "limits",   "holders"};
     const struct target *sentinel = discovery_sentinel(discovery, time->now_ms);
     struct summary summary = {.discovery = discovery,
                               .sentinel = sentinel && target_is_up(sentinel, time->now_ms) ? sentinel : NULL,
@@ -432,6 +449,7 @@ json_t *summary_build(const struct discovery *discovery, const struct summary_ti
     add_other_daemons(&summary);
     add_totals(&summary);
     activity_finish(summary.status);
+    mark_blocked_mounts(&summary);
     if (summary.sentinel)
         add_sentinel_rows(&summary);
     add_observed_events(&summary, previous, time->wall_ms);

@@ -18,8 +18,33 @@ struct health_report {
     struct kv_fields *fields;
     const char *name;
     bool is_safe;
-    bool has_members; /* see struct sentinel_peers */
+    bool has_members;        /* see struct sentinel_peers */
+    const char *unreachable; /* see due_to */
 };
+
+/* Makes the next row name a daemon whose failure explains it, so that `kv top` can group the row. Accepts NULL. */
+static struct health_report *due_to(struct health_report *report, const char *address)
+{
+    report->unreachable = address;
+    return report;
+}
+
+/* Return the address of the first sentinel or member that does not reply, or NULL. */
+static const char *find_unreachable_peer(const struct sentinel_peers *peers)
+{
+    for (uint32_t i = 0; i < peers->count; i++)
+        if (peers->entries[i].last_error[0])
+            return peers->entries[i].address;
+    return NULL;
+}
+
+static const char *find_unreachable_member(const struct monitor *monitor)
+{
+    for (uint32_t i = 0; i < monitor->node_count; i++)
+        if (monitor->nodes[i].last_error[0] || !monitor->nodes[i].last_recv_ms)
+            return monitor->nodes[i].address;
+    return NULL;
+}
 
 static void add_row(struct health_report *report, enum health_level level, struct bytes text)
 {
@@ -30,6 +55,9 @@ static void add_row(struct health_report *report, enum health_level level, struc
     fields_bytes(report->fields, "text", text);
     if (level == LEVEL_FAULT)
         fields_number(report->fields, "fault", 1);
+    if (report->unreachable)
+        fields_text(report->fields, "unreachable", "%s", report->unreachable);
+    report->unreachable = NULL;
     report->is_safe &= level < LEVEL_DANGER;
 }
 
@@ -72,7 +100,7 @@ static void add_unreachable(struct health_report *report, const char *kind, cons
         add_finding(report, LEVEL_FAULT, "the %s %s is unreachable (%s): renew the expired certificate", kind, address,
                     error);
     else
-        add_finding(report, LEVEL_WARNING,
+        add_finding(due_to(report, address), LEVEL_WARNING,
                     "the %s %s does not reply (%s): start it, check its network, or run `%s` if it is "
                     "permanently gone",
                     kind, address, error, removal);
@@ -193,7 +221,7 @@ static void check_placement(struct health_report *report, const struct sentinel_
 
 bool health_check_sentinels(const struct sentinel_peers *peers, const struct slot_map *map, struct kv_fields *fields)
 {
-    struct health_report report = {fields, "", true, peers->has_members};
+    struct health_report report = {fields, "", true, peers->has_members, NULL};
     struct availability available = count_available(peers, NULL);
     uint32_t needed = peers->are_acceptors ? peers->count / 2 + 1 : 1;
     bool lacks_etcd = !peers->are_acceptors && !available.count;
@@ -209,8 +237,9 @@ bool health_check_sentinels(const struct sentinel_peers *peers, const struct slo
                     "the sentinel at %s is a clone of %s, and does not vote: " REGISTERS_CLONE_REMEDY,
                     peers->clone.address, peers->clone.original);
     if (available.count <= needed)
-        add_finding(&report, LEVEL_DANGER, "%u of %u %s available, and the minimum is %u: %s; %s", available.count,
-                    peers->count, peers->count == 1 ? "sentinel is" : "sentinels are", needed,
+        add_finding(due_to(&report, find_unreachable_peer(peers)), LEVEL_DANGER,
+                    "%u of %u %s available, and the minimum is %u: %s; %s", available.count, peers->count,
+                    peers->count == 1 ? "sentinel is" : "sentinels are", needed,
                     available.count < needed ? "no shard can fail over now" : "the loss of one would stop failovers",
                     lacks_etcd                       ? "repair their access to etcd"
                     : available.count < peers->count ? "restore the others"
@@ -263,11 +292,11 @@ static void check_quorum(struct health_report *report, const struct monitor *mon
     const char *subject = available.count == 1 ? "sentinel monitors" : "sentinels monitor";
     if (available.count < quorum)
         add_finding(
-            report, LEVEL_DANGER,
+            due_to(report, find_unreachable_peer(peers)), LEVEL_DANGER,
             "%u %s this shard, and the quorum is %u: no failover is possible now; start sentinels that monitor it",
             available.count, subject, quorum);
     else if (sentinels_are_safe && available.count - available.colocated < quorum)
-        add_finding(report, LEVEL_DANGER,
+        add_finding(due_to(report, find_unreachable_peer(peers)), LEVEL_DANGER,
                     "%u %s this shard, and the quorum is %u: that leaves none to spare; lower the quorum, or monitor "
                     "it from more sentinels",
                     available.count, subject, quorum);
@@ -335,12 +364,13 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
     return false;
 }
 
-static void check_node(struct health_report *report, const struct monitor_node *node, bool is_primary)
+static void check_node(struct health_report *report, const struct monitor_node *node, bool is_primary,
+                       const char *unreachable)
 {
     check_clock(report, node->address, node->clock_ahead_ms);
     check_expiry(report, "node", node->address, node->last.tls_expiry, node->last.time_ms);
     if (node->last.register_unreachable)
-        add_finding(report, is_primary ? LEVEL_DANGER : LEVEL_WARNING,
+        add_finding(due_to(report, unreachable), is_primary ? LEVEL_DANGER : LEVEL_WARNING,
                     "%s cannot reach the sentinels' register, so as a primary it could not continue after a replica "
                     "fails; make sure that it can reach their addresses",
                     node->address);
@@ -359,8 +389,10 @@ static void check_shard_member(struct health_report *report, const struct monito
                     addresses.text);
 }
 
-static void check_members(struct health_report *report, const struct monitor *monitor, int64_t now_ms)
+static void check_members(struct health_report *report, const struct monitor *monitor,
+                          const struct sentinel_peers *peers, int64_t now_ms)
 {
+    bool lacks_majority = 2 * health_check_count_available(peers) <= peers->count;
     const struct shard_config *config = &monitor->membership.config;
     const struct monitor_node *primary = &monitor->nodes[shard_config_find(config, config->primary) - config->members];
     uint32_t candidates = 0, remote_candidates = 0, in_sync = 0, min_in_sync = 0;
@@ -371,13 +403,14 @@ static void check_members(struct health_report *report, const struct monitor *mo
         remote_candidates += is_candidate && (!node->last.host || node->last.host != primary->last.host);
         if (!monitor_is_responsive(monitor, i, now_ms))
             continue;
-        check_node(report, node, node == primary);
+        check_node(report, node, node == primary, lacks_majority ? find_unreachable_peer(peers) : NULL);
         check_memory(report, node, &primary->last);
         in_sync += config->members[i].in_sync;
         min_in_sync = node->last.min_in_sync > min_in_sync ? node->last.min_in_sync : min_in_sync;
     }
+    const char *unreachable = find_unreachable_member(monitor);
     if (!candidates)
-        add_finding(report, LEVEL_DANGER,
+        add_finding(due_to(report, unreachable), LEVEL_DANGER,
                     "no replica could take over from %s: that needs one that is in sync and has a priority above 0 "
                     "(`kvcored --replica-of` creates one)",
                     primary->address);
@@ -386,10 +419,10 @@ static void check_members(struct health_report *report, const struct monitor *mo
                     "every replica that could take over runs on the primary's machine: the shard survives the loss of "
                     "the primary, but not of the machine; add a replica on another machine");
     else if (candidates == 1)
-        add_finding(report, LEVEL_WARNING,
+        add_finding(due_to(report, unreachable), LEVEL_WARNING,
                     "only one replica could take over: after one failure none is left; add another");
     if (candidates && in_sync <= min_in_sync)
-        add_finding(report, LEVEL_DANGER,
+        add_finding(due_to(report, unreachable), LEVEL_DANGER,
                     "%u members are in sync, and min-in-sync is %u: after a failure writes would be rejected; add a "
                     "replica, or lower min-in-sync",
                     in_sync, min_in_sync);
@@ -402,7 +435,7 @@ static void check_map_address(struct health_report *report, const struct monitor
     const struct monitor_node *node = &monitor->nodes[0];
     bool may_be_joining = !node->last_error[0] && !node->last.cluster && !monitor->map_entry.has_joined;
     if (monitor_is_missing(monitor) && !may_be_joining)
-        add_finding(report, LEVEL_FAULT,
+        add_finding(due_to(report, node->address), LEVEL_FAULT,
                     "the shard is unreachable at %s, its address in the slot map (%s): start its node; if that runs at "
                     "another address, run `kv cluster add ADDRESS`",
                     node->address, node->last_error[0] ? node->last_error : "another store replies there");
@@ -421,13 +454,16 @@ void health_check_nodes(const struct monitor *monitor, struct kv_fields *fields)
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
                         int64_t now_ms, struct kv_fields *fields)
 {
-    struct health_report report = {fields, monitor->settings->name, true, peers->has_members};
+    struct health_report report = {fields, monitor->settings->name, true, peers->has_members, NULL};
+    const char *member = find_unreachable_member(monitor);
+    const char *unreachable = member ? member : find_unreachable_peer(peers);
     if (monitor->blocked_reason[0])
-        add_finding(&report, monitor->is_behind ? LEVEL_FAULT : LEVEL_DANGER, "%s", monitor->blocked_reason);
+        add_finding(due_to(&report, monitor->is_behind ? NULL : unreachable),
+                    monitor->is_behind ? LEVEL_FAULT : LEVEL_DANGER, "%s", monitor->blocked_reason);
     else if (!monitor_primary(monitor)[0])
-        add_finding(&report, LEVEL_DANGER, "no primary is serving; see `kv sentinel events`");
+        add_finding(due_to(&report, unreachable), LEVEL_DANGER, "no primary is serving; see `kv sentinel events`");
     if (monitor_primary(monitor)[0])
-        check_members(&report, monitor, now_ms);
+        check_members(&report, monitor, peers, now_ms);
     else
         health_check_nodes(monitor, fields);
     check_quorum(&report, monitor, peers, sentinels_are_safe);

@@ -151,6 +151,45 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     KV_STORE=kv://$(address_of a) browse lagging_replica a "$(address_of b)"
 }
 
+@test "the page and top show two stopped members as one problem, and the mount as blocked" {
+    needs_browser
+    local name members= addresses
+    for name in a b c; do
+        NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
+        members+=,127.0.0.1:${NODE_PORT[$name]}
+    done
+    for name in a b c; do
+        start_node $name "${HTTP[@]}" --members "${members#,}" --sentinel-port "$(reserve_ports 127.0.0.1)" \
+            --priority 0 --replica-timeout 3s
+    done
+    export KV_STORE=kv://${members#,}
+    WAIT_S=60 wait_until status_is '[.shards[].members[].in_sync, .sentinels[].up] | length == 6 and all' "$(page_of a)"
+    mount_with_page mnt "$KV_STORE"
+    browse stopped_members a "${NODE_PID[b]}" "${NODE_PID[c]}"
+    kill_node b
+    kill_node c
+    addresses=$(printf '%s\n' "$(address_of b)" "$(address_of c)" | LC_ALL=C sort | paste -sd' ' | sed 's/ / and /')
+    has_one_finding() {
+        kv top -n 1 -i 100ms | grep -E '^(danger|warning)' | tee "$T/findings" |
+            grep -E "^danger +The store is down: $addresses do not reply" && [ "$(wc -l <"$T/findings")" = 1 ]
+    }
+    wait_until has_one_finding
+    kill_node a
+}
+
+@test "the status names the mount that fills the store with a removed file" {
+    is_long
+    start_node a "${HTTP[@]}" --maxmemory 4mb
+    mount_with_page mnt "kv://$(address_of a)"
+    exec {file}>"$T/mnt/log"
+    fails head -c 8M /dev/zero >&"$file"
+    rm "$T/mnt/log"
+    kv -s "kv://$(address_of a)" config set maxmemory 1mb
+    wait_until status_is 'any(.findings[]; .text | test("Removed files are still open: .*/mnt .* holds"))' "$(page_of a)"
+    exec {file}>&-
+    wait_until status_is '.holders == []' "$(page_of a)"
+}
+
 @test "the page names a cache that is too small" {
     needs_browser
     start_node a "${HTTP[@]}" --maxmemory 4mb --maxmemory-policy allkeys-lru

@@ -176,6 +176,17 @@ def lagging_replica(page, replica):
         page.wait_for_text("#findings", "problem", replica, "lags")
 
 
+def stopped_members(page, *pids):
+    page.wait_for_text("#mounts", "connected")
+    with stopped(pids[0]), stopped(pids[1]):
+        page.wait_for_text("#findings", "1 problem", "The store is down:", "do not reply")
+        page.wait_for_text("#mounts", "blocked")
+        assert "no serving primary" not in page.text("#findings")
+        page.evaluate("document.querySelector('.effects button').click()")
+        page.wait_for_text(".effects", "no serving primary", "1 of 3 sentinels are available")
+        check_layouts(page)
+
+
 def small_cache(page):
     client = RawClient(os.environ["KV_STORE"])
 

@@ -222,6 +222,16 @@ static int count_lines(const struct frame *frame, const json_t *finding, bool wi
     return counter.lines;
 }
 
+/* Returns a new array of the findings that no other finding explains. */
+static json_t *list_findings(const json_t *status)
+{
+    json_t *rows = json_array(), *finding;
+    for (size_t i = 0; (finding = json_array_get(json_object_get(status, "findings"), i)); i++)
+        if (row_is(finding, "cause", ""))
+            json_array_append(rows, finding);
+    return rows;
+}
+
 /* Shows the first finding in full, then as many causes as fit, and then their remedies. Precautions get less
  * room, because they are about the setup and stay for long. */
 static void add_findings(struct frame *frame, const json_t *findings)
@@ -275,6 +285,16 @@ static json_t *list_members(const json_t *status)
             if (row_is(json_array_get(shards, i), "state", "ok") == is_ok)
                 append_members(rows, json_array_get(shards, i));
     json_array_extend(rows, json_object_get(status, "proxies"));
+    return rows;
+}
+
+/* Returns a new array of the mounts. */
+static json_t *list_mounts(const json_t *status)
+{
+    json_t *rows = json_deep_copy(json_object_get(status, "mounts")), *mount;
+    for (size_t i = 0; (mount = json_array_get(rows, i)); i++)
+        if (row_flag(mount, "blocked"))
+            row_set_text(mount, "state", "blocked");
     return rows;
 }
 
@@ -339,9 +359,11 @@ static struct table table_of(const json_t *status, const char *list, const struc
 static void add_lists(struct frame *frame, const json_t *status)
 {
     const struct table none = {0};
+    json_t *mounts = list_mounts(status);
     struct band bands[] = {
         band_of(table_of(status, "clients", client_columns), table_of(status, "prefixes", prefix_columns)),
-        band_of(table_of(status, "operations", operation_columns), table_of(status, "mounts", mount_columns)),
+        band_of(table_of(status, "operations", operation_columns),
+                (struct table){.columns = mount_columns, .rows = mounts}),
         band_of(table_of(status, "limits", limit_columns), none),
         band_of(table_of(status, "slowlog", slowlog_columns), none),
         band_of(table_of(status, "events", event_columns), none),
@@ -355,18 +377,20 @@ static void add_lists(struct frame *frame, const json_t *status)
             room -= grow_band(&bands[i], rows, room);
     for (int i = 0; i < BANDS; i++)
         add_band(frame, &bands[i]);
+    json_decref(mounts);
 }
 
 void frame_render(const json_t *status, struct frame_size size, bool has_color, struct buf *out)
 {
     struct frame frame = {
         .size = size, .out = out, .line.has_color = has_color, .lines_max = size.height ? size.height : INT_MAX / 100};
-    json_t *members = list_members(status);
+    json_t *members = list_members(status), *findings = list_findings(status);
     struct band band = band_of((struct table){.columns = member_columns, .rows = members}, (struct table){0});
     add_header(&frame, status);
-    add_findings(&frame, json_object_get(status, "findings"));
+    add_findings(&frame, findings);
     add_members(&frame, &band, (frame.lines_max - frame.lines) * MEMBERS_PERCENT / 100);
     add_lists(&frame, status);
     json_decref(members);
+    json_decref(findings);
     buf_close(&frame.line.text);
 }

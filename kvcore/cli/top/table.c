@@ -17,7 +17,8 @@ static enum style style_of_state(const char *state)
     for (size_t i = 0; i < sizeof good / sizeof good[0]; i++)
         if (strcmp(state, good[i]) == 0)
             return STYLE_GOOD;
-    return strcmp(state, "down") == 0 || strcmp(state, "danger") == 0 ? STYLE_DANGER : STYLE_WARNING;
+    return strcmp(state, "down") == 0 || strcmp(state, "danger") == 0 || strcmp(state, "blocked") == 0 ? STYLE_DANGER
+                                                                                                       : STYLE_WARNING;
 }
 
 /* At most four digits, such as 0.5, 9999, 12.3k or 123M. */

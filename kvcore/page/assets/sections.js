@@ -3,7 +3,9 @@
 
 import {html, svg, untrusted} from "./dom.js";
 import * as format from "./format.js";
-import {badge, empty, heading, icon, meter, note, shorten, table, tableHead, tableRow} from "./widgets.js";
+import {
+    badge, empty, expanded, heading, icon, meter, note, shorten, table, tableHead, tableRow, toggle,
+} from "./widgets.js";
 
 const SLOTS = 16384;
 const SHARD_COLOURS = 6;
@@ -41,9 +43,13 @@ export const hasDetails = status =>
 // These findings are also listed in the section of the sentinel check.
 const isSentinelPrecaution = finding => finding.kind === "sentinel-check" && finding.precaution;
 
+const isProblem = finding => finding.active && !finding.precaution;
+const causesOf = status => (status.findings ?? []).filter(finding => !finding.cause);
+const isDown = shard => SHARD_LEVELS[shard.state] === "danger";
+
 export function headline(status) {
-    const active = (status.findings ?? []).filter(finding => finding.active);
-    const problems = active.filter(finding => !finding.precaution);
+    const active = causesOf(status).filter(finding => finding.active);
+    const problems = active.filter(isProblem);
     if (status.error)
         return {level: "danger", text: "The store does not reply"};
     if (active.length === 0)
@@ -67,16 +73,28 @@ function describeStore(status) {
     ].filter(Boolean).join(" \u00b7 ");
 }
 
+function effects(status, {kind}) {
+    const all = status.findings.filter(finding => finding.cause === kind);
+    return all.length > 0 && html("div", {class: "effects"},
+        toggle(kind, "Show details", "Hide details"),
+        expanded.has(kind) && all.map(finding => html("p", {class: "note"},
+            !finding.active && `${format.age(finding.age_ms / 1000)} ago: `, untrusted(finding.text))));
+}
+
 export function findings(status) {
     const {level, text} = headline(status);
-    const all = status.findings ?? [];
+    const all = causesOf(status);
     const [precaution, ...morePrecautions] = all.filter(isSentinelPrecaution);
-    const [shown, button] = shorten("findings", all.filter(finding => !morePrecautions.includes(finding)), 5);
+    const listed = all.filter(finding => !morePrecautions.includes(finding));
+    // Problems come first and are never hidden, so the reader sees as many as the headline counts.
+    const limit = Math.max(5, listed.filter(isProblem).length);
+    const [shown, button] = shorten("findings", listed, limit, `Show ${listed.length - limit} more`);
     const item = finding => html("li", {class: finding.active ? finding.level : "ended"},
-        finding.active ? badge(finding.level, LEVEL_NAMES[finding.level]) :
+        finding.active ? badge(finding.level, finding.precaution ? "At risk" : LEVEL_NAMES[finding.level]) :
             badge("neutral", `${format.age(finding.age_ms / 1000)} ago`),
         html("div", {}, html("p", {}, untrusted(finding.text)),
             finding.remedy && html("p", {class: "note"}, prose(finding.remedy)),
+            effects(status, finding),
             finding === precaution && morePrecautions.length > 0 && html("a", {href: "#checks"},
                 `${format.exact(morePrecautions.length)} more in the sentinel check`)));
     return [
@@ -191,6 +209,8 @@ export function slots(status) {
 }
 
 function mountHealth(mount) {
+    if (mount.blocked)
+        return [badge("danger", "blocked"), html("div", {class: "note"}, "waits for a primary")];
     if (mount.recall_ms >= 500)
         return [badge("danger", "blocks writers"),
             html("div", {class: "note"}, `recall pending for ${format.milliseconds(mount.recall_ms)}`)];
@@ -211,13 +231,13 @@ export function limits({limits = [], limits_omitted: omitted}) {
     ], limits)];
 }
 
-export function mounts({mounts = []}) {
+export function mounts({mounts = [], shards = []}) {
     return [heading("Mounts"), table("mounts", [
         ["Mount", "name", clientName],
         ["Health", "", mountHealth],
         ["Requests", "number", mount => format.rate(mount.requests_per_s)],
         ["Leases", "number", mount => format.exact(mount.leases)],
-    ], mounts, "No mount is connected.")];
+    ], mounts, shards.some(isDown) ? "The mounts are unknown while there is no primary." : "No mount is connected.")];
 }
 
 export function locks({locks = [], totals}) {
@@ -288,7 +308,7 @@ export function checks({sentinels = [], checks = []}) {
     if (sentinels.length === 0)
         return null;
     const [shown, button] = shorten("checks", checks);
-    const level = check => check.level === "danger" && !check.fault ? badge("warning", "At risk") :
+    const level = check => check.level !== "ok" && !check.fault ? badge("warning", "At risk") :
         badge(check.level, LEVEL_NAMES[check.level]);
     return [
         heading("Sentinel check", "would each shard survive one more failure?"),

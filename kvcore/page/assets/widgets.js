@@ -37,13 +37,16 @@ export function meter(ratio) {
 }
 
 // Returns the items to show, and the button that expands or collapses a long list.
-export function shorten(name, items, limit = ROWS_SHOWN) {
+export function shorten(name, items, limit = ROWS_SHOWN, label = `Show all ${exact(items.length)}`) {
     if (items.length <= limit)
         return [items, null];
+    return [expanded.has(name) ? items : items.slice(0, limit), toggle(name, label, "Show fewer")];
+}
+
+// The button that expands or collapses a list.
+export function toggle(name, showText, hideText) {
     const isExpanded = expanded.has(name);
-    const button = html("button", {"data-list": name, "aria-expanded": String(isExpanded)},
-        isExpanded ? "Show fewer" : `Show all ${exact(items.length)}`);
-    return [isExpanded ? items : items.slice(0, limit), button];
+    return html("button", {"data-list": name, "aria-expanded": String(isExpanded)}, isExpanded ? hideText : showText);
 }
 
 // A column is [title, class, function that returns a row's cell]. The classes: "name" identifies the row, "number" is

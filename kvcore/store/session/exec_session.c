@@ -560,6 +560,20 @@ static uint64_t recall_age_ms(const struct lease_client *client, int64_t now_ms)
     return now_ms > since_ms ? (uint64_t)(now_ms - since_ms) : 1;
 }
 
+enum { HELD_MEASURED_MAX = 100000 }; /* inodes for one reply */
+
+/* Returns the size of the unlinked inodes that a session holds. Measures at most *budget, and subtracts those. */
+static uint64_t measure_held(const struct exec *exec, const struct session *session, size_t *budget)
+{
+    uint64_t bytes = 0, id;
+    for (uint64_t from = 0; *budget && radix_next(&session->held, from, &id); from = id + 1, --*budget) {
+        const struct inode *inode = tree_find(exec->tree, id);
+        if (inode && !inode_is_dir(inode) && !inode_nlink(inode))
+            bytes += inode_stored_bytes(inode);
+    }
+    return bytes;
+}
+
 int exec_CLIENTS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -567,6 +581,7 @@ int exec_CLIENTS(struct exec *exec)
     uint32_t left = request->options & KV_OPT_LIMIT && request->limit < LISTING_MAX ? request->limit : LISTING_MAX;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     int64_t now_ms = clock_mono_ms(exec->store->options.clock);
+    size_t budget = HELD_MEASURED_MAX;
     const struct session *session = TAILQ_FIRST(&exec->store->all_sessions);
     for (; session && left > 0; session = TAILQ_NEXT(session, all)) {
         const struct resumable_session *resumable = session->resumable;
@@ -592,6 +607,7 @@ int exec_CLIENTS(struct exec *exec)
         fields_text(&fields, "mount", "%s", session->mount);
         fields_text(&fields, "supports", "%s", session->supports_spread ? "spread" : "");
         fields_number(&fields, "restarts", session->restarts);
+        fields_number(&fields, "held_bytes", measure_held(exec, session, &budget));
         for (const struct store_info_source *source = exec->store->info_sources; source; source = source->next)
             if (source->describe_session)
                 source->describe_session(session, &fields);

@@ -205,6 +205,88 @@ static void a_cluster_check_omits_other_stores_of_its_sentinels(void **state)
     json_decref(status);
 }
 
+#define DAEMON(address, role, state) "{'address': '" address "', 'role': '" role "', 'state': '" state "'"
+#define UP(address, role)            DAEMON(address, role, "serving") ", 'up': true}"
+#define SILENT(address, role)        DAEMON(address, role, "down") ", 'error': 'no reply', 'error_code': 'ETIMEDOUT'}"
+#define KILLED(address, role)        DAEMON(address, role, "down") ", 'error': 'refused'}"
+#define HIDDEN(address, role)        DAEMON(address, role, "unreachable") ", 'error': 'no route'}"
+#define SHARD(state, members)        "'shards': [{'name': 's', 'state': '" state "', 'members': [" members "]}]"
+
+static json_t *store_with(const char *fields, const json_t *previous)
+{
+    char text[2000];
+    snprintf(text, sizeof text, "{'time_ms': 0, %s}", fields);
+    for (char *quote; (quote = strchr(text, '\''));)
+        *quote = '"';
+    json_t *status = json_loads(text, 0, NULL);
+    assert_non_null(status);
+    findings_add(status, previous);
+    return status;
+}
+
+static size_t count_causes(const json_t *status)
+{
+    size_t count = 0;
+    for (size_t i = 0; finding_at(status, i); i++)
+        count += row_is(finding_at(status, i), "cause", "");
+    return count;
+}
+
+static void failed_hosts_are_one_finding_that_hides_no_other_cause(void **state)
+{
+    (void)state;
+    static const struct {
+        const char *fields, *level, *text;
+        size_t causes, findings;
+    } cases[] = {
+        {SHARD("down", UP("a:1", "primary") "," SILENT("b:1", "replica") "," SILENT(
+                           "c:1", "replica")) ", 'sentinels': [" SILENT("b:2",
+                                                                        "sentinel") "], 'checks': [{'level': 'danger', "
+                                                                                    "'unreachable': 'b:2'}]",
+         "danger", "The store is down: b and c do not reply.", 1, 6},
+        {SHARD("degraded", UP("a:1", "primary") "," KILLED("b:1", "replica")) ", 'sentinels': [" KILLED(
+             "b:2", "sentinel") "], 'checks': [{'level': 'warning', 'text': 'expires'},"
+                                "{'level': 'warning', 'unreachable': 'a:1'}]",
+         "warning", "The store is degraded: b does not reply (refused).", 3, 5},
+        {SHARD("down", KILLED("a:1", "primary") "," SILENT("b:1", "replica")) ", 'sentinels': [" UP("a:2",
+                                                                                                    "sentinel") "]",
+         "danger", "The store is down: a:1 (refused) and b do not reply.", 1, 4},
+        {SHARD("down", SILENT("a:1", "primary") "," SILENT("a:3", "replica")), "danger",
+         "The store is down: a:1 and a:3 do not reply.", 1, 4},
+        {SHARD("ok", UP("a:1", "primary") "," HIDDEN("b:1", "replica") "," HIDDEN("c:1", "replica")), "warning",
+         "The view is incomplete: b and c cannot be polled from here (no route).", 1, 3},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        json_t *status = store_with(cases[i].fields, NULL);
+        assert_string_equal(row_text(finding_at(status, 0), "text"), cases[i].text);
+        assert_string_equal(row_text(finding_at(status, 0), "level"), cases[i].level);
+        assert_int_equal(count_causes(status), cases[i].causes);
+        assert_int_equal(json_array_size(json_object_get(status, "findings")), cases[i].findings);
+        json_decref(status);
+    }
+    json_t *during = store_with(cases[0].fields, NULL), *after = store_with(SHARD("ok", UP("a:1", "primary")), during);
+    assert_string_equal(row_text(finding_at(after, 0), "text"), cases[0].text);
+    assert_string_equal(row_text(after, "health"), "ok");
+    assert_int_equal(count_causes(after), 1);
+    json_decref(during);
+    json_decref(after);
+}
+
+static void a_full_store_names_the_holder_of_removed_files_if_they_matter(void **state)
+{
+    (void)state;
+#define HOLDER(node, bytes)                                                                                            \
+    "'holders': [{'client': 'web:/kv', 'address': 'm:1', 'node': '" node "', 'held_bytes': " #bytes "}],"
+    const char *const holders[] = {HOLDER("b:1", 100), HOLDER("b:1", 99), HOLDER("a:1", 100)};
+    for (size_t i = 0; i < sizeof holders / sizeof holders[0]; i++) {
+        json_t *status = status_with(0, "'rejected_per_s': 1, 'used_bytes': 1000", holders[i], NULL);
+        assert_string_equal(row_text(finding_at(status, 0), "kind"), "store-full");
+        assert_int_equal(strstr(row_text(finding_at(status, 0), "text"), "web:/kv (m:1) holds 100 B") != NULL, i == 0);
+        assert_int_equal(strstr(row_text(finding_at(status, 0), "remedy"), "lsof") != NULL, i == 0);
+        json_decref(status);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -217,6 +299,8 @@ int main(void)
         cmocka_unit_test(a_check_waits_until_a_migration_advances_or_is_stuck),
         cmocka_unit_test(a_migration_is_not_stuck_because_its_source_hides_its_state),
         cmocka_unit_test(a_cluster_check_omits_other_stores_of_its_sentinels),
+        cmocka_unit_test(failed_hosts_are_one_finding_that_hides_no_other_cause),
+        cmocka_unit_test(a_full_store_names_the_holder_of_removed_files_if_they_matter),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

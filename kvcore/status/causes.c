@@ -1,0 +1,205 @@
+#include "kvcore/status/causes.h"
+
+#include "kvcore/base/errmsg.h"
+#include "kvcore/status/rules.h"
+
+enum { NAMES_MAX = 5 };
+
+struct outage {
+    const json_t *status;
+    const char *state;       /* "down" or "unreachable" */
+    json_t *failed, *others; /* the daemons in that state, and the rest; nodes come first */
+    json_t *effects;         /* the findings that the failed daemons explain */
+    bool has_several_hosts;
+};
+
+static int host_len(const char *address)
+{
+    const char *port = strrchr(address, ':');
+    return port ? (int)(port - address) : (int)strlen(address);
+}
+
+/* Returns the first daemon on the host of this address, or NULL. */
+static const json_t *find_on_host(const json_t *daemons, const char *address)
+{
+    const json_t *daemon;
+    for (size_t i = 0; (daemon = json_array_get(daemons, i)); i++)
+        if (host_len(row_text(daemon, "address")) == host_len(address) &&
+            strncmp(row_text(daemon, "address"), address, (size_t)host_len(address)) == 0)
+            break;
+    return daemon;
+}
+
+/* If all daemons share one host, its name tells the operator nothing. */
+static bool has_host_failed(const struct outage *outage, const char *address)
+{
+    return outage->has_several_hosts && find_on_host(outage->failed, address) && !find_on_host(outage->others, address);
+}
+
+static void add_daemons(struct outage *outage, const json_t *daemons)
+{
+    json_t *daemon;
+    for (size_t i = 0; (daemon = json_array_get(daemons, i)); i++) {
+        const char *address = row_text(daemon, "address");
+        if (!find_on_host(outage->failed, address) && !find_on_host(outage->others, address))
+            outage->has_several_hosts = json_array_size(outage->failed) || json_array_size(outage->others);
+        json_array_append(row_is(daemon, "state", outage->state) ? outage->failed : outage->others, daemon);
+    }
+}
+
+static bool is_effect(const struct outage *outage, const json_t *match)
+{
+    const json_t *shard = row_find(json_object_get(outage->status, "shards"), "name", row_text(match, "shard"));
+    const char *subject = row_text(match, "subject");
+    bool lacks_member = row_find(json_object_get(shard, "members"), "state", "down");
+    if (strcmp(outage->state, "unreachable") == 0)
+        return row_is(match, "kind", "unreachable") && row_find(outage->failed, "address", subject);
+    if (row_is(match, "kind", "shard-down"))
+        return lacks_member && !row_flag(shard, "foreign") && !row_is(rule_primary(shard), "state", "loading");
+    if (row_is(match, "kind", "too-few-in-sync"))
+        return lacks_member;
+    if (row_is(match, "kind", "replica-lags"))
+        return row_is(rule_primary(shard), "state", "down");
+    if (row_is(match, "kind", "map-unreadable"))
+        return row_find(outage->failed, "role", "sentinel");
+    if (row_is(match, "kind", "mount-delays-writers")) /* a mount's label is HOST:MOUNTPOINT */
+        return has_host_failed(outage, subject);
+    if (row_is(match, "kind", "sentinel-check"))
+        return row_text(match, "unreachable")[0] && row_find(outage->failed, "address", row_text(match, "unreachable"));
+    return row_is(match, "kind", "member-down");
+}
+
+/* --- the text --- */
+
+/* Returns a new, sorted array of the daemons to name. One stands for a host that has failed as a whole. A node stands
+ * for the sentinel on its host, which it normally runs. */
+static json_t *select_named(const struct outage *outage)
+{
+    json_t *named = json_array(), *daemon;
+    for (size_t i = 0; (daemon = json_array_get(outage->failed, i)); i++) {
+        const char *address = row_text(daemon, "address");
+        const json_t *first = find_on_host(outage->failed, address);
+        bool is_hosted = row_is(daemon, "role", "sentinel") && !row_is(first, "role", "sentinel");
+        if (first != daemon && (is_hosted || has_host_failed(outage, address)))
+            continue;
+        size_t at = json_array_size(named);
+        while (at && strcmp(address, row_text(json_array_get(named, at - 1), "address")) < 0)
+            at--;
+        json_array_insert(named, at, daemon);
+    }
+    return named;
+}
+
+/* Such as "b and c do not reply (connection refused)". A timeout needs no mention. */
+static void append_names(struct errmsg *text, const struct outage *outage, const json_t *named)
+{
+    const json_t *first = json_array_get(named, 0), *daemon;
+    size_t count = json_array_size(named);
+    bool has_one_error = true, is_down = strcmp(outage->state, "down") == 0;
+    for (size_t i = 0; (daemon = json_array_get(named, i)); i++)
+        has_one_error &= row_is(daemon, "error", row_text(first, "error"));
+    for (size_t i = 0; i < NAMES_MAX && (daemon = json_array_get(named, i)); i++) {
+        const char *address = row_text(daemon, "address"), *separator = i + 1 < count ? ", " : " and ";
+        bool is_host = has_host_failed(outage, address);
+        errmsg_append(text, "%s%.*s", i ? separator : "", is_host ? host_len(address) : (int)strlen(address), address);
+        if (!has_one_error && !row_is(daemon, "error_code", "ETIMEDOUT"))
+            errmsg_append(text, " (%s)", row_text(daemon, "error"));
+    }
+    if (count > NAMES_MAX)
+        errmsg_append(text, " and %zu more", count - NAMES_MAX);
+    errmsg_append(text, " %s", !is_down ? "cannot be polled from here" : count > 1 ? "do not reply" : "does not reply");
+    if (has_one_error && !row_is(first, "error_code", "ETIMEDOUT"))
+        errmsg_append(text, " (%s)", row_text(first, "error"));
+}
+
+/* Starts the text with the worst effect on clients. */
+static void append_impact(struct errmsg *text, const struct outage *outage)
+{
+    const json_t *shards = json_object_get(outage->status, "shards"), *effect;
+    const json_t *down = row_find(outage->effects, "kind", "shard-down");
+    const json_t *worst = down ? down : row_find(outage->effects, "kind", "too-few-in-sync");
+    size_t count = 0;
+    for (size_t i = 0; (effect = json_array_get(outage->effects, i)); i++)
+        count += row_is(effect, "kind", row_text(worst, "kind"));
+    if (!worst && row_find(outage->effects, "kind", "map-unreadable"))
+        errmsg_append(text, "The store cannot fail over: ");
+    else if (!worst)
+        errmsg_append(text, "The store is degraded: ");
+    else if (count == json_array_size(shards))
+        errmsg_append(text, "The store %s: ", down ? "is down" : "rejects writes");
+    else if (count == 1)
+        errmsg_append(text, "The shard %s %s: ", row_text(worst, "subject"), down ? "is down" : "rejects writes");
+    else
+        errmsg_append(text, "%zu shards %s: ", count, down ? "are down" : "reject writes");
+}
+
+static void append_remedy(struct errmsg *text, const struct outage *outage, const json_t *named)
+{
+    const json_t *down = row_find(outage->effects, "kind", "shard-down"), *daemon;
+    const json_t *replica = row_find(outage->failed, "role", "replica");
+    bool is_one = json_array_size(named) == 1, has_exited = false, is_cut_off = false;
+    for (size_t i = 0; (daemon = json_array_get(named, i)); i++)
+        *(rule_is_cut_off(daemon) ? &is_cut_off : &has_exited) = true;
+    if (is_cut_off)
+        errmsg_append(text, "Check whether %s stopped, overloaded or cut off.%s", is_one ? "it is" : "they are",
+                      has_exited ? " Start the daemons that have exited." : "");
+    else
+        errmsg_append(text, is_one ? "Read its log, and start it again." : "Read their logs, and start them again.");
+    if (down && row_find(outage->others, "role", "sentinel"))
+        errmsg_append(text, " `kv sentinel status` shows what a failover waits for.");
+    else if (down && !row_find(outage->failed, "role", "sentinel") && json_array_size(outage->others))
+        errmsg_append(text, " If the primary is lost, run `kv promote` on an in-sync replica.");
+    else if (!down && replica)
+        errmsg_append(text, " Remove a lost replica with `%s`.",
+                      row_flag(json_array_get(outage->others, 0), "has_members_setting") ? "kv member remove"
+                                                                                         : "kv forget");
+}
+
+static json_t *describe(const struct outage *outage, const char *kind)
+{
+    struct errmsg text = {0}, remedy = {0};
+    json_t *named = select_named(outage);
+    if (strcmp(outage->state, "down") == 0) {
+        append_impact(&text, outage);
+        append_remedy(&remedy, outage, named);
+    } else {
+        errmsg_append(&text, "The view is incomplete: ");
+        errmsg_append(&remedy, "%s", row_text(json_array_get(outage->effects, 0), "remedy"));
+    }
+    append_names(&text, outage, named);
+    errmsg_append(&text, ".");
+    json_decref(named);
+    return json_pack("{s:s,s:s,s:s,s:b,s:i,s:s,s:s,s:b,s:n}", "level",
+                     row_find(outage->effects, "level", "danger") ? "danger" : "warning", "kind", kind, "subject", "",
+                     "active", true, "age_ms", 0, "text", text.text, "remedy", remedy.text, "precaution", false,
+                     "cause");
+}
+
+/* Returns the new finding, or NULL. */
+static json_t *find_cause(json_t *findings, const json_t *matches, const json_t *status, const char *state,
+                          const char *kind)
+{
+    struct outage outage = {status, state, json_array(), json_array(), json_array(), false};
+    json_t *row;
+    for (size_t i = 0; (row = json_array_get(json_object_get(status, "shards"), i)); i++)
+        add_daemons(&outage, json_object_get(row, "members"));
+    add_daemons(&outage, json_object_get(status, "proxies"));
+    add_daemons(&outage, json_object_get(status, "sentinels"));
+    for (size_t i = 0; (row = json_array_get(matches, i)); i++)
+        if (is_effect(&outage, row))
+            json_array_append(outage.effects, json_array_get(findings, i));
+    json_t *cause = json_array_size(outage.effects) > 1 ? describe(&outage, kind) : NULL;
+    for (size_t i = 0; cause && (row = json_array_get(outage.effects, i)); i++)
+        row_set_text(row, "cause", kind);
+    json_decref(outage.failed);
+    json_decref(outage.others);
+    json_decref(outage.effects);
+    return cause;
+}
+
+void causes_add(json_t *findings, const json_t *matches, const json_t *status)
+{
+    json_t *down = find_cause(findings, matches, status, "down", "hosts-down");
+    json_array_insert_new(findings, 0, find_cause(findings, matches, status, "unreachable", "hosts-unreachable"));
+    json_array_insert_new(findings, 0, down); /* does nothing with NULL */
+}
