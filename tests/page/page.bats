@@ -153,7 +153,7 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
 
 @test "the page and top show two stopped members as one problem, and the mount as blocked" {
     needs_browser
-    local name members= addresses
+    local name members='' addresses
     for name in a b c; do
         NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
         members+=,127.0.0.1:${NODE_PORT[$name]}

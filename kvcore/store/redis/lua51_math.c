@@ -70,7 +70,7 @@ static int set_seed(lua_State *lua)
     return 0;
 }
 
-/* Saves or restores the state of Lua's generator, which is the upvalue of its math.random (lmathlib.c). */
+/* Saves or restores the state of Lua's generator, which is the upvalue of its math.random. */
 static void prepare_generator(lua_State *lua, struct lua51_script *script)
 {
     if (script->has_drawn || !lua_getupvalue(lua, LUA51_ORIGINAL, 1))

@@ -9,7 +9,7 @@
  *    if math.type then   if math.type_of_lua_5_4 then
  *    math.type(a)        TRAP.type(a), in an undecided script
  *
- * The metamethods of the first three objects are in lua51_operators.c. No parser is needed to find an operand: `..` and `^`
+ * lua51_operators.c has the metamethods of the first three. No parser is needed to find an operand: `..` and `^`
  * associate to the right, and the right operand of `^` extends exactly as far as that of `%` or `#`.
  *
  * In a native script only `..` and strings are replaced. Malformed tokens are copied, so that Lua reports them.
