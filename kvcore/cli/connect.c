@@ -1,5 +1,7 @@
 #include "kvcore/cli/connect.h"
 
+#include "kvcore/cli/common/key_args.h"
+#include "kvcore/cli/common/mount_path.h"
 #include "kvcore/cli/tls_init.h"
 #include "kvcore/client/address_cache.h"
 
@@ -7,6 +9,10 @@
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
+
+static const char *store_option;
+static struct connect_options *given_options;
+static struct client_config config; /* `cli` and the options borrow from it */
 
 static int fail(struct cli *cli, int exit_code, const char *message)
 {
@@ -48,12 +54,16 @@ static void use_configured_tls(struct address *address, const struct connect_opt
         *address = secure;
 }
 
-int connect_resolve(struct cli *cli, const char *store, struct connect_options *options)
+/* Sets cli->address, without the credentials. `mount` replaces `store` unless it is NULL. */
+static int locate(struct cli *cli, const char *store, const struct mount_path *mount)
 {
-    static struct client_config config; /* `cli` and `options` borrow from it */
+    static char mountpoint[PATH_MAX];
     struct errmsg errmsg;
-    const char *address = store ? store : getenv("KV_STORE");
-    const char *source = store ? "-s" : address ? "$KV_STORE" : CLI_SOURCE_DEFAULT;
+    const char *address = mount ? mount->store : store;
+    const char *source = mount                   ? strcpy(mountpoint, mount->mountpoint)
+                         : cli->has_store_option ? "-s"
+                         : address               ? "$KV_STORE"
+                                                 : CLI_SOURCE_DEFAULT;
     memset(&config, 0, sizeof config);
     if (!creates_cluster(cli) && client_config_load(&config, address, &errmsg) < 0)
         return fail(cli, EXIT_USAGE, errmsg.text);
@@ -61,17 +71,22 @@ int connect_resolve(struct cli *cli, const char *store, struct connect_options *
         address = config.store.text;
         source = config.path;
     }
+    cli->is_from_mount = mount;
+    cli->directory[0] = '\0';
+    return cli_locate(cli, address ? address : DEFAULT_STORE, source);
+}
+
+static int find_credentials(struct cli *cli, struct connect_options *options)
+{
+    struct errmsg errmsg;
     options->config = &config;
-    int exit_code = cli_locate(cli, address ? address : DEFAULT_STORE, source);
-    if (exit_code != EXIT_OK)
-        return exit_code;
     use_configured_tls(&cli->address, options);
     if (connect_options_resolve_tls(options, &cli->address, &errmsg) < 0)
         return fail(cli, EXIT_USAGE, errmsg.text);
-    exit_code = cli->address.is_secure ? tls_init_client(cli, &options->tls) : EXIT_OK;
+    int exit_code = cli->address.is_secure ? tls_init_client(cli, &options->tls) : EXIT_OK;
     if (exit_code != EXIT_OK)
         return exit_code;
-    load_address_cache(cli, store != NULL);
+    load_address_cache(cli, cli->has_store_option && !cli->is_from_mount);
     if (options->user && !options->user[0])
         return fail(cli, EXIT_USAGE, "--user takes a name, but is empty");
     if (connect_options_resolve_user(options, &cli->address, &errmsg) < 0)
@@ -84,4 +99,83 @@ int connect_resolve(struct cli *cli, const char *store, struct connect_options *
     cli_error(cli, "warning: %s: %s%s", config.path, errmsg.text,
               access(config.password_file, R_OK) < 0 && errno == EACCES ? "; run kv with sudo" : "");
     return EXIT_OK;
+}
+
+/* --- paths inside mounts --- */
+
+static int check_mount(const struct cli *cli, const struct mount_path *mount)
+{
+    if (mount->is_redis)
+        cli_error(cli, "%s is a mount of a Redis, not of a kvfs store; use the files, or redis-cli", mount->mountpoint);
+    else if (mount->store[0] == '/' && strchr(strrchr(mount->store, '/'), '@') && access(mount->store, F_OK) < 0 &&
+             errno == ENOENT)
+        cli_error(cli, "%s shows an earlier state of a store, which kv cannot reach; use the files", mount->mountpoint);
+    else
+        return EXIT_OK;
+    return EXIT_USAGE;
+}
+
+/* Compares the addresses only. It resolves no names, and connects to nothing. */
+static bool is_selected(const struct cli *cli, const struct mount_path *mount)
+{
+    struct cli other = {.command = cli->command};
+    char ours[PATH_MAX], theirs[PATH_MAX];
+    if (cli_locate(&other, mount->store, mount->mountpoint) != EXIT_OK)
+        return false;
+    if (address_overlap(&cli->address, &other.address))
+        return true;
+    return cli->address.kind == ADDRESS_UNIX && other.address.kind == ADDRESS_UNIX &&
+           realpath(cli->address.path, ours) && realpath(other.address.path, theirs) && strcmp(ours, theirs) == 0;
+}
+
+/* Locates the store that -s, $KV_STORE or the configuration names. */
+static int locate_named(struct cli *cli)
+{
+    static struct mount_path mount;
+    struct errmsg errmsg;
+    const char *store = store_option ? store_option : getenv("KV_STORE");
+    int rc = store && store[0] && !strstr(store, ":/") ? mount_path_find(store, &mount, &errmsg) : -ENOENT;
+    if (rc == -ESTALE)
+        return fail(cli, EXIT_USAGE, errmsg.text);
+    if (rc < 0)
+        return locate(cli, store, NULL);
+    cli->key_prefix = mount.key[0] ? mount.key : NULL;
+    if (cli->key_prefix && (strcmp(cli->command->name, "dump") == 0 || strcmp(cli->command->name, "load") == 0)) {
+        cli_error(cli, "%s is only a directory of the store; use export and import, or for the whole store -s %s",
+                  store, mount.store);
+        return EXIT_USAGE;
+    }
+    return check_mount(cli, &mount) ? EXIT_USAGE : locate(cli, NULL, &mount);
+}
+
+/* A path overrides $KV_STORE and the configuration. If they name its store, they still supply the login. */
+static int select_store(struct cli *cli, const struct mount_path *mount, bool has_plain_keys)
+{
+    bool is_first = !cli->store_source;
+    int exit_code = mount ? check_mount(cli, mount) : EXIT_OK;
+    bool may_override = is_first && mount && !has_plain_keys && !store_option;
+    if (exit_code == EXIT_OK && is_first)
+        exit_code = may_override && !getenv("KV_STORE") ? locate(cli, NULL, mount) : locate_named(cli);
+    if (exit_code == EXIT_OK && mount && !is_selected(cli, mount)) {
+        if (!may_override) {
+            cli_error(cli, "a command works on one store, but %s is a mount of %s, and %s selects %s",
+                      mount->mountpoint, mount->store, cli->store_source,
+                      cli->directory[0] ? cli->directory : cli->address.text);
+            return EXIT_USAGE;
+        }
+        exit_code = locate(cli, NULL, mount);
+    }
+    if (exit_code == EXIT_OK && is_first)
+        exit_code = find_credentials(cli, given_options);
+    cli->is_from_mount |= mount != NULL;
+    return exit_code;
+}
+
+int connect_prepare(struct cli *cli, const char *store, struct connect_options *options)
+{
+    store_option = store;
+    given_options = options;
+    cli->has_store_option = store;
+    cli->select_store = select_store;
+    return key_args_selects_store(cli->command) ? EXIT_OK : select_store(cli, NULL, true);
 }

@@ -5,6 +5,7 @@
  * Options before the command are global; options after it belong to the command. The table below drives both dispatch
  * and the help pages. docs/man/kv.1 has more detail.
  */
+#include "kvcore/base/check.h"
 #include "kvcore/base/version.h"
 #include "kvcore/cli/bench/bench_main.h"
 #include "kvcore/cli/cluster/cmd_cluster.h"
@@ -12,6 +13,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/remove.h"
+#include "kvcore/cli/common/suggest.h"
 #include "kvcore/cli/connect.h"
 #include "kvcore/cli/copy/cmd_copy.h"
 #include "kvcore/cli/setup/cmd_setup.h"
@@ -88,6 +90,11 @@ static const struct command commands[] = {
      "  --limit N       list only the first N names\n\n"
      "On a terminal, and with -l, names are quoted where necessary. On a terminal, directories end with '/'.\n",
      run_ls},
+    {"keys", "[-0] [PATTERN]", "List the keys that match a pattern, as in Redis",
+     "PATTERN may contain *, ? and [a-z], which also match '/'. Directories are not listed. The exit code is 1 if\n"
+     "no key matches.\n\n"
+     "  -0, --null    end each key with a NUL byte, for xargs -0\n",
+     run_keys},
     {"tree", "[--depth N] [PREFIX]", "Show a directory and its contents as a tree",
      "  --depth N    descend at most N levels\n", run_tree},
     {"du", "[-d N] [-n N] [PREFIX]", "Show what takes the memory, largest first",
@@ -134,6 +141,15 @@ static const struct command commands[] = {
      "  -s, --symbolic    create a symbolic link\n",
      run_ln},
     {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
+    {"lock", "[-s] [-n | -w DURATION] [-E CODE] KEY -- COMMAND [ARGUMENT]...", "Run a command while holding a lock",
+     "Creates KEY if it is missing, and waits for the same lock that flock(1) takes on a mount. Exits with the\n"
+     "command's status. If the lock may be lost, kv stops the command and its children, and exits with 4.\n\n"
+     "  -s, --shared                    take a shared lock; the default is -x, --exclusive\n"
+     "  -n, --nonblock                  exit with 1 instead of waiting\n"
+     "  -w, --wait DURATION             exit with 1 after waiting this long\n"
+     "  -E, --conflict-exit-code CODE   exit with CODE instead of 1\n"
+     "  -c, --command TEXT              run TEXT with sh -c, instead of COMMAND\n",
+     run_lock},
 
     {.summary = "Expire and evict keys"},
     {"expire", "KEY DURATION", "Set the time to live of a key, or of a directory with its contents", DURATION_HELP,
@@ -433,6 +449,17 @@ static const struct command *command_find(const char *name)
     return NULL;
 }
 
+static struct suggestion suggest_command(const char *word)
+{
+    struct nearest nearest = {.word = word};
+    for (int i = 0; i < COMMANDS; i++)
+        if (commands[i].name)
+            suggest_consider(&nearest, commands[i].name);
+    if (strcasecmp(word, "version") == 0)
+        nearest.name = "--version";
+    return suggest_result(&nearest);
+}
+
 static void print_help(FILE *out)
 {
     enum { HELP_COLUMN = 27 };
@@ -447,7 +474,7 @@ static void print_help(FILE *out)
             "\nOptions:\n"
             "  -s, --store STORE        kv://[USER@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"
             "                           kv+hash://HOST,HOST,... for independent nodes, kv+unix://PATH,\n"
-            "                           or the data directory of a running kvfs or kvcored;\n"
+            "                           a path inside a mount, or the data directory of a running kvfs or kvcored;\n"
             "                           default: $KV_STORE, kvfs-client.conf(5), then " DEFAULT_STORE "\n"
             "      --timeout DURATION   timeout for each reply (default %ds; 0 waits forever)\n"
             "      --password-file FILE read the password from the file's first line; default: $KV_PASSWORD\n"
@@ -478,7 +505,7 @@ static int run_help(struct cli *cli, int argc, char **argv)
     }
     const struct command *command = command_find(args.operands[0]);
     if (!command)
-        args_fail(&args, "unknown command '%s'", args.operands[0]);
+        args_fail(&args, "unknown command '%s'%s", args.operands[0], suggest_command(args.operands[0]).text);
     command_print_help(command, stdout);
     return EXIT_OK;
 }
@@ -524,27 +551,30 @@ static void list_options(struct option ret_options[OPTIONS_MAX])
     ret_options[GLOBAL_OPTIONS + count] = (struct option){0};
 }
 
-static int usage_fail(const char *message, const char *arg)
+static int usage_fail_with(const char *message, const char *arg, struct suggestion suggestion)
 {
-    cli_error(&(struct cli){0}, "%s%s", message, arg);
+    cli_error(&(struct cli){0}, "%s%s%s", message, arg, suggestion.text);
     fputs("Try 'kv help'.\n", stderr);
     return EXIT_USAGE;
 }
 
-/* Reports an unknown option. For an option of redis-cli, names the equivalent. */
-static int unknown_option_fail(const char *arg)
+static int usage_fail(const char *message, const char *arg)
 {
-    static const char *const equivalents[][2] = {{"--cacert", "--tls-ca-cert-file"},
-                                                 {"--cert", "--tls-cert-file"},
-                                                 {"--key", "--tls-key-file"},
-                                                 {"-a", "--password-file"},
-                                                 {"-u", "-s"}};
+    return usage_fail_with(message, arg, (struct suggestion){""});
+}
+
+/* Reports an unknown option. For an option of redis-cli, names the equivalent. */
+static int unknown_option_fail(const char *arg, const struct option *options)
+{
+    static const char *const equivalents[][2] = {{"--cacert", "--tls-ca-cert-file"}, {"--cert", "--tls-cert-file"},
+                                                 {"--key", "--tls-key-file"},        {"-a", "--password-file"},
+                                                 {"-p", "-s kv://HOST:PORT"},        {"-u", "-s"}};
     for (size_t i = 0; i < sizeof equivalents / sizeof equivalents[0]; i++)
         if (strcmp(arg, equivalents[i][0]) == 0) {
             fprintf(stderr, "kv: unknown option %s; use %s\n", arg, equivalents[i][1]);
             return EXIT_USAGE;
         }
-    return usage_fail("unknown option ", arg);
+    return usage_fail_with("unknown option ", arg, suggest_option(arg, options));
 }
 
 static int option_fail(int code, const char *arg, const struct option *options)
@@ -552,7 +582,7 @@ static int option_fail(int code, const char *arg, const struct option *options)
     const char *name = long_options_rejected_name(arg, options);
     if (name)
         return usage_fail(code == ':' ? "missing value after --" : "unexpected value after --", name);
-    return code == ':' ? usage_fail("missing value after ", arg) : unknown_option_fail(arg);
+    return code == ':' ? usage_fail("missing value after ", arg) : unknown_option_fail(arg, options);
 }
 
 static int timeout_parse(struct cli *cli, const char *text)
@@ -645,12 +675,12 @@ static int command_start(struct cli *cli, const char *store, struct connect_opti
 {
     cli->command = command_find(argv[0]);
     if (!cli->command)
-        return usage_fail("unknown command ", argv[0]);
+        return usage_fail_with("unknown command ", argv[0], suggest_command(argv[0]));
     bool shows_mount = cli->command->run == run_top && top_has_operand(argc, argv);
     if (shows_mount && store)
         cli_error(cli, "-s has no effect with a mount point");
     if (needs_store(cli->command) && !shows_mount) {
-        int exit_code = connect_resolve(cli, store, connection);
+        int exit_code = connect_prepare(cli, store, connection);
         if (exit_code)
             return exit_code;
     }
@@ -670,7 +700,10 @@ int main(int argc, char **argv)
     static struct connect_options connection;
     const char *store = NULL;
     crash_init("kv");
-    cli.argv = argv;
+    /* Parsing reorders argv, but kv-copy needs the original. */
+    cli.argv = calloc((size_t)argc + 1, sizeof *argv);
+    CHECK(cli.argv);
+    memcpy(cli.argv, argv, (size_t)argc * sizeof *argv);
     stdio_fds_ensure_open();
     setlocale(LC_TIME, "");
     /* Turn a broken pipe into EPIPE, which the code handles for both stdout and the socket. */

@@ -163,10 +163,9 @@ advised() {
     exits 3 "start a store with kvcored --unix $T/no.sock" kv -s "kv+unix://$T/no.sock" ping
 }
 
-@test "given a mount point as the store, kv names the real store and does not suggest starting one" {
+@test "a mount point names a store only while it is mounted" {
     mount_kvfs "$KV_STORE" "$T/mnt"
-    exits 3 "$T/mnt is a mount point; name the store itself: -s ${KV_STORE/+/\\+}\$" kv -s "$T/mnt" ping
-    output_lacks 'start one'
+    is PONG kv -s "$T/mnt" ping
     umount_kvfs "$T/mnt"
     exits 3 "no kvfs or kvcored serves $T/mnt; start one" kv -s "$T/mnt" ping
 }

@@ -45,7 +45,7 @@ interrupt() {
     exits 1 'is not in a cluster' kv cluster status
     exits 2 'is named for two shards' kv cluster create "$(address_of a)" "$(address_of a)"
     exits 0 'moved 5461 slots from shard 1 to shard 3' kv cluster create "$(address_of a)" "$(address_of b)" "$(address_of c)"
-    exits 2 "the key '/k1' begins with '/'" kv cluster move --to 2 --key /k1
+    exits 2 '/k1 is not inside a kvfs mount' kv cluster move --to 2 --key /k1
     exits 2 "the key './k1' " kv cluster locate ./k1
     exits 4 'some may have been set' kv mset --split k1 1 k2 2
     status_is '.shards[].slot_count, ([.shards[].nodes] | min > 100), .sentinels[].state' '5462 5461 5461 true up up up'

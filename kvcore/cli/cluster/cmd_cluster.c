@@ -7,7 +7,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/suggest.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/text/list.h"
@@ -34,7 +36,7 @@ struct cluster_args {
     struct sentinel_list sentinels;
     const char *to;
     bool by_memory;
-    const char **keys; /* those given with --key */
+    char **keys; /* those given with --key */
     int key_count;
 };
 
@@ -92,7 +94,7 @@ static void parse_directory(const struct args *args, char *operand)
     if (!operand[strspn(operand, "/")] || strcmp(operand, ".") == 0)
         args_fail(args, "the root is always spread over all shards; name a directory below it");
     if (key_check(key, &reason) < 0)
-        args_fail(args, "the key '%s' %s; " SPREAD_KEY_ADVICE, operand, reason);
+        args_fail(args, "the key '%s' %s", operand, reason);
     if (key.len > SPREAD_KEY_BYTES_MAX)
         args_fail(args, "the key of a spread directory has at most %d bytes", SPREAD_KEY_BYTES_MAX);
     operand[key.len] = '\0';
@@ -463,7 +465,10 @@ static _Noreturn void reject_verb(const struct args *args, const char *verb)
     for (size_t i = 0; i < sizeof equivalents / sizeof equivalents[0]; i++)
         if (strcmp(verb, equivalents[i].redis) == 0)
             args_fail(args, "unknown subcommand '%s'; use %s", verb, equivalents[i].here);
-    args_fail(args, "unknown subcommand '%s'; see `kv help cluster`", verb);
+    struct nearest nearest = {.word = verb};
+    for (size_t i = 0; i < sizeof verbs / sizeof verbs[0]; i++)
+        suggest_consider(&nearest, verbs[i].name);
+    args_fail(args, "unknown subcommand '%s'; see `kv help cluster`%s", verb, suggest_result(&nearest).text);
 }
 
 static const struct verb *parse_verb(struct cluster_args *cmdline)
@@ -511,6 +516,10 @@ int run_cluster(struct cli *cli, int argc, char **argv)
     args_begin(&cmdline.args, cli, argc, argv, "q", options);
     parse_options(&cmdline);
     const struct verb *verb = parse_verb(&cmdline);
+    if (verb->run == verb_locate || verb->run == verb_spread)
+        key_args_resolve(cli, cmdline.args.operands, cmdline.args.count, 1);
+    else
+        key_args_resolve(cli, cmdline.keys, cmdline.key_count, 1);
     cluster_init(&admin, cli);
     admin.quiet = cmdline.options & WITH_QUIET;
     admin.is_dry_run = cmdline.options & WITH_DRY_RUN;
@@ -535,8 +544,8 @@ int run_member(struct cli *cli, int argc, char **argv)
     args_parse_operands(&args, cli, argc, argv, 1, -1);
     if (strcmp(args.operands[0], "remove") != 0)
         args_fail(&args,
-                  "unknown subcommand '%s'; `kv cluster status` lists the members, and an empty node adds itself",
-                  args.operands[0]);
+                  "unknown subcommand '%s'; `kv cluster status` lists the members, and an empty node adds itself%s",
+                  args.operands[0], suggest_name(args.operands[0], (const char *[]){"remove", NULL}).text);
     args_expect(&args, 2, 2);
     if (member_address_parse(args.operands[1], address, &errmsg) < 0)
         args_fail(&args, "%s: %s", address_without_login(args.operands[1]), errmsg.text);

@@ -11,6 +11,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
+#include "kvcore/cli/common/suggest.h"
 #include "kvcore/status/row.h"
 #include "kvcore/text/nearest.h"
 
@@ -306,7 +307,9 @@ static void encode_operands(const struct args *args, struct buf *out)
     } else if (strcmp(action, "reload") == 0) {
         args_expect(args, 1, 1);
     } else if (strcmp(action, "set") != 0) {
-        args_fail(args, "unknown action '%s': use get, set, reset, reload, export or import", action);
+        args_fail(
+            args, "unknown action '%s': use get, set, reset, reload, export or import%s", action,
+            suggest_name(action, (const char *[]){"get", "set", "reset", "reload", "export", "import", NULL}).text);
     } else if (args->count < 3 || args->count % 2 == 0) {
         args_fail(args, "set takes pairs of NAME and VALUE; quote a value that contains spaces");
     }

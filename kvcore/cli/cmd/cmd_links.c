@@ -2,6 +2,7 @@
 #include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/output.h"
 
 #include <stdio.h>
@@ -37,6 +38,7 @@ int run_ln(struct cli *cli, int argc, char **argv)
     struct args args;
     bool symbolic = args_parse_flag(&args, cli, argc, argv, "s", "symbolic");
     args_expect(&args, 2, 2);
+    key_args_resolve(cli, args.operands + symbolic, 2 - symbolic, 1); /* the target of a symbolic link is any text */
     struct kv_request request = {
         .op = KV_OP_LINK, .inode = cli_ref(args.operands[0]), .target = cli_ref(args.operands[1])};
     if (symbolic)

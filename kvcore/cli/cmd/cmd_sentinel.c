@@ -6,6 +6,7 @@
 #include "kvcore/cli/common/health.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
+#include "kvcore/cli/common/suggest.h"
 #include "kvcore/status/row.h"
 #include "kvcore/topology/member_address.h"
 
@@ -192,6 +193,9 @@ int run_sentinel(struct cli *cli, int argc, char **argv)
     for (size_t i = 0; i < sizeof verbs / sizeof verbs[0]; i++)
         if (strcmp(verbs[i].name, verb) == 0)
             return verbs[i].run(cli, argc - 1, argv + 1);
-    args_fail(&(struct args){.cli = cli}, "unknown subcommand '%s'; to show a shard, use `kv sentinel status NAME`",
-              verb);
+    struct nearest nearest = {.word = verb};
+    for (size_t i = 0; i < sizeof verbs / sizeof verbs[0]; i++)
+        suggest_consider(&nearest, verbs[i].name);
+    args_fail(&(struct args){.cli = cli}, "unknown subcommand '%s'%s", verb,
+              nearest.name ? suggest_result(&nearest).text : "; to show a shard, use `kv sentinel status NAME`");
 }

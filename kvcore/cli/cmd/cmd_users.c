@@ -8,6 +8,7 @@
 #include "kvcore/cli/cmd/config_run.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/rows.h"
+#include "kvcore/cli/common/suggest.h"
 #include "kvcore/text/text.h"
 #include "kvcore/topology/password.h"
 
@@ -361,7 +362,8 @@ int run_user(struct cli *cli, int argc, char **argv)
         return list_users(cli);
     }
     if (!has_password && !has_permissions && !is_remove)
-        args_fail(&args, "unknown action '%s': use add, passwd, permit, remove or list", action);
+        args_fail(&args, "unknown action '%s': use add, passwd, permit, remove or list%s", action,
+                  suggest_name(action, (const char *[]){"add", "passwd", "permit", "remove", "list", NULL}).text);
     args_expect(&args, has_permissions ? 3 : 2, has_permissions ? -1 : 2);
     args.operands++;
     args.count--;

@@ -16,6 +16,10 @@ command_run run_stat, run_mkdir, run_rmdir;
 command_run run_mv, run_ln, run_readlink;
 /* cmd_list.c */
 command_run run_ls, run_tree;
+/* cmd_pattern.c */
+command_run run_keys;
+/* cmd_lock.c */
+command_run run_lock;
 /* cmd_du.c */
 command_run run_du;
 /* cmd_policy.c */

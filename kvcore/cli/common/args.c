@@ -2,7 +2,9 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/examples.h"
+#include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/suggest.h"
 #include "kvcore/config/long_options.h"
 #include "kvcore/text/duration.h"
 
@@ -62,6 +64,9 @@ static void option_fail(const struct args *args, int code, const char *arg)
         args_fail(args, "--%s %s", name, code == ':' ? "needs a value" : "takes no value");
     if (code == ':')
         args_fail(args, "%s needs a value", arg);
+    struct suggestion suggestion = suggest_option(arg, args->longs);
+    if (suggestion.text[0])
+        args_fail(args, "unknown option %s%s", arg, suggestion.text);
     args_fail(args,
               "unknown option %s (global options such as -s go before the command; put -- before an argument that "
               "starts with '-')",
@@ -96,6 +101,7 @@ int args_next(struct args *args)
             args->first_literal = args->count;
             while (optind < args->argc)
                 add_operand(args, args->argv[optind++]);
+            args->count = key_args_finish(args->cli, args->operands, args->count);
             return ARGS_END;
         default:
             return option;

@@ -1,6 +1,6 @@
 /* Parses a command's arguments. Options may come before or after the operands, `--` ends the options, and a negative
  * number such as "-5" is an operand. Every command accepts -h, --help and --json. A usage error prints a message and
- * exits with EXIT_USAGE.
+ * exits with EXIT_USAGE. At the end, paths inside a mount are replaced with keys (key_args.h).
  */
 #ifndef KV_CLI_COMMON_ARGS_H
 #define KV_CLI_COMMON_ARGS_H

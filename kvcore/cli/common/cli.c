@@ -103,10 +103,10 @@ static bool is_node_op(enum kv_op op)
  * which every member of the shard would have to log. */
 static bool is_read_only(const struct command *command)
 {
-    static const char *const readers[] = {"get",      "exists", "getrange", "mget",     "ttl",      "ls",
-                                          "tree",     "du",     "stat",     "readlink", "export",   "dump",
-                                          "locks",    "watch",  "sync",     "bench",    "failover", "forget",
-                                          "sentinel", "info",   "clients",  "snapshot", "slowlog",  "prefixes"};
+    static const char *const readers[] = {"get",      "exists",  "getrange", "mget",   "ttl",      "ls",    "tree",
+                                          "du",       "stat",    "readlink", "export", "dump",     "locks", "watch",
+                                          "sync",     "bench",   "failover", "forget", "sentinel", "info",  "clients",
+                                          "snapshot", "slowlog", "prefixes", "keys"};
     for (size_t i = 0; i < sizeof readers / sizeof readers[0]; i++)
         if (strcmp(command->name, readers[i]) == 0)
             return true;
@@ -318,6 +318,8 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
         advice = is_for_sentinels(cli->last_op)
                      ? NULL
                      : "`kv sentinel status` shows what the sentinels monitor and what they are waiting for";
+    if (cli->is_from_mount && (failed.error == KV_NOAUTH || failed.error == KV_TLS))
+        fputs("kv: a path needs your own password and certificates; kv does not use those of the mount\n", stderr);
     if (advice)
         fprintf(stderr, "kv: %s\n", advice);
     return exit_for(cli->last_op, failed.error);

@@ -28,6 +28,7 @@ static inline bool cli_is_unreachable(int error)
 #define CLI_SOURCE_DEFAULT "the default"
 
 struct cli;
+struct mount_path;
 
 /* An entry of the command table in kv.c. */
 struct command {
@@ -56,6 +57,12 @@ struct cli {
     bool is_waiting;       /* inside cli_wait */
     enum kv_op last_op;    /* operation of the last cli_call */
     uint64_t last_options; /* options of the last cli_call */
+    /* Sets `address`, or checks that `mount` (may be NULL) is in the store that is already selected. With
+     * `has_plain_keys`, some keys are not paths. Returns an exit code. See key_args.h. */
+    int (*select_store)(struct cli *cli, const struct mount_path *mount, bool has_plain_keys);
+    char *key_prefix;      /* the directory that -s names, to which keys are relative; NULL for the root */
+    bool has_store_option; /* -s was given */
+    bool is_from_mount;    /* the address is that of a mount */
 };
 
 /* Parses `store` into cli->address. `source` (borrowed) names its origin for messages. Returns 0, or EXIT_USAGE after

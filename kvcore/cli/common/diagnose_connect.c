@@ -50,21 +50,6 @@ static void report_forbidden(const char *directory, const char *path)
         fprintf(stderr, "kv: permission denied: you cannot search a directory on the path to this store\n");
 }
 
-/* Handles a directory that is a kvfs mount point, whose .kvfs/config names the real store. The usual advice, to start a
- * store in the directory, would put one store's files inside another. */
-static bool report_mounted(const char *directory)
-{
-    char path[PATH_MAX], store[PATH_MAX];
-    int len = snprintf(path, sizeof path, "%s/.kvfs/config", directory);
-    FILE *file = len < (int)sizeof path ? fopen(path, "re") : NULL;
-    bool found = file && fscanf(file, "store: %4095[^\n]", store) == 1;
-    if (file)
-        fclose(file);
-    if (found)
-        fprintf(stderr, "kv: %s is a mount point; name the store itself: -s %s\n", directory, store);
-    return found;
-}
-
 /* Handles a locked directory without a socket, as on a file system that does not support sockets. */
 static bool report_without_socket(const char *directory)
 {
@@ -108,7 +93,7 @@ static void report_directory(const char *directory, const char *path)
         break;
     case FOUND_NO_SOCKET:
     case FOUND_OTHER:
-        if (report_mounted(directory) || report_without_socket(directory))
+        if (report_without_socket(directory))
             break;
         fprintf(stderr, "kv: no kvfs or kvcored serves %s; start one: kvfs %s MOUNTPOINT, or kvcored --dir %s\n",
                 directory, directory, directory);

@@ -18,6 +18,8 @@ static const struct {
     {"mget", "kv mget app/color app/size"},
     {"mset", "kv mset app/color red app/size 10"},
     {"ls", "kv ls -l app"},
+    {"keys", "kv keys 'app/*'"},
+    {"lock", "kv lock -w 1m locks/backup -- echo 'only one host at a time'"},
     {"tree", "kv tree --depth 2"},
     {"du", "kv du -d 2 cache"},
     {"stat", "kv stat app/color"},

@@ -7,6 +7,7 @@
 
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -108,4 +109,17 @@ int mount_path_find(const char *path, struct mount_path *ret_mount, struct errms
     ret_mount->is_redis = entry->source[0] != '/' && strncmp(entry->source, "kv", 2) != 0;
     ret_mount->is_mountpoint = !below[0];
     return 0;
+}
+
+const char *mount_path_find_embedded(const char *socket)
+{
+    char directory[PATH_MAX], source[PATH_MAX];
+    if (!realpath(socket, directory) || (!mounts.len && load_mounts() < 0))
+        return NULL;
+    *strrchr(directory, '/') = '\0';
+    BUF_FOREACH(const struct mountinfo_entry, entry, &mounts)
+        if (entry->source[0] == '/' && !entry->root[1] && find_kvfs(entry->path) == entry &&
+            realpath(entry->source, source) && strcmp(source, directory) == 0)
+            return entry->path;
+    return NULL;
 }

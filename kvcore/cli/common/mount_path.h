@@ -24,4 +24,7 @@ struct mount_path {
  * `errmsg`. Reads the mount table once in each process. */
 int mount_path_find(const char *path, struct mount_path *ret_mount, struct errmsg *errmsg);
 
+/* Returns the mount point of the whole embedded store that listens on `socket`, or NULL. */
+const char *mount_path_find_embedded(const char *socket);
+
 #endif

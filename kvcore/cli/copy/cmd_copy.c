@@ -5,6 +5,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/remove.h"
 #include "kvcore/cli/common/shards.h"
@@ -114,6 +115,14 @@ static enum text_format parse_tree(struct args *args, struct cli *cli, int argc,
     return format;
 }
 
+/* Returns the key of the directory in the store. It is the operand at `index` if there are two. */
+static char *resolve_directory(const struct args *args, int index)
+{
+    key_args_resolve(args->cli, args->operands + index, args->count > 1, 1);
+    char *root = args->cli->key_prefix ? args->cli->key_prefix : "";
+    return args->count > 1 ? args_directory(args->operands[index]) : root;
+}
+
 /* Exits if an option does not apply to the source. */
 static void check_import_options(struct args *args, const struct import_args *import, enum text_format format,
                                  bool has_url, bool has_redis_file)
@@ -221,7 +230,7 @@ static int import_redis(struct copy *copy, struct args *args, struct redis_impor
         args_fail(args, "%s", errmsg.text);
     if (!file)
         redis_url_hide_passwords(args->operands[0]);
-    const char *directory = args->count > 1 ? args->operands[1] : NULL;
+    const char *directory = args->count > 1 ? args->operands[1] : cli->key_prefix;
     if (!directory && options->url.db >= RESP_DATABASES)
         args_fail(args, "the store has only the databases 0 to %d: name a target directory", RESP_DATABASES - 1);
     const struct kv_request target = {
@@ -299,6 +308,7 @@ int run_import(struct cli *cli, int argc, char **argv)
     bool quiet = false;
     struct import_args import = {.redis.prefix = "", .file.db = REDIS_ALL_DATABASES};
     enum text_format format = parse_tree(&args, cli, argc, argv, &quiet, &import);
+    char *key = resolve_directory(&args, 1);
     bool has_url = args.count && is_url(args.operands[0]);
     bool may_be_redis_file = args.count && !has_url && !format && !import.copies_files;
     int has_redis_file = may_be_redis_file ? identify_redis_file(cli, args.operands[0], &import.file) : 0;
@@ -308,7 +318,6 @@ int run_import(struct cli *cli, int argc, char **argv)
         reject_unknown_file(cli, args.operands[0], true))
         return EXIT_FAILED;
     check_import_options(&args, &import, format, has_url, has_redis_file);
-    char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
     progress_begin(&copy.progress, "import", quiet);
     if (has_url || has_redis_file)
         return import_redis(&copy, &args, &import.redis, has_url ? NULL : &import.file);
@@ -350,7 +359,7 @@ int run_export(struct cli *cli, int argc, char **argv)
     bool quiet = false;
     enum text_format format = parse_tree(&args, cli, argc, argv, &quiet, NULL);
     bool to_stdout = args.count == 0 || strcmp(args.operands[args.count - 1], "-") == 0;
-    char *key = args.count > 1 ? args_directory(args.operands[0]) : "";
+    char *key = resolve_directory(&args, 0);
     if (!format && cli->json && to_stdout)
         format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */
     args_expect(&args, format ? 0 : 1, 2);

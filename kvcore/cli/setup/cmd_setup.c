@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/suggest.h"
 #include "kvcore/cli/setup/setup_internal.h"
 #include "kvcore/text/list.h"
 #include "kvcore/text/size.h"
@@ -68,7 +69,10 @@ static const struct subcommand *find_subcommand(const struct args *args)
     for (size_t i = 0; i < sizeof subcommands / sizeof subcommands[0]; i++)
         if (strcmp(subcommands[i].name, args->operands[0]) == 0)
             return &subcommands[i];
-    args_fail(args, "unknown subcommand '%s'; see `kv help setup`", args->operands[0]);
+    struct nearest nearest = {.word = args->operands[0]};
+    for (size_t i = 0; i < sizeof subcommands / sizeof subcommands[0]; i++)
+        suggest_consider(&nearest, subcommands[i].name);
+    args_fail(args, "unknown subcommand '%s'; see `kv help setup`%s", nearest.word, suggest_result(&nearest).text);
 }
 
 /* The name becomes part of a path, and of a line in fstab. */

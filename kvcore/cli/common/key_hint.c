@@ -1,0 +1,62 @@
+#include "kvcore/cli/common/key_hint.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/cli/common/output.h"
+
+#include <stdlib.h>
+
+#define WILDCARDS "*?["
+
+enum { HINT_TIMEOUT_MS = 1000 };
+
+bool key_hint_is_pattern(const char *text)
+{
+    return strpbrk(text, WILDCARDS) || (text[0] && strchr(":-_.", text[strlen(text) - 1]));
+}
+
+/* Returns whether a key starts with "KEY:". */
+static bool is_namespace(struct cli *cli, const char *key)
+{
+    const char *slash = strrchr(key, '/');
+    char *start;
+    CHECK(asprintf(&start, "%s:", slash ? slash + 1 : key) > 0);
+    const struct kv_request request = {.op = KV_OP_LS,
+                                       .inode = kv_ref_key(bytes_make(key, slash ? (size_t)(slash - key) : 0)),
+                                       .options = KV_OPT_AFTER | KV_OPT_LIMIT,
+                                       .after = bytes_of(start),
+                                       .limit = 1};
+    const struct kv_reply *reply = cli_call(cli, &request);
+    bool is_found = !reply->error && reply->count && reply->entries[0].name.len >= strlen(start) &&
+                    memcmp(reply->entries[0].name.data, start, strlen(start)) == 0;
+    free(start);
+    return is_found;
+}
+
+void key_hint_print(const struct cli *cli, const char *typed, const char *key)
+{
+    const char *name = cli->command->name;
+    bool is_pattern = key_hint_is_pattern(typed), is_watch = strcmp(name, "watch") == 0;
+    if (!key[0] || (!is_pattern && !is_watch))
+        return;
+    struct cli probe = *cli;
+    struct kv_attr attr;
+    probe.timeout_ms = HINT_TIMEOUT_MS;
+    bool has_hint = cli_stat(&probe, key, 0, &attr) == -ENOENT && (is_pattern || is_namespace(&probe, key));
+    cli_disconnect(&probe);
+    if (!has_hint)
+        return;
+    /* Without -s, a pasted command would act on another store. */
+    const char *kv = cli->has_store_option ? "kv -s STORE" : "kv";
+    char *pattern;
+    CHECK(asprintf(&pattern, "%s%s", typed, strpbrk(typed, WILDCARDS) ? "" : "*") > 0);
+    cli_error(cli, "hint: '%s' does not exist; %s takes whole keys or directories, not patterns or parts of names",
+              typed, name);
+    bool removes = strcmp(name, "rm") == 0 || strcmp(name, "del") == 0;
+    fprintf(stderr, "kv: to %s the matching keys: %s keys %s", removes ? "remove" : "list", kv, removes ? "-0 " : "");
+    output_name(stderr, bytes_of(pattern), true);
+    if (removes)
+        fprintf(stderr, " | xargs -0r %s del --", kv);
+    fputs(is_watch ? "\nkv: to watch them, watch their directory or the whole store, and filter with grep\n" : "\n",
+          stderr);
+    free(pattern);
+}

@@ -1,0 +1,14 @@
+/* Hints for users of Redis, who type a pattern (session:*) or the start of a name (session:) where kv expects a key. */
+#ifndef KV_CLI_COMMON_KEY_HINT_H
+#define KV_CLI_COMMON_KEY_HINT_H
+
+#include "kvcore/cli/common/cli.h"
+
+/* Returns whether the text has a wildcard, or ends with a separator. */
+bool key_hint_is_pattern(const char *text);
+
+/* Prints a hint to stderr if `key`, which the user has written as `typed`, seems to be a pattern and does not exist.
+ * Uses its own connection, and leaves all errors to the command. */
+void key_hint_print(const struct cli *cli, const char *typed, const char *key);
+
+#endif
