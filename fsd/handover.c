@@ -6,6 +6,7 @@
 #include "fsd/restart/recorder.h"
 #include "fsd/store_events.h"
 #include "fsd/writeback/writeback.h"
+#include "kvcore/base/log.h"
 
 #include <sys/param.h>
 
@@ -45,6 +46,8 @@ static void on_check(uv_timer_t *timer)
     bool has_write = recorder_has_pending_write(handover->events->fs);
     if (!has_write && sync_recovery_file(handover->events->fs->writeback) &&
         !(handover->awaits_threads && has_busy_thread(handover->events))) {
+        if (handover->events->fs->calls.close_count)
+            log_warning("the server has not confirmed the close of a file; other hosts may miss IN_CLOSE_WRITE");
         handover->on_done(handover, true);
     } else if (now_ms >= handover->deadline_ms) {
         handover_cancel(handover);

@@ -215,6 +215,7 @@ static void on_worked(uv_work_t *work, int status)
     (void)status;
     replay->step = NULL;
     if (!replay->is_running) {
+        hash_set_free(&replay->gate.mounted);
         free(step);
         return;
     }
@@ -384,7 +385,8 @@ void replay_close(struct fs *fs)
     replay_queue_clear(&replay->background);
     change_feed_close(&replay->feed);
     own_writes_close(&replay->own_writes);
-    hash_set_free(&replay->gate.mounted);
+    if (!replay->step) /* otherwise the worker may be using it */
+        hash_set_free(&replay->gate.mounted);
     buf_close(&replay->scan.ids);
     buf_close(&replay->scan.paths);
     buf_close(&replay->scan.due_paths);

@@ -49,8 +49,9 @@ int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct repl
         !replay_names_may_drop(fs, target, REPLAY_FIRST_NAME, target->dirs[REPLAY_FIRST_NAME], gate->mounted))
         return -EBUSY;
     int64_t now_ms = clock_now_ms();
-    gate->scans_mounts = target->is_dir && replay_target_changes_name(target) &&
-                         (gate->mounted || now_ms >= gate->next_scan_ms) &&
+    /* A rename may have changed the path of a mount. */
+    bool is_outdated = now_ms >= gate->next_scan_ms || replay_names_is_mounted(gate->mounted, target->path);
+    gate->scans_mounts = target->is_dir && replay_target_changes_name(target) && is_outdated &&
                          (!target->id || fs_kernel_has_inode(fs, target->id));
     if (gate->scans_mounts)
         gate->next_scan_ms = now_ms + MOUNT_SCAN_MS;

@@ -32,7 +32,7 @@ struct replay_gate {
     unsigned dir_count;       /* the steps for directories so far */
     struct hash_set *mounted; /* see replay_names_scan_mounts; the owner frees it */
     bool scans_mounts;        /* the worker first updates `mounted` */
-    int64_t next_scan_ms;     /* until then, an empty `mounted` counts as current */
+    int64_t next_scan_ms;     /* until then, `mounted` counts as current */
     int old_thread;           /* the worker of the previous daemon while it may still send requests, or 0 */
 };
 

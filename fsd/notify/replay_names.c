@@ -71,6 +71,11 @@ void replay_names_scan_mounts(const struct fs *fs, struct hash_set **mounted)
     mountinfo_visit_nested(fs->device_number, add_components, mounted);
 }
 
+bool replay_names_is_mounted(const struct hash_set *mounted, struct bytes path)
+{
+    return hash_set_has(mounted, hash_name(bytes_of(replay_path_name(path))));
+}
+
 /* An overlay or a nested mount may depend on the dentry. If its inode was removed, the next lookup by any program would
  * drop it too. The mount of an embedded store records no dentries. */
 bool replay_names_may_drop(const struct fs *fs, const struct replay_target *target, enum replay_name name, uint64_t dir,
@@ -78,7 +83,7 @@ bool replay_names_may_drop(const struct fs *fs, const struct replay_target *targ
 {
     struct bytes text = bytes_of(replay_path_name(replay_target_path(target, name)));
     bool is_pinned = fs->submounts || (fs->recalls && fs->recalls->stacked.has_overlay);
-    bool is_mounted = hash_set_has(mounted, hash_name(text));
+    bool is_mounted = replay_names_is_mounted(mounted, text);
     if (target->dirs[name] == REPLAY_HIDDEN_DIR)
         return true;
     if (!fs_records_dentries(fs) || fs->dentries.incomplete)

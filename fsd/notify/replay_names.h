@@ -20,6 +20,8 @@ bool replay_names_locate(const struct fs *fs, struct replay_target *target, repl
 
 /* Replaces `mounted` by the names on the paths of nested mounts, in all mount namespaces. Reads /proc. */
 void replay_names_scan_mounts(const struct fs *fs, struct hash_set **mounted);
+/* Returns whether the last name of the path is among those. */
+bool replay_names_is_mounted(const struct hash_set *mounted, struct bytes path);
 /* Returns whether a lookup may drop the kernel's dentry of the step's name in the directory `dir`. */
 bool replay_names_may_drop(const struct fs *fs, const struct replay_target *target, enum replay_name name, uint64_t dir,
                            const struct hash_set *mounted);

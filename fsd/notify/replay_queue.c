@@ -193,7 +193,8 @@ static void add_move_successors(struct replay_queue *queue, const struct replay_
     if (result == REPLAY_DONE) { /* in place of IN_MOVE_SELF */
         insert(queue, next, derive(move, REPLAY_ATTRIB, REPLAY_SECOND_NAME));
     } else if (has_source) {
-        if (move->is_dir && result == REPLAY_DENIED) /* this lookup moves the dentry, with its nested mounts */
+        /* This lookup moves the dentry, with its nested mounts. */
+        if (move->is_dir && result == REPLAY_DENIED && move->dirs[REPLAY_SECOND_NAME] != REPLAY_HIDDEN_DIR)
             insert(queue, next, (struct replay_target){REPLAY_VERIFY, .path = move->to});
         insert(queue, next, derive(move, REPLAY_DELETE, REPLAY_FIRST_NAME));
         insert(queue, next, derive_arrival(move, REPLAY_SECOND_NAME));

@@ -50,6 +50,7 @@ static void send_close(struct fs *fs, uint64_t id)
     *close = (struct close_call){{.on_reply = on_reply, .no_deadline = true}, fs};
     fs->calls.requests++;
     fs->calls.close_count++;
+    fs->calls.close_end_ms = clock_now_ms() + FS_GRACE_MS;
     const struct kv_request request = {.op = KV_OP_CLOSE, .inode = kv_ref_id(id)};
     const struct kv_reply *reply = backend_submit(fs->backend, &request, &close->call);
     if (index && *index != old_index)
@@ -110,8 +111,10 @@ void close_report_on_reply(const struct fs_call *call, const struct kv_reply *re
             file->inode->is_watched = true;
 }
 
-static void send_if_due(struct fs *fs, struct open_inode *opened)
+void close_report_on_release(struct fs *fs, struct open_inode *opened)
 {
+    if (opened->writer_count > 1)
+        return;
     bool is_due = (opened->is_written && opened->is_watched) ||
                   (opened->has_inherited_writer && fs->client && client_may_have_watchers(fs->client));
     opened->is_written = opened->is_watched = opened->has_inherited_writer = false;
@@ -119,18 +122,12 @@ static void send_if_due(struct fs *fs, struct open_inode *opened)
         send_close(fs, opened->id);
 }
 
-void close_report_on_release(struct fs *fs, struct open_inode *opened)
-{
-    if (opened->writer_count <= 1)
-        send_if_due(fs, opened);
-}
-
 void close_report_on_stop(struct fs *fs)
 {
     const struct open_file *file;
     LIST_FOREACH(file, &fs->open_files.writers, writer_link)
-        if (fs->conn->state == KERNEL_CONN_ENDED)
-            send_if_due(fs, file->inode);
+        if (file->inode->is_written && file->inode->is_watched)
+            log_failure(fs, -ECONNABORTED);
 }
 
 void close_report_on_written_back(struct fs *fs, uint64_t id, const struct kv_reply *reply)
@@ -138,6 +135,6 @@ void close_report_on_written_back(struct fs *fs, uint64_t id, const struct kv_re
     if (reply->error || !may_be_watched(reply, id) || write_buffer_has_data(fs->buffer.changes, id))
         return;
     const struct open_inode *opened = open_files_find_inode(&fs->open_files, id);
-    if (!opened || !opened->writer_count || fs->conn->state == KERNEL_CONN_ENDED)
+    if (!opened || !opened->writer_count)
         send_close(fs, id);
 }

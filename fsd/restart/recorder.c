@@ -409,7 +409,8 @@ bool recorder_has_pending_write(const struct fs *fs)
             return true;
     if (fs->direct_io->pending.oldest || (fs->lock_release && fs->lock_release->deferred.len))
         return true; /* both wait for the notifier after their replies */
-    return fs->calls.close_count || (fs->writeback && fs->buffer.changes->changes) ||
+    return (fs->calls.close_count && clock_now_ms() < fs->calls.close_end_ms) ||
+           (fs->writeback && fs->buffer.changes->changes) ||
            (!fs->recalls && fs->notifier && fs->notifier->unsent_entries);
 }
 

@@ -151,6 +151,7 @@ struct fs_calls {
     uint32_t signal_timeout_ms; /* how long a call continues after an unknown signal */
     uint64_t requests;          /* requests to the store; with a server, each is a round trip */
     size_t close_count;         /* `close` requests in flight (close_report.h) */
+    int64_t close_end_ms;       /* until when an upgrade waits for them */
     int64_t close_warning_ms;   /* when the next failed `close` may be logged */
     bool (*awaits_store)(const struct kernel_request *req); /* fs_awaits_store, for the modules that submit.c calls */
 };

@@ -739,7 +739,7 @@ void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void 
     }
     writeback->on_stopped = on_stopped;
     writeback->user = user;
-    uv_timer_start(&writeback->stop_timer, on_stop_timer, timeout_ms, 0);
+    uv_timer_start(&writeback->stop_timer, on_stop_timer, writeback->buffer.changes ? timeout_ms : FS_GRACE_MS, 0);
     writeback_send_all(fs);
 }
 

@@ -60,7 +60,7 @@ struct writeback {
 /* `fs` must use a server. Set fs->buffers_writes first. */
 void writeback_init(struct writeback *writeback, uv_loop_t *loop, struct fs *fs);
 /* Sends everything and buffers no more. Calls on_stopped when all changes and closes (close_report.h) are complete, or
- * after timeout_ms; possibly before it returns. */
+ * after timeout_ms, which is FS_GRACE_MS for closes alone; possibly before it returns. */
 void writeback_stop(struct fs *fs, uint32_t timeout_ms, void (*on_stopped)(void *user), void *user);
 /* Close the backend first. The loop must run once more afterwards. */
 void writeback_close(struct fs *fs);

@@ -110,7 +110,7 @@ static bool filter_event(const struct watch_query *query, const struct history_e
     bool watched = is_watched(query, ret_visible);
     ret_visible->kind = has_to || event->kind == HISTORY_EXCHANGE ? HISTORY_CREATE : HISTORY_REMOVE;
     ret_visible->to = (struct bytes){0};
-    ret_visible->moved = ret_visible->kind == HISTORY_CREATE;
+    ret_visible->moved = true;
     ret_visible->parent = has_key ? event->parent : event->to_parent;
     ret_visible->to_parent = 0;
     if (event->kind == HISTORY_EXCHANGE && has_key) /* the event's inode now has the hidden name */

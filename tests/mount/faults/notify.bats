@@ -228,7 +228,7 @@ while_stopped() {
 
 @test "a node of 0.3.0 causes a warning, and its changes raise all events but IN_CLOSE_WRITE" {
     local old
-    old=$("$KV_TOP/tests/released/programs" 5eb34997) || skip "$old"
+    old=$("$KV_TOP/tests/released/programs" 5eb34997 3>&-) || { [ $? = 77 ] && skip "$old"; }
     KV_BIN=$old start_server
     kv set config/app 1
     mkdir "$M"
@@ -236,6 +236,7 @@ while_stopped() {
     wait_until test -e "$M/config/app"
     start_watcher config
     forget_events config
+    grep 'older than 0.4.0' "$T/mount.log"
     kv set config/app 2
     kv mkdir config/old
     await_events 'MODIFY config/app' 'CREATE,ISDIR config/old'
@@ -243,7 +244,6 @@ while_stopped() {
     kv mv config/old config/new
     kv del config/app
     await_events 'MOVED_TO,ISDIR config/new' 'DELETE config/app'
-    grep 'older than 0.4.0' "$T/mount.log"
 }
 
 @test "an eviction raises IN_DELETE" {

@@ -1,6 +1,7 @@
 /* Tests which locks FLUSH and RELEASE end, in orders of messages that a real kernel produces only rarely. */
 #include "fsd/cache/own_writes.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/request/close_report.h"
 #include "fsd/restart/recorder.h"
 #include "fsd/writeback/writeback.h"
 #include "tests/support/fsd_fixture.h"
@@ -212,25 +213,29 @@ static void last_writer_of_a_watched_file_sends_close_and_records_it(void **stat
 
 static void on_stopped(void *is_stopped) { *(bool *)is_stopped = true; }
 
-static void unmount_sends_the_due_closes_and_waits_for_them(void **state)
+static void exit_closes_no_open_file_and_waits_briefly_for_a_close(void **state)
 {
     static struct writeback writeback;
     const struct kv_reply marked = {.kind = KV_REPLY_UINT, .uint = 2, .has_post_op = true};
     bool is_stopped = false;
     (void)state;
     send_lookup(ID, "file");
-    open_and_write(marked);
-    open_and_write(marked);
+    uint64_t fh = open_and_write(marked);
     writeback_init(&writeback, &loop, &fs);
     store.defer_replies = true;
-    writeback_stop(&fs, 60000, on_stopped, &is_stopped); /* the unmount has timed out, so the file is still open */
-    assert_true(is_stopped && !store.waiting);
-    is_stopped = false;
     conn.state = KERNEL_CONN_ENDED;
     writeback_stop(&fs, 60000, on_stopped, &is_stopped);
-    expect_last(4, KV_OP_CLOSE, 0);
-    uv_run(&loop, UV_RUN_NOWAIT);
-    assert_true(!is_stopped && recorder_has_pending_write(&fs));
+    assert_true(is_stopped && !store.waiting && fs.calls.close_warning_ms);
+    is_stopped = false;
+    close_report_on_release(&fs, open_files_find(&fs.open_files, fh)->inode);
+    writeback_stop(&fs, 60000, on_stopped, &is_stopped);
+    expect_last(3, KV_OP_CLOSE, 0);
+    assert_true(!is_stopped && uv_timer_get_due_in(&writeback.stop_timer) <= FS_GRACE_MS);
+    assert_in_range(fs.calls.close_end_ms, 1, clock_now_ms() + FS_GRACE_MS);
+    fs.calls.close_end_ms = INT64_MAX;
+    assert_true(recorder_has_pending_write(&fs));
+    fs.calls.close_end_ms = fs.calls.close_warning_ms = 0;
+    assert_false(recorder_has_pending_write(&fs));
     deliver(&(struct kv_reply){.error = -EIO});
     uv_run(&loop, UV_RUN_NOWAIT);
     assert_true(is_stopped && !recorder_has_pending_write(&fs));
@@ -248,7 +253,7 @@ int main(void)
         LOCK_TEST(conflict_with_an_open_duplicate_is_final),
         LOCK_TEST(lost_lock_fences_its_handle_and_all_mappings_until_the_release),
         LOCK_TEST(last_writer_of_a_watched_file_sends_close_and_records_it),
-        LOCK_TEST(unmount_sends_the_due_closes_and_waits_for_them),
+        LOCK_TEST(exit_closes_no_open_file_and_waits_briefly_for_a_close),
     };
     return cmocka_run_group_tests_name("fsd_opens", tests, NULL, NULL);
 }
