@@ -34,7 +34,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     lua_State *lua = luaL_newstate();
     CHECK(lua);
     struct bytes source = bytes_make(data, size);
-    lua51_rewrite(lua, source, false);
+    lua51_rewrite(lua, source);
     struct bytes rewritten = bytes_make(lua_tostring(lua, -1), lua_rawlen(lua, -1));
     CHECK(count_lines(rewritten) == count_lines(source));
     /* Unknown escapes become valid. An invalid loop may fail when it runs instead of when it is compiled. */

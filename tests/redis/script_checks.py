@@ -182,7 +182,7 @@ def check_lua_5_4(client):
     native = ["local a = 7 // 2", "local a = 1 << 2", "local a = ~1", "goto a ::a::", "local a <const> = 1",
               "local _ENV = _G", "math.type(1)", "if 1 < math.maxinteger then end", "table.unpack({})",
               "if math.maxinteger - 1 < 1 then end", "local a = ARGV[2] or math.maxinteger",
-              "local a = ARGV[1] and math.mininteger or 0", "local a = table.unpack"]
+              "local a = ARGV[2] and math.mininteger or 0", "local a = table.unpack"]
     portable = ["local a = '//' --[[ & ]]", "local a = 1 ~= 2", "local a = unpack or table.unpack",
                 "if math.type then math.type(1) end", "local a = type(table.unpack)", "local a = table.pack ~= nil",
                 "local a = {table = {}} a = a.table.move"]
@@ -191,27 +191,24 @@ def check_lua_5_4(client):
 
 
 def check_branches(client):
-    """A function of Lua 5.4 matters only to a run that reaches it."""
+    """A function of Lua 5.4 does not count in a branch that no run can take."""
     body = "return (1700000000 * 1000000 + 123456) .. ''"
-    for start in ["local u if _VERSION == 'Lua 5.1' then u = unpack else u = table.unpack end",
-                  "if _VERSION > 'Lua 5.1' then local _ENV = {} end", "local function f() return math.type(1) end",
-                  "local a = ARGV[1] and math.mininteger or 0", "for i = 1, 0 do string.pack('i', i) end"]:
-        assert client.eval(f"{start} {body}", 0) == b'1.7000000001235e+15', start
-    script = f"""local n = redis.call('incr', KEYS[1])
-        if ARGV[1] then pcall(function() return math.type(n) end) redis.call('incr', KEYS[1]) end {body}"""
-    for _ in range(2):
-        assert client.eval(script, 1, 'runs', 'taken') == b'1700000000123456'
-        assert client.eval(script, 1, 'runs') == b'1.7000000001235e+15'
-    assert client.get('runs') == b'6'
-    script = "redis.call('set', KEYS[1], math.random(1e9)) if KEYS[1] then return redis.call('get', table.unpack(KEYS)) end"
-    assert len({client.eval(script, 1, 'token') for _ in range(3)}) > 1
-    for start in "redis.call('set', KEYS[1], ARGV[1] - 1)", "if ARGV[1] - 1 == ARGV[1] + 0 then redis.call('exists', 'n') end":
-        try:
-            client.eval(f"{start} if ARGV[1] then return math.type(1) end", 1, 'n', 2**60 + 3)
-        except redis.ResponseError as error:
-            assert '::lua54::' in str(error)
-        else:
-            raise AssertionError(start)
+    true = ["_VERSION == 'Lua 5.1'", "'Lua 5.2' > _VERSION", "_VERSION:match('5%.1')", "string.find(_VERSION, '5.1')",
+            "tonumber(_VERSION:sub(-3)) < 5.2", "unpack", "type(unpack) == 'function'", "_G.unpack"]
+    false = ["_VERSION ~= 'Lua 5.1'", "unpack == nil", "not unpack", "false"]
+    portable = [f"local u if {test} then u = unpack else u = table.unpack end" for test in true]
+    portable += [f"if {test} then for i = 1, 2 do end math.type(1) end" for test in false]
+    portable += ["local unpack = unpack if not unpack then unpack = table.unpack end",
+                 "if ARGV[1] then elseif unpack then if ARGV[1] then end elseif ARGV[2] then math.type(1) end"]
+    native = ["if ARGV[1] then math.type(1) end", "if unpack then math.type(1) end", "if false then else math.type(1) end",
+              "if false then math.type(1) end math.type(1)", "if false or ARGV[1] then math.type(1) end",
+              "local unpack if not unpack then math.type(1) end", "local function f() return math.type(1) end",
+              "local unpack = unpack unpack = nil if not unpack then math.type(1) end",
+              "if _VERSION == 'Lua 5.1' then math.type(1) end"]
+    for start in portable + native:
+        assert client.eval(f"{start} {body}", 0) == (b'1700000000123456' if start in native else b'1.7000000001235e+15'), start
+    client.script_load("if _G.redis.call('set', 'loaded', '1') then math.type(1) end")
+    assert not client.exists('loaded')
 
 
 def check_long_lines(client):

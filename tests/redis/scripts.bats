@@ -63,7 +63,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
     check a feature_tests
 }
 
-@test "a branch that a script does not take changes no result, and long statuses and errors arrive whole" {
+@test "a branch that no run can take changes no result, and long statuses and errors arrive whole" {
     start_node a
     check a branches
     check a long_lines

@@ -5,37 +5,20 @@
 #include <math.h>
 #include <stdlib.h>
 
-static int on_trap(lua_State *lua)
-{
-    lua51_script_of(lua)->needs_native = true;
-    return luaL_error(lua, "the script needs Lua 5.4");
-}
-
 void lua51_init(lua_State *lua)
 {
     struct lua51_script *script = lua_newuserdatauv(lua, sizeof *script, 0);
     lua_rawsetp(lua, LUA_REGISTRYINDEX, script);
     *(struct lua51_script **)lua_getextraspace(lua) = script;
-    *script = (struct lua51_script){0};
-    lua_newuserdatauv(lua, 0, 0);
-    lua_newtable(lua);
-    luaL_setfuncs(lua, (const luaL_Reg[]){{"__index", on_trap}, {"__newindex", on_trap}, {"__metatable", NULL}, {0}},
-                  0);
-    lua_setmetatable(lua, -2);
-    lua_setglobal(lua, LUA51_TRAP);
+    lua51_start_script(lua, false);
 }
 
-void lua51_start_script(lua_State *lua, bool is_native, bool is_repeat)
+void lua51_start_script(lua_State *lua, bool is_native)
 {
-    struct lua51_script *script = lua51_script_of(lua);
-    struct lua51_script next = {.is_native = is_native, .must_rewind = is_repeat && script->has_drawn};
-    memcpy(next.first_state, script->first_state, sizeof next.first_state);
-    *script = next;
+    *lua51_script_of(lua) = (struct lua51_script){.is_native = is_native};
 }
 
 bool lua51_is_native(lua_State *lua) { return lua51_script_of(lua)->is_native; }
-
-bool lua51_needs_native(lua_State *lua) { return lua51_script_of(lua)->needs_native; }
 
 void lua51_push_integer(lua_State *lua, lua_Integer integer)
 {

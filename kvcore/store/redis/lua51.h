@@ -6,9 +6,6 @@
  * A native script is one that uses syntax or functions that only 5.4 has. Valkey cannot run it, and it may
  * depend on 64-bit integers, so it keeps them and 5.4's library. Only its conversions between floats and strings, and
  * those of arguments, follow 5.1.
- *
- * A script is undecided if such a function appears only where a run may not reach it. Valkey may run that script, so
- * each run starts with 5.1's results. A run that reaches the function stops, and the caller repeats it as native.
  */
 #ifndef KV_STORE_REDIS_LUA51_H
 #define KV_STORE_REDIS_LUA51_H
@@ -32,15 +29,11 @@ void lua51_adapt_metatable(lua_State *lua, int index);
  * message, otherwise NULL. Call before each command and after the script, so that no wrong result leaves it. */
 const char *lua51_check_operands(lua_State *lua);
 
-enum lua51_mode { LUA51_PORTABLE, LUA51_UNDECIDED, LUA51_NATIVE };
-
-/* Pushes the source to compile, which has the same line numbers. */
-enum lua51_mode lua51_rewrite(lua_State *lua, struct bytes source, bool force_native);
-/* Call before each run. A run that repeats the last one gets the same random numbers. */
-void lua51_start_script(lua_State *lua, bool is_native, bool is_repeat);
+/* Pushes the source to compile, which has the same line numbers. Returns whether the script is native. */
+bool lua51_rewrite(lua_State *lua, struct bytes source);
+/* Call before each run. */
+void lua51_start_script(lua_State *lua, bool is_native);
 bool lua51_is_native(lua_State *lua);
-/* Returns whether this run of an undecided script has reached a function of 5.4. */
-bool lua51_needs_native(lua_State *lua);
 
 /* Pushes a float, unless the script is native. */
 void lua51_push_integer(lua_State *lua, lua_Integer integer);

@@ -11,18 +11,14 @@
 #define LUA51_OPERAND "__kv_operand"
 #define LUA51_LENGTH  "__kv_length"
 #define LUA51_LOOP    "__kv_loop"
-/* Replaces the library in `math.type` and the like in an undecided script. lua51.c defines it. */
-#define LUA51_TRAP "__kv_trap"
 
 /* In a function of a struct lua51_function: the index of the function of Lua 5.4 that it replaces. */
 #define LUA51_ORIGINAL lua_upvalueindex(1)
 
 struct lua51_script {
-    bool is_native, needs_native, is_seeded;
+    bool is_native, is_seeded;
     bool has_stored_operand; /* the placeholder has a value that no operator has loaded; see lua51_operators.c */
     uint64_t random_state;
-    bool has_drawn, must_rewind; /* for Lua's own generator, which serves scripts that set no seed */
-    uint64_t first_state[4];     /* of that generator, before the script's first number */
 };
 
 struct lua51_function {

@@ -70,18 +70,6 @@ static int set_seed(lua_State *lua)
     return 0;
 }
 
-/* Saves or restores the state of Lua's generator, which is the upvalue of its math.random. */
-static void prepare_generator(lua_State *lua, struct lua51_script *script)
-{
-    if (script->has_drawn || !lua_getupvalue(lua, LUA51_ORIGINAL, 1))
-        return;
-    void *state = lua_touserdata(lua, -1), *saved = script->first_state;
-    script->has_drawn = state && lua_rawlen(lua, -1) == sizeof script->first_state;
-    if (script->has_drawn)
-        memcpy(script->must_rewind ? state : saved, script->must_rewind ? saved : state, sizeof script->first_state);
-    lua_pop(lua, 1);
-}
-
 /* A seeded script gets the sequence of lrand48(3), as in Valkey. */
 static int generate_random(lua_State *lua)
 {
@@ -90,7 +78,6 @@ static int generate_random(lua_State *lua)
     lua_Integer low = count == 2 ? luaL_checkinteger(lua, 1) : 1, high = count ? luaL_checkinteger(lua, count) : 1;
     luaL_argcheck(lua, low <= high || script->is_native, count, "interval is empty");
     if (!script->is_seeded || count > 2 || low > high) {
-        prepare_generator(lua, script);
         lua_pushvalue(lua, LUA51_ORIGINAL);
         lua_insert(lua, 1);
         lua_call(lua, count, 1);

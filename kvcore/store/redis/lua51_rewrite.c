@@ -7,9 +7,8 @@
  *    #a                  LENGTH ^ a
  *    for i = a, b do     for i = LOOP(a, b, nil), LOOP[1], LOOP[2] do
  *    if math.type then   if math.type_of_lua_5_4 then
- *    math.type(a)        TRAP.type(a), in an undecided script
  *
- * lua51_operators.c has the metamethods of the first three. No parser is needed to find an operand: `..` and `^`
+ * The metamethods of these three objects are in lua51_operators.c. No parser is needed to find an operand: `..` and `^`
  * associate to the right, and the right operand of `^` extends exactly as far as that of `%` or `#`.
  *
  * In a native script only `..` and strings are replaced. Malformed tokens are copied, so that Lua reports them.
@@ -130,9 +129,14 @@ struct lexer {
     enum { OUTSIDE_DECLARATION, BEFORE_PARAMETERS, IN_NAMES, IN_VALUES } place;
 };
 
+/* Returns the bit of a library, or of a global that a test of the Lua version uses, or 0. */
 static unsigned library_bit(struct bytes name)
 {
-    return is_token(name, "math") ? 1 : is_token(name, "string") ? 2 : is_token(name, "table") ? 4 : 0;
+    static const char *const names[] = {"math", "string", "table", "unpack", "type", "tonumber", "_G", "_VERSION"};
+    for (unsigned i = 0; i < sizeof names / sizeof names[0]; i++)
+        if (byte_at(name, 0) == names[i][0] && is_token(name, names[i]))
+            return 1u << i;
+    return 0;
 }
 
 /* Updates `own_names` for the current token. Scopes are ignored, and `local math = math` only copies a library. */
@@ -177,7 +181,7 @@ static bool advance(struct lexer *lexer)
 
 static bool is_native_syntax(const struct bytes *tokens)
 {
-    return IS_ANY(tokens[0], "//", "&", "|", "~", "<<", ">>", "::") ||
+    return IS_ANY(tokens[0], "//", "&", "|", "~", "<<", ">>", "::", "_ENV") ||
            (is_token(tokens[2], "<") && IS_ANY(tokens[1], "const", "close") && is_token(tokens[0], ">"));
 }
 
@@ -206,36 +210,85 @@ static bool is_feature_test(const struct bytes *tokens)
            (is_token(tokens[5], "type") && is_token(before, "("));
 }
 
-/* `_ENV` is an ordinary name in Valkey, so a script that checks its version may have it in the branch for 5.4. */
-static enum lua51_mode choose_mode(struct bytes source)
+/* Returns whether the current token may be part of a condition that has the same value in every run, and no effect. */
+static bool is_constant_token(const struct lexer *lexer, unsigned assigned_names)
+{
+    struct bytes token = lexer->tokens[0];
+    if (follows_native_field(lexer))
+        return false;
+    if (IS_ANY(token, "match", "find", "sub"))
+        return IS_ANY(lexer->tokens[1], ".", ":");
+    return library_bit(token) & ~(lexer->own_names | assigned_names) || is_in(byte_at(token, 0), "\"'0123456789") ||
+           IS_ANY(token, "nil", "true", "false", "not", "and", "or", "==", "~=", "<", "<=", ">", ">=", "(", ")", ",",
+                  ".", ":", "-");
+}
+
+/* Evaluates the condition after the current `if` or `elseif`. Returns 1 or 0, or -1 unless it is a constant. */
+static int evaluate_condition(lua_State *lua, struct lexer lexer, unsigned assigned_names)
+{
+    size_t start = lexer.at;
+    while (advance(&lexer) && !is_token(lexer.tokens[0], "then"))
+        if (!is_constant_token(&lexer, assigned_names))
+            return -1;
+    lua_pushliteral(lua, "if ");
+    lua_pushlstring(lua, lexer.source.data + start, lexer.at - start);
+    lua_pushliteral(lua, " return true end");
+    lua_concat(lua, 3);
+    int status = luaL_loadbufferx(lua, lua_tostring(lua, -1), lua_rawlen(lua, -1), "", "t");
+    status = status == LUA_OK ? lua_pcall(lua, 0, 1, 0) : status;
+    if (status == LUA_ERRMEM)
+        lua_error(lua);
+    int value = status == LUA_OK ? lua_toboolean(lua, -1) : -1;
+    lua_pop(lua, 2);
+    return value;
+}
+
+/* Returns whether a field of 5.4 appears outside the branches that no run takes, such as the `else` of `if unpack`. */
+static bool can_reach_native_field(lua_State *lua, struct bytes source)
 {
     struct lexer lexer = {.source = source};
     const struct bytes *tokens = lexer.tokens;
-    bool uses_field = false, tests_field = false, tests_version = false, has_branched = false, is_certain = false;
+    unsigned assigned_names = 0;
+    int depth = 0, dead_depth = 0; /* of the current block, and of the branch that no run takes, or 0 */
+    uint64_t decided = 0; /* a stack with a bit for each open block, which is set after a condition that is true */
+    while (advance(&lexer)) {
+        if (!dead_depth && follows_native_field(&lexer))
+            return true;
+        if (!dead_depth && (is_token(tokens[2], "function") || (is_token(tokens[0], "=") && lexer.place != IN_VALUES)))
+            assigned_names |= library_bit(tokens[1]);
+        if (dead_depth == depth && IS_ANY(tokens[0], "elseif", "else", "end"))
+            dead_depth = 0;
+        if (IS_ANY(tokens[0], "if", "do", "function")) {
+            depth++;
+            decided <<= 1;
+        } else if (is_token(tokens[0], "end")) {
+            depth--;
+            decided >>= 1;
+        }
+        if (dead_depth || !IS_ANY(tokens[0], "if", "elseif", "else"))
+            continue;
+        int value = decided & 1 ? 0 : is_token(tokens[0], "else") ? -1 : evaluate_condition(lua, lexer, assigned_names);
+        decided |= value == 1;
+        dead_depth = value == 0 ? depth : 0;
+    }
+    return follows_native_field(&lexer);
+}
+
+static bool is_native_source(lua_State *lua, struct bytes source)
+{
+    struct lexer lexer = {.source = source};
+    const struct bytes *tokens = lexer.tokens;
+    bool uses_field = false, tests_field = false;
     for (bool has_more = true; has_more;) {
         has_more = advance(&lexer);
-        if (is_native_syntax(tokens) || (is_token(tokens[0], "_ENV") && !tests_version))
-            return LUA51_NATIVE;
+        if (is_native_syntax(tokens))
+            return true;
         if (follows_native_field(&lexer)) {
             uses_field = true;
             tests_field |= is_feature_test(tokens);
-            is_certain |= !has_branched;
         }
-        tests_version |= is_token(tokens[0], "_VERSION");
-        has_branched |= IS_ANY(tokens[0], "then", "do", "break", "function", "and", "or");
     }
-    return !uses_field || tests_field ? LUA51_PORTABLE : is_certain ? LUA51_NATIVE : LUA51_UNDECIDED;
-}
-
-/* Returns whether the current token is the library of a field that only 5.4 has. */
-static bool starts_native_field(const struct lexer *lexer)
-{
-    if (!library_bit(lexer->tokens[0]))
-        return false;
-    struct lexer ahead = *lexer;
-    for (int i = 0; i < 3; i++)
-        advance(&ahead);
-    return follows_native_field(&ahead);
+    return uses_field && !tests_field && can_reach_native_field(lua, source);
 }
 
 /* --- replacing --- */
@@ -295,11 +348,10 @@ static void add_float_token(luaL_Buffer *out, const struct bytes *tokens, uint64
     }
 }
 
-enum lua51_mode lua51_rewrite(lua_State *lua, struct bytes source, bool force_native)
+bool lua51_rewrite(lua_State *lua, struct bytes source)
 {
     struct lexer lexer = {.source = source.len ? source : bytes_of("")};
-    enum lua51_mode mode = force_native ? LUA51_NATIVE : choose_mode(lexer.source);
-    bool is_native = mode == LUA51_NATIVE;
+    bool is_native = is_native_source(lua, lexer.source);
     uint64_t loops = 0;
     luaL_Buffer out;
     luaL_buffinit(lua, &out);
@@ -313,8 +365,6 @@ enum lua51_mode lua51_rewrite(lua_State *lua, struct bytes source, bool force_na
             add_quoted_string(&out, token);
         else if (is_token(token, ".."))
             luaL_addstring(&out, ".." LUA51_OPERAND "..");
-        else if (mode == LUA51_UNDECIDED && starts_native_field(&lexer))
-            luaL_addstring(&out, LUA51_TRAP);
         else if (is_native)
             luaL_addlstring(&out, token.data, token.len);
         else
@@ -322,5 +372,5 @@ enum lua51_mode lua51_rewrite(lua_State *lua, struct bytes source, bool force_na
     }
     luaL_addlstring(&out, lexer.space.data, lexer.space.len);
     luaL_pushresult(&out);
-    return mode;
+    return is_native;
 }

@@ -29,7 +29,6 @@
 enum {
     COMPILED_MAX = 1024,
     REPLY_DEPTH_MAX = 64,
-    JOURNAL_BYTES_MAX = 64 << 20,
     LOG_LINES_MAX = 100, /* of one level in one second, from all scripts */
     LOG_LINE_BYTES_MAX = 512,
     KEPT_REPLY_BYTES_MAX = 1 << 20,
@@ -52,11 +51,6 @@ struct script_run {
     struct resp_writer *out;
     size_t start; /* of the reply in `out` */
     int error;    /* of on_command */
-    /* An undecided script (lua51.h) records each command, the length of its reply, and the reply. If the script is
-     * repeated as native, it gets these replies again, so no command executes twice. */
-    struct buf journal;
-    struct bytes to_replay;
-    bool is_recording, cannot_replay;
 };
 
 static struct bytes bytes_at(lua_State *lua, int index)
@@ -100,31 +94,6 @@ static bool convert_argument(lua_State *lua, int index)
     return lua_isstring(lua, index);
 }
 
-static void record_command(struct script_run *run, const struct bytes *argv, size_t argc, struct bytes reply)
-{
-    struct resp_writer writer = {.out = &run->journal};
-    resp_write_command(&writer, argv, argc);
-    resp_write_raw(&writer, bytes_make(&reply.len, sizeof reply.len));
-    resp_write_raw(&writer, reply);
-    run->is_recording = !writer.failed && run->journal.len <= JOURNAL_BYTES_MAX;
-}
-
-/* Returns the recorded reply. Sets `cannot_replay` if the first run has sent another command. */
-static struct bytes replay_command(struct script_run *run, const struct bytes *argv, size_t argc)
-{
-    struct resp_writer command = {.out = &run->engine->reply};
-    struct bytes reply = {0}, *rest = &run->to_replay;
-    resp_write_command(&command, argv, argc);
-    size_t len = command.out->len;
-    run->cannot_replay = command.failed || len > rest->len || memcmp(rest->data, command.out->data, len) != 0;
-    if (run->cannot_replay)
-        return reply;
-    memcpy(&reply.len, rest->data + len, sizeof reply.len);
-    reply.data = rest->data + len + sizeof reply.len;
-    *rest = bytes_make(reply.data + reply.len, rest->len - len - sizeof reply.len - reply.len);
-    return reply;
-}
-
 /* Returns the encoded reply to the command on the stack. */
 static struct bytes execute(lua_State *lua, struct script_run *run)
 {
@@ -134,8 +103,6 @@ static struct bytes execute(lua_State *lua, struct script_run *run)
     const char *errmsg = lua51_check_operands(lua);
     if (errmsg)
         luaL_error(lua, "%s", errmsg);
-    if (lua51_needs_native(lua) || run->cannot_replay) /* pcall has caught the first error */
-        luaL_error(lua, "the script was stopped");
     if (count == 0)
         return bytes_of("-ERR Please specify at least one argument for this redis lib call\r\n");
     for (int i = 0; i < count; i++) {
@@ -145,20 +112,13 @@ static struct bytes execute(lua_State *lua, struct script_run *run)
     }
     struct resp_writer out = {.out = &run->engine->reply};
     out.out->len = 0;
-    struct bytes reply = {0};
     sandbox_shield();
-    if (run->to_replay.len) {
-        reply = replay_command(run, argv, (size_t)count);
-    } else if (run->error == 0) {
+    if (run->error == 0)
         run->error = run->request->on_command(run->request->user, argv, (size_t)count, &out);
-        reply = out.failed ? bytes_of("-OOM out of memory for the reply\r\n") : buf_bytes(out.out);
-        if (run->is_recording)
-            record_command(run, argv, (size_t)count, reply);
-    }
     sandbox_unshield();
-    if (run->error < 0 || run->cannot_replay)
+    if (run->error < 0)
         luaL_error(lua, "the script was stopped");
-    return reply;
+    return out.failed ? bytes_of("-OOM out of memory for the reply\r\n") : buf_bytes(out.out);
 }
 
 static int protected_call(lua_State *lua)
@@ -335,10 +295,9 @@ static int set_up(lua_State *lua)
 
 /* Pushes the compiled script and returns LUA_OK, or pushes an error. Bytecode is rejected, because Lua trusts it.
  *
- * The cache has the source, the function and the script's mode under three keys that follow from the
+ * The cache has the source, the function and whether the script is native under three keys that follow from the
  * source's checksum. With the source as the key, copying and hashing it would take a tenth of a short script's time. */
-static int compile(lua_State *lua, struct script_engine *engine, struct bytes source, bool force_native,
-                   enum lua51_mode *ret_mode)
+static int compile(lua_State *lua, struct script_engine *engine, struct bytes source, bool *ret_is_native)
 {
     if (lua_rawgetp(lua, LUA_REGISTRYINDEX, &compiled_key) == LUA_TNIL || engine->compiled_count > COMPILED_MAX) {
         engine->compiled_count = 0;
@@ -347,19 +306,20 @@ static int compile(lua_State *lua, struct script_engine *engine, struct bytes so
         lua_rawsetp(lua, LUA_REGISTRYINDEX, &compiled_key);
     }
     int cache = lua_gettop(lua);
-    lua_Integer key = 3 * (2 * (lua_Integer)crc32c(0, source.data, source.len) + force_native);
+    lua_Integer key = 3 * (lua_Integer)crc32c(0, source.data, source.len);
     if (lua_rawgeti(lua, cache, key) == LUA_TSTRING && bytes_equal(bytes_at(lua, -1), source)) {
         lua_rawgeti(lua, cache, key + 2);
-        *ret_mode = (enum lua51_mode)lua_tointeger(lua, -1);
+        *ret_is_native = lua_toboolean(lua, -1);
         lua_rawgeti(lua, cache, key + 1);
         return LUA_OK;
     }
     if (source.len >= 2 && memcmp(source.data, "#!", 2) == 0) {
-        *ret_mode = LUA51_PORTABLE;
+        *ret_is_native = false;
         lua_pushliteral(lua, "kvfs does not support a #! line; remove it");
         return LUA_ERRSYNTAX;
     }
-    *ret_mode = lua51_rewrite(lua, source, force_native);
+    lua51_start_script(lua, false); /* the rewrite evaluates tests of the Lua version */
+    *ret_is_native = lua51_rewrite(lua, source);
     struct bytes rewritten = bytes_at(lua, -1);
     int status = luaL_loadbufferx(lua, rewritten.data, rewritten.len, "@user_script", "t");
     if (status != LUA_OK)
@@ -368,7 +328,7 @@ static int compile(lua_State *lua, struct script_engine *engine, struct bytes so
     lua_rawseti(lua, cache, key);
     lua_pushvalue(lua, -1);
     lua_rawseti(lua, cache, key + 1);
-    lua_pushinteger(lua, *ret_mode);
+    lua_pushboolean(lua, *ret_is_native);
     lua_rawseti(lua, cache, key + 2);
     engine->compiled_count++;
     return LUA_OK;
@@ -394,37 +354,20 @@ static int call_script(lua_State *lua, const struct script_request *request)
     return lua_pcall(lua, 0, 1, 0);
 }
 
-/* Returns the status of the call, or that of the compiler. */
-static int compile_and_call(lua_State *lua, struct script_run *run, bool force_native, bool *ret_is_compiled)
-{
-    enum lua51_mode mode;
-    int status = compile(lua, run->engine, run->request->source, force_native, &mode);
-    lua51_start_script(lua, mode == LUA51_NATIVE, force_native);
-    run->is_recording = mode == LUA51_UNDECIDED;
-    *ret_is_compiled = status == LUA_OK;
-    return status == LUA_OK && !run->request->only_compiles ? call_script(lua, run->request) : status;
-}
-
 static int run_body(lua_State *lua)
 {
     struct script_run *run = sandbox_user(lua);
     const struct script_request *request = run->request;
-    bool is_compiled;
-    int status = compile_and_call(lua, run, false, &is_compiled);
-    if (lua51_needs_native(lua) && run->is_recording && run->error == 0) {
-        run->to_replay = buf_bytes(&run->journal);
-        status = compile_and_call(lua, run, true, &is_compiled);
-    }
+    bool is_native;
+    int compiled = compile(lua, run->engine, request->source, &is_native);
+    lua51_start_script(lua, is_native);
+    int status = compiled == LUA_OK && !request->only_compiles ? call_script(lua, request) : compiled;
     const char *fault = NULL;
     if (status == LUA_ERRMEM)
         return lua_error(lua);
     sandbox_shield();
-    if (!is_compiled)
+    if (compiled != LUA_OK)
         resp_write_error(run->out, "ERR Error compiling script (new function): %s", lua_tostring(lua, -1));
-    else if (lua51_needs_native(lua) || run->cannot_replay || run->to_replay.len)
-        resp_write_error(run->out,
-                         "ERR the script has reached a function of Lua 5.4, but its commands so far were "
-                         "computed as in Lua 5.1, and their writes remain; start it with the label ::lua54::");
     else if (status != LUA_OK)
         fault = write_raised_error(lua, run);
     else if (lua51_check_operands(lua))
@@ -463,7 +406,6 @@ int script_run(struct script_engine *engine, const struct script_request *reques
 {
     struct script_run run = {.engine = engine, .request = request, .out = out, .start = out->out->len};
     int rc = sandbox_run(engine->sandbox, run_body, &run, ret_cpu_us);
-    buf_close(&run.journal);
     if (engine->reply.capacity > KEPT_REPLY_BYTES_MAX)
         buf_close(&engine->reply);
     if (rc < 0)
