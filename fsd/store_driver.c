@@ -56,11 +56,12 @@ static void on_request(struct kernel_request *req, const struct fuse_in_header *
     struct fs *fs = fs_of(req);
     struct fuse_out_header no_reply = {.unique = message->unique};
     sent_replies_on_request(&fs->sent_replies, req->caller.pid, req->opcode);
-    if (replay_gate_serve(fs->replay_gate, req, message) || attr_barrier_serve(fs->barrier, req, message->nodeid) ||
-        lease_wait_defer(req, message) || moved_dirs_defer(req, message) || contended_dirs_defer(req, message))
+    if (replay_gate_serve(fs->replay_gate, req, message) || attr_barrier_serve(fs->barrier, req, message->nodeid))
         return;
-    begin_call(fs, message);
-    kernel_dispatch_run(req, message);
+    if (!call_meter_is_deferred(fs->meter, message->unique)) /* a resumed request keeps its start time */
+        begin_call(fs, message);
+    if (!lease_wait_defer(req, message) && !moved_dirs_defer(req, message) && !contended_dirs_defer(req, message))
+        kernel_dispatch_run(req, message);
     if (!kernel_dispatch_needs_reply(message->opcode))
         end_call(fs, &(struct iovec){&no_reply, sizeof no_reply}, 1);
     call_meter_defer(fs->meter);

@@ -45,6 +45,23 @@ void call_meter_defer(struct call_meter *meter)
     meter->current = (struct metered_call){0};
 }
 
+static struct metered_call **find_deferred(struct call_meter *meter, uint64_t unique)
+{
+    struct metered_call **at = bucket_of(meter, unique);
+    while (*at && (*at)->unique != unique)
+        at = &(*at)->next;
+    return at;
+}
+
+bool call_meter_is_deferred(struct call_meter *meter, uint64_t unique) { return *find_deferred(meter, unique); }
+
+void call_meter_count_waiting(const struct call_meter *meter, uint64_t before_ns, unsigned counts[KERNEL_OPCODES])
+{
+    for (size_t i = 0; i < CALL_METER_BUCKETS; i++)
+        for (const struct metered_call *call = meter->deferred[i]; call; call = call->next)
+            counts[kernel_dispatch_index(call->opcode)] += call->start_ns < before_ns;
+}
+
 static bool take_call(struct call_meter *meter, uint64_t unique, struct metered_call *ret_call)
 {
     if (unique == meter->current.unique) {
@@ -52,10 +69,7 @@ static bool take_call(struct call_meter *meter, uint64_t unique, struct metered_
         meter->current = (struct metered_call){0};
         return true;
     }
-    struct metered_call **at = bucket_of(meter, unique);
-    while (*at && (*at)->unique != unique)
-        at = &(*at)->next;
-    struct metered_call *call = *at;
+    struct metered_call **at = find_deferred(meter, unique), *call = *at;
     if (!call)
         return false;
     *ret_call = *call;

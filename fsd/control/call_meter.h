@@ -56,6 +56,11 @@ void call_meter_begin(struct call_meter *meter, const struct fuse_in_header *hea
 /* Call this after the operation has returned. If memory runs out, a call that still awaits its reply is not timed. */
 void call_meter_defer(struct call_meter *meter);
 
+bool call_meter_is_deferred(struct call_meter *meter, uint64_t unique);
+
+/* Adds the deferred calls that began before `before_ns` to `counts`, which has the indexes of `opcodes`. */
+void call_meter_count_waiting(const struct call_meter *meter, uint64_t before_ns, unsigned counts[KERNEL_OPCODES]);
+
 /* Ends the call that `reply` belongs to, which starts with a struct fuse_out_header. Returns false if there is none. */
 bool call_meter_end(struct call_meter *meter, const struct iovec *reply, int count, uint64_t now_ns,
                     struct call_result *ret_result);

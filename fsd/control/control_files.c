@@ -17,7 +17,7 @@ enum {
     INO_CONFIG = 4,
     INO_WATCH_DIR = 5,
     INO_TRACE = 6,
-    INO_CALLS = 7,
+    INO_CALLS = 9, /* control_inodes.h has 7 and 8 */
     INO_SNAPSHOT = 16
 };
 

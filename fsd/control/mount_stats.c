@@ -17,6 +17,8 @@
 
 #define CONNECTED "connected" /* a gauge, which .kvfs/stats shows as yes or no */
 
+enum { LONG_WAIT_NS = 1000000000 };
+
 static const char *timeout_text(const struct fs *fs)
 {
     static_assert(FS_REPLICA_CACHE_MS == 1000, "the text below states this timeout");
@@ -159,6 +161,11 @@ int mount_stats_print(struct fs *fs, struct buf *out)
     int rc = fields_finish(&fields, &reply);
     for (size_t i = 0; rc == 0 && i < reply.count; i++)
         rc = print_field(out, &reply.fields[i]);
+    unsigned waiting[KERNEL_OPCODES] = {0};
+    call_meter_count_waiting(fs->meter, uv_hrtime() - LONG_WAIT_NS, waiting);
+    for (uint32_t opcode = 0; rc == 0 && opcode < KERNEL_OPCODES; opcode++)
+        if (waiting[opcode])
+            rc = buf_printf(out, "waiting.%s: %u\n", kernel_dispatch_name(opcode), waiting[opcode]);
     buf_close(&rows);
     buf_close(&text);
     return rc;
