@@ -248,7 +248,7 @@ static const struct command commands[] = {
      "Polls all members, shards and sentinels. q quits. If the output is not a terminal, prints one frame after\n"
      "another; with --json, one object for each frame.\n\n"
      "With MOUNTPOINT, shows that mount's calls of the last 10 seconds instead, and mount options that would help.\n"
-     "Run it while the slow program runs. WAITED counts the calls that waited for the server or another host.\n\n"
+     "Run it while the slow program runs. WAITED counts the calls that waited for the store, whatever delayed it.\n\n"
      "  --node                    show only the node or proxy that -s names\n"
      "  -i, --interval DURATION   time between frames (default 1s)\n"
      "  -n, --count COUNT         exit after this many frames\n",
@@ -676,10 +676,7 @@ static int command_start(struct cli *cli, const char *store, struct connect_opti
     cli->command = command_find(argv[0]);
     if (!cli->command)
         return usage_fail_with("unknown command ", argv[0], suggest_command(argv[0]));
-    bool shows_mount = cli->command->run == run_top && top_has_operand(argc, argv);
-    if (shows_mount && store)
-        cli_error(cli, "-s has no effect with a mount point");
-    if (needs_store(cli->command) && !shows_mount) {
+    if (needs_store(cli->command)) {
         int exit_code = connect_prepare(cli, store, connection);
         if (exit_code)
             return exit_code;

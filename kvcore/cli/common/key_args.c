@@ -53,6 +53,7 @@ static const struct key_command {
     {"export", 0},
     {"bench", 0},
     {"cluster", 0},
+    {"top", 0},
 };
 
 static const struct key_command *find_command(const struct command *command)

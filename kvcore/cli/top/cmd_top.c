@@ -3,6 +3,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/top/mount_top.h"
 #include "kvcore/cli/top/screen.h"
@@ -12,31 +13,15 @@
 #include <locale.h>
 #include <stdlib.h>
 
-enum { INTERVAL_MS_DEFAULT = 1000, INTERVAL_MS_MIN = 100, INTERVAL_MS_MAX = 3600000, PLAIN_WIDTH = 200 };
+enum { INTERVAL_MS_DEFAULT = 1000, INTERVAL_MS_MIN = 100, INTERVAL_MS_MAX = 3600000 };
 
 struct top {
     struct cli *cli;
     struct collector *collector; /* NULL once the command is ending */
-    struct screen screen;
-    json_t *status;
-    int64_t count, frames; /* a count of 0 means no limit */
-    bool is_full_screen, has_color;
+    struct screen screen;        /* its content is the last status */
+    int64_t count, frames;       /* a count of 0 means no limit */
+    bool is_full_screen;
 };
-
-static void print_frame(const struct top *top, struct frame_size size, void (*print)(struct bytes lines))
-{
-    struct buf lines = {0};
-    frame_render(top->status, size, top->has_color, &lines);
-    print(buf_bytes(&lines));
-    buf_close(&lines);
-}
-
-static void on_redraw(struct screen *screen)
-{
-    const struct top *top = container_of(screen, struct top, screen);
-    if (top->status)
-        print_frame(top, screen_size(), screen_draw);
-}
 
 static void stop(struct top *top)
 {
@@ -59,27 +44,27 @@ static int error_of(const json_t *status)
 static void on_status(void *user, json_t *status)
 {
     struct top *top = user;
-    bool is_first = !top->status;
-    json_decref(top->status);
-    top->status = json_incref(status);
+    bool is_first = !top->screen.content;
+    json_decref(top->screen.content);
+    top->screen.content = json_incref(status);
     if (is_first && error_of(status) && error_of(status) != -ETIMEDOUT) {
         stop(top);
         return;
     }
     if (top->is_full_screen) {
-        on_redraw(&top->screen);
+        screen_print(&top->screen, SCREEN_REDRAW);
     } else if (!is_first && top->cli->json) {
         output_json(json_incref(status));
     } else if (!is_first) {
         output_bytes(bytes_of(top->frames ? "\n" : ""));
-        print_frame(top, (struct frame_size){PLAIN_WIDTH, 0}, output_bytes);
+        screen_print(&top->screen, SCREEN_PLAIN);
     }
     top->frames += !is_first;
     bool is_last = top->count && top->frames == top->count;
     if (is_last || output_failed())
         stop(top);
     if (is_last && top->is_full_screen) /* the frame has vanished with the alternate screen */
-        print_frame(top, screen_size(), output_bytes);
+        screen_print(&top->screen, SCREEN_KEEP);
 }
 
 /* Returns the mount point, or NULL. */
@@ -105,6 +90,10 @@ static const char *read_options(struct top *top, int argc, char **argv, struct c
         args_fail(&args, "--node shows a node, not a mount: omit it or the mount point");
     if (interval_ms < INTERVAL_MS_MIN || interval_ms > INTERVAL_MS_MAX)
         args_fail(&args, "the interval must be between 100ms and 1h");
+    if (!args.count)
+        key_args_resolve(top->cli, NULL, 0, 1); /* selects the store; a mount needs no address and no login */
+    else if (top->cli->has_store_option)
+        cli_error(top->cli, "-s has no effect with a mount point");
     if (options->this_node && (address->by_sentinels || address->other_count))
         args_fail(&args, "--node shows one node, but %s names %s: name the node with -s kv://HOST:PORT", address->text,
                   address->by_sentinels ? "sentinels" : "several");
@@ -112,40 +101,27 @@ static const char *read_options(struct top *top, int argc, char **argv, struct c
     return args.count ? args.operands[0] : NULL;
 }
 
-bool top_has_operand(int argc, char **argv)
-{
-    for (int i = 1; i < argc; i++) {
-        const char *arg = argv[i];
-        if (arg[0] != '-' || !arg[1] || strcmp(arg, "--") == 0)
-            return arg[0] != '-' || !arg[1] || i + 1 < argc;
-        /* Skip the value of -i, -n, --interval or --count, which may be abbreviated. */
-        i += arg[1] == '-' ? strchr("ic", arg[2]) && !strchr(arg, '=') : strchr("in", arg[1]) && !arg[2];
-    }
-    return false;
-}
-
 /* Reports the error of the last status, if any, like that of a request. */
 static int check_status(const struct top *top)
 {
     struct kv_reply reply = {0};
-    if (error_of(top->status))
-        kv_reply_fail(&reply, error_of(top->status), "%s: %s", top->cli->address.text, row_text(top->status, "error"));
+    if (error_of(top->screen.content))
+        kv_reply_fail(&reply, error_of(top->screen.content), "%s: %s", top->cli->address.text,
+                      row_text(top->screen.content, "error"));
     top->cli->last_op = KV_OP_INFO;
     return cli_check(top->cli, NULL, &reply);
 }
 
 int run_top(struct cli *cli, int argc, char **argv)
 {
-    struct top top = {.cli = cli, .screen = {.on_redraw = on_redraw, .on_quit = on_quit}};
+    struct top top = {.cli = cli, .screen = {.render = frame_render, .on_quit = on_quit}};
     struct collector_options options = {.name = "kv top", .on_status = on_status, .user = &top};
-    const char *no_color = getenv("NO_COLOR");
     const char *mountpoint = read_options(&top, argc, argv, &options);
     if (!setlocale(LC_CTYPE, "C.UTF-8"))
         setlocale(LC_CTYPE, "");
     if (mountpoint)
         return mount_top_run(cli, mountpoint, options.interval_ms, top.count);
     top.is_full_screen = !cli->json && screen_is_available();
-    top.has_color = top.is_full_screen && !(no_color && no_color[0]);
     if (!options.this_node)
         cli_use_cached_node(cli);
     int rc = collector_new(cli->loop, &cli->address, &options, &top.collector);
@@ -157,6 +133,6 @@ int run_top(struct cli *cli, int argc, char **argv)
         screen_open(&top.screen, cli->loop);
     uv_run(cli->loop, UV_RUN_DEFAULT);
     int exit_code = check_status(&top);
-    json_decref(top.status);
+    json_decref(top.screen.content);
     return exit_code;
 }

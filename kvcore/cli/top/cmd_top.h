@@ -6,7 +6,4 @@
 
 command_run run_top;
 
-/* Returns whether the arguments name a mount point. The command then needs no address and no login. */
-bool top_has_operand(int argc, char **argv);
-
 #endif

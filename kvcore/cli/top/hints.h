@@ -4,7 +4,7 @@
 
 #include <jansson.h>
 
-/* Returns a new array of objects with `option`, `program`, `text` and `cost`. `window` is from profile_end_interval.
+/* Returns a new array of objects with `option`, `program`, `text` and `cost`. `window` is from profile_sum_window.
  * `config` and `stats` have the lines of the mount's control files as strings. */
 json_t *hints_find(json_t *window, const json_t *config, const json_t *stats);
 

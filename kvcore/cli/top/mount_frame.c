@@ -16,7 +16,7 @@ static const struct table_column columns[] = {
     {"CALLS", "calls", CELL_COUNT, 0},
     {"TIME", "time_us", CELL_US, 0},
     {"WAITED", "waited", CELL_COUNT, 0},
-    {"PATH", "path", CELL_TEXT, 1},
+    {"PATH", "path", CELL_PATH, 1},
     {0},
 };
 

@@ -11,11 +11,13 @@
 #include "kvcore/status/row.h"
 
 #include <fcntl.h>
+#include <pthread.h>
 #include <stdlib.h>
 #include <sys/param.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
-enum { WINDOW_MS = 10000, PLAIN_WIDTH = 200, READ_BYTES = 1 << 20, CONTROL_FILE_BYTES_MAX = 1 << 20 };
+enum { START_TIMEOUT_S = 10, READ_TIMEOUT_S = 1, READ_BYTES = 1 << 20, CONTROL_FILE_BYTES_MAX = 1 << 20 };
 
 struct mount_top {
     struct cli *cli;
@@ -23,13 +25,17 @@ struct mount_top {
     int pipe;         /* the trace, or -1 */
     struct buf input; /* the start of a line */
     struct profile profile;
-    json_t *config, *stats, *report;
+    json_t *config, *stats;
+    pthread_t reader; /* reads the control files, because a stopped daemon would block the loop */
+    bool is_reading;
+    int read_error;
     uv_poll_t poll;
     uv_timer_t timer;
-    struct screen screen;
+    struct screen screen; /* its content is the last report */
+    uint64_t report_ms;   /* the loop time of that report */
     uint32_t interval_ms;
     int64_t count, frames;
-    bool is_full_screen, has_color;
+    bool is_full_screen;
     bool has_ended; /* the daemon has closed the trace */
 };
 
@@ -62,19 +68,48 @@ static json_t *read_fields(const struct mount_top *top, const char *name)
     return fields;
 }
 
-static int open_trace(struct mount_top *top)
+/* The reader's thread. Returns the stats, or NULL. The first run also opens the trace and reads the config. */
+static void *read_control_files(void *user)
 {
-    top->pipe = open_control_file(top, "calls");
-    top->profile.has_details = top->pipe != -ENOENT;
-    if (!top->profile.has_details)
-        top->pipe = open_control_file(top, "trace");
-    if (top->pipe >= 0)
+    struct mount_top *top = user;
+    if (!top->config) {
+        top->pipe = open_control_file(top, "calls");
+        top->profile.has_details = top->pipe != -ENOENT;
+        if (!top->profile.has_details)
+            top->pipe = open_control_file(top, "trace");
+        top->config = read_fields(top, "config");
+    }
+    json_t *stats = top->config ? read_fields(top, "stats") : NULL;
+    top->read_error = errno;
+    return stats;
+}
+
+/* Sets is_reading if the daemon does not reply in time. Later calls then only check whether it has replied. */
+static void update_stats(struct mount_top *top, int timeout_s)
+{
+    struct timespec deadline;
+    void *stats = NULL;
+    clock_gettime(CLOCK_REALTIME, &deadline);
+    deadline.tv_sec += top->is_reading ? 0 : timeout_s;
+    if (!top->is_reading)
+        CHECK(pthread_create(&top->reader, NULL, read_control_files, top) == 0);
+    top->is_reading = pthread_timedjoin_np(top->reader, &stats, &deadline) != 0;
+    if (stats) {
+        json_decref(top->stats);
+        top->stats = stats;
+    }
+}
+
+static int check_trace(const struct mount_top *top)
+{
+    struct stat file; /* in a bind mount of a subdirectory, .kvfs is an ordinary directory */
+    if (top->pipe >= 0 && fstat(top->pipe, &file) == 0 && S_ISFIFO(file.st_mode))
         return EXIT_OK;
     cli_error(top->cli, "cannot trace %s: %s", top->mountpoint,
               top->pipe == -EACCES   ? "only root and the user who mounted it may; run kv as one of them"
               : top->pipe == -EXDEV  ? "its kvfs runs in another PID namespace; run kv there"
               : top->pipe == -ENFILE ? "too many programs trace it; end one of them"
-              : top->pipe == -ENOENT
+              : top->pipe == -ENOENT || top->pipe >= 0
                   ? "it has no .kvfs/trace; use the mount point of a kvfs 0.3.0 or later, not a bind mount"
                   : strerror(-top->pipe));
     return EXIT_FAILED;
@@ -93,27 +128,24 @@ static void read_trace(struct mount_top *top)
         profile_add_line(&top->profile, line);
     }
     buf_consume(input, (size_t)(line - input->data));
+    if (input->len > PIPE_BUF) /* no line of a trace is that long */
+        input->len = 0;
 }
 
 /* --- reports --- */
 
 static json_int_t counter_of(const json_t *stats, const char *name) { return strtoll(row_text(stats, name), NULL, 10); }
 
-/* The trace has a call only once it has ended. A blocked one has been counted, but has no latency yet. */
+/* The trace has a call only once it has ended. */
 static void add_pending_notes(json_t *notes, json_t *stats)
 {
     for (void *at = json_object_iter(stats); at; at = json_object_iter_next(stats, at)) {
         const char *name = json_object_iter_key(at);
-        char operation[32], counter[48];
-        long long ended = 0;
-        if (sscanf(name, "latency.%31s", operation) != 1 || sscanf(row_text(stats, name), "count=%lld", &ended) != 1)
-            continue;
-        snprintf(counter, sizeof counter, "calls.%s", operation);
-        long long pending = counter_of(stats, counter) - ended - (strcmp(operation, "lookup") == 0); /* of `stats` */
-        if (pending > 0)
+        char operation[32];
+        if (sscanf(name, "waiting.%31s", operation) == 1)
             json_array_append_new(
                 notes,
-                json_sprintf("Still waiting: %lld %s%s.", pending, operation,
+                json_sprintf("Still waiting: %s %s%s.", row_text(stats, name), operation,
                              strcmp(operation, "setlkw") == 0 ? ", for a lock; `kv locks` names its holder" : ""));
     }
 }
@@ -122,9 +154,12 @@ static json_t *make_notes(const struct mount_top *top, const json_t *totals)
 {
     json_t *notes = json_array();
     const char *outage = row_text(top->stats, "outage");
-    if (row_is(top->stats, "connected", "no"))
-        json_array_append_new(notes,
-                              json_sprintf("The store is unavailable: %s.", outage[0] ? outage : "not connected"));
+    if (top->is_reading)
+        json_array_append_new(
+            notes, json_sprintf("The mount does not reply: kvfs (pid %s) is stopped, or waits for the store.",
+                                row_text(top->stats, "pid")));
+    if (outage[0] && strcmp(outage, "none") != 0)
+        json_array_append_new(notes, json_sprintf("Outage: %s.", outage));
     if (!top->profile.has_details)
         json_array_append_new(notes,
                               json_string("This mount runs kvfs 0.3.0, which does not report which calls waited. "
@@ -151,43 +186,26 @@ static void add_rows(json_t *report, json_t *window, const char *name)
 static void update_report(struct mount_top *top)
 {
     json_int_t old_recalls = counter_of(top->stats, "recalls.received");
-    json_t *stats = top->has_ended ? NULL : read_fields(top, "stats");
-    if (stats) {
-        json_decref(top->stats);
-        top->stats = stats;
-    }
+    if (!top->has_ended)
+        update_stats(top, READ_TIMEOUT_S);
     top->frames++;
-    int64_t intervals = MIN(top->frames, MAX(WINDOW_MS / top->interval_ms, 1));
-    json_t *window = profile_end_interval(&top->profile, counter_of(top->stats, "recalls.received") - old_recalls,
-                                          (size_t)intervals);
+    json_t *window = profile_sum_window(&top->profile, (json_int_t)(uv_now(top->cli->loop) - top->report_ms),
+                                        counter_of(top->stats, "recalls.received") - old_recalls);
+    top->report_ms = uv_now(top->cli->loop);
     const json_t *totals = json_object_get(json_object_get(window, "mount"), "all");
-    json_decref(top->report);
-    top->report =
+    json_decref(top->screen.content);
+    top->screen.content =
         json_pack("{s:o,s:I,s:I,s:o,s:I,s:I,s:o,s:o}", "mountpoint", row_string(bytes_of(top->mountpoint)), "window_ms",
-                  (json_int_t)(intervals * top->interval_ms), "calls", row_integer(totals, "calls"), "waited",
+                  row_integer(totals, "window_ms"), "calls", row_integer(totals, "calls"), "waited",
                   top->profile.has_details ? json_integer(row_integer(totals, "waited")) : json_null(), "recalls",
                   row_integer(totals, "recalls"), "lost_calls", row_integer(totals, "lost_calls"), "notes",
                   make_notes(top, totals), "hints", hints_find(window, top->config, top->stats));
-    add_rows(top->report, window, "operations");
-    add_rows(top->report, window, "paths");
+    add_rows(top->screen.content, window, "operations");
+    add_rows(top->screen.content, window, "paths");
     json_decref(window);
 }
 
 /* --- the loop --- */
-
-static void print_frame(const struct mount_top *top, struct frame_size size, void (*print)(struct bytes lines))
-{
-    struct buf lines = {0};
-    if (top->report)
-        mount_frame_render(top->report, size, top->has_color, &lines);
-    print(buf_bytes(&lines));
-    buf_close(&lines);
-}
-
-static void on_redraw(struct screen *screen)
-{
-    print_frame(container_of(screen, struct mount_top, screen), screen_size(), screen_draw);
-}
 
 static void stop(struct mount_top *top)
 {
@@ -196,7 +214,7 @@ static void stop(struct mount_top *top)
     if (!top->is_full_screen)
         return;
     screen_close(&top->screen);
-    print_frame(top, screen_size(), output_bytes); /* so that a hint can be copied */
+    screen_print(&top->screen, SCREEN_KEEP); /* so that a hint can be copied */
 }
 
 static void on_quit(struct screen *screen) { stop(container_of(screen, struct mount_top, screen)); }
@@ -207,12 +225,12 @@ static void on_timer(uv_timer_t *timer)
     read_trace(top);
     update_report(top);
     if (top->is_full_screen) {
-        on_redraw(&top->screen);
+        screen_print(&top->screen, SCREEN_REDRAW);
     } else if (top->cli->json) {
-        output_json(json_incref(top->report));
+        output_json(json_incref(top->screen.content));
     } else {
         output_bytes(bytes_of(top->frames > 1 ? "\n" : ""));
-        print_frame(top, (struct frame_size){PLAIN_WIDTH, 0}, output_bytes);
+        screen_print(&top->screen, SCREEN_PLAIN);
     }
     if (output_failed() || top->has_ended || top->frames == top->count)
         stop(top);
@@ -229,20 +247,24 @@ static void on_readable(uv_poll_t *poll, int status, int events)
 
 static int watch(struct mount_top *top)
 {
-    top->config = read_fields(top, "config");
-    top->stats = read_fields(top, "stats");
-    if (!top->config || !top->stats) {
-        cli_error(top->cli, "cannot read %s/.kvfs: %s", top->mountpoint, strerror(errno));
+    update_stats(top, START_TIMEOUT_S);
+    if (top->is_reading) {
+        cli_error(top->cli, "%s does not reply; check whether kvfs or its store is stopped", top->mountpoint);
+        return EXIT_UNREACHABLE;
+    }
+    if (check_trace(top) != EXIT_OK)
+        return EXIT_FAILED;
+    if (!top->stats) {
+        cli_error(top->cli, "cannot read %s/.kvfs: %s", top->mountpoint, strerror(top->read_error));
         return EXIT_FAILED;
     }
-    const char *flags = row_text(top->config, "mount"); /* missing if another program has mounted the device */
-    top->profile.is_shared = !flags[0] || strstr(flags, "allow_other");
     top->profile.sees_closes = !row_is(top->config, "nolock", "yes") || row_is(top->config, "direct_io", "yes");
     CHECK(uv_poll_init(top->cli->loop, &top->poll, top->pipe) == 0);
     uv_timer_init(top->cli->loop, &top->timer);
     top->poll.data = top->timer.data = top;
     uv_poll_start(&top->poll, UV_READABLE, on_readable);
     uv_update_time(top->cli->loop);
+    top->report_ms = uv_now(top->cli->loop);
     uv_timer_start(&top->timer, on_timer, top->interval_ms, top->interval_ms);
     if (top->is_full_screen)
         screen_open(&top->screen, top->cli->loop);
@@ -254,7 +276,8 @@ static int watch(struct mount_top *top)
 
 int mount_top_run(struct cli *cli, const char *path, uint32_t interval_ms, int64_t count)
 {
-    struct mount_path mount;
+    static struct mount_path mount; /* a blocked reader outlives this function, and ends with the process */
+    static struct mount_top top;
     struct errmsg errmsg;
     if (mount_path_find(path, &mount, &errmsg) < 0) {
         cli_error(cli, "%s", errmsg.text);
@@ -264,23 +287,24 @@ int mount_top_run(struct cli *cli, const char *path, uint32_t interval_ms, int64
         cli_error(cli, "cannot trace %s: a mount of Redis has no trace; use redis-cli monitor", mount.mountpoint);
         return EXIT_FAILED;
     }
-    const char *no_color = getenv("NO_COLOR");
-    struct mount_top top = {.cli = cli,
-                            .mountpoint = mount.mountpoint,
-                            .profile = {.viewer = geteuid(), .own_pid = getpid()},
-                            .screen = {.on_redraw = on_redraw, .on_quit = on_quit},
-                            .interval_ms = interval_ms,
-                            .count = count,
-                            .is_full_screen = !cli->json && screen_is_available()};
-    top.has_color = top.is_full_screen && !(no_color && no_color[0]);
-    if (open_trace(&top) != EXIT_OK)
-        return EXIT_FAILED;
+    top = (struct mount_top){.cli = cli,
+                             .mountpoint = mount.mountpoint,
+                             .profile = {.viewer = geteuid(), .own_pid = getpid()},
+                             .screen = {.render = mount_frame_render, .on_quit = on_quit},
+                             .interval_ms = interval_ms,
+                             .count = count,
+                             .is_full_screen = !cli->json && screen_is_available()};
     int exit_code = watch(&top);
-    close(top.pipe);
+    if (top.is_reading) {
+        pthread_detach(top.reader);
+        return exit_code;
+    }
+    if (top.pipe >= 0)
+        close(top.pipe);
     buf_close(&top.input);
     profile_close(&top.profile);
     json_decref(top.config);
     json_decref(top.stats);
-    json_decref(top.report);
+    json_decref(top.screen.content);
     return exit_code;
 }

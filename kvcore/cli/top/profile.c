@@ -5,17 +5,20 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
 
 enum {
     SMALL_WRITE_BYTES = 64 << 10, /* the write buffer merges at least eight such writes into one request */
     BUSY_DIR_FETCHES = 8,         /* lazydirtimes takes effect after this many changes in a second */
+    INTERVAL_MS_MIN = 1000,
+    WINDOW_MS_MIN = 9500,
 };
 
 struct call {
     unsigned uid;
     int pid;
     char reply[8], kind[8], second[20], program[16], operation[24], result[24];
-    double seconds;
+    double start, seconds;
     const char *path;
     long long offset, size;
 };
@@ -23,7 +26,6 @@ struct call {
 void profile_close(struct profile *profile)
 {
     json_decref(profile->intervals);
-    json_decref(profile->current);
     json_decref(profile->files);
 }
 
@@ -50,11 +52,14 @@ static const char *split_path(char *text)
 static bool parse_call(char *line, bool has_details, struct call *call)
 {
     int start = 0, len = 0;
+    struct tm utc = {0};
     if (has_details && sscanf(line, "%u %7s %7s %n", &call->uid, call->reply, call->kind, &start) != 3)
         return false;
-    if (sscanf(line + start, "%19s%*s %d %15s %23s %23s %lf %n", call->second, &call->pid, call->program,
-               call->operation, call->result, &call->seconds, &len) != 6)
+    if (sscanf(line + start, "%19s%lfZ %d %15s %23s %23s %lf %n", call->second, &call->start, &call->pid, call->program,
+               call->operation, call->result, &call->seconds, &len) != 7 ||
+        !strptime(call->second, "%FT%T", &utc))
         return false;
+    call->start += (double)timegm(&utc);
     call->path = line + start + len;
     (void)sscanf(split_path(line + start + len), "offset=%lld size=%lld", &call->offset, &call->size);
     return true;
@@ -86,10 +91,20 @@ static void add(json_t *row, const char *field, json_int_t amount)
         json_object_set_new(row, field, json_integer(amount));
 }
 
+/* Keeps the maximum of `last`, and the minimum of any other field. */
+static void keep_extreme(json_t *row, const char *field, double value)
+{
+    double old = row_number(row, field);
+    if (isnan(old) || (strcmp(field, "last") == 0 ? value > old : value < old))
+        row_set_real(row, field, value);
+}
+
 static json_t *open_totals(struct profile *profile)
 {
+    if (!profile->intervals)
+        profile->intervals = json_array();
     if (!profile->current)
-        profile->current = json_object();
+        json_array_insert_new(profile->intervals, 0, profile->current = json_object());
     return open_object(open_object(profile->current, "mount"), "all");
 }
 
@@ -138,6 +153,19 @@ static const char *classify(struct profile *profile, const struct call *call, bo
     return has_waited && row_integer(profile->files, call->path) > 1 ? "bufferable_writes" : NULL;
 }
 
+static void add_evidence(json_t *row, const struct call *call, const char *counter)
+{
+    double gap = call->start - row_number(row, "last");
+    if (gap > 0)
+        keep_extreme(row, "gap", gap);
+    keep_extreme(row, "first", call->start);
+    keep_extreme(row, "last", call->start + call->seconds);
+    if (!counter)
+        return;
+    add(open_object(row, counter), "calls", 1);
+    add(open_object(row, counter), "time_us", (json_int_t)(call->seconds * 1e6 + 0.5));
+}
+
 void profile_add_line(struct profile *profile, char *line)
 {
     struct call call = {0};
@@ -149,8 +177,9 @@ void profile_add_line(struct profile *profile, char *line)
     if (is_one_of(&call, " forget batch_forget release releasedir interrupt ")) /* no program waits for these */
         return;
     bool has_waited = strcmp(call.reply, "waited") == 0;
-    bool shows_path = !profile->viewer || !profile->is_shared || (profile->has_details && call.uid == profile->viewer);
+    bool shows_path = !profile->viewer || (profile->has_details && call.uid == profile->viewer);
     const char *counter = profile->has_details ? classify(profile, &call, has_waited) : NULL;
+    add(totals, "appends", strcmp(call.kind, "append") == 0 || strcmp(call.kind, "sync") == 0); /* sync may append */
     char pid[16];
     snprintf(pid, sizeof pid, "%d", call.pid);
     json_t *rows[] = {
@@ -163,8 +192,8 @@ void profile_add_line(struct profile *profile, char *line)
         add(rows[i], "time_us", (json_int_t)(call.seconds * 1e6 + 0.5));
         if (profile->has_details)
             add(rows[i], "waited", has_waited);
-        if (counter && i < 2)
-            add(rows[i], counter, 1);
+        if (i < 2)
+            add_evidence(rows[i], &call, counter);
     }
 }
 
@@ -179,22 +208,24 @@ static void merge(json_t *sum, json_t *part)
             merge(open_object(sum, key), value);
         else if (json_is_integer(value))
             add(sum, key, json_integer_value(value));
+        else if (json_is_real(value))
+            keep_extreme(sum, key, json_real_value(value));
         else
             json_object_set(sum, key, value);
     }
 }
 
-json_t *profile_end_interval(struct profile *profile, json_int_t recalls, size_t count)
+json_t *profile_sum_window(struct profile *profile, json_int_t elapsed_ms, json_int_t recalls)
 {
-    add(open_totals(profile), "recalls", recalls);
-    if (!profile->intervals)
-        profile->intervals = json_array();
-    json_array_append_new(profile->intervals, profile->current);
-    profile->current = NULL;
-    if (json_array_size(profile->intervals) > count)
-        json_array_remove(profile->intervals, 0);
-    json_t *sum = json_object();
-    for (size_t i = 0; i < json_array_size(profile->intervals); i++)
-        merge(sum, json_array_get(profile->intervals, i));
+    json_t *totals = open_totals(profile), *sum = json_object();
+    add(totals, "recalls", recalls);
+    add(totals, "window_ms", elapsed_ms);
+    if (row_integer(totals, "window_ms") >= INTERVAL_MS_MIN)
+        profile->current = NULL;
+    for (size_t i = 0; i < json_array_size(profile->intervals);)
+        if (row_integer(open_object(open_object(sum, "mount"), "all"), "window_ms") < WINDOW_MS_MIN)
+            merge(sum, json_array_get(profile->intervals, i++));
+        else
+            json_array_remove(profile->intervals, i);
     return sum;
 }

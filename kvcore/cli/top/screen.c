@@ -12,7 +12,7 @@
 #define ENTER "\033[?1049h\033[?25l\033[?7l"
 #define LEAVE "\033[?7h\033[?25h\033[?1049l"
 
-enum { KEY_CTRL_L = 12, SIZE_MAX_CELLS = 1000 };
+enum { KEY_CTRL_L = 12, SIZE_MAX_CELLS = 1000, PLAIN_WIDTH = 200 };
 
 static const int signal_numbers[SCREEN_SIGNALS] = {SIGWINCH, SIGCONT, SIGTSTP, SIGINT, SIGTERM, SIGHUP, SIGQUIT};
 
@@ -52,7 +52,7 @@ static void on_signal(uv_signal_t *handle, int number)
     }
     if (number != SIGWINCH)
         enter(screen);
-    screen->on_redraw(screen);
+    screen_print(screen, SCREEN_REDRAW);
 }
 
 static void on_keys(uv_poll_t *handle, int status, int events)
@@ -66,7 +66,7 @@ static void on_keys(uv_poll_t *handle, int status, int events)
     if (len <= 0 || memchr(keys, 'q', (size_t)len))
         screen->on_quit(screen);
     else if (memchr(keys, KEY_CTRL_L, (size_t)len))
-        screen->on_redraw(screen);
+        screen_print(screen, SCREEN_REDRAW);
 }
 
 bool screen_is_available(void)
@@ -106,7 +106,7 @@ void screen_close(struct screen *screen)
     close(screen->tty);
 }
 
-struct frame_size screen_size(void)
+static struct frame_size screen_size(void)
 {
     struct winsize size;
     if (ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) < 0 || !size.ws_col || !size.ws_row)
@@ -115,7 +115,7 @@ struct frame_size screen_size(void)
                                size.ws_row < SIZE_MAX_CELLS ? size.ws_row : SIZE_MAX_CELLS};
 }
 
-void screen_draw(struct bytes lines)
+static void screen_draw(struct bytes lines)
 {
     struct buf out = {0};
     int row = 1;
@@ -128,4 +128,16 @@ void screen_draw(struct bytes lines)
         CHECK(buf_printf(&out, "\033[%dH\033[J", row) == 0);
     send_text(buf_bytes(&out));
     buf_close(&out);
+}
+
+void screen_print(const struct screen *screen, enum screen_mode mode)
+{
+    const char *no_color = getenv("NO_COLOR");
+    bool is_plain = mode == SCREEN_PLAIN;
+    struct buf lines = {0};
+    if (screen->content)
+        screen->render(screen->content, is_plain ? (struct frame_size){PLAIN_WIDTH, 0} : screen_size(),
+                       !is_plain && !(no_color && no_color[0]), &lines);
+    (mode == SCREEN_REDRAW ? screen_draw : output_bytes)(buf_bytes(&lines));
+    buf_close(&lines);
 }

@@ -13,8 +13,9 @@
 enum { SCREEN_SIGNALS = 7 };
 
 struct screen {
-    void (*on_redraw)(struct screen *screen); /* the size has changed, or the contents are lost */
-    void (*on_quit)(struct screen *screen);   /* the user has pressed q, or the terminal is gone */
+    void (*render)(const json_t *content, struct frame_size size, bool has_color, struct buf *out);
+    json_t *content;                        /* what `render` shows, or NULL; belongs to the caller */
+    void (*on_quit)(struct screen *screen); /* the user has pressed q, or the terminal is gone */
     /* The fields below are private. */
     int tty; /* the controlling terminal, for keys; -1 if there is none */
     struct termios saved;
@@ -29,9 +30,12 @@ bool screen_is_available(void);
 void screen_open(struct screen *screen, uv_loop_t *loop);
 void screen_close(struct screen *screen);
 
-struct frame_size screen_size(void);
+enum screen_mode {
+    SCREEN_REDRAW, /* replaces the contents of the open screen */
+    SCREEN_KEEP,   /* prints the same frame after screen_close */
+    SCREEN_PLAIN,  /* for output that is not a terminal */
+};
 
-/* Replaces the contents with these lines, each of which ends with a newline. */
-void screen_draw(struct bytes lines);
+void screen_print(const struct screen *screen, enum screen_mode mode);
 
 #endif

@@ -1,10 +1,12 @@
 #include "kvcore/cli/top/table.h"
 
+#include "kvcore/base/utf8.h"
 #include "kvcore/status/row.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/text/progress.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 #include <time.h>
 
 enum { GAP = 2, TEXT_WIDTH_MIN = 21 /* an IPv4 address with its port */, TEXT_WIDTH_LAST = 8 };
@@ -93,7 +95,7 @@ static int total_width(const struct table *table, int text_max)
     for (int i = 0; table->columns[i].title; i++) {
         int width = table->widths[i];
         if (width)
-            total += GAP + (table->columns[i].format == CELL_TEXT && width > text_max ? text_max : width);
+            total += GAP + (table->columns[i].format <= CELL_PATH && width > text_max ? text_max : width);
     }
     return total;
 }
@@ -119,7 +121,7 @@ void table_fit(struct table *table, size_t count, int width)
     while (text_max > TEXT_WIDTH_LAST && total_width(table, text_max) > width)
         text_max--;
     for (int i = 0; table->columns[i].title; i++)
-        if (table->columns[i].format == CELL_TEXT && table->widths[i] > text_max)
+        if (table->columns[i].format <= CELL_PATH && table->widths[i] > text_max)
             table->widths[i] = text_max;
 }
 
@@ -138,6 +140,13 @@ void table_add_row(const struct table *table, const json_t *row, int end, struct
         if (at >= end)
             return;
         line_pad(line, at);
+        if (column->format == CELL_PATH && row && line_width_of(text) > width) {
+            while (line_width_of(text) >= width) {
+                size_t len = MAX(utf8_len(text, 0), 1);
+                text = bytes_make(text.data + len, text.len - len);
+            }
+            line_add(line, cell.style, bytes_of("~"), end - at++);
+        }
         line_add(line, cell.style, text, (start + width < end ? start + width : end) - at);
         start += width + GAP;
     }

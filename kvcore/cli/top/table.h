@@ -13,6 +13,7 @@ enum { TABLE_COLUMNS_MAX = 20 };
 /* The formats from CELL_COUNT on are aligned to the right. */
 enum cell_format {
     CELL_TEXT,
+    CELL_PATH, /* like a text, but is cut on the left */
     CELL_STATE,
     CELL_CLOCK, /* milliseconds since 1970 */
     CELL_COUNT,

@@ -7,6 +7,7 @@ load ../../lib/expect
 setup() {
     setup_kvfs
     M=$T/mnt
+    unset KV_MOUNT_OPTIONS
 }
 
 counter() { sed -n "s/^$1: //p" "$M/.kvfs/stats"; }
@@ -47,6 +48,9 @@ profile() {
     HINTS=$(frames '[.[].hints[].option] | unique | join(",")')
 }
 
+# gets_hint OPTION COUNTER COMMAND...: a stall lowers the calls' share of the time, so use this with wait_until.
+gets_hint() { profile "${@:2}" && [ "$HINTS" = "$1" ]; }
+
 @test "writeback is named for small writes, but not for synchronous ones or a log that is reopened" {
     start_server
     remount
@@ -56,8 +60,7 @@ profile() {
     [ "$HINTS" = '' ]
     profile requests.total append
     [ "$HINTS" = '' ]
-    profile requests.total write
-    [ "$HINTS" = writeback ]
+    wait_until gets_hint writeback requests.total write
     any_frame '.paths[] | [.program, .operation, .path, .calls, .waited] == ["dd", "write", "/a file", 300, 300]'
     local before=$COST
     remount writeback
@@ -71,11 +74,12 @@ profile() {
     kv set file value
     remount
     local files=()
-    for _ in {1..600}; do files+=("$M/file"); done
+    for _ in {1..300}; do files+=("$M/file"); done
     read_files() { "$@" cat "${files[@]}" >/dev/null; }
-    profile calls.total read_files
-    [ "$HINTS" = nolock ]
-    local before=$COST
+    # Each process has its own share of time, and one without a stall is enough.
+    read_often() { for _ in 1 2 3; do read_files; done; }
+    wait_until gets_hint nolock calls.total read_often
+    local before=$((COST / 3))
     profile calls.total read_files flock "$M/file"
     [ "$HINTS" = '' ]
     remount nolock
@@ -100,8 +104,9 @@ for i in range(200):
     profile requests.total use_cache a list
     [ "$HINTS" = '' ]
     remount
-    profile requests.total use_cache b
-    [ "$HINTS" = lazydirtimes ]
+    use_new_names() { use_cache "b$((++round))-"; }
+    local round=0
+    wait_until gets_hint lazydirtimes requests.total use_new_names
     local before=$COST
     remount lazydirtimes
     profile requests.total use_cache c
@@ -123,8 +128,35 @@ for i in range(200):
     start_top
     wait_until fusermount3 -u "$M"
     wait_until process_ended "$TOP"
+    local status=0
+    wait "$TOP" || status=$?
+    [ "$status" = 3 ]
     grep -q 'was unmounted' "$T/top.err"
     exits 2 'not inside a kvfs mount' kv top "$M"
+}
+
+@test "a wait for the cache lease is shown, and a stopped kvfs does not block the command" {
+    start_server
+    kv set file value
+    remount
+    start_top
+    exec 4<"$M/file" # reopening it needs no lookup, which would go to the server
+    kill -STOP "$SERVER_PID"
+    while [ ! -e "$T/done" ]; do head -c 0 /dev/fd/4; done 3>&- &
+    local reader=$! daemon
+    WAIT_S=20 wait_until any_frame '.notes[] | test("^Still waiting: 1 (open|getattr)")' || frames '.[-1]' >"$T/missed"
+    touch "$T/done"
+    kill -CONT "$SERVER_PID"
+    wait "$reader"
+    exec 4<&-
+    fails cat "$T/missed"
+    wait_until any_frame '.operations[] | .program == "head" and .waited > 0 and .time_us >= 1000000'
+    daemon=$(counter pid)
+    kill -STOP "$daemon"
+    last_frame_is_stalled() { frames '.[-1].notes | any(test("^The mount does not reply"))' >/dev/null; }
+    wait_until last_frame_is_stalled || { kill -CONT "$daemon" && false; }
+    kill -CONT "$daemon"
+    kill "$TOP"
 }
 
 @test "an ordinary user sees the calls on the own embedded store, but no other user's paths" {
