@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import harness
+from filesystems import has_mount_option
 from harness import Runner, progress
 from report import Report
 
@@ -180,7 +181,7 @@ ROWS = [
 
 def run(runner: Runner, options: argparse.Namespace, report: Report) -> None:
     first = len(report.rows)
-    has_option = "lazydirtimes" in runner.run(os.path.join(harness.BIN, "kvfs"), "--help")
+    has_option = has_mount_option(runner, "lazydirtimes")
     for row in ROWS:
         for mount_options, target in zip(["rw", "lazydirtimes"] if has_option else ["rw"], row.targets):
             title = row.title if mount_options == "rw" else f"{row.title}, -o {mount_options}"
