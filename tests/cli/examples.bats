@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Runs the examples of `kv help COMMAND`. Nodes on loopback replace host1 to host4.
+# Runs the examples of `kv help COMMAND` and of the daemons' --help. Nodes on loopback replace host1 to host4.
 
 load ../lib/common
 load ../lib/expect
@@ -68,8 +68,32 @@ commands() { kv help | sed -n 's/^  \([a-z]\+\) .*/\1/p'; }
     wait $!
 }
 
+# Prints the indented lines of a daemon's help from the heading $2 on, with loopback addresses and paths below $T.
+daemon_help() {
+    $1 --help | sed -E "1,/^$2/d; /^\$/,\$d; s/ +#.*//; s/host([1-4])/127.0.0.\\1/g; s, /(etc/kvfs|var/lib|mnt)/, $T/,"
+}
+
+@test "the examples of the daemons pass the check of their settings" {
+    local program line
+    mkdir kv logs redis
+    echo secret >password
+    echo 'dir = data' >kvcored.conf
+    echo 'store = kv://127.0.0.1' >kvproxy.conf
+    daemon_help kvsentinel 'A minimal FILE' >kvsentinel.conf
+    for program in kvcored kvproxy kvsentinel kvfs; do
+        daemon_help $program Examples: | grep "^  $program " >lines
+        while read -ra line; do
+            if [ $program = kvfs ]; then
+                exits 0 '' mount.kvfs "${line[@]:1}" -f
+            else
+                exits 0 'is valid' "${line[@]}" --check-config
+            fi
+        done <lines
+    done
+}
+
 # The commands that need other hosts stop at the missing directory, after they have checked their arguments. Those that
-# would change /etc stop at --help. setup_hosts.bats runs them all.
+# ssh would run on another host only print their help.
 @test "the examples of setup work, as far as they need no other host" {
     local line
     while read -r line; do
