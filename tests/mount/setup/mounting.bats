@@ -175,6 +175,21 @@ allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN
     echo v >"$M/file"
 }
 
+@test "a restored snapshot is not announced as new, and a store without persistence gets no advice" {
+    is_long
+    mount_kvfs "$T/data" "$M" -o snapshot-at-exit=yes
+    echo v >"$M/file"
+    umount_kvfs "$M"
+    mkdir -m 700 "$T/restored"
+    cp "$T"/data/*.rdb "$T/restored"
+    mount_kvfs "$T/restored" "$M"
+    is v cat "$M/file"
+    umount_kvfs "$M"
+    fails grep 'new, empty embedded store in .*/restored' "$T/kvfs.log"
+    mount_kvfs "$T/cache" "$M" -o persistence=none
+    grep 'new, empty embedded store in .*/cache$' "$T/kvfs.log"
+}
+
 @test "kvfs closes its output once the mount is up" {
     timeout 20 kvfs "$T/data" "$M" 2>&1 3>&- | timeout 10 cat >"$T/out"
     is 1 grep -c '' "$T/out"
