@@ -6,9 +6,10 @@
 #include <string.h>
 #include <strings.h>
 
+/* Searches the rest of the message, because a list of hosts may contain spaces. */
 static void redact_query(char *url)
 {
-    for (char *value = url; (value = memmem(value, strcspn(value, " \n"), "password=", 9));) {
+    for (char *value = url; (value = strstr(value, "password="));) {
         value += 9;
         char *end = value + strcspn(value, "& \n");
         if (end == value || strncmp(value, "PASSWORD", 8) == 0)
@@ -27,10 +28,11 @@ static bool is_redis_scheme(const char *message, const char *separator)
     return strncasecmp(scheme, "redis", 5) == 0;
 }
 
-/* A URL ends at a space. Its password may contain '@' and '/', because a user who mistypes a URL may not have escaped
+/* A login ends at a space. Its password may contain '@' and '/', because a user who mistypes a URL may not have escaped
  * them. Two things stay: kv://HOST:PORT/DIRECTORY@2, and the placeholder in a message that explains the syntax. */
 void redact_message(char *message)
 {
+    redact_query(strchrnul(message, '?')); /* a URL that a shell has split at a space has no scheme */
     for (char *url = message; (url = strstr(url, "://"));) {
         bool is_redis = is_redis_scheme(message, url);
         url += 3;

@@ -132,7 +132,8 @@ static const struct command commands[] = {
      run_rm},
     {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory atomically",
      "As with rename(2), an existing TO is replaced. Between two shards of a cluster, large directories, hard\n"
-     "links and --exchange fail with EXDEV; see \"Renames between shards\" in kv(1).\n\n"
+     "links, directories with or below a time to live, and --exchange fail with EXDEV. So does a key with a\n"
+     "symbolic link to another shard. See \"Renames between shards\" in kv(1).\n\n"
      "  -n, --no-replace    fail if TO exists\n"
      "  --exchange          swap FROM and TO\n",
      run_mv},

@@ -101,11 +101,23 @@ static void suggest_option(const char *program, const char *arg, const struct op
     exit(STATUS_USAGE);
 }
 
-/* argp has no hook for matching names or for a second help text, so a getopt pass over the same options comes first. It
- * expands abbreviations, prints the summary, and turns --help=all into argp's --help. argp reports most errors. */
-static void scan_options(const char *program, const char *summary, const struct argp_option *options, int argc,
-                         char **argv)
+/* argp_help omits argp's own options, so this can describe both forms of --help. */
+static void print_full_help(const char *program, const struct argp *argp)
 {
+    static const struct argp_option options[] = {
+        {.name = "help", .key = '?', .doc = "print examples and the common options", .group = -1},
+        {.name = "help=all", .key = HELP_KEY, .doc = "print this list"},
+        {.name = "usage", .key = HELP_KEY + 1, .doc = "print only the names of the options"},
+        {0}};
+    const struct argp_child children[] = {{.argp = argp}, {.argp = &(struct argp){.options = options}}, {0}};
+    argp_help(&(struct argp){.children = children}, stdout, ARGP_HELP_STD_HELP, (char *)program);
+}
+
+/* argp has no hook for matching names or for a second help text, so a getopt pass over the same options comes first. It
+ * expands abbreviations, and prints both help texts. argp reports most errors. */
+static void scan_options(const char *program, const char *summary, const struct argp *argp, int argc, char **argv)
+{
+    const struct argp_option *options = argp->options;
     enum { ARGP_BUILTINS = 3, OPTIONS_MAX = SETTINGS_MAX + 8 };
     struct option longs[ARGP_BUILTINS + OPTIONS_MAX + 1] = {{"help", optional_argument, NULL, HELP_KEY},
                                                             {.name = "usage"},
@@ -135,9 +147,8 @@ static void scan_options(const char *program, const char *summary, const struct 
             exit(STATUS_USAGE);
         }
         if (key == HELP_KEY) {
-            static char help[] = "--help";
-            argv[optind - 1] = help;
-            return;
+            print_full_help(program, argp);
+            exit(0);
         }
         if (key == '?' && !optopt && strncmp(argv[optind - 1], "--", 2) == 0)
             suggest_option(program, argv[optind - 1], longs);
@@ -147,7 +158,7 @@ static void scan_options(const char *program, const char *summary, const struct 
 void command_line_run_argp(const char *program, const char *summary, const struct argp *argp, int argc, char **argv,
                            void *input)
 {
-    scan_options(program, summary, argp->options, argc, argv);
+    scan_options(program, summary, argp, argc, argv);
     argp_err_exit_status = STATUS_USAGE;
     FILE *original = redact_stderr_begin();
     argp_parse(argp, argc, argv, 0, NULL, input);

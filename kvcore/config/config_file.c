@@ -135,10 +135,9 @@ static int parse_bare_list(struct file_parser *parser, const struct scope *scope
     return rc;
 }
 
-/* A setting with a syntax of its own, such as members, gets a list as one comma-separated text. */
 static bool accepts_list(const struct setting *setting)
 {
-    return setting->capacity || (setting->type == SETTING_CUSTOM && !(setting->flags & SETTING_READS_FILE));
+    return setting->capacity || (setting->flags & SETTING_COMMA_LIST);
 }
 
 /* Starts after the name. */

@@ -44,6 +44,7 @@ enum setting_flag {
     SETTING_LIVE = 1 << 5,       /* can change at run time: the daemon applies it after `kv config set` or a reload */
     SETTING_SECRET = 1 << 6,     /* the value may contain a password, so it is never shown or logged */
     SETTING_ALIAS = 1 << 7,      /* sets the field of another row, under whose name a reload reports a change */
+    SETTING_COMMA_LIST = 1 << 8, /* has a single field, but a file may write a list: `parse` gets it as "a,b" */
 };
 
 enum tristate { TRISTATE_UNSET, TRISTATE_NO, TRISTATE_YES };

@@ -78,7 +78,8 @@ static const struct setting rows[] = {
     {"listen", SETTING_CUSTOM, SETTING_LIST(struct config, listen, listen_count), .letter = 'l',
      .parse = daemon_settings_parse_listen, .format = daemon_settings_format_listen, .default_port = KV_PORT_DEFAULT,
      .placeholder = "HOST:PORT",
-     .help = "listen on this address; may be repeated; port 0: any free port (default: 127.0.0.1:7400)"},
+     .help = "listen on this address; may be repeated; port 0: any free port "
+             "(default: 127.0.0.1:7400; with members, all addresses)"},
     {DAEMON_SETTING_UNIX(struct config)},
     {"http", SETTING_INCLUDE, FIELD(http), .table = &http_settings_table},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_member_table},
@@ -88,12 +89,12 @@ static const struct setting rows[] = {
     {"busy-poll", SETTING_TRISTATE, FIELD(busy_poll),
      .help = "poll briefly after a reply, which lowers latency but uses more CPU time (default yes)"},
     {"members", SETTING_CUSTOM, FIELD(members), .parse = parse_nodes, .format = setting_format_string,
-     .placeholder = "HOST:PORT,...",
+     .placeholder = "HOST:PORT,...", .flags = SETTING_COMMA_LIST,
      .help = "form a replicated store with automatic failover; the same list on every node"},
     {"first-shard", SETTING_TRISTATE, FIELD(first_shard),
      .help = "no: the members form a further shard, and wait for kv cluster add (default yes)"},
     {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_nodes, .format = setting_format_string,
-     .placeholder = "HOST:PORT,...",
+     .placeholder = "HOST:PORT,...", .flags = SETTING_COMMA_LIST,
      .help = "join the shard of these nodes, unless this node already belongs to a shard"},
     {"shard-member", SETTING_TRISTATE, FIELD(shard_member),
      .help = "this node belongs to a shard or cluster, so it never serves as an empty store by itself"},
@@ -180,7 +181,7 @@ static const char summary[] =
     "\n"
     "Common options:\n"
     "  -d, --dir DIR              the data directory; without one, the keys are lost at exit\n"
-    "  -l, --listen HOST:PORT     listen on this address (default: 127.0.0.1:7400)\n"
+    "  -l, --listen HOST:PORT     listen here (default: 127.0.0.1:7400; with --members, all addresses)\n"
     "  --password-file FILE       require the password in the first line of FILE\n"
     "  --maxmemory SIZE           limit the memory for keys and values, such as 4gb\n"
     "  --maxmemory-policy POLICY  at the limit, noeviction (default) rejects writes; allkeys-lru evicts\n"
@@ -292,20 +293,32 @@ static int check_reachable(const struct config *config, struct errmsg *errmsg)
     return 0;
 }
 
+#define LISTED_IN_TWO_CASES "members lists %s twice; host names ignore letter case"
+
+static bool find_duplicate_member(const struct config *config, bool ignores_case, char ret_name[MEMBER_ADDRESS_BYTES])
+{
+    char list[sizeof config->members];
+    for (size_t i = 0; i < sizeof list; i++)
+        list[i] = ignores_case ? (char)tolower((unsigned char)config->members[i]) : config->members[i];
+    for (const char *entry = list, *end; (end = strchr(entry, ',')); entry = end + 1) {
+        snprintf(ret_name, MEMBER_ADDRESS_BYTES, "%.*s", (int)(end - entry), entry);
+        if (formation_list_contains(end + 1, ret_name))
+            return true;
+    }
+    return false;
+}
+
 static int check_members(const struct config *config, struct errmsg *errmsg)
 {
     _Static_assert((int)ADDRESS_NODES_MAX <= (int)SHARD_MEMBERS_MAX, "every listed node becomes a member");
     if (!strchr(config->members, ','))
         return errmsg_set(errmsg, -EINVAL, "members needs at least two nodes, and three for a failover");
-    char name[MEMBER_ADDRESS_BYTES], lowercase[sizeof config->members];
-    for (size_t i = 0; i < sizeof lowercase; i++)
-        lowercase[i] = (char)tolower((unsigned char)config->members[i]);
-    for (const char *entry = lowercase, *end; (end = strchr(entry, ',')); entry = end + 1) {
-        snprintf(name, sizeof name, "%.*s", (int)(end - entry), entry);
-        if (formation_list_contains(end + 1, name))
-            return errmsg_set(errmsg, -EINVAL, "members lists %s twice%s", name,
-                              strcmp(lowercase, config->members) ? "; host names ignore letter case" : "");
-    }
+    char name[MEMBER_ADDRESS_BYTES];
+    if (find_duplicate_member(config, false, name))
+        return errmsg_set(errmsg, -EINVAL, "members lists %s twice", name);
+    /* 0.3.0 accepted such a list, so a shard that was formed with it must still start. */
+    if (find_duplicate_member(config, true, name) && !replication_has_shard_file(config->dir))
+        return errmsg_set(errmsg, -EINVAL, LISTED_IN_TWO_CASES, name);
     if (config->restored)
         return errmsg_set(errmsg, -EINVAL,
                           "restored would make this member a second primary: remove restored to rejoin the store, or "
@@ -348,7 +361,10 @@ int config_check(const struct config *config, struct errmsg *errmsg)
 
 void config_warn(const struct config *config)
 {
+    char name[MEMBER_ADDRESS_BYTES];
     store_config_warn(&config->store, config->dir[0]);
+    if (find_duplicate_member(config, true, name))
+        log_warning(LISTED_IN_TWO_CASES, name);
     if (config->first_shard != TRISTATE_UNSET && !config->members[0])
         log_warning("first-shard has no effect without members: set members to the nodes of this shard");
     if (config->sub_replica && !config->replica_of[0])

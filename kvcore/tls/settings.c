@@ -79,7 +79,7 @@ static const struct setting client_rows[] = {
     {"tls-ca-cert-file", SETTING_PATH, FIELD(ca), .parse = parse_absolute_path,
      .help = "the CAs that verify the certificates of peers"},
     {"tls-protocols", SETTING_CUSTOM, .parse = parse_protocols, .format = format_protocols, .placeholder = "VERSIONS",
-     .help = "TLSv1.3 (default) or TLSv1.2+TLSv1.3"},
+     .flags = SETTING_COMMA_LIST, .help = "TLSv1.3 (default) or TLSv1.2+TLSv1.3"},
     {0},
 };
 

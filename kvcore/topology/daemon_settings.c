@@ -9,17 +9,23 @@
 #include <stdlib.h>
 #include <string.h>
 
+int daemon_settings_reject_port(const struct setting_input *input, struct errmsg *errmsg)
+{
+    unsigned long given = strtoul(input->text, NULL, 10);
+    int port = given <= UINT16_MAX ? (int)given : input->setting->default_port;
+    return errmsg_set(
+        errmsg, -EINVAL,
+        "%s takes HOST:PORT, not only a port: write 127.0.0.1:%d for this host, or 0.0.0.0:%d for all hosts",
+        input->setting->name, port, port);
+}
+
 int daemon_settings_parse_listen(const struct setting_input *input, struct errmsg *errmsg)
 {
     if (!input->text[0])
         return errmsg_set(errmsg, -EINVAL, "%s takes HOST:PORT, but is empty", input->setting->name);
     /* The resolver would read a port as the address 0.0.x.y. It reads 0 as 0.0.0.0, which is valid. */
-    unsigned long port = input->text[strspn(input->text, "0123456789")] ? 0 : strtoul(input->text, NULL, 10);
-    if (port && port <= UINT16_MAX)
-        return errmsg_set(
-            errmsg, -EINVAL,
-            "%s takes HOST:PORT, not only a port: write 127.0.0.1:%lu for this host, or 0.0.0.0:%lu for all hosts",
-            input->setting->name, port, port);
+    if (!input->text[strspn(input->text, "0123456789")] && input->text[strspn(input->text, "0")])
+        return daemon_settings_reject_port(input, errmsg);
     return address_parse_with_port(input->text, input->setting->default_port, input->field, errmsg);
 }
 

@@ -9,6 +9,9 @@
 /* HOST:PORT, HOST or :PORT to listen on, into a struct address. Uses the row's default_port. */
 int daemon_settings_parse_listen(const struct setting_input *input, struct errmsg *errmsg);
 
+/* Sets the message for an address to listen on that consists of digits, and returns -EINVAL. */
+int daemon_settings_reject_port(const struct setting_input *input, struct errmsg *errmsg);
+
 /* [kv://]HOST[:PORT] of a node, into a char array of MEMBER_ADDRESS_BYTES. */
 int daemon_settings_parse_node(const struct setting_input *input, struct errmsg *errmsg);
 

@@ -40,7 +40,7 @@ int password_read_stream(FILE *file, const char *name, char *ret_password, size_
     if (strlen(password) >= password_bytes)
         return errmsg_set(errmsg, -EINVAL, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
     strcpy(ret_password, password);
-    if (errmsg && start >= 0)
+    if (errmsg && start >= 0 && file != stdin) /* the next command may read the rest of standard input */
         warn_of_ignored_text(file, name, start + (off_t)strlen(line));
     return 0;
 }

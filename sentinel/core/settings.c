@@ -49,6 +49,13 @@ static int check_quorum(const struct monitor_settings *monitor, uint32_t sentine
 
 /* --- the settings ------------------------------------------------------------------------------------------------- */
 
+/* Unlike the other daemons, a sentinel does not accept 0 for 0.0.0.0. */
+static int parse_listen(const struct setting_input *input, struct errmsg *errmsg)
+{
+    bool is_zero = input->text[0] && !input->text[strspn(input->text, "0")];
+    return is_zero ? daemon_settings_reject_port(input, errmsg) : daemon_settings_parse_listen(input, errmsg);
+}
+
 static int parse_address(const struct setting *setting, const char *text, char *ret_address, struct errmsg *errmsg)
 {
     struct errmsg reason;
@@ -131,7 +138,7 @@ static const struct setting_table monitor_table = {.rows = monitor_rows};
 #define LIST(array, count) SETTING_LIST(struct settings, array, count)
 
 static const struct setting rows[] = {
-    {"listen", SETTING_CUSTOM, LIST(listen, listen_count), .parse = daemon_settings_parse_listen,
+    {"listen", SETTING_CUSTOM, LIST(listen, listen_count), .parse = parse_listen,
      .format = daemon_settings_format_listen, .default_port = KV_SENTINEL_PORT_DEFAULT, .placeholder = "HOST:PORT",
      .help = "the addresses to listen on (default: 127.0.0.1:27400)"},
     {"dir", SETTING_PATH, FIELD(dir), .placeholder = "DIR", .help = "the directory of the built-in registers"},

@@ -18,6 +18,7 @@ setup() {
         grep -A 1 '^Examples:' short | grep "^  $program "
         for option in $(grep -oE -- '--[a-z][a-z-]+' short); do grep -qe "$option\\b" all; done
         exits 2 'other than all' $program --help=most
+        [ $program = kvfs ] || grep -e '--help=all .*this list' all
     done
     kvcored -\? | cmp - <(kvcored --help)
 }
@@ -53,6 +54,47 @@ setup() {
     done
 }
 
+@test "the rest of standard input is left for the next command, without a warning" {
+    printf 'one\ntwo\n' >passwords
+    { kv passwd a && kv passwd b; } <passwords >users 2>errors
+    is 2 grep -c '' users
+    [ ! -s errors ]
+}
+
+@test "listen rejects a bare number" {
+    local number program
+    for number in 7400 74000 99999999999999999999; do
+        echo "listen = $number" >listen.conf
+        for program in kvcored kvproxy kvsentinel; do
+            exits 1 'not only a port: write 127.0.0.1:2?7[45]00 ' $program -c listen.conf --check-config
+        done
+    done
+    echo 'listen = 0' >listen.conf
+    exits 1 'not only a port' kvsentinel -c listen.conf --check-config
+    echo secret >password
+    exits 0 'is valid' kvcored -c listen.conf --password-file password --check-config
+}
+
+@test "a setting that is no list rejects the syntax of lists" {
+    local line
+    for line in 'save = {}' 'save += "60 1"' 'announce = {a:1, b:2}'; do
+        echo "$line" >list.conf
+        exits 1 'not a list|only for lists' kvcored -c list.conf --check-config
+    done
+    for line in '{kv://:hunter@a:1, kv://:hunter@b:2}' 'kv://:hunter, 2@a'; do
+        echo "store = $line" >list.conf
+        exits 1 'not a list|takes no list' kvproxy -c list.conf --check-config
+        fails grep hunter last.out
+    done
+    echo 'tls-protocols = TLSv1.2, TLSv1.4' >list.conf
+    exits 1 "not 'TLSv1.2,TLSv1.4'" kvcored -c list.conf --check-config
+}
+
+@test "no message shows the password after a space in a list of hosts" {
+    exits 2 'b:2/m.password=\*' kvfs data mnt 'redis+sentinel://a:1, b:2/m?password=hunter2'
+    exits 2 'b:2/m.password=\*' kvcored 'b:2/m?password=hunter2'
+}
+
 @test "a list on a command line may contain spaces" {
     start_server --listen '{127.0.0.1:0, 127.0.0.1:0}'
     [ "$(tcp_address | wc -l)" = 2 ]
@@ -64,9 +106,13 @@ setup() {
     is a,b,c jq -r .servers kvfs-setup/store.json
 }
 
-@test "a member that is listed twice in different letter case is rejected" {
-    exits 1 'lists a:7400 twice; host names ignore letter case' kvcored --unix s.sock --dir data --members a,b,A \
-        --listen 127.0.0.1:0 --check-config
+@test "a member that is listed twice in different letter case is rejected, but only warned of in an existing shard" {
+    local check=(kvcored --unix s.sock --dir data --listen 127.0.0.1:0 --check-config)
+    exits 1 'lists a:7400 twice; host names ignore letter case' "${check[@]}" --members a,b,A
+    mkdir data
+    touch data/shard.conf
+    exits 0 'lists a:7400 twice; host names ignore letter case' "${check[@]}" --members a,b,A
+    exits 1 'lists a:7400 twice$' "${check[@]}" --members a,b,a
 }
 
 @test "the message for a broken store.json names the cause, but no secret" {
@@ -78,4 +124,6 @@ setup() {
     exits 4 'the field "servers" is invalid' kv setup renew
     echo '{"format": 1}' >kvfs-setup/store.json
     exits 4 'the field "servers" is missing' kv setup renew
+    echo '{"format": 1000}' >kvfs-setup/store.json
+    exits 4 'newer release; upgrade kvfs on this host$' kv setup renew
 }

@@ -236,7 +236,7 @@ int setup_decode_bundle(struct setup *setup, const char *name, const char *text,
     json_int_t format = json_integer_value(json_object_get(json, "format"));
     CHECK(!json || json_array_append_new(setup->strings, json) == 0);
     if (format > BUNDLE_FORMAT)
-        return errmsg_set(&setup->errmsg, -EINVAL, "%s is from a newer release; upgrade kvfs on this host", name);
+        return errmsg_set(&setup->errmsg, -ENOTSUP, "%s is from a newer release; upgrade kvfs on this host", name);
     if (!json) { /* jansson's message ends with the text near the error, which may be a secret */
         const char *near = strstr(error.text, " near ");
         return errmsg_set(&setup->errmsg, -EINVAL, INCOMPLETE "invalid JSON in line %d: %.*s", name, error.line,

@@ -46,7 +46,7 @@ int setup_open_directory(struct setup *setup, bool creates)
     if (!file || !file->text)
         return file ? 0 : -EINVAL;
     int rc = setup_decode_bundle(setup, path, file->text, &setup->bundle);
-    if (rc < 0)
+    if (rc < 0 && rc != -ENOTSUP) /* a file from a newer release is not broken */
         errmsg_append(&setup->errmsg, "; if you cannot repair the file, run `kv setup init --from SERVER --dir NEW`");
     return rc;
 }
