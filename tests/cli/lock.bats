@@ -9,10 +9,10 @@ setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
-# start_holder: runs a command under the lock `job`. Sets HOLDER to kv's pid, and CHILD to that of a descendant that has
-# left the process group and ignores SIGTERM. The command exits with 7 on SIGUSR1.
+# start_holder: runs a command under the lock `job`. Sets HOLDER to kv's pid and process group, and CHILD to a
+# descendant that has left the group and ignores SIGTERM. The command exits with 7 on SIGUSR1.
 start_holder() {
-    "$KV_BIN/kv" lock job -- bash -c 'trap "kill -9 \$!; exit 7" USR1
+    setsid "$KV_BIN/kv" lock job -- bash -c 'trap "kill -9 \$!; exit 7" USR1
         setsid sh -c "trap \"\" TERM; echo \$\$ >$1; exec sleep 300" & wait' - "$T/child" 2>"$T/holder.log" 3>&- &
     HOLDER=$!
     wait_until test -s "$T/child"
@@ -49,14 +49,56 @@ holder_exits() {
     process_ended "$CHILD"
 }
 
-@test "the command has ended when the next client gets the lock of a suspended kv" {
+@test "the command's descendants are killed while kv's process group is suspended" {
     is_long
     start_server --lease 2s
     start_holder
-    kill -STOP "$HOLDER"
-    kv lock -w 20 job -- test ! -e "/proc/$CHILD" || echo overlap >"$T/overlap"
-    kill -CONT "$HOLDER"
+    kill -STOP -- "-$HOLDER"
+    wait_until process_ended "$CHILD" || touch "$T/survived"
+    kill -CONT -- "-$HOLDER"
     holder_exits 4
+    [ ! -e "$T/survived" ]
+}
+
+@test "after a signal, kv stops the command's descendants before it unlocks" {
+    local ending
+    start_server
+    for ending in 'kill -9 $$:137' 'trap "exit 7" TERM; kill "$(cut -d " " -f 4 /proc/$PPID/stat)"; wait:7'; do
+        exits "${ending##*:}" '' kv lock job -c "sleep 300 3>&- & echo \$! >$T/child; ${ending%:*}"
+        process_ended "$(<"$T/child")"
+    done
+}
+
+@test "a signal to the process group reaches the command once" {
+    start_server
+    # kv is stopped until the command has handled the first signal, so that a second one cannot merge with it.
+    setsid "$KV_BIN/kv" lock job -- bash -c 'trap "echo >>$1" USR1; trap "kill -9 \$!; exit 7" USR2
+        setsid sh -c "touch $1; exec sleep 300" & while :; do wait; done' - "$T/signals" 2>"$T/holder.log" 3>&- &
+    HOLDER=$!
+    wait_until test -e "$T/signals"
+    kill -STOP "$HOLDER"
+    kill -USR1 -- "-$HOLDER"
+    wait_until test -s "$T/signals"
+    kill -CONT "$HOLDER"
+    wait_until grep -qE '^ShdPnd:\s0+$' "/proc/$HOLDER/status"
+    kill -USR2 "$HOLDER"
+    holder_exits 7
+    is 1 grep -c '' "$T/signals"
+}
+
+@test "on an embedded store, the lock outlives a killed kv until the command has ended" {
+    local supervisor
+    mount_kvfs "$T/data" "$T/mnt"
+    KV_STORE=$T/data start_holder
+    supervisor=$(cut -d ' ' -f 4 "/proc/$(cut -d ' ' -f 4 "/proc/$CHILD/stat")/stat")
+    kill -STOP "$supervisor" # so that the command runs for as long as the test takes
+    kill -KILL "$HOLDER"
+    holder_exits 137
+    flock -n "$T/mnt/job" touch "$T/overlap" || true
+    kill -KILL "$CHILD"
+    kill -CONT "$supervisor"
+    wait_until process_ended "$supervisor"
+    flock -n "$T/mnt/job" true
     [ ! -e "$T/overlap" ]
 }
 

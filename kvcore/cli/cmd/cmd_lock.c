@@ -50,21 +50,13 @@ static struct supervisor supervisor; /* for the signal handler */
 
 /* --- events --- */
 
-static void on_signal(int number, siginfo_t *info, void *context)
-{
-    (void)context;
-    /* The kernel may send SIGHUP to the session leader alone. */
-    bool is_from_terminal = info->si_code == SI_KERNEL && number != SIGHUP;
-    supervisor_send(&supervisor, (struct supervisor_message){.signal = number, .is_from_terminal = is_from_terminal});
-}
+static void on_signal(int number) { supervisor_signal(&supervisor, number); }
 
 static void forward_signals(void)
 {
-    static const int signals[] = {SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM};
-    for (size_t i = 0; i < sizeof signals / sizeof signals[0]; i++)
-        if (!signal_is_ignored(signals[i]))
-            sigaction(signals[i], &(struct sigaction){.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO | SA_RESTART},
-                      NULL);
+    for (const int *number = supervisor_signals; *number; number++)
+        if (!signal_is_ignored(*number))
+            sigaction(*number, &(struct sigaction){.sa_handler = on_signal, .sa_flags = SA_RESTART}, NULL);
 }
 
 static void on_finished(uv_poll_t *poll, int status, int events)
@@ -241,8 +233,8 @@ static void hold(struct lock_command *lock)
         supervisor_send(&supervisor, (struct supervisor_message){0});
 }
 
-/* The mount of an embedded store keeps its locks in the kernel, so kv takes that lock too, and holds it until it exits.
- * Returns like await_reply. */
+/* The mount of an embedded store keeps its locks in the kernel, so kv takes that lock too. The supervisor shares it,
+ * because the command outlives a killed kv. Returns like await_reply. */
 static int lock_in_kernel(struct lock_command *lock, int64_t start_ms)
 {
     const struct cli *cli = lock->cli;
@@ -267,7 +259,8 @@ static int lock_in_kernel(struct lock_command *lock, int64_t start_ms)
         }
         await_reply(lock, NULL, RETRY_MS);
     }
-    return 0;
+    int rc = supervisor_share_fd(&supervisor, fd);
+    return rc < 0 ? kv_reply_fail(&lock->reply, -EIO, "cannot pass the lock to the supervisor: %s", strerror(-rc)) : 0;
 }
 
 /* Acquires and holds the lock. Returns -1 if the supervisor has the result, and otherwise the exit code. */
@@ -342,7 +335,7 @@ static char **parse_arguments(struct lock_command *lock, int argc, char **argv)
                                             ARGS_COMMON};
     static char *shell[] = {"/bin/sh", "-c", NULL, NULL};
     struct args args;
-    args_begin(&args, lock->cli, argc, argv, "sxenw:E:c:", options);
+    args_begin(&args, lock->cli, argc, argv, "sxnw:E:c:", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 's')
             lock->request.options |= KV_OPT_SHARED;
