@@ -105,7 +105,11 @@ static int find_credentials(struct cli *cli, struct connect_options *options)
 
 static int check_mount(const struct cli *cli, const struct mount_path *mount)
 {
-    if (mount->is_redis)
+    if (!mount->is_trusted)
+        cli_error(cli,
+                  "another user has mounted %s, and could direct kv to any store; name the store with -s, and use keys",
+                  mount->mountpoint);
+    else if (mount->is_redis)
         cli_error(cli, "%s is a mount of a Redis, not of a kvfs store; use the files, or redis-cli", mount->mountpoint);
     else if (mount->store[0] == '/' && strchr(strrchr(mount->store, '/'), '@') && access(mount->store, F_OK) < 0 &&
              errno == ENOENT)
@@ -115,60 +119,82 @@ static int check_mount(const struct cli *cli, const struct mount_path *mount)
     return EXIT_USAGE;
 }
 
-/* Compares the addresses only. It resolves no names, and connects to nothing. */
-static bool is_selected(const struct cli *cli, const struct mount_path *mount)
+/* Compares the addresses only. It resolves no names, and connects to nothing. With `is_exact`, each key must also be on
+ * the same node of a kv+hash:// store. */
+static int check_same_store(const struct cli *cli, const struct mount_path *mount, bool is_exact)
 {
     struct cli other = {.command = cli->command};
+    const struct address *a = &cli->address, *b = &other.address;
     char ours[PATH_MAX], theirs[PATH_MAX];
     if (cli_locate(&other, mount->store, mount->mountpoint) != EXIT_OK)
-        return false;
-    if (address_overlap(&cli->address, &other.address))
-        return true;
-    return cli->address.kind == ADDRESS_UNIX && other.address.kind == ADDRESS_UNIX &&
-           realpath(cli->address.path, ours) && realpath(other.address.path, theirs) && strcmp(ours, theirs) == 0;
+        return EXIT_USAGE;
+    bool is_same = address_overlap(a, b);
+    if (is_same && is_exact && (a->by_hash || b->by_hash))
+        is_same = a->by_hash == b->by_hash && strcmp(strchr(a->text, ':'), strchr(b->text, ':')) == 0;
+    if (is_same || (a->kind == ADDRESS_UNIX && b->kind == ADDRESS_UNIX && realpath(a->path, ours) &&
+                    realpath(b->path, theirs) && strcmp(ours, theirs) == 0))
+        return EXIT_OK;
+    cli_error(cli, "a command works on one store, but %s is a mount of %s, and %s selects %s", mount->mountpoint,
+              mount->store, cli->store_source, cli->directory[0] ? cli->directory : a->text);
+    return EXIT_USAGE;
 }
 
-/* Locates the store that -s, $KV_STORE or the configuration names. */
+static const char *named_store(void) { return store_option ? store_option : getenv("KV_STORE"); }
+
+/* Returns whether the text starts with a slash, or its first component is "." or "..". */
+static bool is_explicit_path(const char *text)
+{
+    size_t len = strcspn(text, "/");
+    return text[0] && len <= 2 && strncmp(text, "..", len) == 0;
+}
+
+/* Locates the store that -s, $KV_STORE or the configuration names. A directory below a mount point is a data directory,
+ * as anywhere else. */
 static int locate_named(struct cli *cli)
 {
-    static struct mount_path mount;
+    struct mount_path mount;
     struct errmsg errmsg;
-    const char *store = store_option ? store_option : getenv("KV_STORE");
-    int rc = store && store[0] && !strstr(store, ":/") ? mount_path_find(store, &mount, &errmsg) : -ENOENT;
-    if (rc == -ESTALE)
-        return fail(cli, EXIT_USAGE, errmsg.text);
-    if (rc < 0)
+    const char *store = named_store();
+    if (!store || !is_explicit_path(store) || mount_path_find(store, &mount, &errmsg) < 0 || !mount.is_mountpoint)
         return locate(cli, store, NULL);
-    cli->key_prefix = mount.key[0] ? mount.key : NULL;
-    if (cli->key_prefix && (strcmp(cli->command->name, "dump") == 0 || strcmp(cli->command->name, "load") == 0)) {
-        cli_error(cli, "%s is only a directory of the store; use export and import, or for the whole store -s %s",
-                  store, mount.store);
+    if (check_mount(cli, &mount) != EXIT_OK)
         return EXIT_USAGE;
-    }
-    return check_mount(cli, &mount) ? EXIT_USAGE : locate(cli, NULL, &mount);
+    if (!mount.key[0])
+        return locate(cli, NULL, &mount);
+    cli_error(cli,
+              "%s shows only a directory of the store; name a key by its path, %s/KEY, or the whole store with -s %s",
+              store, mount.mountpoint, mount.store);
+    return EXIT_USAGE;
 }
 
-/* A path overrides $KV_STORE and the configuration. If they name its store, they still supply the login. */
+/* Locates a mount's store. If -s or $KV_STORE names one of its nodes, that address supplies the login. */
+static int locate_mount(struct cli *cli, const struct mount_path *mount, bool has_plain_keys)
+{
+    struct address named;
+    struct errmsg errmsg;
+    const char *store = named_store();
+    if ((store_option || has_plain_keys) && (locate_named(cli) || check_same_store(cli, mount, has_plain_keys)))
+        return EXIT_USAGE;
+    int exit_code = locate(cli, NULL, mount);
+    if (exit_code != EXIT_OK || !store || !address_is_tcp(store) || address_parse(store, &named, &errmsg) < 0)
+        return exit_code;
+    named.path[0] = '\0';
+    if (address_overlap(&named, &cli->address)) {
+        cli->address.login = named.login;
+        if (named.is_secure) /* the password must not travel in plaintext */
+            address_make_secure(&cli->address);
+    }
+    return EXIT_OK;
+}
+
 static int select_store(struct cli *cli, const struct mount_path *mount, bool has_plain_keys)
 {
-    bool is_first = !cli->store_source;
-    int exit_code = mount ? check_mount(cli, mount) : EXIT_OK;
-    bool may_override = is_first && mount && !has_plain_keys && !store_option;
-    if (exit_code == EXIT_OK && is_first)
-        exit_code = may_override && !getenv("KV_STORE") ? locate(cli, NULL, mount) : locate_named(cli);
-    if (exit_code == EXIT_OK && mount && !is_selected(cli, mount)) {
-        if (!may_override) {
-            cli_error(cli, "a command works on one store, but %s is a mount of %s, and %s selects %s",
-                      mount->mountpoint, mount->store, cli->store_source,
-                      cli->directory[0] ? cli->directory : cli->address.text);
-            return EXIT_USAGE;
-        }
-        exit_code = locate(cli, NULL, mount);
-    }
-    if (exit_code == EXIT_OK && is_first)
-        exit_code = find_credentials(cli, given_options);
-    cli->is_from_mount |= mount != NULL;
-    return exit_code;
+    if (mount && check_mount(cli, mount) != EXIT_OK)
+        return EXIT_USAGE;
+    if (cli->store_source)
+        return mount ? check_same_store(cli, mount, true) : EXIT_OK;
+    int exit_code = mount ? locate_mount(cli, mount, has_plain_keys) : locate_named(cli);
+    return exit_code == EXIT_OK ? find_credentials(cli, given_options) : exit_code;
 }
 
 int connect_prepare(struct cli *cli, const char *store, struct connect_options *options)

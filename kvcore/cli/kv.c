@@ -475,7 +475,7 @@ static void print_help(FILE *out)
             "\nOptions:\n"
             "  -s, --store STORE        kv://[USER@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"
             "                           kv+hash://HOST,HOST,... for independent nodes, kv+unix://PATH,\n"
-            "                           a path inside a mount, or the data directory of a running kvfs or kvcored;\n"
+            "                           a mount point, or the data directory of a running kvfs or kvcored;\n"
             "                           default: $KV_STORE, kvfs-client.conf(5), then " DEFAULT_STORE "\n"
             "      --timeout DURATION   timeout for each reply (default %ds; 0 waits forever)\n"
             "      --password-file FILE read the password from the file's first line; default: $KV_PASSWORD\n"

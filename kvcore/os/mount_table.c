@@ -1,7 +1,10 @@
 #include "kvcore/os/mount_table.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+
+#define OWNER_OPTION ",user_id="
 
 /* Decodes the kernel's octal escapes in place, such as "\040" for a space. */
 static void unescape(char *text)
@@ -25,6 +28,10 @@ bool mount_table_next(const char **text, struct mountinfo_entry *ret_entry)
         char line[4 * PATH_MAX]; /* sscanf would measure the whole text for each line */
         const char *end = strchrnul(*text, '\n');
         snprintf(line, sizeof line, "%.*s", (int)(end - *text), *text);
+        const char *options = memrchr(*text, ' ', (size_t)(end - *text)); /* `line` may be truncated */
+        const char *owner =
+            options ? memmem(options, (size_t)(end - options), OWNER_OPTION, strlen(OWNER_OPTION)) : NULL;
+        ret_entry->owner = owner ? (unsigned)strtoul(owner + strlen(OWNER_OPTION), NULL, 10) : UINT_MAX;
         *text = *end ? end + 1 : NULL;
         const char *dash = strstr(line, " - ");
         if (!dash ||

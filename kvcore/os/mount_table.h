@@ -8,6 +8,7 @@
 /* A line of mountinfo. */
 struct mountinfo_entry {
     unsigned id, parent_id;
+    unsigned owner; /* the user who made a FUSE mount; otherwise UINT_MAX */
     char device[32], root[PATH_MAX], path[PATH_MAX], type[64], source[PATH_MAX];
 };
 

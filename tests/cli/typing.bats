@@ -3,8 +3,13 @@
 
 load ../lib/common
 load ../lib/expect
+load ../lib/shard
 
-@test "a path inside a mount of a subdirectory names a key or the store, even if the mount is unresponsive" {
+setup() { setup_nodes; }
+
+teardown() { teardown_nodes; }
+
+@test "a path inside a mount of a subdirectory names a key, even if the mount is unresponsive" {
     local pids
     start_server --listen 127.0.0.1:0
     kv mset app/a 1 other 2
@@ -13,19 +18,80 @@ load ../lib/expect
     pids=$(pids_of_mount "$T/a mount")
     # shellcheck disable=SC2086
     kill -STOP $pids
-    kv mset "$T/link/b" /value "$T/a mount/x/../c" 3 && kv -s "$T/a mount" set d 4 || echo failed >"$T/failed"
+    kv mset "$T/link/b" /value "$T/a mount/./c" 3 || echo failed >"$T/failed"
     # shellcheck disable=SC2086
     kill -CONT $pids
     [ ! -e "$T/failed" ]
-    is $'/value\n3\n4' kv mget app/b app/c app/d
-    is $'a\nb\nc\nd' kv -s "$T/link" ls
+    is $'/value\n3' kv mget app/b app/c
     is "$T/link/a" kv keys "$T/link/a*"
     kv export -q "$T/link" "$T/copy"
     file_is "$T/copy/a" 1
     exits 4 'is not inside a kvfs mount' kv get "$T/elsewhere"
+    exits 1 'is not inside a kvfs mount' kv watch /app
     exits 2 'works on one store' kv -s "$T/copy" get "$T/link/a"
     exits 2 'is a mount point' kv rm -r "$T/link"
     exits 2 'only a directory of the store' kv -s "$T/link" load --replace -
+}
+
+@test "a path removes only the name that it ends with" {
+    start_server
+    kv mset shared/a 1 keep/a 2 releases/1/a 3
+    kv ln -s releases/1 current
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    ln -s mnt/keep "$T/link"
+    exits 4 "cannot resolve '..'" kv rm -r "$T/mnt/current/../shared"
+    exits 4 "cannot resolve '..'" kv rm -r "$T/mnt/keep/missing/.."
+    exits 2 'ends with a dot' kv rm -r "$T/mnt/keep/./"
+    is $'1\n2' kv mget "$T/mnt/shared/a" "$T/link/a"
+}
+
+@test "rm, del and mv do not follow a local symbolic link into a mount" {
+    start_server
+    kv set a 1
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    ln -s mnt/a "$T/link"
+    exits 2 'local symbolic link' kv rm "$T/link"
+    exits 2 'local symbolic link' kv del "$T/link"
+    exits 2 'local symbolic link' kv mv "$T/link" b
+    is 1 kv get "$T/link"
+}
+
+@test "only a mount point names the mount's store" {
+    start_server
+    kv mset dir/a 1 a outer
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    exits 3 'no such directory' env -C "$T/mnt" "$KV_BIN/kv" -s mistyped set a 1
+    is outer env -C "$T/mnt/dir" "$KV_BIN/kv" -s .. get a
+    exits 3 "by its path: $T/mnt/dir/KEY" kv -s "$T/mnt/dir" ping
+    ln -s "$T/s.sock" "$T/mnt/dir/kvfs.sock" # as in a data directory
+    is outer kv -s "$T/mnt/dir" get a
+}
+
+@test "a path uses the mount's address, and only the login of KV_STORE" {
+    local first key pairs
+    echo secret >"$T/password"
+    start_node a --password-file "$T/password"
+    start_node b --password-file "$T/password"
+    first=$(address_of a)
+    mount_kvfs "kv+hash://$first,$(address_of b)" "$T/mnt" -o "password-file=$T/password"
+    read -ra pairs <<<"$(echo k{1..40}' 1')"
+    KV_PASSWORD=secret kv -s "kv+hash://$first,$(address_of b)" mset --split "${pairs[@]}"
+    key=$(KV_PASSWORD=secret kv -s "kv://$(address_of b)" ls --limit 1)
+    KV_STORE=kv://:secret@$first is 1 kv get "$T/mnt/$key"
+    KV_STORE=kv://:secret@$first/app is 1 kv get "$T/mnt/$key"
+    KV_STORE=kv://:secret@$first exits 2 'works on one store' kv mget "$T/mnt/$key" plain
+}
+
+@test "kv does not trust another user's mount" {
+    needs_root 'to mount for another user'
+    needs_mount
+    mkdir "$T/other" "$T/data"
+    mount -ic -t fuse.kvfs -o fd=7,rootmode=40000,user_id=65534,group_id=65534 "$T/data" "$T/other" 7<>/dev/fuse
+    mount_kvfs "$T/data" "$T/mnt"
+    exits 2 'another user has mounted' kv set "$T/other/a" 1
+    exits 2 'another user has mounted' kv -s "$T/other" ping
+    exits 7 '' kv -s "$T/data" lock job -- flock -n -E 7 "$T/mnt/job" true
+    umount -c "$T/other"
 }
 
 @test "a path does not give access to the mount's password" {

@@ -90,7 +90,7 @@ PYTHON
     exits 2 'at most 1023 bytes' kv cluster spread "$(printf 'a/%.0s' {1..512})a"
     exits 4 'at most 64 spread directories' kv cluster spread "$(printf 'a/%.0s' {1..64})a"
     exits 2 '/mnt/dir is not inside a kvfs mount' kv cluster spread /mnt/dir
-    exits 1 "no directory 'mnt'.*without the path of a mount" kv cluster spread mnt/dir
+    exits 1 "no directory 'mnt'.*absolute path in a mount" kv cluster spread mnt/dir
     exits 1 "there is no directory 'dri'" kv cluster spread --undo dri
     exits 0 "'dir' is not spread" kv cluster spread --undo dir
     stop_node n2a

@@ -6,7 +6,6 @@
 #include "kvcore/cli/bench/bench.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/diagnose_connect.h"
-#include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/text/list.h"
 #include "kvcore/text/size.h"
@@ -100,22 +99,6 @@ static void reject_host_option(const struct args *args)
             args_fail(args, "name the server with -s, before the command: kv -s kv://%s bench", args->argv[i + 1]);
 }
 
-/* A prefix may end inside a name, so its trailing slash matters. */
-static void resolve_prefix(const struct args *args, struct bench_options *options)
-{
-    static char prefix[KEY_BYTES_MAX - DIGITS_OF_KEY_MAX + 1];
-    size_t len = strlen(options->prefix);
-    char *key = strcpy(prefix, options->prefix);
-    key_args_resolve(args->cli, &key, len > 0, 1);
-    key = len ? key : args->cli->key_prefix;
-    if (!key || key == prefix)
-        return;
-    bool needs_slash = args_directory(key)[0] && (!len || prefix[len - 1] == '/');
-    if ((size_t)snprintf(prefix, sizeof prefix, "%s%s", key, needs_slash ? "/" : "") >= sizeof prefix)
-        args_fail(args, "-k: the prefix is too long");
-    options->prefix = prefix;
-}
-
 static void arguments_parse(struct cli *cli, int argc, char **argv, struct bench_command *command)
 {
     struct args args;
@@ -125,7 +108,6 @@ static void arguments_parse(struct cli *cli, int argc, char **argv, struct bench
     for (int option; (option = args_next(&args)) != ARGS_END;)
         option_parse(&args, option, command);
     args_expect(&args, 0, 0);
-    resolve_prefix(&args, &command->options);
     command->options.address = cli->address;
     command->options.replica = cli->replica;
     command->options.timeout_ms = cli->timeout_ms;

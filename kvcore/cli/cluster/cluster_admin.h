@@ -276,7 +276,7 @@ int cluster_unmonitor(struct cluster_admin *admin, const char *addresses);
 #define TIED_RANGE_ADVICE                                                                                              \
     "because hard links tie its slots together: `kv cluster status` lists them; replace them with copies or "          \
     "symlinks, and run `kv cluster rebalance`"
-#define SPREAD_KEY_ADVICE "name it as `kv ls` shows it, without the path of a mount"
+#define SPREAD_KEY_ADVICE "name it as `kv ls` shows it, or by its absolute path in a mount"
 
 /* Returns whether hard links keep the planner from making a directory's range more even. */
 bool cluster_is_range_tied(struct cluster_admin *admin, const struct spread_dir *dir);

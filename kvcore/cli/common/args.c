@@ -101,7 +101,7 @@ int args_next(struct args *args)
             args->first_literal = args->count;
             while (optind < args->argc)
                 add_operand(args, args->argv[optind++]);
-            args->count = key_args_finish(args->cli, args->operands, args->count);
+            key_args_finish(args->cli, args->operands, args->count);
             return ARGS_END;
         default:
             return option;

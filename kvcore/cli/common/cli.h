@@ -60,7 +60,6 @@ struct cli {
     /* Sets `address`, or checks that `mount` (may be NULL) is in the store that is already selected. With
      * `has_plain_keys`, some keys are not paths. Returns an exit code. See key_args.h. */
     int (*select_store)(struct cli *cli, const struct mount_path *mount, bool has_plain_keys);
-    char *key_prefix;      /* the directory that -s names, to which keys are relative; NULL for the root */
     bool has_store_option; /* -s was given */
     bool is_from_mount;    /* the address is that of a mount */
 };

@@ -2,10 +2,12 @@
 
 #include "kvcore/cli/common/attr_text.h"
 #include "kvcore/cli/common/datadir.h"
+#include "kvcore/cli/common/mount_path.h"
 #include "kvcore/os/socket_path.h"
 
 #include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/stat.h>
 
 enum socket_diagnosis {
@@ -48,6 +50,19 @@ static void report_forbidden(const char *directory, const char *path)
         fprintf(stderr, "kv: permission denied: this store belongs to the user %s\n", attr_user(status.st_uid));
     else
         fprintf(stderr, "kv: permission denied: you cannot search a directory on the path to this store\n");
+}
+
+/* The usual advice, to start a store in the directory, would put one store's files inside another. */
+static bool report_mounted(const char *directory)
+{
+    struct mount_path mount;
+    struct errmsg errmsg;
+    char real[PATH_MAX];
+    if (!realpath(directory, real) || mount_path_find(real, &mount, &errmsg) < 0)
+        return false;
+    fprintf(stderr, "kv: %s is in a mount, and no store runs there; use -s %s, or name a key by its path: %s/KEY\n",
+            directory, mount.mountpoint, real);
+    return true;
 }
 
 /* Handles a locked directory without a socket, as on a file system that does not support sockets. */
@@ -93,7 +108,7 @@ static void report_directory(const char *directory, const char *path)
         break;
     case FOUND_NO_SOCKET:
     case FOUND_OTHER:
-        if (report_without_socket(directory))
+        if (report_without_socket(directory) || report_mounted(directory))
             break;
         fprintf(stderr, "kv: no kvfs or kvcored serves %s; start one: kvfs %s MOUNTPOINT, or kvcored --dir %s\n",
                 directory, directory, directory);

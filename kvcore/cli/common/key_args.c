@@ -10,9 +10,8 @@ enum {
     FIRST = 1,          /* the first operand is a key */
     ALL = 2,            /* all operands are keys */
     PAIRS = 4,          /* with ALL: only every second one */
-    OPTIONAL = 8,       /* the default is the root */
-    EXISTING = 16,      /* the keys are expected to exist */
-    REMOVES_NAMES = 32, /* would break a mount of that directory */
+    EXISTING = 8,       /* the keys are expected to exist */
+    REMOVES_NAMES = 16, /* acts on the last component of a path itself */
 };
 
 /* A command without flags calls key_args_resolve itself. */
@@ -31,11 +30,11 @@ static const struct key_command {
     {"setrange", FIRST},
     {"mget", ALL | EXISTING},
     {"mset", ALL | PAIRS},
-    {"ls", FIRST | OPTIONAL | EXISTING},
-    {"tree", FIRST | OPTIONAL | EXISTING},
-    {"du", FIRST | OPTIONAL | EXISTING},
+    {"ls", FIRST | EXISTING},
+    {"tree", FIRST | EXISTING},
+    {"du", FIRST | EXISTING},
     {"stat", FIRST | EXISTING},
-    {"watch", ALL | OPTIONAL | EXISTING},
+    {"watch", ALL | EXISTING},
     {"mkdir", ALL},
     {"rmdir", ALL | EXISTING | REMOVES_NAMES},
     {"rm", ALL | EXISTING | REMOVES_NAMES},
@@ -51,7 +50,6 @@ static const struct key_command {
     {"lock", 0},
     {"import", 0},
     {"export", 0},
-    {"bench", 0},
     {"cluster", 0},
     {"top", 0},
 };
@@ -66,21 +64,19 @@ static const struct key_command *find_command(const struct command *command)
 
 bool key_args_selects_store(const struct command *command) { return find_command(command); }
 
-static bool is_root(const char *operand) { return !operand[strspn(operand, "/")]; }
-
-static bool is_path(const char *operand) { return operand[0] == '/' && !is_root(operand); }
+static bool is_path(const char *operand) { return operand[0] == '/' && operand[strspn(operand, "/")]; }
 
 /* Keys must live as long as argv, so they are never freed. The list keeps them reachable. */
-static char *join(const char *directory, const char *name)
+static char *keep_key(const char *text)
 {
     static struct kept_key {
         struct kept_key *next;
         char text[];
     } * kept;
-    size_t bytes = strlen(directory) + strlen(name) + 2;
+    size_t bytes = strlen(text) + 1;
     struct kept_key *key = malloc(sizeof *key + bytes);
     CHECK(key);
-    snprintf(key->text, bytes, "%s%s%s", directory, name[0] ? "/" : "", name);
+    memcpy(key->text, text, bytes);
     key->next = kept;
     kept = key;
     return key->text;
@@ -93,7 +89,8 @@ static void find_mount(const struct cli *cli, const char *path, struct mount_pat
     if (rc == 0)
         return;
     cli_error(cli, "%s%s", errmsg.text, rc == -ENOENT ? "; if you mean a key, omit the leading slash" : "");
-    exit(strcmp(cli->command->name, "cluster") == 0 ? EXIT_USAGE : EXIT_FAILED); /* as for any invalid key */
+    const char *name = cli->command->name; /* each command exits as for any invalid key */
+    exit(strcmp(name, "cluster") == 0 ? EXIT_USAGE : strcmp(name, "watch") == 0 ? EXIT_NO : EXIT_FAILED);
 }
 
 static void select_store(struct cli *cli, const struct mount_path *mount, bool has_plain_keys)
@@ -109,38 +106,29 @@ void key_args_resolve(struct cli *cli, char **operands, int count, int step)
     bool has_plain_keys = false, has_paths = false;
     for (int i = 0; i < count; i += step)
         has_plain_keys |= !is_path(operands[i]);
-    for (int i = 0; i < count; i += step)
-        if (is_path(operands[i])) {
-            find_mount(cli, operands[i], &mount);
-            select_store(cli, &mount, has_plain_keys);
-            has_paths = true;
-        }
-    if (!has_paths)
-        select_store(cli, NULL, true);
     for (int i = 0; i < count; i += step) {
-        char *operand = operands[i];
-        bool is_top = false;
-        if (is_path(operand)) {
-            find_mount(cli, operand, &mount);
-            operands[i] = join(mount.key, "");
-            is_top = mount.is_mountpoint;
-        } else if (cli->key_prefix) {
-            is_top = is_root(operand);
-            operands[i] = join(cli->key_prefix, is_top ? "" : operand);
-        }
-        if (is_top && find_command(cli->command)->flags & REMOVES_NAMES) {
-            cli_error(cli, "cannot remove or rename '%s', which is a mount point or the root; name the keys in it",
-                      operand);
+        if (!is_path(operands[i]))
+            continue;
+        find_mount(cli, operands[i], &mount);
+        if ((mount.is_mountpoint || mount.is_alias) && find_command(cli->command)->flags & REMOVES_NAMES) {
+            cli_error(cli, "cannot remove or rename '%s', which %s", operands[i],
+                      mount.is_mountpoint ? "is a mount point; name the keys in it"
+                                          : "ends with a dot or a local symbolic link; use the key's own path");
             exit(EXIT_USAGE);
         }
+        select_store(cli, &mount, has_plain_keys);
+        operands[i] = keep_key(mount.key);
+        has_paths = true;
     }
+    if (!has_paths)
+        select_store(cli, NULL, true);
 }
 
-int key_args_finish(struct cli *cli, char **operands, int count)
+void key_args_finish(struct cli *cli, char **operands, int count)
 {
     const struct key_command *command = find_command(cli->command);
     if (!command || !command->flags)
-        return count;
+        return;
     int key_count = command->flags & ALL || !count ? count : 1, suspect = 0;
     while (suspect < key_count - 1 && !key_hint_is_pattern(operands[suspect]))
         suspect++;
@@ -148,7 +136,4 @@ int key_args_finish(struct cli *cli, char **operands, int count)
     key_args_resolve(cli, operands, key_count, command->flags & PAIRS ? 2 : 1);
     if (typed && command->flags & EXISTING)
         key_hint_print(cli, typed, operands[suspect]);
-    if (!count && command->flags & OPTIONAL && cli->key_prefix)
-        operands[count++] = cli->key_prefix;
-    return count;
 }

@@ -14,7 +14,7 @@ bool key_args_selects_store(const struct command *command);
 void key_args_resolve(struct cli *cli, char **operands, int count, int step);
 
 /* Does that for a command whose keys have fixed positions, and prints a hint about a key that seems to be a pattern.
- * Adds an operand if the default is the directory that -s names. Returns the number of operands. */
-int key_args_finish(struct cli *cli, char **operands, int count);
+ */
+void key_args_finish(struct cli *cli, char **operands, int count);
 
 #endif

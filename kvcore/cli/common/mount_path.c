@@ -54,15 +54,28 @@ static const struct mountinfo_entry *find_kvfs(const char *path)
     return entry && strcmp(entry->type, "fuse.kvfs") == 0 ? entry : NULL;
 }
 
-/* Applies the components of `path` to the canonical path `real`. */
-static int walk(char real[PATH_MAX], const char *path, int *links)
+static bool is_trusted(const struct mountinfo_entry *entry) { return entry->owner == 0 || entry->owner == geteuid(); }
+
+struct path_walk {
+    char real[PATH_MAX]; /* the result so far; the root is "" */
+    int links;
+    bool is_unverified; /* `real` may be missing, or end with a symbolic link */
+    bool is_alias;      /* as in struct mount_path */
+};
+
+/* Applies the components of `path` to walk->real. Returns -EINVAL for a ".." that it cannot resolve. */
+static int walk_path(struct path_walk *walk, const char *path)
 {
+    char *real = walk->real;
     if (path[0] == '/')
         real[0] = '\0';
     for (size_t len; (len = strcspn(path += strspn(path, "/"), "/")); path += len) {
         char target[PATH_MAX] = "";
         size_t end = strlen(real);
-        if (len <= 2 && strncmp(path, "..", len) == 0) {
+        walk->is_alias = len <= 2 && strncmp(path, "..", len) == 0;
+        if (walk->is_alias) {
+            if (len == 2 && walk->is_unverified)
+                return -EINVAL;
             if (len == 2 && end)
                 *strrchr(real, '/') = '\0';
             continue;
@@ -70,27 +83,33 @@ static int walk(char real[PATH_MAX], const char *path, int *links)
         if (end + 1 + len >= PATH_MAX)
             return -ENAMETOOLONG;
         snprintf(real + end, PATH_MAX - end, "/%.*s", (int)len, path);
-        if (find_kvfs(real) || readlink(real, target, sizeof target - 1) < 0)
+        walk->is_unverified = find_kvfs(real) || (readlink(real, target, sizeof target - 1) < 0 && errno != EINVAL);
+        if (!target[0])
             continue;
         real[end] = '\0';
-        int rc = ++*links > FOLLOWED_LINKS_MAX ? -ELOOP : walk(real, target, links);
+        int rc = ++walk->links > FOLLOWED_LINKS_MAX ? -ELOOP : walk_path(walk, target);
         if (rc < 0)
             return rc;
+        walk->is_alias = true;
     }
     return 0;
 }
 
 int mount_path_find(const char *path, struct mount_path *ret_mount, struct errmsg *errmsg)
 {
-    char real[PATH_MAX] = "", key[sizeof ret_mount->key];
+    struct path_walk walk = {0};
+    char *real = walk.real, key[sizeof ret_mount->key];
     struct address address;
-    int links = 0, rc = mounts.len ? 0 : load_mounts();
+    int rc = mounts.len ? 0 : load_mounts();
     if (rc < 0)
         return errmsg_set(errmsg, -ENOENT, "cannot read /proc/self/mountinfo: %s", strerror(-rc));
-    if (path[0] != '/' && (!getcwd(real, sizeof real) || !real[1]))
+    if (path[0] != '/' && (!getcwd(real, PATH_MAX) || !real[1]))
         real[0] = '\0';
-    if ((rc = walk(real, path, &links)) < 0)
-        return errmsg_set(errmsg, rc, "%s: %s", path, strerror(-rc));
+    if ((rc = walk_path(&walk, path)) < 0)
+        return errmsg_set(errmsg, rc, "%s: %s", path,
+                          rc == -EINVAL
+                              ? "cannot resolve '..' inside a mount or a missing directory; use a path without it"
+                              : strerror(-rc));
     const struct mountinfo_entry *entry = find_kvfs(real);
     if (!entry)
         return errmsg_set(errmsg, -ENOENT, "%s is not inside a kvfs mount", path);
@@ -108,6 +127,8 @@ int mount_path_find(const char *path, struct mount_path *ret_mount, struct errms
         ret_mount->store[address_store_len(&address)] = '\0';
     ret_mount->is_redis = entry->source[0] != '/' && strncmp(entry->source, "kv", 2) != 0;
     ret_mount->is_mountpoint = !below[0];
+    ret_mount->is_alias = walk.is_alias;
+    ret_mount->is_trusted = is_trusted(entry);
     return 0;
 }
 
@@ -118,7 +139,7 @@ const char *mount_path_find_embedded(const char *socket)
         return NULL;
     *strrchr(directory, '/') = '\0';
     BUF_FOREACH(const struct mountinfo_entry, entry, &mounts)
-        if (entry->source[0] == '/' && !entry->root[1] && find_kvfs(entry->path) == entry &&
+        if (is_trusted(entry) && entry->source[0] == '/' && !entry->root[1] && find_kvfs(entry->path) == entry &&
             realpath(entry->source, source) && strcmp(source, directory) == 0)
             return entry->path;
     return NULL;

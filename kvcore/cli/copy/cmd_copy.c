@@ -119,8 +119,7 @@ static enum text_format parse_tree(struct args *args, struct cli *cli, int argc,
 static char *resolve_directory(const struct args *args, int index)
 {
     key_args_resolve(args->cli, args->operands + index, args->count > 1, 1);
-    char *root = args->cli->key_prefix ? args->cli->key_prefix : "";
-    return args->count > 1 ? args_directory(args->operands[index]) : root;
+    return args->count > 1 ? args_directory(args->operands[index]) : "";
 }
 
 /* Exits if an option does not apply to the source. */
@@ -230,7 +229,7 @@ static int import_redis(struct copy *copy, struct args *args, struct redis_impor
         args_fail(args, "%s", errmsg.text);
     if (!file)
         redis_url_hide_passwords(args->operands[0]);
-    const char *directory = args->count > 1 ? args->operands[1] : cli->key_prefix;
+    const char *directory = args->count > 1 ? args->operands[1] : NULL;
     if (!directory && options->url.db >= RESP_DATABASES)
         args_fail(args, "the store has only the databases 0 to %d: name a target directory", RESP_DATABASES - 1);
     const struct kv_request target = {
