@@ -186,6 +186,8 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     rm "$T/mnt/log"
     kv -s "kv://$(address_of a)" config set maxmemory 1mb
     wait_until status_is 'any(.findings[]; .text | test("Removed files are still open: .*/mnt .* holds"))' "$(page_of a)"
+    kv -s "kv://$(address_of a)" du 2>&1 >/dev/null | grep 'removed files that are still open'
+    kv -s "kv://$(address_of a)" clients --all | head -1 | grep 'HELD_BYTES$'
     exec {file}>&-
     wait_until status_is '.holders == []' "$(page_of a)"
 }

@@ -13,7 +13,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-enum { LIMIT_DEFAULT = 20, LIMIT_MAX = 1000000 };
+enum { LIMIT_DEFAULT = 20, LIMIT_MAX = 1000000, HELD_BYTES_MIN = 1 << 20 };
 
 struct du_row {
     char *key; /* from the store's root; a directory's ends with '/' */
@@ -177,6 +177,21 @@ static void fetch_limits(struct du *du)
     json_decref(info);
 }
 
+/* Unlinked files have no key, so the walk misses them. A user without the permission `monitor` gets no warning. */
+static void warn_of_held_files(const struct du *du)
+{
+    json_t *clients = rows_json(cli_call(du->cli, &(struct kv_request){.op = KV_OP_CLIENTS})), *client;
+    double largest = 0;
+    for (size_t i = 0; (client = json_array_get(clients, i)); i++)
+        largest = row_number(client, "held_bytes") > largest ? row_number(client, "held_bytes") : largest;
+    if (largest >= HELD_BYTES_MIN && 10 * largest >= (double)du->total.bytes)
+        cli_error(du->cli,
+                  "warning: the total omits at least %s of removed files that are still open; "
+                  "HELD_BYTES in `kv clients` shows their holders",
+                  progress_size((uint64_t)largest).text);
+    json_decref(clients);
+}
+
 /* --- printing --- */
 
 static json_t *row_json(const struct du_row *row, const char *key)
@@ -252,6 +267,8 @@ int run_du(struct cli *cli, int argc, char **argv)
     if (exit_code == EXIT_OK) {
         fetch_limits(&du);
         (cli->json ? print_json : print_table)(&du);
+        if (!du.prefix[0])
+            warn_of_held_files(&du);
     }
     json_decref(du.limits);
     keep_largest(&du, 0);

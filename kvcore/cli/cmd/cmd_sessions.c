@@ -62,6 +62,7 @@ static int show_clients(struct cli *cli, bool all)
     int worst = all ? shards_begin(&shards, cli) : read_clients(cli, "", &rows);
     while (all && shards_next(&shards))
         worst = cli_worst(worst, read_clients(cli, shards.address, &rows));
+    rows_move_last(&rows, "HELD_BYTES"); /* keeps the positions that the other columns had in 0.3.0 */
     if (worst == EXIT_OK || shards.map)
         rows_print(&rows);
     rows_close(&rows);

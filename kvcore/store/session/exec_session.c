@@ -562,11 +562,20 @@ static uint64_t recall_age_ms(const struct lease_client *client, int64_t now_ms)
 
 enum { HELD_MEASURED_MAX = 100000 }; /* inodes for one reply */
 
-/* Returns the size of the unlinked inodes that a session holds. Measures at most *budget, and subtracts those. */
-static uint64_t measure_held(const struct exec *exec, const struct session *session, size_t *budget)
+/* Returns the number of inodes to measure for each session. Equal shares keep one holder from hiding the others. */
+static size_t compute_held_share(const struct store *store)
+{
+    size_t holders = 0;
+    for (const struct session *session = TAILQ_FIRST(&store->all_sessions); session; session = TAILQ_NEXT(session, all))
+        holders += session->held.count > 0;
+    return holders ? (HELD_MEASURED_MAX + holders - 1) / holders : 0;
+}
+
+/* Returns the size of the unlinked inodes that a session holds. Measures at most `budget` inodes. */
+static uint64_t measure_held(const struct exec *exec, const struct session *session, size_t budget)
 {
     uint64_t bytes = 0, id;
-    for (uint64_t from = 0; *budget && radix_next(&session->held, from, &id); from = id + 1, --*budget) {
+    for (uint64_t from = 0; budget && radix_next(&session->held, from, &id); from = id + 1, budget--) {
         const struct inode *inode = tree_find(exec->tree, id);
         if (inode && !inode_is_dir(inode) && !inode_nlink(inode))
             bytes += inode_stored_bytes(inode);
@@ -581,7 +590,7 @@ int exec_CLIENTS(struct exec *exec)
     uint32_t left = request->options & KV_OPT_LIMIT && request->limit < LISTING_MAX ? request->limit : LISTING_MAX;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     int64_t now_ms = clock_mono_ms(exec->store->options.clock);
-    size_t budget = HELD_MEASURED_MAX;
+    size_t held_share = compute_held_share(exec->store);
     const struct session *session = TAILQ_FIRST(&exec->store->all_sessions);
     for (; session && left > 0; session = TAILQ_NEXT(session, all)) {
         const struct resumable_session *resumable = session->resumable;
@@ -607,7 +616,7 @@ int exec_CLIENTS(struct exec *exec)
         fields_text(&fields, "mount", "%s", session->mount);
         fields_text(&fields, "supports", "%s", session->supports_spread ? "spread" : "");
         fields_number(&fields, "restarts", session->restarts);
-        fields_number(&fields, "held_bytes", measure_held(exec, session, &budget));
+        fields_number(&fields, "held_bytes", measure_held(exec, session, held_share));
         for (const struct store_info_source *source = exec->store->info_sources; source; source = source->next)
             if (source->describe_session)
                 source->describe_session(session, &fields);

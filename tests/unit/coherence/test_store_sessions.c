@@ -378,6 +378,23 @@ static uint64_t leave_orphan(struct fixture *f)
     return f->reply.attr.id;
 }
 
+static void many_held_inodes_of_one_session_do_not_hide_those_of_the_next(void **state)
+{
+    struct fixture *f = *state;
+    struct mem *mem = &f->store.state.tree->mem;
+    assert_int_equal(run(f, &f->opener, &(struct kv_request){.op = KV_OP_TMPFILE, .inode = kv_ref_id(ROOT_ID)}), 0);
+    uint64_t id = f->reply.attr.id, bytes = 0;
+    const struct kv_request write = {.op = KV_OP_WRITE, .inode = kv_ref_id(id), .value = bytes_of("data")};
+    assert_int_equal(run(f, &f->opener, &write), 0);
+    for (uint64_t i = 1; i <= 100000; i++)
+        assert_int_equal(radix_set(&f->writer.held, mem, id + i, f), 0);
+    assert_int_equal(run(f, &f->opener, &(struct kv_request){.op = KV_OP_CLIENTS}), 0);
+    radix_close(&f->writer.held, mem);
+    for (size_t i = 0; i < f->reply.count; i++)
+        bytes += strcmp(f->reply.fields[i].name, "held_bytes") == 0 ? f->reply.fields[i].number : 0;
+    assert_true(bytes >= 4);
+}
+
 static void only_reclaimed_orphans_survive_the_grace_period(void **state)
 {
     struct fixture *f = *state;
@@ -585,6 +602,7 @@ int main(void)
         TEST(snapshot_has_the_client_name_as_of_its_start),
         TEST(after_a_restart_writes_wait_for_former_lease_holders),
         TEST(session_ids_are_unique_after_a_restart),
+        TEST(many_held_inodes_of_one_session_do_not_hide_those_of_the_next),
         TEST(only_reclaimed_orphans_survive_the_grace_period),
         TEST(release_in_the_grace_period_spares_an_inode_that_another_session_reclaims_later),
         TEST(partial_keep_adds_one_hold_for_each_message_id),
