@@ -198,8 +198,32 @@ size_t activity_add_node(json_t *status, const struct target *node, const char *
     return mounts;
 }
 
+static bool is_down(const json_t *shard)
+{
+    return row_is(shard, "state", "down") || row_is(shard, "state", "failing-over");
+}
+
+/* A mount stays connected to a node that cannot serve it. It is not blocked while it reads from a working replica, or
+ * while another shard of its store serves. The list of shards may include other stores of the same sentinels. */
+static bool is_blocked(const json_t *status, const json_t *mount)
+{
+    const json_t *shard;
+    bool is_node_down = false, is_sharded = false, has_serving_shard = false;
+    for (size_t i = 0; (shard = json_array_get(json_object_get(status, "shards"), i)); i++) {
+        const json_t *node = row_find(json_object_get(shard, "members"), "address", row_text(mount, "node"));
+        bool has_siblings = row_is(status, "kind", "hash") || json_object_get(shard, "slots");
+        is_node_down |= node && is_down(shard) && !row_is(node, "state", "following");
+        is_sharded |= node && has_siblings;
+        has_serving_shard |= has_siblings && !is_down(shard);
+    }
+    return is_node_down && !(is_sharded && has_serving_shard);
+}
+
 void activity_finish(json_t *status)
 {
+    json_t *mount;
+    for (size_t i = 0; (mount = json_array_get(json_object_get(status, "mounts"), i)); i++)
+        json_object_set_new(mount, "blocked", json_boolean(is_blocked(status, mount)));
     row_sort(status, "operations", "requests_per_s");
     row_sort(status, "clients", "requests_per_s");
     row_sort(status, "prefixes", "requests_per_s");

@@ -24,7 +24,7 @@ void traffic_set_fields(const struct traffic *traffic, json_t *row);
  * Returns the number of its mounts. */
 size_t activity_add_node(json_t *status, const struct target *node, const char *name, int64_t now_ms);
 
-/* Sorts these lists and `operations`, and truncates each to STATUS_ROWS_MAX rows. */
+/* Marks the blocked mounts. Sorts these lists and `operations`, and truncates each to STATUS_ROWS_MAX rows. */
 void activity_finish(json_t *status);
 
 #endif

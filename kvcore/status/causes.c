@@ -9,7 +9,7 @@ struct outage {
     const json_t *status;
     const char *state;       /* "down" or "unreachable" */
     json_t *failed, *others; /* the daemons in that state, and the rest; nodes come first */
-    json_t *effects;         /* the findings that the failed daemons explain */
+    json_t *consequences;    /* the findings that the failed daemons explain */
     bool has_several_hosts;
 };
 
@@ -47,7 +47,14 @@ static void add_daemons(struct outage *outage, const json_t *daemons)
     }
 }
 
-static bool is_effect(const struct outage *outage, const json_t *match)
+/* Returns whether the sentinels wait for something other than a daemon that does not reply. */
+static bool has_other_cause(const struct outage *outage, const json_t *shard)
+{
+    const json_t *check = row_find(json_object_get(outage->status, "checks"), "text", row_text(shard, "note"));
+    return row_text(shard, "note")[0] && check && row_is(check, "unreachable", "");
+}
+
+static bool is_consequence(const struct outage *outage, const json_t *match)
 {
     const json_t *shard = row_find(json_object_get(outage->status, "shards"), "name", row_text(match, "shard"));
     const char *subject = row_text(match, "subject");
@@ -55,7 +62,8 @@ static bool is_effect(const struct outage *outage, const json_t *match)
     if (strcmp(outage->state, "unreachable") == 0)
         return row_is(match, "kind", "unreachable") && row_find(outage->failed, "address", subject);
     if (row_is(match, "kind", "shard-down"))
-        return lacks_member && !row_flag(shard, "foreign") && !row_is(rule_primary(shard), "state", "loading");
+        return lacks_member && !has_other_cause(outage, shard) && !row_flag(shard, "foreign") &&
+               !row_is(rule_primary(shard), "state", "loading");
     if (row_is(match, "kind", "too-few-in-sync"))
         return lacks_member;
     if (row_is(match, "kind", "replica-lags"))
@@ -71,15 +79,21 @@ static bool is_effect(const struct outage *outage, const json_t *match)
 
 /* --- the text --- */
 
-/* Returns a new, sorted array of the daemons to name. One stands for a host that has failed as a whole. A node stands
- * for the sentinel on its host, which it normally runs. */
+static bool has_members_setting(const struct outage *outage)
+{
+    return row_flag(json_array_get(outage->others, 0), "has_members_setting");
+}
+
+/* Returns a new, sorted array of the daemons to name. One stands for a host that has failed as a whole. With the
+ * setting `members`, a node runs the sentinel on its host, and stands for it. */
 static json_t *select_named(const struct outage *outage)
 {
     json_t *named = json_array(), *daemon;
     for (size_t i = 0; (daemon = json_array_get(outage->failed, i)); i++) {
         const char *address = row_text(daemon, "address");
         const json_t *first = find_on_host(outage->failed, address);
-        bool is_hosted = row_is(daemon, "role", "sentinel") && !row_is(first, "role", "sentinel");
+        bool is_hosted =
+            has_members_setting(outage) && row_is(daemon, "role", "sentinel") && !row_is(first, "role", "sentinel");
         if (first != daemon && (is_hosted || has_host_failed(outage, address)))
             continue;
         size_t at = json_array_size(named);
@@ -112,34 +126,49 @@ static void append_names(struct errmsg *text, const struct outage *outage, const
         errmsg_append(text, " (%s)", row_text(first, "error"));
 }
 
-/* Starts the text with the worst effect on clients. */
+/* Starts the text with the worst consequence for clients. Adds nothing if a shard is down only for another cause. */
 static void append_impact(struct errmsg *text, const struct outage *outage)
 {
-    const json_t *shards = json_object_get(outage->status, "shards"), *effect;
-    const json_t *down = row_find(outage->effects, "kind", "shard-down");
-    const json_t *worst = down ? down : row_find(outage->effects, "kind", "too-few-in-sync");
+    const json_t *shards = json_object_get(outage->status, "shards"), *row;
+    bool is_down = row_find(shards, "state", "down") || row_find(shards, "state", "failing-over");
+    const char *name = "";
     size_t count = 0;
-    for (size_t i = 0; (effect = json_array_get(outage->effects, i)); i++)
-        count += row_is(effect, "kind", row_text(worst, "kind"));
-    if (!worst && row_find(outage->effects, "kind", "map-unreadable"))
+    for (size_t i = 0; (row = json_array_get(outage->consequences, i)); i++) {
+        if (row_is(row, "kind", is_down ? "shard-down" : "too-few-in-sync")) {
+            name = row_text(row, "subject");
+            count++;
+        }
+    }
+    for (size_t i = 0; is_down && (row = json_array_get(shards, i)); i++) {
+        const json_t *members = json_object_get(row, "members");
+        if (json_array_size(members) == 1 && row_find(members, "state", "down")) { /* it has no `shard-down` */
+            name = row_text(row, "name");
+            count++;
+        }
+    }
+    if (!count && is_down)
+        return;
+    if (!count && row_find(outage->consequences, "kind", "map-unreadable"))
         errmsg_append(text, "The store cannot fail over: ");
-    else if (!worst)
+    else if (!count)
         errmsg_append(text, "The store is degraded: ");
-    else if (count == json_array_size(shards))
-        errmsg_append(text, "The store %s: ", down ? "is down" : "rejects writes");
+    else if (count >= json_array_size(shards))
+        errmsg_append(text, "The store %s: ", is_down ? "is down" : "rejects writes");
     else if (count == 1)
-        errmsg_append(text, "The shard %s %s: ", row_text(worst, "subject"), down ? "is down" : "rejects writes");
+        errmsg_append(text, "The shard %s %s: ", name, is_down ? "is down" : "rejects writes");
     else
-        errmsg_append(text, "%zu shards %s: ", count, down ? "are down" : "reject writes");
+        errmsg_append(text, "%zu shards %s: ", count, is_down ? "are down" : "reject writes");
 }
 
 static void append_remedy(struct errmsg *text, const struct outage *outage, const json_t *named)
 {
-    const json_t *down = row_find(outage->effects, "kind", "shard-down"), *daemon;
+    const json_t *down = row_find(outage->consequences, "kind", "shard-down"), *daemon;
     const json_t *replica = row_find(outage->failed, "role", "replica");
     bool is_one = json_array_size(named) == 1, has_exited = false, is_cut_off = false;
-    for (size_t i = 0; (daemon = json_array_get(named, i)); i++)
-        *(rule_is_cut_off(daemon) ? &is_cut_off : &has_exited) = true;
+    for (size_t i = 0; (daemon = json_array_get(named, i)); i++) {
+        is_cut_off |= rule_is_cut_off(daemon);
+        has_exited |= !rule_is_cut_off(daemon);
+    }
     if (is_cut_off)
         errmsg_append(text, "Check whether %s stopped, overloaded or cut off.%s", is_one ? "it is" : "they are",
                       has_exited ? " Start the daemons that have exited." : "");
@@ -149,10 +178,9 @@ static void append_remedy(struct errmsg *text, const struct outage *outage, cons
         errmsg_append(text, " `kv sentinel status` shows what a failover waits for.");
     else if (down && !row_find(outage->failed, "role", "sentinel") && json_array_size(outage->others))
         errmsg_append(text, " If the primary is lost, run `kv promote` on an in-sync replica.");
-    else if (!down && replica)
+    else if (replica && !row_find(json_object_get(outage->status, "shards"), "state", "down") && !down)
         errmsg_append(text, " Remove a lost replica with `%s`.",
-                      row_flag(json_array_get(outage->others, 0), "has_members_setting") ? "kv member remove"
-                                                                                         : "kv forget");
+                      has_members_setting(outage) ? "kv member remove" : "kv forget");
 }
 
 static json_t *describe(const struct outage *outage, const char *kind)
@@ -164,14 +192,14 @@ static json_t *describe(const struct outage *outage, const char *kind)
         append_remedy(&remedy, outage, named);
     } else {
         errmsg_append(&text, "The view is incomplete: ");
-        errmsg_append(&remedy, "%s", row_text(json_array_get(outage->effects, 0), "remedy"));
+        errmsg_append(&remedy, "%s", row_text(json_array_get(outage->consequences, 0), "remedy"));
     }
     append_names(&text, outage, named);
     errmsg_append(&text, ".");
     json_decref(named);
     return json_pack("{s:s,s:s,s:s,s:b,s:i,s:s,s:s,s:b,s:n}", "level",
-                     row_find(outage->effects, "level", "danger") ? "danger" : "warning", "kind", kind, "subject", "",
-                     "active", true, "age_ms", 0, "text", text.text, "remedy", remedy.text, "precaution", false,
+                     row_find(outage->consequences, "level", "danger") ? "danger" : "warning", "kind", kind, "subject",
+                     "", "active", true, "age_ms", 0, "text", text.text, "remedy", remedy.text, "precaution", false,
                      "cause");
 }
 
@@ -186,14 +214,14 @@ static json_t *find_cause(json_t *findings, const json_t *matches, const json_t 
     add_daemons(&outage, json_object_get(status, "proxies"));
     add_daemons(&outage, json_object_get(status, "sentinels"));
     for (size_t i = 0; (row = json_array_get(matches, i)); i++)
-        if (is_effect(&outage, row))
-            json_array_append(outage.effects, json_array_get(findings, i));
-    json_t *cause = json_array_size(outage.effects) > 1 ? describe(&outage, kind) : NULL;
-    for (size_t i = 0; cause && (row = json_array_get(outage.effects, i)); i++)
+        if (is_consequence(&outage, row))
+            json_array_append(outage.consequences, json_array_get(findings, i));
+    json_t *cause = json_array_size(outage.consequences) > 1 ? describe(&outage, kind) : NULL;
+    for (size_t i = 0; cause && (row = json_array_get(outage.consequences, i)); i++)
         row_set_text(row, "cause", kind);
     json_decref(outage.failed);
     json_decref(outage.others);
-    json_decref(outage.effects);
+    json_decref(outage.consequences);
     return cause;
 }
 

@@ -165,9 +165,9 @@ static const char *imbalance_hint(const json_t *status, const json_t *member)
     return "";
 }
 
-/* Returns the end of a finding about memory: the holder of unlinked files if those matter, since `kv du` cannot show
- * them, then the newline, and the start of the remedy. Several clients may hold one file, so the text has no sum. */
-static struct errmsg explain_usage(const struct rule_input *input)
+/* Returns a sentence that names the holder of unlinked files, or "" if those use little memory. Several clients may
+ * hold one file, so the text has no sum. */
+static struct errmsg describe_holder(const struct rule_input *input)
 {
     const json_t *largest = NULL, *holder;
     struct errmsg text = {0};
@@ -180,16 +180,20 @@ static struct errmsg explain_usage(const struct rule_input *input)
         bytes += row_number(holder, "held_bytes");
         count++;
     }
-    bool is_relevant = 100 * bytes / row_number(input->row, "used_bytes") >= HELD_PERCENT;
-    if (is_relevant)
-        errmsg_append(&text, " Removed files are still open: %s (%s) holds %s of them", row_text(largest, "client"),
-                      row_text(largest, "address"), rule_size(largest, "held_bytes").text);
-    if (is_relevant && count > 1)
+    if (!(100 * bytes / row_number(input->row, "used_bytes") >= HELD_PERCENT))
+        return text;
+    errmsg_append(&text, " Removed files are still open: %s (%s) holds %s of them", row_text(largest, "client"),
+                  row_text(largest, "address"), rule_size(largest, "held_bytes").text);
+    if (count > 1)
         errmsg_append(&text, ", and is the largest of %zu holders", count);
-    errmsg_append(&text, "%s%s",
-                  is_relevant ? ".\nClose those files; `lsof +L1` on the holder's host names the programs. " : "\n",
-                  imbalance_hint(input->status, input->row));
+    errmsg_append(&text, ".");
     return text;
+}
+
+static const char *holder_hint(const struct rule_input *input)
+{
+    return describe_holder(input).text[0] ? "Close those files; `lsof +L1` on the holder's host names the programs. "
+                                          : "";
 }
 
 /* A low hit ratio alone is no evidence: more memory does not help with keys that are read only once. */
@@ -203,10 +207,11 @@ void rule_cache_too_small(const struct rule_input *input)
         !was_limit_raised(member, input->previous))
         rule_report(input,
                     "The cache on %s is too small: at its limit of %s it evicts %.*f keys/s, and %.0f%% of them are "
-                    "soon needed again."
-                    "%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
+                    "soon needed again.%s\n"
+                    "%s%sRaise the limit with `kv config set maxmemory SIZE`, add a shard, or store less.",
                     input->subject, rule_size(member, "max_bytes").text, evictions < 1 ? 2 : 0, evictions,
-                    missed_percent, explain_usage(input).text);
+                    missed_percent, describe_holder(input).text, holder_hint(input),
+                    imbalance_hint(input->status, member));
 }
 
 static double used_percent(const json_t *member)
@@ -235,18 +240,19 @@ void rule_store_full(const struct rule_input *input)
 {
     const json_t *member = input->row;
     if (is_full(input))
-        rule_report(input, "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.%s" FULL_REMEDY,
+        rule_report(input, "%s is full and rejects writes: it uses %s of %s, and its policy %s %s.%s\n%s%s" FULL_REMEDY,
                     rule_title(input->shard, member).text, rule_size(member, "used_bytes").text,
                     rule_size(member, "max_bytes").text, row_text(member, "policy"),
                     row_is(member, "policy", "noeviction") ? "evicts nothing" : "finds nothing to evict",
-                    explain_usage(input).text);
+                    describe_holder(input).text, holder_hint(input), imbalance_hint(input->status, member));
 }
 
 void rule_store_almost_full(const struct rule_input *input)
 {
     const json_t *member = input->row;
     if (is_almost_full(member) && !is_full(input))
-        rule_report(input, "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.%s" FULL_REMEDY,
+        rule_report(input, "%s is %.0f%% full: it uses %s of %s, and rejects writes at the limit.%s\n%s%s" FULL_REMEDY,
                     rule_title(input->shard, member).text, used_percent(member), rule_size(member, "used_bytes").text,
-                    rule_size(member, "max_bytes").text, explain_usage(input).text);
+                    rule_size(member, "max_bytes").text, describe_holder(input).text, holder_hint(input),
+                    imbalance_hint(input->status, member));
 }

@@ -315,21 +315,6 @@ static void add_totals(struct summary *summary)
     }
 }
 
-/* A mount stays connected to a node that cannot serve it. One that reads from a working replica does not wait. */
-static void mark_blocked_mounts(const struct summary *summary)
-{
-    json_t *mount, *shard;
-    for (size_t i = 0; (mount = json_array_get(list_of(summary, "mounts"), i)); i++) {
-        bool is_down = false, has_replica = false;
-        for (size_t j = 0; (shard = json_array_get(list_of(summary, "shards"), j)); j++) {
-            const json_t *node = row_find(json_object_get(shard, "members"), "address", row_text(mount, "node"));
-            is_down |= row_is(shard, "state", "down") || row_is(shard, "state", "failing-over");
-            has_replica |= row_is(node, "state", "following");
-        }
-        json_object_set_new(mount, "blocked", json_boolean(is_down && !has_replica));
-    }
-}
-
 /* Sentinels may monitor other stores too. */
 static bool is_about_store(const struct summary *summary, const json_t *row)
 {
@@ -449,7 +434,6 @@ json_t *summary_build(const struct discovery *discovery, const struct summary_ti
     add_other_daemons(&summary);
     add_totals(&summary);
     activity_finish(summary.status);
-    mark_blocked_mounts(&summary);
     if (summary.sentinel)
         add_sentinel_rows(&summary);
     add_observed_events(&summary, previous, time->wall_ms);

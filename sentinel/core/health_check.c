@@ -19,11 +19,11 @@ struct health_report {
     const char *name;
     bool is_safe;
     bool has_members;        /* see struct sentinel_peers */
-    const char *unreachable; /* see due_to */
+    const char *unreachable; /* see attribute_to */
 };
 
 /* Makes the next row name a daemon whose failure explains it, so that `kv top` can group the row. Accepts NULL. */
-static struct health_report *due_to(struct health_report *report, const char *address)
+static struct health_report *attribute_to(struct health_report *report, const char *address)
 {
     report->unreachable = address;
     return report;
@@ -100,7 +100,7 @@ static void add_unreachable(struct health_report *report, const char *kind, cons
         add_finding(report, LEVEL_FAULT, "the %s %s is unreachable (%s): renew the expired certificate", kind, address,
                     error);
     else
-        add_finding(due_to(report, address), LEVEL_WARNING,
+        add_finding(attribute_to(report, address), LEVEL_WARNING,
                     "the %s %s does not reply (%s): start it, check its network, or run `%s` if it is "
                     "permanently gone",
                     kind, address, error, removal);
@@ -185,6 +185,13 @@ static void check_peer(struct health_report *report, const struct sentinel_peers
 
 uint32_t health_check_count_available(const struct sentinel_peers *peers) { return count_available(peers, NULL).count; }
 
+/* Returns a sentinel that does not reply if the registers lack a majority, or else NULL. */
+static const char *find_missing_acceptor(const struct sentinel_peers *peers)
+{
+    bool lacks_majority = peers->are_acceptors && 2 * health_check_count_available(peers) <= peers->count;
+    return lacks_majority ? find_unreachable_peer(peers) : NULL;
+}
+
 /* Returns whether the host of this sentinel has fewer members than sentinels. */
 static bool lacks_member(const struct sentinel_peers *peers, const struct slot_map *map, const char *sentinel)
 {
@@ -237,7 +244,7 @@ bool health_check_sentinels(const struct sentinel_peers *peers, const struct slo
                     "the sentinel at %s is a clone of %s, and does not vote: " REGISTERS_CLONE_REMEDY,
                     peers->clone.address, peers->clone.original);
     if (available.count <= needed)
-        add_finding(due_to(&report, find_unreachable_peer(peers)), LEVEL_DANGER,
+        add_finding(attribute_to(&report, find_unreachable_peer(peers)), LEVEL_DANGER,
                     "%u of %u %s available, and the minimum is %u: %s; %s", available.count, peers->count,
                     peers->count == 1 ? "sentinel is" : "sentinels are", needed,
                     available.count < needed ? "no shard can fail over now" : "the loss of one would stop failovers",
@@ -292,11 +299,11 @@ static void check_quorum(struct health_report *report, const struct monitor *mon
     const char *subject = available.count == 1 ? "sentinel monitors" : "sentinels monitor";
     if (available.count < quorum)
         add_finding(
-            due_to(report, find_unreachable_peer(peers)), LEVEL_DANGER,
+            attribute_to(report, find_unreachable_peer(peers)), LEVEL_DANGER,
             "%u %s this shard, and the quorum is %u: no failover is possible now; start sentinels that monitor it",
             available.count, subject, quorum);
     else if (sentinels_are_safe && available.count - available.colocated < quorum)
-        add_finding(due_to(report, find_unreachable_peer(peers)), LEVEL_DANGER,
+        add_finding(attribute_to(report, find_unreachable_peer(peers)), LEVEL_DANGER,
                     "%u %s this shard, and the quorum is %u: that leaves none to spare; lower the quorum, or monitor "
                     "it from more sentinels",
                     available.count, subject, quorum);
@@ -370,7 +377,7 @@ static void check_node(struct health_report *report, const struct monitor_node *
     check_clock(report, node->address, node->clock_ahead_ms);
     check_expiry(report, "node", node->address, node->last.tls_expiry, node->last.time_ms);
     if (node->last.register_unreachable)
-        add_finding(due_to(report, unreachable), is_primary ? LEVEL_DANGER : LEVEL_WARNING,
+        add_finding(attribute_to(report, unreachable), is_primary ? LEVEL_DANGER : LEVEL_WARNING,
                     "%s cannot reach the sentinels' register, so as a primary it could not continue after a replica "
                     "fails; make sure that it can reach their addresses",
                     node->address);
@@ -392,7 +399,6 @@ static void check_shard_member(struct health_report *report, const struct monito
 static void check_members(struct health_report *report, const struct monitor *monitor,
                           const struct sentinel_peers *peers, int64_t now_ms)
 {
-    bool lacks_majority = 2 * health_check_count_available(peers) <= peers->count;
     const struct shard_config *config = &monitor->membership.config;
     const struct monitor_node *primary = &monitor->nodes[shard_config_find(config, config->primary) - config->members];
     uint32_t candidates = 0, remote_candidates = 0, in_sync = 0, min_in_sync = 0;
@@ -403,14 +409,14 @@ static void check_members(struct health_report *report, const struct monitor *mo
         remote_candidates += is_candidate && (!node->last.host || node->last.host != primary->last.host);
         if (!monitor_is_responsive(monitor, i, now_ms))
             continue;
-        check_node(report, node, node == primary, lacks_majority ? find_unreachable_peer(peers) : NULL);
+        check_node(report, node, node == primary, find_missing_acceptor(peers));
         check_memory(report, node, &primary->last);
         in_sync += config->members[i].in_sync;
         min_in_sync = node->last.min_in_sync > min_in_sync ? node->last.min_in_sync : min_in_sync;
     }
     const char *unreachable = find_unreachable_member(monitor);
     if (!candidates)
-        add_finding(due_to(report, unreachable), LEVEL_DANGER,
+        add_finding(attribute_to(report, unreachable), LEVEL_DANGER,
                     "no replica could take over from %s: that needs one that is in sync and has a priority above 0 "
                     "(`kvcored --replica-of` creates one)",
                     primary->address);
@@ -419,10 +425,10 @@ static void check_members(struct health_report *report, const struct monitor *mo
                     "every replica that could take over runs on the primary's machine: the shard survives the loss of "
                     "the primary, but not of the machine; add a replica on another machine");
     else if (candidates == 1)
-        add_finding(due_to(report, unreachable), LEVEL_WARNING,
+        add_finding(attribute_to(report, unreachable), LEVEL_WARNING,
                     "only one replica could take over: after one failure none is left; add another");
     if (candidates && in_sync <= min_in_sync)
-        add_finding(due_to(report, unreachable), LEVEL_DANGER,
+        add_finding(attribute_to(report, unreachable), LEVEL_DANGER,
                     "%u members are in sync, and min-in-sync is %u: after a failure writes would be rejected; add a "
                     "replica, or lower min-in-sync",
                     in_sync, min_in_sync);
@@ -435,7 +441,7 @@ static void check_map_address(struct health_report *report, const struct monitor
     const struct monitor_node *node = &monitor->nodes[0];
     bool may_be_joining = !node->last_error[0] && !node->last.cluster && !monitor->map_entry.has_joined;
     if (monitor_is_missing(monitor) && !may_be_joining)
-        add_finding(due_to(report, node->address), LEVEL_FAULT,
+        add_finding(attribute_to(report, node->last_error[0] ? node->address : NULL), LEVEL_FAULT,
                     "the shard is unreachable at %s, its address in the slot map (%s): start its node; if that runs at "
                     "another address, run `kv cluster add ADDRESS`",
                     node->address, node->last_error[0] ? node->last_error : "another store replies there");
@@ -451,17 +457,26 @@ void health_check_nodes(const struct monitor *monitor, struct kv_fields *fields)
     check_shard_member(&report, monitor);
 }
 
+/* Returns a daemon whose failure explains the blocked reason, or NULL. */
+static const char *find_blocking_daemon(const struct monitor *monitor, const struct sentinel_peers *peers)
+{
+    if (monitor->blocker == BLOCKER_QUORUM && health_check_count_available(peers) < monitor_quorum(monitor))
+        return find_unreachable_peer(peers);
+    if (monitor->blocker == BLOCKER_REGISTER)
+        return find_missing_acceptor(peers);
+    return monitor->blocker == BLOCKER_MEMBER ? find_unreachable_member(monitor) : NULL;
+}
+
 bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
                         int64_t now_ms, struct kv_fields *fields)
 {
     struct health_report report = {fields, monitor->settings->name, true, peers->has_members, NULL};
-    const char *member = find_unreachable_member(monitor);
-    const char *unreachable = member ? member : find_unreachable_peer(peers);
     if (monitor->blocked_reason[0])
-        add_finding(due_to(&report, monitor->is_behind ? NULL : unreachable),
+        add_finding(attribute_to(&report, find_blocking_daemon(monitor, peers)),
                     monitor->is_behind ? LEVEL_FAULT : LEVEL_DANGER, "%s", monitor->blocked_reason);
     else if (!monitor_primary(monitor)[0])
-        add_finding(due_to(&report, unreachable), LEVEL_DANGER, "no primary is serving; see `kv sentinel events`");
+        add_finding(attribute_to(&report, find_unreachable_member(monitor)), LEVEL_DANGER,
+                    "no primary is serving; see `kv sentinel events`");
     if (monitor_primary(monitor)[0])
         check_members(&report, monitor, peers, now_ms);
     else

@@ -130,6 +130,9 @@ struct monitor_vote {
  * call. */
 typedef void monitor_on_event(void *user, const char *event, const char *text);
 
+/* Whose replies the blocked reason waits for. */
+enum monitor_blocker { BLOCKER_OTHER, BLOCKER_MEMBER, BLOCKER_QUORUM, BLOCKER_REGISTER };
+
 struct monitor {
     const struct monitor_settings *settings; /* borrowed */
     monitor_on_event *on_event;
@@ -142,6 +145,7 @@ struct monitor {
     struct monitor_node nodes[MONITOR_NODES_MAX]; /* the members come first, in the order of the membership */
     uint32_t node_count;
     char blocked_reason[ERROR_TEXT_BYTES]; /* what the shard is waiting for, and the remedy; "" if nothing */
+    enum monitor_blocker blocker;
     /* The fields below are private. */
     uint64_t tombstone_version; /* version of the latest membership if it is a tombstone, else 0 */
     bool was_in_cluster;        /* a node has reported that it has joined as this shard */

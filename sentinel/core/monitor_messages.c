@@ -114,7 +114,7 @@ void monitor_emit_down(const struct monitor *monitor)
 
 /* --- blocked reason --- */
 
-static void describe_search(const struct monitor *monitor, struct errmsg *reason)
+static enum monitor_blocker describe_search(const struct monitor *monitor, struct errmsg *reason)
 {
     const struct monitor_node *best = &monitor->nodes[0];
     for (uint32_t i = 1; i < monitor->node_count; i++) {
@@ -125,10 +125,11 @@ static void describe_search(const struct monitor *monitor, struct errmsg *reason
     }
     errmsg_append(reason, "%s%s: %s", best->last.is_foreign ? "" : "no shard found yet; ", best->address,
                   describe_node(monitor, best));
+    return best->last_error[0] || !best->last_recv_ms ? BLOCKER_MEMBER : BLOCKER_OTHER;
 }
 
 /* Explains why no member can be promoted. */
-static void describe_stall(const struct monitor *monitor, struct errmsg *reason, int64_t now_ms)
+static enum monitor_blocker describe_stall(const struct monitor *monitor, struct errmsg *reason, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->membership.config;
     uint32_t primary = monitor_primary_index(monitor), missing = 0;
@@ -138,7 +139,7 @@ static void describe_stall(const struct monitor *monitor, struct errmsg *reason,
             (node->last.is_busy || node->last.disk_health >= DISK_FAILING)) {
             errmsg_append(reason, "the failover waits for %s, whose disk is %s", node->address,
                           node->last.disk_health >= DISK_FAILING ? disk_health_name(node->last.disk_health) : "slow");
-            return;
+            return BLOCKER_OTHER;
         }
         if (config->members[i].in_sync && i != primary && monitor_is_responsive(monitor, i, now_ms) &&
             node->last.promised <= config->epoch) {
@@ -146,7 +147,7 @@ static void describe_stall(const struct monitor *monitor, struct errmsg *reason,
                 reason,
                 "%s is still in contact with the primary, or cannot write to its disk; the primary, seen from here: %s",
                 node->address, describe_node(monitor, &monitor->nodes[primary]));
-            return;
+            return BLOCKER_OTHER;
         }
     }
     errmsg_append(reason, "no member can take over (in sync, priority above 0): ");
@@ -158,6 +159,7 @@ static void describe_stall(const struct monitor *monitor, struct errmsg *reason,
                          shard_config_count_in_sync(config) <= last->min_in_sync;
     errmsg_append(reason, "%s%s", missing ? ", or " : "",
                   missing && is_at_minimum ? "lower min-in-sync" : "`kv -s kv://NODE promote`");
+    return missing ? BLOCKER_MEMBER : BLOCKER_OTHER;
 }
 
 /* Returns a member's address at which another store replies. Returns NULL if there is none, or if a member replies. */
@@ -184,39 +186,46 @@ static void describe_replaced(const struct monitor *monitor, const char *address
         errmsg_append(reason, "`kv sentinel adopt %s`", monitor->settings->name);
 }
 
-static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms, struct errmsg *reason)
+static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms,
+                                                 struct errmsg *reason)
 {
     const char *replaced = find_replaced(monitor, now_ms);
     const struct monitor_node *restarted = monitor_find_restarted(monitor);
-    if (monitor->register_error[0])
+    if (monitor->register_error[0]) {
         errmsg_append(reason, "%s", monitor->register_error);
-    else if (monitor->is_behind)
+        return BLOCKER_REGISTER;
+    } else if (monitor->is_behind) {
         errmsg_append(reason,
                       "the register has lost the shard's latest membership: run `kv sentinel release` at the primary");
-    else if (!monitor_has_membership(monitor) && now_ms - monitor->phase_ms >= BLOCKED_AFTER_MS)
-        describe_search(monitor, reason);
-    else if (monitor->phase == MONITOR_IDLE || now_ms - monitor->suspected_ms < BLOCKED_AFTER_MS)
-        return;
-    else if (replaced)
+    } else if (!monitor_has_membership(monitor) && now_ms - monitor->phase_ms >= BLOCKED_AFTER_MS) {
+        return describe_search(monitor, reason);
+    } else if (monitor->phase == MONITOR_IDLE || now_ms - monitor->suspected_ms < BLOCKED_AFTER_MS) {
+        return BLOCKER_OTHER;
+    } else if (replaced) {
         describe_replaced(monitor, replaced, reason);
-    else if (monitor->suspects_rollback && restarted)
+    } else if (monitor->suspects_rollback && restarted) {
         errmsg_append(
             reason,
             "%s may have been rolled back: start the primary, or risk losing writes with `kv -s kv://NODE promote`",
             restarted->address);
-    else if (monitor_awaits_catch_up(monitor, now_ms))
+    } else if (monitor_awaits_catch_up(monitor, now_ms)) {
         errmsg_append(reason, "too few members are in sync, and a replica is catching up: wait, or lower min-in-sync");
-    else if (votes < monitor_quorum(monitor))
+    } else if (votes < monitor_quorum(monitor)) {
         errmsg_append(reason,
                       "%u of %u sentinels consider the primary down, and the quorum is %u; see `kv sentinel status`",
                       votes, monitor->group.sentinels.count, monitor_quorum(monitor));
-    else if (now_ms - monitor->phase_ms < PHASE_BLOCKED_AFTER_MS)
+        return BLOCKER_QUORUM;
+    } else if (now_ms - monitor->phase_ms < PHASE_BLOCKED_AFTER_MS) {
         errmsg_append(reason, "%s", monitor->blocked_reason); /* too early to diagnose this attempt */
-    else if (monitor->phase != MONITOR_PREPARE)
+        return monitor->blocker;
+    } else if (monitor->phase != MONITOR_PREPARE) {
         errmsg_append(reason,
                       "the failover waits for the sentinels' register; `kv sentinel status` shows which of them reply");
-    else if (monitor_candidate(monitor) < 0)
-        describe_stall(monitor, reason, now_ms);
+        return BLOCKER_REGISTER;
+    } else if (monitor_candidate(monitor) < 0) {
+        return describe_stall(monitor, reason, now_ms);
+    }
+    return BLOCKER_OTHER;
 }
 
 void monitor_update_blocked_reason(struct monitor *monitor, uint32_t votes, int64_t now_ms)
@@ -224,7 +233,7 @@ void monitor_update_blocked_reason(struct monitor *monitor, uint32_t votes, int6
     struct errmsg reason;
     reason.text[0] = '\0';
     if (!monitor_is_inactive(monitor))
-        build_blocked_reason(monitor, votes, now_ms, &reason);
+        monitor->blocker = build_blocked_reason(monitor, votes, now_ms, &reason);
     if (strncmp(reason.text, monitor->blocked_reason, sizeof monitor->blocked_reason - 1) == 0)
         return;
     errmsg_copy(&reason, monitor->blocked_reason, sizeof monitor->blocked_reason);

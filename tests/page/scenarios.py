@@ -182,8 +182,8 @@ def stopped_members(page, *pids):
         page.wait_for_text("#findings", "1 problem", "The store is down:", "do not reply")
         page.wait_for_text("#mounts", "blocked")
         assert "no serving primary" not in page.text("#findings")
-        page.evaluate("document.querySelector('.effects button').click()")
-        page.wait_for_text(".effects", "no serving primary", "1 of 3 sentinels are available")
+        page.evaluate("document.querySelector('.consequences button').click()")
+        page.wait_for_text(".consequences", "no serving primary", "1 of 3 sentinels are available")
         check_layouts(page)
 
 

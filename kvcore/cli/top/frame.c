@@ -209,7 +209,8 @@ static void add_finding(struct frame *frame, const json_t *finding, bool with_re
         snprintf(label.text, sizeof label.text, "%.0fs ago", row_number(finding, "age_ms") / 1000);
     }
     add_text(frame, label.style, label.text);
-    CHECK(buf_printf(&text, "%s%s%s", row_text(finding, "text"), remedy[0] ? " " : "", remedy) == 0);
+    CHECK(buf_printf(&text, "%s%s%s%s", row_text(finding, "cause")[0] ? "  " : "", row_text(finding, "text"),
+                     remedy[0] ? " " : "", remedy) == 0);
     add_wrapped(frame, buf_bytes(&text));
     buf_close(&text);
 }
@@ -232,9 +233,20 @@ static json_t *list_findings(const json_t *status)
     return rows;
 }
 
+static void add_consequences(struct frame *frame, const json_t *status, const json_t *cause)
+{
+    const json_t *finding;
+    for (size_t i = 0; (finding = json_array_get(json_object_get(status, "findings"), i)); i++) {
+        if (row_text(finding, "cause")[0] && row_is(finding, "cause", row_text(cause, "kind"))) {
+            add_text(frame, STYLE_PLAIN, "  ");
+            add_finding(frame, finding, true);
+        }
+    }
+}
+
 /* Shows the first finding in full, then as many causes as fit, and then their remedies. Precautions get less
  * room, because they are about the setup and stay for long. */
-static void add_findings(struct frame *frame, const json_t *findings)
+static void add_findings(struct frame *frame, const json_t *status, const json_t *findings)
 {
     int space = frame->lines_max - frame->lines, room = space * FINDINGS_PERCENT / 100, used = 1; /* for "and N more" */
     size_t count = json_array_size(findings), shown = 0, remedies = 1;
@@ -253,8 +265,11 @@ static void add_findings(struct frame *frame, const json_t *findings)
     }
     if (count)
         end_line(frame);
-    for (size_t i = 0; i < shown; i++)
+    for (size_t i = 0; i < shown; i++) {
         add_finding(frame, json_array_get(findings, i), i < remedies);
+        if (!frame->size.height)
+            add_consequences(frame, status, json_array_get(findings, i));
+    }
     snprintf(more, sizeof more, "and %zu more; `kv top -n 1 | less` shows all", count - shown);
     if (shown < count)
         add_wrapped(frame, bytes_of(more));
@@ -293,7 +308,7 @@ static json_t *list_mounts(const json_t *status)
 {
     json_t *rows = json_deep_copy(json_object_get(status, "mounts")), *mount;
     for (size_t i = 0; (mount = json_array_get(rows, i)); i++)
-        if (row_flag(mount, "blocked"))
+        if (row_flag(mount, "blocked") && row_is(mount, "state", "connected"))
             row_set_text(mount, "state", "blocked");
     return rows;
 }
@@ -387,7 +402,7 @@ void frame_render(const json_t *status, struct frame_size size, bool has_color, 
     json_t *members = list_members(status), *findings = list_findings(status);
     struct band band = band_of((struct table){.columns = member_columns, .rows = members}, (struct table){0});
     add_header(&frame, status);
-    add_findings(&frame, findings);
+    add_findings(&frame, status, findings);
     add_members(&frame, &band, (frame.lines_max - frame.lines) * MEMBERS_PERCENT / 100);
     add_lists(&frame, status);
     json_decref(members);

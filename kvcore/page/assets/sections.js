@@ -73,10 +73,10 @@ function describeStore(status) {
     ].filter(Boolean).join(" \u00b7 ");
 }
 
-function effects(status, {kind}) {
+function listConsequences(status, {kind}) {
     const all = status.findings.filter(finding => finding.cause === kind);
-    return all.length > 0 && html("div", {class: "effects"},
-        toggle(kind, "Show details", "Hide details"),
+    return all.length > 0 && html("div", {class: "consequences"},
+        toggle(kind, "Show consequences", "Hide consequences"),
         expanded.has(kind) && all.map(finding => html("p", {class: "note"},
             !finding.active && `${format.age(finding.age_ms / 1000)} ago: `, untrusted(finding.text))));
 }
@@ -94,7 +94,7 @@ export function findings(status) {
             badge("neutral", `${format.age(finding.age_ms / 1000)} ago`),
         html("div", {}, html("p", {}, untrusted(finding.text)),
             finding.remedy && html("p", {class: "note"}, prose(finding.remedy)),
-            effects(status, finding),
+            listConsequences(status, finding),
             finding === precaution && morePrecautions.length > 0 && html("a", {href: "#checks"},
                 `${format.exact(morePrecautions.length)} more in the sentinel check`)));
     return [
@@ -209,11 +209,11 @@ export function slots(status) {
 }
 
 function mountHealth(mount) {
-    if (mount.blocked)
-        return [badge("danger", "blocked"), html("div", {class: "note"}, "waits for a primary")];
     if (mount.recall_ms >= 500)
         return [badge("danger", "blocks writers"),
             html("div", {class: "note"}, `recall pending for ${format.milliseconds(mount.recall_ms)}`)];
+    if (mount.blocked && mount.state === "connected")
+        return [badge("danger", "blocked"), html("div", {class: "note"}, "waits for a primary")];
     return mount.state === "connected" ? badge("ok", "connected") : badge("warning", "disconnected");
 }
 

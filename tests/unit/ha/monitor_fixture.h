@@ -23,6 +23,7 @@ static struct {
     struct member_status nodes[NODES];
     struct sentinel_peers peers;
     int64_t now_ms;
+    bool is_attributed; /* the row that health_check_reports has found names an unreachable daemon */
 } f;
 
 static inline void step(void) { monitor_step(&f.monitor, REGISTERS, &sentinels, f.now_ms, &f.actions); }
@@ -106,9 +107,13 @@ static inline bool health_check_reports(const char *level, const char *substring
     bool found = false;
     health_check_shard(&f.monitor, &f.peers, health_check_sentinels(&f.peers, NULL, &fields), f.now_ms, &fields);
     assert_int_equal(fields_finish_rows(&fields, &reply), 0);
-    for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row++)
-        found |= strcmp(row->name, "name") == 0 && bytes_equal(row[1].text, bytes_of(level)) &&
-                 memmem(row[2].text.data, row[2].text.len, substring, strlen(substring));
+    for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row++) {
+        if (strcmp(row->name, "name") != 0 || !bytes_equal(row[1].text, bytes_of(level)) ||
+            !memmem(row[2].text.data, row[2].text.len, substring, strlen(substring)))
+            continue;
+        found = true;
+        f.is_attributed = row + 3 < reply.fields + reply.count && strcmp(row[3].name, "unreachable") == 0;
+    }
     buf_close(&rows);
     buf_close(&text);
     return found;

@@ -42,6 +42,23 @@ static void a_restart_behind_a_partition_delays_the_failover_until_the_primary_r
     assert_true(monitor_considers_down(&f.monitor, EPOCH));
 }
 
+static void only_a_reason_that_waits_for_a_daemon_is_attributed_to_it(void **state)
+{
+    (void)state;
+    lose_majority(CUT_OFF, 8, 1);
+    strcpy(f.peers.entries[1].last_error, "refused");
+    assert_true(health_check_reports("danger", "may have been rolled back"));
+    assert_false(f.is_attributed);
+    monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
+    step();
+    strcpy(f.peers.entries[2].last_error, "refused");
+    assert_true(health_check_reports("danger", "no majority"));
+    assert_true(f.is_attributed);
+    f.peers.are_acceptors = false;
+    assert_true(health_check_reports("danger", "no majority"));
+    assert_false(f.is_attributed);
+}
+
 static void a_crash_a_partition_or_a_power_failure_alone_is_no_rollback(void **state)
 {
     (void)state;
@@ -190,6 +207,7 @@ static void a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it(
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup(only_a_reason_that_waits_for_a_daemon_is_attributed_to_it, set_up),
         TEST(a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies),
         TEST(a_crash_a_partition_or_a_power_failure_alone_is_no_rollback),
         TEST(a_shutdown_or_an_earlier_failure_is_no_rollback),

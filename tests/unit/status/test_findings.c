@@ -1,5 +1,6 @@
 /* Findings, derived from statuses that are written as JSON with single quotes. */
 #include "kvcore/base/limits.h"
+#include "kvcore/status/activity.h"
 #include "kvcore/status/findings.h"
 #include "kvcore/status/row.h"
 
@@ -207,7 +208,7 @@ static void a_cluster_check_omits_other_stores_of_its_sentinels(void **state)
 
 #define DAEMON(address, role, state) "{'address': '" address "', 'role': '" role "', 'state': '" state "'"
 #define UP(address, role)            DAEMON(address, role, "serving") ", 'up': true}"
-#define SILENT(address, role)        DAEMON(address, role, "down") ", 'error': 'no reply', 'error_code': 'ETIMEDOUT'}"
+#define TIMED_OUT(address, role)     DAEMON(address, role, "down") ", 'error': 'no reply', 'error_code': 'ETIMEDOUT'}"
 #define KILLED(address, role)        DAEMON(address, role, "down") ", 'error': 'refused'}"
 #define HIDDEN(address, role)        DAEMON(address, role, "unreachable") ", 'error': 'no route'}"
 #define SHARD(state, members)        "'shards': [{'name': 's', 'state': '" state "', 'members': [" members "]}]"
@@ -239,22 +240,28 @@ static void failed_hosts_are_one_finding_that_hides_no_other_cause(void **state)
         const char *fields, *level, *text;
         size_t causes, findings;
     } cases[] = {
-        {SHARD("down", UP("a:1", "primary") "," SILENT("b:1", "replica") "," SILENT(
-                           "c:1", "replica")) ", 'sentinels': [" SILENT("b:2",
-                                                                        "sentinel") "], 'checks': [{'level': 'danger', "
-                                                                                    "'unreachable': 'b:2'}]",
+        {SHARD("down",
+               UP("a:1", "primary") "," TIMED_OUT("b:1", "replica") "," TIMED_OUT(
+                   "c:1", "replica")) ", 'sentinels': [" TIMED_OUT("b:2",
+                                                                   "sentinel") "], 'checks': [{'level': 'danger', "
+                                                                               "'unreachable': 'b:2'}]",
          "danger", "The store is down: b and c do not reply.", 1, 6},
         {SHARD("degraded", UP("a:1", "primary") "," KILLED("b:1", "replica")) ", 'sentinels': [" KILLED(
              "b:2", "sentinel") "], 'checks': [{'level': 'warning', 'text': 'expires'},"
                                 "{'level': 'warning', 'unreachable': 'a:1'}]",
          "warning", "The store is degraded: b does not reply (refused).", 3, 5},
-        {SHARD("down", KILLED("a:1", "primary") "," SILENT("b:1", "replica")) ", 'sentinels': [" UP("a:2",
-                                                                                                    "sentinel") "]",
+        {SHARD("down", KILLED("a:1", "primary") "," TIMED_OUT("b:1", "replica")) ", 'sentinels': [" UP("a:2",
+                                                                                                       "sentinel") "]",
          "danger", "The store is down: a:1 (refused) and b do not reply.", 1, 4},
-        {SHARD("down", SILENT("a:1", "primary") "," SILENT("a:3", "replica")), "danger",
+        {SHARD("down", TIMED_OUT("a:1", "primary") "," TIMED_OUT("a:3", "replica")), "danger",
          "The store is down: a:1 and a:3 do not reply.", 1, 4},
         {SHARD("ok", UP("a:1", "primary") "," HIDDEN("b:1", "replica") "," HIDDEN("c:1", "replica")), "warning",
          "The view is incomplete: b and c cannot be polled from here (no route).", 1, 3},
+        {SHARD("degraded", UP("a:1", "primary") "," KILLED("a:2", "replica")) ", 'sentinels': [" KILLED("a:3",
+                                                                                                        "sentinel") "]",
+         "warning", "The store is degraded: a:2 and a:3 do not reply (refused).", 1, 3},
+        {SHARD("down", KILLED("a:1", "primary")) ", 'sentinels': [" KILLED("b:2", "sentinel") "]", "danger",
+         "The store is down: a and b do not reply (refused).", 1, 3},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         json_t *status = store_with(cases[i].fields, NULL);
@@ -270,6 +277,40 @@ static void failed_hosts_are_one_finding_that_hides_no_other_cause(void **state)
     assert_int_equal(count_causes(after), 1);
     json_decref(during);
     json_decref(after);
+}
+
+static void a_shard_that_lacks_its_data_is_not_attributed_to_a_failed_host(void **state)
+{
+    (void)state;
+    json_t *status = store_with(
+        "'shards': [{'name': 's', 'state': 'down', 'note': 'x lacks data', 'members': [" UP(
+            "x:1", "replica") "," KILLED("y:1", "primary") "]}], "
+                                                           "'checks': [{'level': 'danger', 'text': 'x lacks data'}, "
+                                                           "{'level': 'warning', 'unreachable': 'y:1'}]",
+        NULL);
+    const json_t *findings = json_object_get(status, "findings");
+    assert_string_equal(row_text(row_find(findings, "kind", "hosts-down"), "text"), "y does not reply (refused).");
+    assert_true(json_is_null(json_object_get(row_find(findings, "kind", "shard-down"), "cause")));
+    json_decref(status);
+}
+
+static void a_mount_is_blocked_only_if_its_own_store_is_down(void **state)
+{
+    (void)state;
+#define TWO_SHARDS(fields, state)                                                                                      \
+    "'mounts': [{'node': 'a:1'}, {'node': 'b:1'}], 'shards': [{" fields                                                \
+    "'state': 'down', 'members': [{'address': 'a:1'}]},"                                                               \
+    "{" fields "'state': '" state "', 'members': [{'address': 'b:1'}]}]"
+    const char *const stores[] = {TWO_SHARDS("'slots': 1,", "ok"), TWO_SHARDS("", "ok"),
+                                  TWO_SHARDS("'slots': 1,", "down")};
+    for (size_t i = 0; i < sizeof stores / sizeof stores[0]; i++) {
+        json_t *status = store_with(stores[i], NULL);
+        activity_finish(status);
+        const json_t *mounts = json_object_get(status, "mounts");
+        assert_int_equal(row_flag(row_find(mounts, "node", "a:1"), "blocked"), i >= 1);
+        assert_int_equal(row_flag(row_find(mounts, "node", "b:1"), "blocked"), i == 2);
+        json_decref(status);
+    }
 }
 
 static void a_full_store_names_the_holder_of_removed_files_if_they_matter(void **state)
@@ -300,6 +341,8 @@ int main(void)
         cmocka_unit_test(a_migration_is_not_stuck_because_its_source_hides_its_state),
         cmocka_unit_test(a_cluster_check_omits_other_stores_of_its_sentinels),
         cmocka_unit_test(failed_hosts_are_one_finding_that_hides_no_other_cause),
+        cmocka_unit_test(a_shard_that_lacks_its_data_is_not_attributed_to_a_failed_host),
+        cmocka_unit_test(a_mount_is_blocked_only_if_its_own_store_is_down),
         cmocka_unit_test(a_full_store_names_the_holder_of_removed_files_if_they_matter),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
