@@ -139,9 +139,11 @@ static void append_impact(struct errmsg *text, const struct outage *outage)
             count++;
         }
     }
-    for (size_t i = 0; is_down && (row = json_array_get(shards, i)); i++) {
+    bool may_be_down = is_down;
+    for (size_t i = 0; (row = json_array_get(shards, i)); i++) {
         const json_t *members = json_object_get(row, "members");
-        if (json_array_size(members) == 1 && row_find(members, "state", "down")) { /* it has no `shard-down` */
+        may_be_down |= !row_is(row, "note", ""); /* an empty node can reply in place of the primary */
+        if (is_down && json_array_size(members) == 1 && row_find(members, "state", "down")) { /* no `shard-down` */
             name = row_text(row, "name");
             count++;
         }
@@ -151,7 +153,7 @@ static void append_impact(struct errmsg *text, const struct outage *outage)
     if (!count && row_find(outage->consequences, "kind", "map-unreadable"))
         errmsg_append(text, "The store cannot fail over: ");
     else if (!count)
-        errmsg_append(text, "The store is degraded: ");
+        errmsg_append(text, "%s", may_be_down ? "" : "The store is degraded: ");
     else if (count >= json_array_size(shards))
         errmsg_append(text, "The store %s: ", is_down ? "is down" : "rejects writes");
     else if (count == 1)

@@ -294,6 +294,17 @@ static void a_shard_that_lacks_its_data_is_not_attributed_to_a_failed_host(void 
     json_decref(status);
 }
 
+/* An empty node at the primary's address reports that it serves, so only the sentinels know better. */
+static void a_shard_that_the_sentinels_wait_for_is_not_called_degraded(void **state)
+{
+    (void)state;
+    json_t *status = store_with("'shards': [{'name': 's', 'state': 'degraded', 'note': 'x lacks data', 'members': [" UP(
+                                    "x:1", "primary") "," KILLED("y:1", "") "," KILLED("z:1", "") "]}]",
+                                NULL);
+    assert_string_equal(row_text(finding_at(status, 0), "text"), "y and z do not reply (refused).");
+    json_decref(status);
+}
+
 static void a_mount_is_blocked_only_if_its_own_store_is_down(void **state)
 {
     (void)state;
@@ -342,6 +353,7 @@ int main(void)
         cmocka_unit_test(a_cluster_check_omits_other_stores_of_its_sentinels),
         cmocka_unit_test(failed_hosts_are_one_finding_that_hides_no_other_cause),
         cmocka_unit_test(a_shard_that_lacks_its_data_is_not_attributed_to_a_failed_host),
+        cmocka_unit_test(a_shard_that_the_sentinels_wait_for_is_not_called_degraded),
         cmocka_unit_test(a_mount_is_blocked_only_if_its_own_store_is_down),
         cmocka_unit_test(a_full_store_names_the_holder_of_removed_files_if_they_matter),
     };
