@@ -36,7 +36,7 @@ static bool locate_name(const struct fs *fs, uint64_t *dir, struct bytes *path, 
                                                     : replay_names_find_path(fs, *dir, text);
     if (parent.data) {
         snprintf(out, sizeof text, "%.*s%s%s", (int)parent.len, parent.data, parent.len ? "/" : "",
-                 replay_path_name(*path));
+                 *dir == REPLAY_HIDDEN_DIR ? REPLAY_WORKER_ALIAS : replay_path_name(*path));
         *path = bytes_of(out);
     }
     return *dir != REPLAY_HIDDEN_DIR;

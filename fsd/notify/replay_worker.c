@@ -182,8 +182,10 @@ static int raise_in_dirs(struct replay_worker *worker)
         if (fds[i] >= 0)
             inode_probe_close(fds[i]);
     }
-    if (target->dirs[REPLAY_FIRST_NAME] == REPLAY_HIDDEN_DIR || target->dirs[REPLAY_SECOND_NAME] == REPLAY_HIDDEN_DIR)
+    if (target->dirs[REPLAY_FIRST_NAME] == REPLAY_HIDDEN_DIR || target->dirs[REPLAY_SECOND_NAME] == REPLAY_HIDDEN_DIR) {
+        kernel_notify_entry(worker->fs->conn, CONTROL_INO_PLACEHOLDER_PARENT, REPLAY_WORKER_ALIAS, false);
         kernel_notify_entry(worker->fs->conn, CONTROL_INO_DIR, REPLAY_WORKER_ALIAS, false);
+    }
     return rc;
 }
 

@@ -5,7 +5,8 @@
 #include "fsd/notify/replay_queue.h"
 #include "fsd/state/fs.h"
 
-/* The name in .kvfs by which REPLAY_SELF opens its inode. In other steps, it stands for REPLAY_HIDDEN_DIR. */
+/* The name in .kvfs by which REPLAY_SELF opens its inode. In other steps, it stands for REPLAY_HIDDEN_DIR,
+ * and is also the only name in there. */
 #define REPLAY_WORKER_ALIAS "notify"
 
 enum replay_phase {

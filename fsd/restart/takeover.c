@@ -397,8 +397,10 @@ static void drop_repair_aliases(struct fs *fs)
         snprintf(name, sizeof name, ATTR_WORKER_ALIAS_PREFIX "%d", i);
         notifier_entry(fs->notifier, id_of_ino(CONTROL_INO_DIR), bytes_of(name));
     }
-    if (fs->journal->header->replay_thread)
-        notifier_entry(fs->notifier, id_of_ino(CONTROL_INO_DIR), bytes_of(REPLAY_WORKER_ALIAS));
+    if (!fs->journal->header->replay_thread)
+        return;
+    notifier_entry(fs->notifier, id_of_ino(CONTROL_INO_PLACEHOLDER_PARENT), bytes_of(REPLAY_WORKER_ALIAS));
+    notifier_entry(fs->notifier, id_of_ino(CONTROL_INO_DIR), bytes_of(REPLAY_WORKER_ALIAS));
 }
 
 unsigned takeover_resume(struct fs *fs)
