@@ -69,6 +69,21 @@ holder_exits() {
     done
 }
 
+@test "kv stops the descendants if a signal to the process group has ended the command first" {
+    start_server
+    setsid "$KV_BIN/kv" lock job -- bash -c 'trap "exit 7" TERM
+        setsid sh -c "echo $$ \$\$ >$1; exec sleep 300" & wait' - "$T/pids" 2>"$T/holder.log" 3>&- &
+    HOLDER=$!
+    wait_until test -s "$T/pids"
+    read -r COMMAND CHILD <"$T/pids"
+    kill -STOP "$HOLDER"
+    kill -TERM -- "-$HOLDER"
+    wait_until test ! -e "/proc/$COMMAND"
+    kill -CONT "$HOLDER"
+    holder_exits 7
+    process_ended "$CHILD" || { kill "$CHILD" && false; }
+}
+
 @test "a signal to the process group reaches the command once" {
     start_server
     # kv is stopped until the command has handled the first signal, so that a second one cannot merge with it.

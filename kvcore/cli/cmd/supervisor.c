@@ -21,6 +21,11 @@ enum { SAME_SIGNAL_MS = 100 }; /* timeout(1) signals first its child and then th
 
 const int supervisor_signals[] = {SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, 0};
 
+static bool is_termination(int number)
+{
+    return number == SIGHUP || number == SIGINT || number == SIGQUIT || number == SIGTERM;
+}
+
 /* Returns 0 if the process has ended. */
 static pid_t read_parent(pid_t process)
 {
@@ -120,7 +125,7 @@ static int supervise(int fd, char **command, const sigset_t *mask)
         poll(events, 2, child ? 10 * POLL_MS : -1);
         while ((len = receive_message(fd, &message)) > 0) {
             int number = message.signal;
-            is_interrupted |= number == SIGHUP || number == SIGINT || number == SIGQUIT || number == SIGTERM;
+            is_interrupted |= is_termination(number);
             if (!number)
                 deadlines = message;
             else if (!child)
@@ -212,16 +217,19 @@ int supervisor_start(struct supervisor *supervisor, char **command)
     return rc;
 }
 
-void supervisor_send(const struct supervisor *supervisor, struct supervisor_message message)
+void supervisor_send(struct supervisor *supervisor, struct supervisor_message message)
 {
     int saved_errno = errno;
+    if (!message.signal)
+        supervisor->kill_ms = message.kill_ms;
     send(supervisor->fd, &message, sizeof message, MSG_DONTWAIT | MSG_NOSIGNAL);
     errno = saved_errno;
 }
 
-void supervisor_signal(const struct supervisor *supervisor, int number)
+void supervisor_signal(struct supervisor *supervisor, int number)
 {
     int saved_errno = errno;
+    supervisor->is_interrupted |= is_termination(number);
     supervisor_send(supervisor, (struct supervisor_message){.signal = number});
     if (supervisor->fd >= 0)
         sigqueue(supervisor->relay_pid, SIGRTMIN, (union sigval){.sival_int = number});
@@ -252,6 +260,8 @@ int supervisor_finish(struct supervisor *supervisor)
     if (recv(fd, &result, sizeof result, MSG_DONTWAIT) != sizeof result) {
         stop_descendants(-1, 0);
         result = SUPERVISOR_DIED;
+    } else if (supervisor->is_interrupted) { /* a signal to the group may have ended the command before kv got it */
+        stop_descendants(-1, supervisor->kill_ms);
     }
     close(fd);
     return result;

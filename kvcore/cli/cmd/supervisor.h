@@ -10,12 +10,15 @@
 #ifndef KV_CLI_CMD_SUPERVISOR_H
 #define KV_CLI_CMD_SUPERVISOR_H
 
+#include <signal.h>
 #include <stdint.h>
 #include <sys/types.h>
 
 struct supervisor {
     pid_t pid, relay_pid;
-    int fd; /* becomes readable when the supervisor has finished */
+    int fd;          /* becomes readable when the supervisor has finished */
+    int64_t kill_ms; /* the last deadline that was sent */
+    volatile sig_atomic_t is_interrupted;
 };
 
 /* Either a signal or new deadlines on clock_now_ms. The first deadlines start the command. */
@@ -33,10 +36,10 @@ extern const int supervisor_signals[];
 int supervisor_start(struct supervisor *supervisor, char **command);
 
 /* Never blocks, and is safe in a signal handler. */
-void supervisor_send(const struct supervisor *supervisor, struct supervisor_message message);
+void supervisor_send(struct supervisor *supervisor, struct supervisor_message message);
 
 /* Passes on a signal that kv has received. Safe in a signal handler. */
-void supervisor_signal(const struct supervisor *supervisor, int number);
+void supervisor_signal(struct supervisor *supervisor, int number);
 
 /* Makes the supervisor keep a copy of `fd` until it exits. Call it before the command starts. Returns 0 or -errno. */
 int supervisor_share_fd(const struct supervisor *supervisor, int fd);
