@@ -77,7 +77,7 @@ gets_hint() { profile "${@:2}" && [ "$HINTS" = "$1" ]; }
     for _ in {1..300}; do files+=("$M/file"); done
     read_files() { "$@" cat "${files[@]}" >/dev/null; }
     # Each process has its own share of time, and one without a stall is enough.
-    read_often() { for _ in 1 2 3; do read_files; done; }
+    read_often() { for _ in 1 2 3; do read_files command; done; }
     wait_until gets_hint nolock calls.total read_often
     local before=$((COST / 3))
     profile calls.total read_files flock "$M/file"
