@@ -199,11 +199,16 @@ def check_branches(client):
     portable = [f"local u if {test} then u = unpack else u = table.unpack end" for test in true]
     portable += [f"if {test} then for i = 1, 2 do end math.type(1) end" for test in false]
     portable += ["local unpack = unpack if not unpack then unpack = table.unpack end",
-                 "if ARGV[1] then elseif unpack then if ARGV[1] then end elseif ARGV[2] then math.type(1) end"]
+                 "if ARGV[1] then elseif unpack then if ARGV[1] then end elseif ARGV[2] then math.type(1) end",
+                 "local t = {a = 1, type = 'x'} t.type = 'y' if type(unpack) ~= 'function' then math.type(1) end"]
     native = ["if ARGV[1] then math.type(1) end", "if unpack then math.type(1) end", "if false then else math.type(1) end",
               "if false then math.type(1) end math.type(1)", "if false or ARGV[1] then math.type(1) end",
               "local unpack if not unpack then math.type(1) end", "local function f() return math.type(1) end",
               "local unpack = unpack unpack = nil if not unpack then math.type(1) end",
+              "local type = type('') if type == 'string' then math.type(1) end",
+              "local unpack = unpack for i = 1, 2 do if not unpack then math.type(1) end unpack = nil end",
+              "local unpack, x = unpack, 1 unpack, x = nil, 2 if not unpack then math.type(1) end",
+              "local unpack = unpack local t = {function() unpack = nil end} if not unpack then math.type(1) end",
               "if _VERSION == 'Lua 5.1' then math.type(1) end"]
     for start in portable + native:
         assert client.eval(f"{start} {body}", 0) == (b'1700000000123456' if start in native else b'1.7000000001235e+15'), start

@@ -159,7 +159,7 @@ static void track_declarations(struct lexer *lexer)
         lexer->own_names |= library_bit(token);
     else if (lexer->place == IN_VALUES && is_field)
         return;
-    else if (lexer->place == IN_VALUES && is_item)
+    else if (lexer->place == IN_VALUES && is_item && !is_in(next, "({\"'"))
         lexer->own_names &= ~library_bit(token) | lexer->earlier_names;
     else if (!is_token(token, ","))
         lexer->place = OUTSIDE_DECLARATION;
@@ -243,19 +243,35 @@ static int evaluate_condition(lua_State *lua, struct lexer lexer, unsigned assig
     return value;
 }
 
-/* Returns whether a field of 5.4 appears outside the branches that no run takes, such as the `else` of `if unpack`. */
-static bool can_reach_native_field(lua_State *lua, struct bytes source)
+/* Returns whether the previous token may be a variable that gets a new value. Call it outside table constructors. */
+static bool follows_assigned_name(const struct lexer *lexer)
+{
+    const struct bytes *tokens = lexer->tokens;
+    if (is_token(tokens[0], ","))
+        return lexer->place == OUTSIDE_DECLARATION && IS_ANY(tokens[1], "unpack", "type", "tonumber");
+    return is_token(tokens[2], "function") ||
+           (is_token(tokens[0], "=") && lexer->place != IN_VALUES && !is_token(tokens[2], "."));
+}
+
+/* Returns whether a field of 5.4 appears outside the branches that no run takes, such as the `else` of `if unpack`.
+ * `known_names` has the bits of the names that the script is already known to assign to. */
+static bool can_reach_native_field(lua_State *lua, struct bytes source, unsigned known_names)
 {
     struct lexer lexer = {.source = source};
     const struct bytes *tokens = lexer.tokens;
-    unsigned assigned_names = 0;
+    unsigned assigned_names = known_names;
     int depth = 0, dead_depth = 0; /* of the current block, and of the branch that no run takes, or 0 */
     uint64_t decided = 0; /* a stack with a bit for each open block, which is set after a condition that is true */
+    uint64_t tables = 0;  /* a stack with a bit for each open block or table constructor, which is set for a table */
     while (advance(&lexer)) {
         if (!dead_depth && follows_native_field(&lexer))
             return true;
-        if (!dead_depth && (is_token(tokens[2], "function") || (is_token(tokens[0], "=") && lexer.place != IN_VALUES)))
+        if (!dead_depth && !(tables & 1) && follows_assigned_name(&lexer))
             assigned_names |= library_bit(tokens[1]);
+        if (IS_ANY(tokens[0], "{", "if", "do", "function"))
+            tables = tables << 1 | is_token(tokens[0], "{");
+        else if (IS_ANY(tokens[0], "}", "end"))
+            tables >>= 1;
         if (dead_depth == depth && IS_ANY(tokens[0], "elseif", "else", "end"))
             dead_depth = 0;
         if (IS_ANY(tokens[0], "if", "do", "function")) {
@@ -271,7 +287,9 @@ static bool can_reach_native_field(lua_State *lua, struct bytes source)
         decided |= value == 1;
         dead_depth = value == 0 ? depth : 0;
     }
-    return follows_native_field(&lexer);
+    /* In a loop or a function, an assignment also affects the conditions before it. */
+    return follows_native_field(&lexer) ||
+           (assigned_names != known_names && can_reach_native_field(lua, source, assigned_names));
 }
 
 static bool is_native_source(lua_State *lua, struct bytes source)
@@ -288,7 +306,7 @@ static bool is_native_source(lua_State *lua, struct bytes source)
             tests_field |= is_feature_test(tokens);
         }
     }
-    return uses_field && !tests_field && can_reach_native_field(lua, source);
+    return uses_field && !tests_field && can_reach_native_field(lua, source, 0);
 }
 
 /* --- replacing --- */
