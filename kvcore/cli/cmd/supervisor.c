@@ -107,9 +107,9 @@ static pid_t spawn(char **command, const sigset_t *mask)
 }
 
 /* Returns the result for supervisor_finish. `mask` is the signal mask for the command. */
-static int supervise(int fd, char **command, const sigset_t *mask)
+static int supervise(int fd, char **command, const sigset_t *mask, struct supervisor_message *deadlines)
 {
-    struct supervisor_message message, deadlines = {0};
+    struct supervisor_message message;
     struct signalfd_siginfo info;
     sigset_t signals;
     sigemptyset(&signals);
@@ -127,15 +127,15 @@ static int supervise(int fd, char **command, const sigset_t *mask)
             int number = message.signal;
             is_interrupted |= is_termination(number);
             if (!number)
-                deadlines = message;
+                *deadlines = message;
             else if (!child)
                 return W_EXITCODE(0, number);
             else if (getpgid(child) != group) /* the command gets no signal to the group */
                 kill(child, number);
         }
-        if (len == 0 || (child && clock_now_ms() >= deadlines.term_ms))
+        if (len == 0 || (child && clock_now_ms() >= deadlines->term_ms))
             break;
-        if (!child && clock_now_ms() < deadlines.term_ms && (child = spawn(command, mask)) < 0)
+        if (!child && clock_now_ms() < deadlines->term_ms && (child = spawn(command, mask)) < 0)
             return W_EXITCODE(EXIT_CANNOT_RUN, 0);
         while (read(events[1].fd, &info, sizeof info) > 0)
             if (child && info.ssi_signo != SIGCHLD && getpgid(child) == group)
@@ -144,12 +144,21 @@ static int supervise(int fd, char **command, const sigset_t *mask)
         for (pid_t ended; (ended = waitpid(-1, &status, WNOHANG)) > 0;)
             if (ended == child) {
                 if (is_interrupted || WIFSIGNALED(status))
-                    stop_descendants(fd, deadlines.kill_ms);
+                    stop_descendants(fd, deadlines->kill_ms);
                 return status;
             }
     }
-    stop_descendants(fd, deadlines.kill_ms);
+    stop_descendants(fd, deadlines->kill_ms);
     return SUPERVISOR_STOPPED;
+}
+
+/* Returns when kv has finished sending. A signal to the group can end the command before kv reports that signal. */
+static void handle_late_signals(int fd, int64_t kill_ms)
+{
+    struct supervisor_message message;
+    while (recv(fd, &message, sizeof message, 0) > 0)
+        if (is_termination(message.signal))
+            stop_descendants(fd, kill_ms);
 }
 
 /* Runs the relay, with all signals blocked. kv sends the number of each of its signals as the value of a SIGRTMIN. */
@@ -193,13 +202,10 @@ int supervisor_start(struct supervisor *supervisor, char **command)
         close(fds[0]);
         prctl(PR_SET_NAME, "kv-lock"); /* so that `killall -9 kv` leaves this process to stop the command */
         prctl(PR_SET_CHILD_SUBREAPER, 1);
-        int result = supervise(fds[1], command, &mask);
-        struct supervisor_message unread;
-        /* Unread messages would make kv's recv fail with ECONNRESET. */
-        shutdown(fds[1], SHUT_RD);
-        while (recv(fds[1], &unread, sizeof unread, MSG_DONTWAIT) > 0)
-            continue;
+        struct supervisor_message deadlines = {0};
+        int result = supervise(fds[1], command, &mask, &deadlines);
         send(fds[1], &result, sizeof result, MSG_NOSIGNAL);
+        handle_late_signals(fds[1], deadlines.kill_ms);
         _exit(0);
     }
     pid_t relay_pid = pid < 0 ? pid : fork();
@@ -217,19 +223,16 @@ int supervisor_start(struct supervisor *supervisor, char **command)
     return rc;
 }
 
-void supervisor_send(struct supervisor *supervisor, struct supervisor_message message)
+void supervisor_send(const struct supervisor *supervisor, struct supervisor_message message)
 {
     int saved_errno = errno;
-    if (!message.signal)
-        supervisor->kill_ms = message.kill_ms;
     send(supervisor->fd, &message, sizeof message, MSG_DONTWAIT | MSG_NOSIGNAL);
     errno = saved_errno;
 }
 
-void supervisor_signal(struct supervisor *supervisor, int number)
+void supervisor_signal(const struct supervisor *supervisor, int number)
 {
     int saved_errno = errno;
-    supervisor->is_interrupted |= is_termination(number);
     supervisor_send(supervisor, (struct supervisor_message){.signal = number});
     if (supervisor->fd >= 0)
         sigqueue(supervisor->relay_pid, SIGRTMIN, (union sigval){.sival_int = number});
@@ -260,8 +263,6 @@ int supervisor_finish(struct supervisor *supervisor)
     if (recv(fd, &result, sizeof result, MSG_DONTWAIT) != sizeof result) {
         stop_descendants(-1, 0);
         result = SUPERVISOR_DIED;
-    } else if (supervisor->is_interrupted) { /* a signal to the group may have ended the command before kv got it */
-        stop_descendants(-1, supervisor->kill_ms);
     }
     close(fd);
     return result;

@@ -1,8 +1,8 @@
 /* A child process of `kv lock` that runs the command, and stops it with all its descendants before the lock can expire.
  * It is a separate process so that this also happens if kv is stopped or killed.
  *
- * The command stays in kv's process group, so it can use the terminal. The supervisor leaves that group, so a kill of
- * the job misses it. It is a subreaper (prctl(2)), so it also finds descendants whose parents have exited.
+ * The command stays in kv's process group, so it can use the terminal. The supervisor leaves that group, so `kill -9 %1`
+ * does not reach it. It is a subreaper (prctl(2)), so it also finds descendants whose parents have exited.
  *
  * A signal to the group reaches the command directly, but kv cannot distinguish it from a signal to kv alone. A second
  * child, the relay, therefore stays in the group, and passes on only those signals that it has not received itself.
@@ -10,15 +10,12 @@
 #ifndef KV_CLI_CMD_SUPERVISOR_H
 #define KV_CLI_CMD_SUPERVISOR_H
 
-#include <signal.h>
 #include <stdint.h>
 #include <sys/types.h>
 
 struct supervisor {
     pid_t pid, relay_pid;
-    int fd;          /* becomes readable when the supervisor has finished */
-    int64_t kill_ms; /* the last deadline that was sent */
-    volatile sig_atomic_t is_interrupted;
+    int fd; /* becomes readable when the supervisor has finished */
 };
 
 /* Either a signal or new deadlines on clock_now_ms. The first deadlines start the command. */
@@ -36,10 +33,10 @@ extern const int supervisor_signals[];
 int supervisor_start(struct supervisor *supervisor, char **command);
 
 /* Never blocks, and is safe in a signal handler. */
-void supervisor_send(struct supervisor *supervisor, struct supervisor_message message);
+void supervisor_send(const struct supervisor *supervisor, struct supervisor_message message);
 
 /* Passes on a signal that kv has received. Safe in a signal handler. */
-void supervisor_signal(struct supervisor *supervisor, int number);
+void supervisor_signal(const struct supervisor *supervisor, int number);
 
 /* Makes the supervisor keep a copy of `fd` until it exits. Call it before the command starts. Returns 0 or -errno. */
 int supervisor_share_fd(const struct supervisor *supervisor, int fd);
