@@ -38,6 +38,8 @@ holder_exits() {
     is shared flock -s "$T/mnt/job" kv lock -sn job -c 'echo shared'
     exits 127 'cannot run' kv lock job -- "$T/missing"
     exits 2 'put --' kv lock job ls -n
+    exits 0 "the file of that name is the key 'job'" env -C "$T" "$KV_BIN/kv" lock mnt/job -- true
+    is '' env -C "$T/mnt" sh -c "'$KV_BIN/kv' lock job -- true 2>&1"
 }
 
 @test "the command's descendants are killed when the session is killed" {
@@ -82,6 +84,19 @@ holder_exits() {
     kill -CONT "$HOLDER"
     holder_exits 7
     process_ended "$CHILD" || { kill "$CHILD" && false; }
+}
+
+@test "kv does not stop a child that it has inherited" {
+    is_long
+    start_server
+    bash -c 'exec "$1" lock job -- sh -c "trap \"exit 7\" TERM; echo line; touch $2/started; sleep 300 & wait" \
+        > >(gzip >"$2/log.gz")' - "$KV_BIN/kv" "$T" 2>"$T/holder.log" 3>&- &
+    HOLDER=$!
+    wait_until test -e "$T/started"
+    kill -TERM "$HOLDER"
+    holder_exits 7
+    wait_until gzip -t "$T/log.gz"
+    is line gzip -dc "$T/log.gz"
 }
 
 @test "a signal to the process group reaches the command once" {

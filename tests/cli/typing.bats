@@ -63,6 +63,7 @@ teardown() { teardown_nodes; }
     exits 3 'no such directory' env -C "$T/mnt" "$KV_BIN/kv" -s mistyped set a 1
     is outer env -C "$T/mnt/dir" "$KV_BIN/kv" -s .. get a
     exits 3 "by its path: $T/mnt/dir/KEY" kv -s "$T/mnt/dir" ping
+    exits 3 "use -s $T/mnt," env -C "$T" "$KV_BIN/kv" -s mnt ping
     ln -s "$T/s.sock" "$T/mnt/dir/kvfs.sock" # as in a data directory
     is outer kv -s "$T/mnt/dir" get a
 }

@@ -321,6 +321,18 @@ static int report_result(const struct lock_command *lock, int status)
 
 /* --- the command --- */
 
+/* `flock mnt/job` and `kv lock mnt/job` both succeed and do not exclude each other, so the mistake would go unnoticed. */
+static void warn_if_path_differs(const struct lock_command *lock, const char *typed)
+{
+    struct mount_path mount;
+    struct errmsg errmsg;
+    if (typed[0] != '/' && mount_path_find(typed, &mount, &errmsg) == 0 && strcmp(mount.key, lock->key) != 0)
+        cli_error(lock->cli,
+                  "warning: locking the key '%s'; the file of that name is the key '%s', so give its "
+                  "absolute path to lock the file",
+                  lock->key, mount.key);
+}
+
 /* Returns the command and its arguments. */
 static char **parse_arguments(struct lock_command *lock, int argc, char **argv)
 {
@@ -353,8 +365,10 @@ static char **parse_arguments(struct lock_command *lock, int argc, char **argv)
     args_expect(&args, shell[2] ? 1 : first + 1, shell[2] ? 1 : -1);
     if (lock->cli->replica)
         args_fail(&args, "only the primary grants locks: omit --replica");
+    const char *typed = args.operands[0];
     key_args_resolve(lock->cli, args.operands, 1, 1);
     lock->key = args_directory(args.operands[0]);
+    warn_if_path_differs(lock, typed);
     args.operands[args.count] = NULL;
     return shell[2] ? shell : args.operands + first;
 }

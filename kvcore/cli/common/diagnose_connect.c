@@ -61,7 +61,7 @@ static bool report_mounted(const char *directory)
     if (!realpath(directory, real) || mount_path_find(real, &mount, &errmsg) < 0)
         return false;
     fprintf(stderr, "kv: %s is in a mount, and no store runs there; use -s %s, or name a key by its path: %s/KEY\n",
-            directory, mount.store, real);
+            directory, mount.is_mountpoint && !mount.key[0] ? real : mount.store, real);
     return true;
 }
 

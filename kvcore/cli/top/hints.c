@@ -100,8 +100,9 @@ json_t *hints_find(json_t *window, const json_t *config, const json_t *stats)
         if (!row || !may_help(i, totals, config, stats) || (i == NOLOCK && row_find(hints, "option", "writeback")))
             continue;
         const char *program = json_string_value(json_object_get(row, "program"));
-        json_t *text = json_sprintf("%s: %lld %s. Mount with -o %s %s.", program ? program : "Several processes",
-                                    count_of(rule, row), rule->evidence, rule->option, rule->benefit);
+        json_t *text =
+            json_sprintf("%s: %lld %s. Unmount, and mount with -o %s %s.", program ? program : "Several processes",
+                         count_of(rule, row), rule->evidence, rule->option, rule->benefit);
         json_array_append_new(hints, json_pack("{s:s,s:s?,s:o,s:s}", "option", rule->option, "program", program, "text",
                                                text, "cost", rule->cost));
     }

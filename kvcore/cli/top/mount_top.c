@@ -169,7 +169,9 @@ static json_t *make_notes(const struct mount_top *top, const json_t *totals)
                                                   row_integer(totals, "lost_calls")));
     else if (!row_integer(totals, "calls"))
         json_array_append_new(
-            notes, json_string("No call has ended. Calls that the kernel serves from its caches do not appear."));
+            notes,
+            json_string(
+                "No call completed in this interval. Calls that the kernel serves from its caches do not appear."));
     add_pending_notes(notes, top->stats);
     return notes;
 }
