@@ -321,7 +321,7 @@ static int report_result(const struct lock_command *lock, int status)
 
 /* --- the command --- */
 
-/* `flock mnt/job` and `kv lock mnt/job` both succeed and do not exclude each other, so the mistake would go unnoticed. */
+/* `flock mnt/job` and `kv lock mnt/job` both succeed without excluding each other, which is hard to notice. */
 static void warn_if_path_differs(const struct lock_command *lock, const char *typed)
 {
     struct mount_path mount;

@@ -1,8 +1,8 @@
 /* A child process of `kv lock` that runs the command, and stops it with all its descendants before the lock can expire.
  * It is a separate process so that this also happens if kv is stopped or killed.
  *
- * The command stays in kv's process group, so it can use the terminal. The supervisor leaves that group, so `kill -9 %1`
- * does not reach it. It is a subreaper (prctl(2)), so it also finds descendants whose parents have exited.
+ * The command stays in kv's process group, so it can use the terminal. The supervisor leaves that group, so a kill of
+ * the job misses it. It is a subreaper (prctl(2)), so it also finds descendants whose parents have exited.
  *
  * A signal to the group reaches the command directly, but kv cannot distinguish it from a signal to kv alone. A second
  * child, the relay, therefore stays in the group, and passes on only those signals that it has not received itself.
