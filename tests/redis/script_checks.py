@@ -200,6 +200,8 @@ def check_branches(client):
     portable += [f"if {test} then for i = 1, 2 do end math.type(1) end" for test in false]
     portable += ["local unpack = unpack if not unpack then unpack = table.unpack end",
                  "if ARGV[1] then elseif unpack then if ARGV[1] then end elseif ARGV[2] then math.type(1) end",
+                 "if not unpack then math.type(1) end pcall(unpack, {1})",
+                 "if not type then math.type(1) end local t = {} t.type, t.id = 1, 2",
                  "local t = {a = 1, type = 'x'} t.type = 'y' if type(unpack) ~= 'function' then math.type(1) end"]
     native = ["if ARGV[1] then math.type(1) end", "if unpack then math.type(1) end", "if false then else math.type(1) end",
               "if false then math.type(1) end math.type(1)", "if false or ARGV[1] then math.type(1) end",

@@ -243,14 +243,15 @@ static int evaluate_condition(lua_State *lua, struct lexer lexer, unsigned assig
     return value;
 }
 
-/* Returns whether the previous token may be a variable that gets a new value. Call it outside table constructors. */
+/* Returns whether the previous token may be a variable that gets a new value. Call it outside brackets. */
 static bool follows_assigned_name(const struct lexer *lexer)
 {
     const struct bytes *tokens = lexer->tokens;
+    if (is_token(tokens[2], "."))
+        return false;
     if (is_token(tokens[0], ","))
         return lexer->place == OUTSIDE_DECLARATION && IS_ANY(tokens[1], "unpack", "type", "tonumber");
-    return is_token(tokens[2], "function") ||
-           (is_token(tokens[0], "=") && lexer->place != IN_VALUES && !is_token(tokens[2], "."));
+    return is_token(tokens[2], "function") || (is_token(tokens[0], "=") && lexer->place != IN_VALUES);
 }
 
 /* Returns whether a field of 5.4 appears outside the branches that no run takes, such as the `else` of `if unpack`.
@@ -262,16 +263,16 @@ static bool can_reach_native_field(lua_State *lua, struct bytes source, unsigned
     unsigned assigned_names = known_names;
     int depth = 0, dead_depth = 0; /* of the current block, and of the branch that no run takes, or 0 */
     uint64_t decided = 0; /* a stack with a bit for each open block, which is set after a condition that is true */
-    uint64_t tables = 0;  /* a stack with a bit for each open block or table constructor, which is set for a table */
+    uint64_t nested = 0;  /* a stack with a bit for each open block or bracket, which is set for a bracket */
     while (advance(&lexer)) {
         if (!dead_depth && follows_native_field(&lexer))
             return true;
-        if (!dead_depth && !(tables & 1) && follows_assigned_name(&lexer))
+        if (!dead_depth && !(nested & 1) && follows_assigned_name(&lexer))
             assigned_names |= library_bit(tokens[1]);
-        if (IS_ANY(tokens[0], "{", "if", "do", "function"))
-            tables = tables << 1 | is_token(tokens[0], "{");
-        else if (IS_ANY(tokens[0], "}", "end"))
-            tables >>= 1;
+        if (IS_ANY(tokens[0], "{", "(", "if", "do", "function"))
+            nested = nested << 1 | IS_ANY(tokens[0], "{", "(");
+        else if (IS_ANY(tokens[0], "}", ")", "end"))
+            nested >>= 1;
         if (dead_depth == depth && IS_ANY(tokens[0], "elseif", "else", "end"))
             dead_depth = 0;
         if (IS_ANY(tokens[0], "if", "do", "function")) {
