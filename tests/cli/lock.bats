@@ -39,7 +39,8 @@ holder_exits() {
     exits 127 'cannot run' kv lock job -- "$T/missing"
     exits 2 'put --' kv lock job ls -n
     exits 0 "the file of that name is the key 'job'" env -C "$T" "$KV_BIN/kv" lock mnt/job -- true
-    is '' env -C "$T/mnt" sh -c "'$KV_BIN/kv' lock job -- true 2>&1"
+    mkdir "$T/mnt/dir"
+    is '' env -C "$T/mnt/dir" sh -c "'$KV_BIN/kv' lock job -- true 2>&1"
 }
 
 @test "the command's descendants are killed when the session is killed" {

@@ -321,12 +321,14 @@ static int report_result(const struct lock_command *lock, int status)
 
 /* --- the command --- */
 
-/* `flock mnt/job` and `kv lock mnt/job` both succeed without excluding each other, which is hard to notice. */
+/* `flock mnt/job` and `kv lock mnt/job` both succeed without excluding each other, which is hard to notice. If the
+ * current directory is inside a mount, every key would look like such a path. */
 static void warn_if_path_differs(const struct lock_command *lock, const char *typed)
 {
     struct mount_path mount;
     struct errmsg errmsg;
-    if (typed[0] != '/' && mount_path_find(typed, &mount, &errmsg) == 0 && strcmp(mount.key, lock->key) != 0)
+    if (typed[0] != '/' && mount_path_find(".", &mount, &errmsg) < 0 && mount_path_find(typed, &mount, &errmsg) == 0 &&
+        strcmp(mount.key, lock->key) != 0)
         cli_error(lock->cli,
                   "warning: locking the key '%s'; the file of that name is the key '%s', so give its "
                   "absolute path to lock the file",
