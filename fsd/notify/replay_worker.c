@@ -171,8 +171,8 @@ static void restore(struct replay_worker *worker, enum replay_name name, int dir
 static int raise_in_dirs(struct replay_worker *worker)
 {
     const struct replay_target *target = &worker->target;
-    int fds[REPLAY_NAMES] = {-1, -1}, rc = 0;
-    for (int i = 0; rc >= 0 && i <= (target->kind == REPLAY_MOVE); i++)
+    int fds[REPLAY_NAMES] = {-1, -1}, rc = 0, count = target->kind == REPLAY_MOVE ? REPLAY_NAMES : 1;
+    for (int i = 0; rc >= 0 && i < count; i++)
         rc = fds[i] = open_dir(worker, i);
     if (rc >= 0)
         rc = call_in_dirs(worker, fds);
