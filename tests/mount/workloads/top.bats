@@ -90,7 +90,8 @@ gets_hint() { profile "${@:2}" && [ "$HINTS" = "$1" ]; }
 
 @test "lazydirtimes is named for reads in a directory that another host fills, but not for listings" {
     start_server
-    kv set cache/hit value
+    local dir=cache
+    kv mset cache/hit value unused/hit value
     mount_kvfs "$KV_STORE" "$T/other"
     remount
     # use_cache PREFIX [list]
@@ -99,7 +100,7 @@ gets_hint() { profile "${@:2}" && [ "$HINTS" = "$1" ]; }
 here, other, prefix, *lists = sys.argv[1:]
 for i in range(200):
     os.mknod(f"{other}/{prefix}{i}")
-    os.listdir(here) if lists else open(f"{here}/hit").close()' "$M/cache" "$T/other/cache" "$@"
+    os.listdir(here) if lists else open(f"{here}/hit").close()' "$M/$dir" "$T/other/$dir" "$@"
     }
     profile requests.total use_cache a list
     [ "$HINTS" = '' ]
@@ -108,6 +109,7 @@ for i in range(200):
     local round=0
     wait_until gets_hint lazydirtimes requests.total use_new_names
     local before=$COST
+    dir=unused # after many recalls, the server grants no mount a lease on a directory for a second
     remount lazydirtimes
     profile requests.total use_cache c
     [ "$HINTS" = '' ]
@@ -126,6 +128,7 @@ for i in range(200):
     exec 4>&-
     wait "$waiter"
     start_top
+    wait_until any_frame true # an unmount before the first frame is another error
     wait_until fusermount3 -u "$M"
     wait_until process_ended "$TOP"
     local status=0
