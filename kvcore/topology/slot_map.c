@@ -372,7 +372,7 @@ static int decode_spreads(struct decode *decode, struct slot_map *map)
 
 int slot_map_decode(struct bytes bytes, struct slot_map **ret_map)
 {
-    struct decode decode = {bytes.data, bytes.data + bytes.len, false};
+    struct decode decode = {bytes.data, bytes.len ? bytes.data + bytes.len : bytes.data, false};
     uint64_t format = decode_varint(&decode);
     decode.bad |= format != PEER_CODEC_VERSION && format != FORMAT_SPREAD;
     struct slot_map *map = slot_map_new(decode_varint(&decode));
