@@ -108,7 +108,7 @@ check_closes() {
     mount_kvfs "$KV_STORE" "$T/watcher" -o notify=in
     wait_until is_watching
     echo x >"$M/in/a"
-    fusermount3 -u "$T/watcher"
+    wait_until fusermount3 -u "$T/watcher" # the replay of that file keeps the mount busy
     wait_until has_exited "$T/watcher"
     echo x >"$M/in/b"
     mv "$M/in/b" "$M/in/c"
