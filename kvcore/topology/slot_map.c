@@ -372,7 +372,8 @@ static int decode_spreads(struct decode *decode, struct slot_map *map)
 
 int slot_map_decode(struct bytes bytes, struct slot_map **ret_map)
 {
-    struct decode decode = {bytes.data, bytes.len ? bytes.data + bytes.len : bytes.data, false};
+    bytes = bytes.len ? bytes : bytes_of(""); /* a dissolved cluster's value has no address */
+    struct decode decode = {bytes.data, bytes.data + bytes.len, false};
     uint64_t format = decode_varint(&decode);
     decode.bad |= format != PEER_CODEC_VERSION && format != FORMAT_SPREAD;
     struct slot_map *map = slot_map_new(decode_varint(&decode));
