@@ -167,6 +167,9 @@ void attr_barrier_inherit_workers(struct attr_barrier *barrier)
         worker->is_inherited = worker->thread != 0;
         barrier->has_old_workers |= find_old_worker(barrier, worker->id, i) != NULL;
     }
+    /* The journal has no READs. */
+    for (size_t i = 0; i < ATTR_BARRIER_HIDDEN_READS; i++)
+        barrier->hidden_reads[i] = (struct attr_hidden_read){.until_ms = uv_now(barrier->timer.loop) + PREEMPTION_MS};
 }
 
 /* Returns whether a worker may still zero the rest of the page after `size`, which may be ANY_SIZE. */

@@ -19,6 +19,10 @@
  * data. The reply to any other setattr, or to a link, waits until the kernel has the size that the reply contains. No
  * worker then stores another size until the kernel has applied that reply, so the reply never resizes the file.
  *
+ * The drop of that locked page blocks, and the write then returns without it. But a write unlocks a page that was
+ * cached before it sends its request, and a reader may then lock a new page in its place. A reader that has not yet
+ * applied a short reply would copy null bytes up to the new size, so the write first waits for such readers.
+ *
  * A worker may wait for a page or a lock that the waiting program holds. For READs and writes, the threads' states in
  * /proc reveal such a deadlock. After ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that
  * the kernel keeps discarding, unless it requires them. A deadline ends any other deadlock (deadlock_timer.h): a READ
@@ -37,6 +41,7 @@
 enum {
     ATTR_BARRIER_THREADS = 8, /* from libuv's pool */
     ATTR_BARRIER_RESTARTS = 64,
+    ATTR_BARRIER_HIDDEN_READS = 256,
     ATTR_BARRIER_OPTIONAL_MS = 20,
     ATTR_BARRIER_LOCK_MS = 1000, /* the deadline for a lock that the waiting program may hold itself */
     ATTR_BARRIER_DEADLINE_MS = 10000,
@@ -126,6 +131,9 @@ struct attr_barrier {
     struct attr_restart {
         uint64_t id, at_ms;
     } restarts[ATTR_BARRIER_RESTARTS]; /* the last ATTR_WAIT_RESTART, indexed by thread id */
+    struct attr_hidden_read {
+        uint64_t id, until_ms;                 /* the id is 0 for any file */
+    } hidden_reads[ATTR_BARRIER_HIDDEN_READS]; /* the last short READ of a thread that /proc hides, indexed by `id` */
 };
 
 /* Borrows the loop and `fs`. */
@@ -152,6 +160,9 @@ void attr_barrier_on_dirs_followed(struct attr_barrier *barrier);
 
 /* Calls wait->on_done once the inode's stale parts are repaired, which may be immediately. */
 void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait);
+
+/* Call this just before a READ for the page cache gets fewer bytes than it has requested. */
+void attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id, pid_t thread);
 
 /* Returns whether a worker is giving the kernel a new size of the file, or is about to. */
 bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id);

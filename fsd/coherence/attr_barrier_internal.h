@@ -7,7 +7,7 @@
 #include "fsd/state/fs.h"
 
 enum {
-    PREEMPTION_MS = 200,                       /* how long a runnable writer may need to apply its reply */
+    PREEMPTION_MS = 200,                       /* how long a runnable thread may need to apply its reply */
     LOCKING_PARTS = INODE_REPLY | INODE_DIRTY, /* their repair takes the inode's lock */
 };
 

@@ -85,6 +85,28 @@ static void release_page(struct attr_barrier *barrier, struct attr_wait *write, 
         attr_barrier_keep_size(barrier, read, bytes);
 }
 
+void attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id, pid_t thread)
+{
+    struct sent_replies *replies = &barrier->fs->sent_replies;
+    if (!sent_replies_can_observe(replies, thread) ||
+        sent_replies_add(replies, (struct sent_reply){SENT_SHORT_READ, thread, .id = id}) < 0)
+        barrier->hidden_reads[id % ATTR_BARRIER_HIDDEN_READS] =
+            (struct attr_hidden_read){id, uv_now(barrier->timer.loop) + PREEMPTION_MS};
+}
+
+/* Returns whether a preempted reader, and not the write, may hold the page for which the worker waits. */
+static bool awaits_reader(struct attr_barrier *barrier, const struct attr_wait *write)
+{
+    uint64_t id = write->attr.id;
+    const struct attr_hidden_read *hidden = &barrier->hidden_reads[id % ATTR_BARRIER_HIDDEN_READS];
+    size_t cursor = 0;
+    if ((!hidden->id || hidden->id == id) && uv_now(barrier->timer.loop) < hidden->until_ms)
+        return age_ms(barrier, write) < PREEMPTION_MS;
+    sent_replies_poll(&barrier->fs->sent_replies, SENT_SHORT_READ, id);
+    return sent_replies_next(&barrier->fs->sent_replies, SENT_SHORT_READ, id, &cursor) &&
+           age_ms(barrier, write) < ATTR_BARRIER_LOCK_MS;
+}
+
 /* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end.
  * A truncation also blocks the write-back of a modified page, and then drops all pages itself. */
 static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *write)
@@ -95,6 +117,8 @@ static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *
     if (!worker || !(is_complete || is_overdue) || !is_blocked(worker, is_overdue))
         return;
     struct attr_wait *read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ);
+    if (is_complete && awaits_reader(barrier, write))
+        return;
     for (; read && is_complete; read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ))
         set_result(read, ATTR_WAIT_OUTDATED);
     if (read)

@@ -14,15 +14,16 @@ enum {
     SPARE_BYTES = 64 * sizeof(struct sent_reply),
     RECENT_POLLS = 3,
     PROGRESS_TICKS = 3, /* user and system time are each rounded down, so this proves one whole tick of CPU time */
-    ALL_KINDS = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME,
+    ALL_KINDS = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME |
+                SENT_SHORT_READ,
     /* Programs wait for these, so an estimate must suffice: some CPU time, or a sleep whose call /proc hides. */
-    AWAITED = SENT_TIMEOUT | SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME,
+    AWAITED = SENT_TIMEOUT | SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME | SENT_SHORT_READ,
     /* The kernel applies these without sleeping. A thread in state D may wait for a program that waits for it. */
-    NEVER_SLEEPS = SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME,
+    NEVER_SLEEPS = SENT_LISTING_END | SENT_NAME_CHANGE | SENT_TIMED_NAME | SENT_SHORT_READ,
     /* The thread may sleep in state S between two entries, in a page fault. */
     MAY_FAULT = SENT_PAGE,
     /* Only a visible thread gets these. To become hidden, it must have run, for example a set-user-ID program. */
-    STARTS_VISIBLE = SENT_TIMED_NAME,
+    STARTS_VISIBLE = SENT_TIMED_NAME | SENT_SHORT_READ,
 };
 
 /* The worker's copies of the replies that were due. */

@@ -37,6 +37,7 @@ enum sent_reply_kind {
     SENT_LISTING_END = 1 << 3,  /* the empty reply that completes the cached listing of `id` */
     SENT_NAME_CHANGE = 1 << 4,  /* changes a dentry in the directory `id` (name_checks.h) */
     SENT_TIMED_NAME = 1 << 5,   /* a name with a short timeout in the directory `id` (timed_names.h) */
+    SENT_SHORT_READ = 1 << 6,   /* the end of the file `id`, for a page that stays locked until then (attr_barrier.h) */
 };
 
 enum { SENT_REPLIES_ANY_ID = 0, SENT_REPLIES_VISIBLE_MAX = 64 };

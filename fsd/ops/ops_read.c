@@ -48,6 +48,20 @@ static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset
     attr_barrier_record(fs_of(req)->barrier, id, &read);
 }
 
+static void reply_with_data(struct kernel_request *req, uint64_t id, struct bytes data, bool is_short)
+{
+    if (is_short)
+        attr_barrier_on_short_read(fs_of(req)->barrier, id, req->caller.pid);
+    kernel_reply_data(req, data.data, data.len);
+}
+
+static const struct kv_request *reply_with_result(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (!reply->error && reply->bytes < call->size)
+        attr_barrier_on_short_read(call->fs->barrier, call->id, call->req->caller.pid);
+    return finish_data(call, reply);
+}
+
 /* A call that began after a later change has fetched a newer version, except through a mapping, which the refresh
  * covers. An embedded store has no refresh, and replies at once anyway. */
 static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
@@ -64,7 +78,7 @@ static bool reply_with_kept_data(struct kernel_request *req, uint64_t id, uint64
         return false;
     record_read(req, id, offset, size);
     inode_refresh_soon(fs->refresh, id);
-    kernel_reply_data(req, last->data.data, is_short ? last->data.len : size);
+    reply_with_data(req, id, bytes_make(last->data.data, is_short ? last->data.len : size), is_short);
     return true;
 }
 
@@ -119,7 +133,7 @@ static void on_size_stored(struct attr_wait *wait)
     if (wait->result == ATTR_WAIT_OUTDATED || (is_short && should_retry(read, data)))
         start_read(read->req, wait->attr.id, wait->read_start, size, read->retry_end_ms);
     else if (data && wait->result != ATTR_WAIT_ABORTED)
-        kernel_reply_data(read->req, data->data, data->len);
+        reply_with_data(read->req, wait->attr.id, bytes_make(data->data, data->len), is_short);
     else
         kernel_reply_error(read->req, EINTR);
     buf_close(&read->data);
@@ -167,7 +181,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     struct attr_barrier *barrier = call->fs->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, call->id);
     if (reply->error || fs_has_buffered_data(call->fs, call->id))
-        return finish_data(call, reply);
+        return reply_with_result(call, reply);
     /* The next mapping of a direct handle drops these pages. */
     if (call->fs->lease.is_held && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))
         meta_cache_fill_blocks(&call->fs->meta_cache, call->id, &call->sent, kv_reply_bytes(reply));
@@ -181,7 +195,7 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     if (is_delayed || (call->fs->lease.is_held && (!state->is_leased || state->contents != PART_CURRENT)))
         keep_data(call, state, reply);
     if (!is_delayed)
-        return finish_data(call, reply);
+        return reply_with_result(call, reply);
     delay_reply(call, reply, state);
     return NULL;
 }
@@ -234,7 +248,7 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
     if (writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
-        kernel_reply_data(req, NULL, 0);
+        reply_with_data(req, id_of_ino(ino), bytes_make(NULL, 0), true);
     else if (direct_io_is_direct(file))
         direct_read_start(req, id_of_ino(ino), (uint64_t)offset, size, file->flags);
     else if (!reply_with_kept_data(req, id_of_ino(ino), (uint64_t)offset, size))

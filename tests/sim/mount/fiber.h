@@ -25,12 +25,15 @@ struct fiber {
     bool is_killed;
     bool is_in_path_walk;
     bool is_listing; /* it has not applied a READDIR reply yet, so its CPU time does not advance */
+    bool is_reading; /* likewise for the reply to a READ */
     bool is_hidden;  /* its requests have no thread id, as from another PID namespace */
     void (*on_readdir_reply)(uint64_t offset); /* if set, runs before the fiber applies that reply */
     uint64_t stalled_us;                       /* the time that stalls_lookup has taken from its CPU time */
     bool is_blocked;                           /* with stalls_lookup: /proc shows the state D */
     bool stalls_write;                         /* while set, the fiber does not apply the reply to a write */
-    bool stalls_rename;                        /* likewise for a rename */
+    bool stalls_request;                       /* likewise, but it does not send the request of a write */
+    bool stalls_read;                          /* likewise for the reply to a READ; the fiber uses no readahead */
+    bool stalls_rename;                        /* likewise for the reply to a rename */
     bool stalls_lookup; /* while set, the fiber does not apply the reply to the lookup of a file or of "later" */
 };
 

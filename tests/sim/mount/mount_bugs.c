@@ -22,6 +22,7 @@ WRAP(inode_state_has_size);
 WRAP(inode_state_may_restore_size);
 WRAP(attr_barrier_find_worker);
 WRAP(attr_barrier_wait);
+WRAP(attr_barrier_on_short_read);
 WRAP(fs_awaits_store);
 WRAP(inode_refresh_soon);
 WRAP(inode_refresh_is_current);
@@ -46,6 +47,12 @@ void __wrap_writeback_add_condition(const struct fs *fs, struct kv_request *requ
 {
     if (!run_has_bug(BUG_BLIND_WRITE))
         __real_writeback_add_condition(fs, request);
+}
+
+void __wrap_attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id, pid_t thread)
+{
+    if (!run_has_bug(BUG_LATE_READ))
+        __real_attr_barrier_on_short_read(barrier, id, thread);
 }
 
 static bool is_ignored(const struct inode_event *event)

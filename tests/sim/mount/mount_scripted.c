@@ -9,7 +9,7 @@ WRAP(fs_await_kernel_briefly);
 
 enum { POLL_US = 50, STALL_US = 200000, WRITE_US_MAX = 100000, DEADLOCK_US = 10000000, DOTS = 2 };
 enum { RECLAIMS = 32 }; /* each evicts half of the unused dentries */
-enum { RENEWAL_US = 1000000 };
+enum { RENEWAL_US = 1000000, PREEMPTED_US = 50000, PROMPT_WRITE_US = 10000 };
 
 struct lister {
     const char *path;
@@ -17,6 +17,13 @@ struct lister {
     bool stalls_at_end; /* otherwise at its first reply */
     bool is_stalled, is_done;
     struct vfs_listing listing;
+};
+
+/* A thread that makes one call on a file, and then sleeps. */
+struct file_call {
+    struct vfs_file *file;
+    struct cells cells;
+    bool is_done;
 };
 
 static struct {
@@ -157,6 +164,75 @@ static void evict_beside_stalled_lister(void)
         run_fail(VIOLATION_ATTRS, "a listing has restored the old mode of an evicted inode");
 }
 
+static void end_call(struct file_call *call)
+{
+    call->is_done = true;
+    for (;;)
+        fiber_wait(call, "the end of the run", FIBER_FOREVER);
+}
+
+static void run_reader(void *user)
+{
+    struct file_call *call = user;
+    CHECK(vfs_read(call->file, &call->cells) == 0);
+    end_call(call);
+}
+
+static void run_second_write(void *user)
+{
+    struct file_call *call = user;
+    CHECK(vfs_write(call->file, 1, 1, 'B') == 0);
+    end_call(call);
+}
+
+static struct fiber *start_call(const char *name, void (*run)(void *user), struct file_call *call)
+{
+    struct fiber *fiber = fiber_start(sim.mount, name, run, call);
+    fiber->is_program = true;
+    return fiber;
+}
+
+/* A write unlocks its cached page, and the kernel evicts it. A reader then locks a new page, and is preempted. */
+static void write_beside_stalled_reader(const char *path, bool hides_reader)
+{
+    write_key((struct kv_request){.op = KV_OP_SET}, path);
+    struct file_call write = {.file = open_path(path, O_RDWR)};
+    struct file_call read = {open_path(path, O_RDONLY), .cells.wanted = PAGE_CELLS};
+    CHECK(vfs_write(write.file, 0, 1, 'A') == 0 && vfs_read(write.file, &(struct cells){.wanted = PAGE_CELLS}) == 0);
+    struct fiber *writer = start_call("A1", run_second_write, &write);
+    writer->stalls_request = true;
+    fiber_sleep(PREEMPTED_US);
+    vfs_invalidate_pages(read.file->inode, 0, 0);
+    struct fiber *reader = start_call("A2", run_reader, &read);
+    reader->stalls_read = true;
+    reader->is_hidden = hides_reader;
+    await_flag(&reader->is_reading, true);
+    fiber_sleep(PREEMPTED_US);
+    writer->stalls_request = false;
+    fiber_sleep(PREEMPTED_US);
+    reader->stalls_read = false;
+    await_flag(&read.is_done, true);
+    await_flag(&write.is_done, true);
+    if (memchr(read.cells.data, 0, read.cells.count))
+        run_fail(VIOLATION_NULLS, "a write has raised the size before a reader had applied its short reply");
+}
+
+/* The reader sleeps between its reads, like tail -f. This time the write itself keeps the page locked. */
+static void write_beside_sleeping_reader(const char *path)
+{
+    write_key((struct kv_request){.op = KV_OP_SET}, path);
+    struct vfs_file *file = open_path(path, O_WRONLY);
+    struct file_call read = {open_path(path, O_RDONLY), .cells.wanted = PAGE_CELLS};
+    CHECK(vfs_write(file, 0, 1, 'A') == 0);
+    start_call("A3", run_reader, &read);
+    await_flag(&read.is_done, true);
+    vfs_invalidate_pages(file->inode, 0, 0);
+    uint64_t start_us = fiber_now_us();
+    CHECK(vfs_write(file, 1, 1, 'B') == 0);
+    if (fiber_now_us() - start_us > PROMPT_WRITE_US)
+        run_fail(VIOLATION_STALL, "a write has waited for a reader that sleeps");
+}
+
 bool __wrap_fs_await_kernel_briefly(struct fs_call *call)
 {
     if (sim.locked_dir)
@@ -209,6 +285,9 @@ static void run_embedded_scripts(void *user)
 {
     (void)user;
     evict_beside_stalled_lister();
+    write_beside_stalled_reader("r/visible", false);
+    write_beside_stalled_reader("r/hidden", true);
+    write_beside_sleeping_reader("r/followed");
     run_exit();
 }
 

@@ -164,6 +164,7 @@
     X(CACHED_PLACEHOLDER, "cached-placeholder") /* the dentry of a replayed name has a timeout */                      \
     X(OLD_WORKER, "old-worker") /* a successor executes the calls that its predecessor was replaying */                \
     X(LOST_STEP, "lost-step")   /* a file that the kernel does not have raises no event */                             \
+    X(LATE_READ, "late-read")   /* a write does not wait for a reader that has its last page locked */                 \
     X(SHORT_READ, "short-read") /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,

@@ -176,6 +176,8 @@ int vfs_continue_listing(struct vfs_file *file, unsigned calls_max, struct vfs_l
 int vfs_invalidate_name(struct vfs_inode *dir, const char *name, bool expires_only);
 /* Evicts some of the unused pages, dentries and inodes. */
 void vfs_reclaim(struct vfs *vfs);
+/* Drops the pages that overlap this range of bytes. A length of 0 extends to the end. */
+void vfs_invalidate_pages(struct vfs_inode *inode, uint64_t offset, uint64_t length);
 /* Evicts all unused dentries and inodes. */
 void vfs_drop_caches(struct vfs *vfs);
 

@@ -61,8 +61,6 @@ int vfs_refresh_attrs(struct vfs_file *file, unsigned mask);
 
 /* vfs_pages.c */
 
-/* Drops the pages that overlap this range of bytes. A length of 0 extends to the end. */
-void vfs_invalidate_pages(struct vfs_inode *inode, uint64_t offset, uint64_t length);
 void vfs_truncate_pages(struct vfs_inode *inode, uint64_t size_bytes);
 
 /* vfs_file.c */

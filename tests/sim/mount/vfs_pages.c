@@ -113,8 +113,12 @@ static int read_pages(struct vfs_file *file, unsigned first, unsigned count, boo
         vfs_call_background(vfs, &args);
         return 0;
     }
+    fiber_self()->is_reading = true;
     int rc = vfs_call(vfs, &args);
+    while (fiber_self()->stalls_read)
+        fiber_sleep(STALL_POLL_US);
     on_pages_read(read, rc);
+    fiber_self()->is_reading = false;
     return MIN(rc, 0);
 }
 
@@ -140,7 +144,7 @@ static int load_page(struct vfs_file *file, unsigned index, bool reads_ahead)
     struct vfs_inode *inode = file->inode;
     int rc = 0;
     while (rc == 0 && !has_page(inode, index)) {
-        if (reads_ahead)
+        if (reads_ahead && !fiber_self()->stalls_read)
             read_ahead(file, index);
         if (inode->pages[index] && inode->pages[index]->lock.has_writer) {
             fiber_await_unlock(&inode->pages[index]->lock, "a page");
@@ -216,6 +220,8 @@ static int send_write(struct vfs_file *file, unsigned offset, unsigned count, ch
     struct vfs_args args = {
         FUSE_WRITE, file->inode->nodeid, {BYTES_OF(in), bytes_make(bytes, in.size)}, &out, .out_bytes = sizeof out};
     fiber_yield("send a request");
+    while (fiber_self()->stalls_request)
+        fiber_sleep(STALL_POLL_US);
     for (unsigned at = offset; at < offset + count; at++)
         memset(bytes + (size_t)(at - offset) * CELL_BYTES,
                pages ? pages[at / PAGE_CELLS]->data[at % PAGE_CELLS] : value, CELL_BYTES);
