@@ -22,6 +22,7 @@ static void on_reply_applied(void *user, const struct sent_reply *reply)
 {
     late_timeouts_on_applied(user, reply);
     timed_names_on_applied(user, reply);
+    attr_barrier_on_applied(((struct fs *)user)->barrier, reply);
 }
 
 void fs_reset(struct fs *fs, struct fs_modules *modules)

@@ -201,10 +201,12 @@ static unsigned on_pages_written(struct inode_state *state, const struct inode_e
     uint64_t pages = state->bytes > INODE_SMALL_BYTES ? state->bytes / PAGE_BYTES : 0;
     state->hidden_replies = pages < UINT16_MAX ? (uint16_t)pages : UINT16_MAX;
     bool overlaps = state->read_pages && state->read_pages & page_bits(event);
+    bool awaits_drop = state->has_read_end || state->bytes <= INODE_SMALL_BYTES;
     state->read_pages = 0;
+    state->has_read_end = false;
     if (!take_other_readers(state, event->thread) || !overlaps)
         return results;
-    return results | INODE_DROP_RANGE | (state->bytes <= INODE_SMALL_BYTES ? mark_contents_stale(state) : 0);
+    return results | INODE_DROP_RANGE | (awaits_drop ? mark_contents_stale(state) : 0);
 }
 
 static unsigned on_miswritten(struct inode_state *state, uint64_t end)
@@ -299,6 +301,7 @@ static unsigned handle_event(struct inode_state *state, const struct inode_event
     case INODE_PAGES_READ:
         add_reader(state, event->thread);
         state->read_pages |= page_bits(event);
+        state->has_read_end |= event->end > state->bytes;
         return add_contents(state);
     case INODE_PAGES_WRITTEN:
         return on_pages_written(state, event);

@@ -26,7 +26,7 @@
  * 5. It notes a listing's mtime when any thread starts to read the directory, until the first page is cached. So a
  *    listing that has overlapped a change is dropped before its completion, once no thread can add an older page.
  * 6. A write unlocks its page before it sends the request. If the page is dropped then, a READ can overtake the write
- *    and cache the old data.
+ *    and cache the old data. In a last page, the next larger size would then expose null bytes.
  * 7. On a mount of a server, it also drops all pages for the mtime of its own write. So it is made to discard the
  *    replies for a large open file, until the additional getattrs have cost about as much as reading the file again.
  * 8. It splits a write after a partly written first page that is not cached, and keeps the lock between the parts.
@@ -94,6 +94,7 @@ struct inode_state {
     bool is_appending : 1;     /* the rest of a split append may follow (rule 8) */
     bool has_direct_write : 1; /* a write is in flight whose data is not in the cached pages */
     bool is_file : 1;
+    bool has_read_end : 1;        /* a READ since the last paged write has included the end of the file */
     bool has_partial_listing : 1; /* the kernel may have an incomplete listing, or may still get a page of one */
     bool has_mixed_listing : 1;   /* the directory has changed since such a page was requested */
     bool has_hidden_lister : 1;   /* since this mount's last change of a name */

@@ -167,9 +167,6 @@ void attr_barrier_inherit_workers(struct attr_barrier *barrier)
         worker->is_inherited = worker->thread != 0;
         barrier->has_old_workers |= find_old_worker(barrier, worker->id, i) != NULL;
     }
-    /* The journal has no READs. */
-    for (size_t i = 0; i < ATTR_BARRIER_HIDDEN_READS; i++)
-        barrier->hidden_reads[i] = (struct attr_hidden_read){.until_ms = uv_now(barrier->timer.loop) + PREEMPTION_MS};
 }
 
 /* Returns whether a worker may still zero the rest of the page after `size`, which may be ANY_SIZE. */
@@ -493,8 +490,9 @@ void attr_barrier_end_waits(struct attr_barrier *barrier, uint64_t finished)
         uint64_t id = wait->attr.id;
         if (wait->parts == INODE_ZEROING && !attr_barrier_may_zero(barrier, id))
             wait->parts = 0;
-        if (wait->parts || !(wait->kind != ATTR_WAIT_INODE || wait->is_urgent || id == finished ||
-                             age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
+        if (wait->parts || attr_barrier_awaits_reader(barrier, wait) ||
+            !(wait->kind != ATTR_WAIT_INODE || wait->is_urgent || id == finished ||
+              age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)) {
             wait = TAILQ_NEXT(wait, link);
             continue;
         }
@@ -743,9 +741,10 @@ bool attr_barrier_serve(struct attr_barrier *barrier, struct kernel_request *req
 void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs *fs)
 {
     *barrier = (struct attr_barrier){.fs = fs};
+    barrier->hidden_read_ms = uv_now(loop); /* the READs of an earlier daemon are unknown */
     TAILQ_INIT(&barrier->waits);
-    barrier->timer.data = barrier;
-    CHECK(uv_timer_init(loop, &barrier->timer) == 0);
+    barrier->timer.data = barrier->reader_timer.data = barrier;
+    CHECK(uv_timer_init(loop, &barrier->timer) == 0 && uv_timer_init(loop, &barrier->reader_timer) == 0);
     for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++) {
         repair->barrier = barrier;
         repair->work.data = repair;
@@ -769,4 +768,5 @@ void attr_barrier_close(struct attr_barrier *barrier)
 {
     buf_close(&barrier->dropping);
     uv_close((uv_handle_t *)&barrier->timer, NULL);
+    uv_close((uv_handle_t *)&barrier->reader_timer, NULL);
 }

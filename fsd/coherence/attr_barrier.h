@@ -19,9 +19,10 @@
  * data. The reply to any other setattr, or to a link, waits until the kernel has the size that the reply contains. No
  * worker then stores another size until the kernel has applied that reply, so the reply never resizes the file.
  *
- * The drop of that locked page blocks, and the write then returns without it. But a write unlocks a page that was
- * cached before it sends its request, and a reader may then lock a new page in its place. A reader that has not yet
- * applied a short reply would copy null bytes up to the new size, so the write first waits for such readers.
+ * A dropped page is not gone for a reader that already has it: filemap_read gets the page first, and the size
+ * afterwards. The reader is most likely to be preempted in between when a READ's reply has just woken it. So such a
+ * write also waits until the readers with a short reply have resumed, or ATTR_BARRIER_LOCK_MS have passed since that
+ * reply. If /proc hides a reader, the write waits only for a page that is still locked, and ATTR_BARRIER_OPTIONAL_MS.
  *
  * A worker may wait for a page or a lock that the waiting program holds. For READs and writes, the threads' states in
  * /proc reveal such a deadlock. After ATTR_BARRIER_OPTIONAL_MS, a reply stops waiting for a lock, or for a size that
@@ -36,12 +37,12 @@
 #include "fsd/cache/inode_state.h"
 #include "fsd/coherence/attr_worker.h"
 #include "fsd/coherence/deadlock_timer.h"
+#include "fsd/host/sent_replies.h"
 #include "kvcore/base/buf.h"
 
 enum {
     ATTR_BARRIER_THREADS = 8, /* from libuv's pool */
     ATTR_BARRIER_RESTARTS = 64,
-    ATTR_BARRIER_HIDDEN_READS = 256,
     ATTR_BARRIER_OPTIONAL_MS = 20,
     ATTR_BARRIER_LOCK_MS = 1000, /* the deadline for a lock that the waiting program may hold itself */
     ATTR_BARRIER_DEADLINE_MS = 10000,
@@ -120,20 +121,19 @@ struct attr_barrier {
     TAILQ_HEAD(, attr_wait) waits; /* oldest first */
     struct buf dropping;           /* the ids of the inodes whose contents the notifier is dropping */
     uv_timer_t timer;              /* runs while replies wait */
+    uv_timer_t reader_timer;       /* ends waits directly after a reader has resumed */
     bool doubts_thread_ids;        /* another program has mounted, perhaps in another PID namespace */
     bool has_old_workers;          /* a worker of an earlier daemon was resizing a file at the takeover */
     bool is_stopped;
     uint64_t wait_count, unverified_count;
     uint64_t next_warning_ms;
+    uint64_t hidden_read_ms; /* when a thread that /proc does not show last got a short READ reply, for any file */
     /* Starts a lookup of the directory's current path (dir_follower.h), or returns false. May be NULL. */
     bool (*follow_dir)(void *follower, uint64_t id);
     void *follower;
     struct attr_restart {
         uint64_t id, at_ms;
     } restarts[ATTR_BARRIER_RESTARTS]; /* the last ATTR_WAIT_RESTART, indexed by thread id */
-    struct attr_hidden_read {
-        uint64_t id, until_ms;                 /* the id is 0 for any file */
-    } hidden_reads[ATTR_BARRIER_HIDDEN_READS]; /* the last short READ of a thread that /proc hides, indexed by `id` */
 };
 
 /* Borrows the loop and `fs`. */
@@ -163,6 +163,8 @@ void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait);
 
 /* Call this just before a READ for the page cache gets fewer bytes than it has requested. */
 void attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id, pid_t thread);
+/* Call this when a thread has applied a reply. */
+void attr_barrier_on_applied(struct attr_barrier *barrier, const struct sent_reply *reply);
 
 /* Returns whether a worker is giving the kernel a new size of the file, or is about to. */
 bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id);

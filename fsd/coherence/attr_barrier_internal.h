@@ -76,5 +76,7 @@ void attr_barrier_end_waits(struct attr_barrier *barrier, uint64_t finished);
 void attr_barrier_keep_size(struct attr_barrier *barrier, struct attr_wait *read, uint64_t kernel_bytes);
 /* Returns whether the wait must not store its size yet, because a preempted thread would restore an older one. */
 bool attr_barrier_awaits_writer(const struct attr_barrier *barrier, const struct attr_wait *wait);
+/* Returns whether a write or truncation that drops pages must wait, because a reader may still copy from one. */
+bool attr_barrier_awaits_reader(struct attr_barrier *barrier, const struct attr_wait *write);
 
 #endif

@@ -8,6 +8,47 @@
 
 enum { TICK_MS = 1, OPTIONAL_FETCHES_MAX = 20 };
 
+/* --- readers of a last page --- */
+
+void attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id, pid_t thread)
+{
+    struct sent_replies *replies = &barrier->fs->sent_replies;
+    const struct sent_reply read = {SENT_SHORT_READ, thread, .id = id, .sent_ms = uv_now(barrier->timer.loop)};
+    if (barrier->doubts_thread_ids || !sent_replies_can_observe(replies, thread) || sent_replies_add(replies, read) < 0)
+        barrier->hidden_read_ms = read.sent_ms;
+}
+
+/* A READ that was replied to after the start of the wait has the write's data. A reader that polls the file delays the
+ * write only briefly: the drop invalidates the attributes, so its next call sends a request. */
+bool attr_barrier_awaits_reader(struct attr_barrier *barrier, const struct attr_wait *write)
+{
+    struct sent_replies *replies = &barrier->fs->sent_replies;
+    const struct sent_reply *read;
+    bool may_resize = write->req && (write->req->opcode == FUSE_WRITE || write->req->opcode == FUSE_SETATTR);
+    if (!may_resize || write->kind != ATTR_WAIT_STEP || write->result != ATTR_WAIT_DONE)
+        return false;
+    sent_replies_poll(replies, SENT_SHORT_READ, write->attr.id);
+    for (size_t cursor = 0; (read = sent_replies_next(replies, SENT_SHORT_READ, write->attr.id, &cursor));)
+        if (read->thread != write->req->caller.pid && read->sent_ms <= write->since_ms &&
+            uv_now(barrier->timer.loop) - read->sent_ms < ATTR_BARRIER_LOCK_MS)
+            return true;
+    return false;
+}
+
+static bool awaits_hidden_reader(const struct attr_barrier *barrier, const struct attr_wait *write)
+{
+    return write->since_ms < barrier->hidden_read_ms + PREEMPTION_MS &&
+           age_ms(barrier, write) < ATTR_BARRIER_OPTIONAL_MS;
+}
+
+static void on_reader_resumed(uv_timer_t *timer) { attr_barrier_end_waits(timer->data, 0); }
+
+void attr_barrier_on_applied(struct attr_barrier *barrier, const struct sent_reply *reply)
+{
+    if (reply->kind == SENT_SHORT_READ && !TAILQ_EMPTY(&barrier->waits))
+        uv_timer_start(&barrier->reader_timer, on_reader_resumed, 0, 0);
+}
+
 /* --- deadlocks --- */
 
 /* A writer that waits for the last page has applied its previous reply, or will drop that page before it does. A
@@ -85,28 +126,6 @@ static void release_page(struct attr_barrier *barrier, struct attr_wait *write, 
         attr_barrier_keep_size(barrier, read, bytes);
 }
 
-void attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id, pid_t thread)
-{
-    struct sent_replies *replies = &barrier->fs->sent_replies;
-    if (!sent_replies_can_observe(replies, thread) ||
-        sent_replies_add(replies, (struct sent_reply){SENT_SHORT_READ, thread, .id = id}) < 0)
-        barrier->hidden_reads[id % ATTR_BARRIER_HIDDEN_READS] =
-            (struct attr_hidden_read){id, uv_now(barrier->timer.loop) + PREEMPTION_MS};
-}
-
-/* Returns whether a preempted reader, and not the write, may hold the page for which the worker waits. */
-static bool awaits_reader(struct attr_barrier *barrier, const struct attr_wait *write)
-{
-    uint64_t id = write->attr.id;
-    const struct attr_hidden_read *hidden = &barrier->hidden_reads[id % ATTR_BARRIER_HIDDEN_READS];
-    size_t cursor = 0;
-    if ((!hidden->id || hidden->id == id) && uv_now(barrier->timer.loop) < hidden->until_ms)
-        return age_ms(barrier, write) < PREEMPTION_MS;
-    sent_replies_poll(&barrier->fs->sent_replies, SENT_SHORT_READ, id);
-    return sent_replies_next(&barrier->fs->sent_replies, SENT_SHORT_READ, id, &cursor) &&
-           age_ms(barrier, write) < ATTR_BARRIER_LOCK_MS;
-}
-
 /* A write waits for the drop of a page that it may have locked itself, or whose READ waits for the write to end.
  * A truncation also blocks the write-back of a modified page, and then drops all pages itself. */
 static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *write)
@@ -114,11 +133,10 @@ static void break_drop_deadlock(struct attr_barrier *barrier, struct attr_wait *
     const struct attr_worker *worker = attr_barrier_find_worker(barrier, write);
     bool is_overdue = age_ms(barrier, write) >= ATTR_BARRIER_OPTIONAL_MS;
     bool is_complete = worker && worker->is_at_last_page;
-    if (!worker || !(is_complete || is_overdue) || !is_blocked(worker, is_overdue))
+    if (!worker || !(is_complete || is_overdue) || !is_blocked(worker, is_overdue) ||
+        awaits_hidden_reader(barrier, write) || attr_barrier_awaits_reader(barrier, write))
         return;
     struct attr_wait *read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ);
-    if (is_complete && awaits_reader(barrier, write))
-        return;
     for (; read && is_complete; read = find_wait(barrier, write->attr.id, ATTR_WAIT_READ))
         set_result(read, ATTR_WAIT_OUTDATED);
     if (read)

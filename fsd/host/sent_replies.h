@@ -37,7 +37,7 @@ enum sent_reply_kind {
     SENT_LISTING_END = 1 << 3,  /* the empty reply that completes the cached listing of `id` */
     SENT_NAME_CHANGE = 1 << 4,  /* changes a dentry in the directory `id` (name_checks.h) */
     SENT_TIMED_NAME = 1 << 5,   /* a name with a short timeout in the directory `id` (timed_names.h) */
-    SENT_SHORT_READ = 1 << 6,   /* the end of the file `id`, for a page that stays locked until then (attr_barrier.h) */
+    SENT_SHORT_READ = 1 << 6,   /* a page in which the file `id` ends (attr_barrier.h) */
 };
 
 enum { SENT_REPLIES_ANY_ID = 0, SENT_REPLIES_VISIBLE_MAX = 64 };
@@ -51,6 +51,7 @@ struct sent_reply {
     bool is_inherited;   /* an earlier daemon has sent it */
     bool is_unleased;    /* SENT_TIMEOUT, SENT_TIMED_NAME: the lease of the names has ended */
     int64_t timeout_ms;  /* SENT_TIMEOUT */
+    uint64_t sent_ms;    /* SENT_SHORT_READ: in loop time */
     uint32_t generation; /* SENT_PAGE: that of the directory at the request */
     uint32_t slot;       /* SENT_TIMED_NAME */
     /* The fields below are private. */

@@ -192,6 +192,13 @@ static struct fiber *start_call(const char *name, void (*run)(void *user), struc
     return fiber;
 }
 
+static void expect_no_nulls(const struct file_call *read)
+{
+    CHECK(read->cells.count > 0);
+    if (memchr(read->cells.data, 0, read->cells.count))
+        run_fail(VIOLATION_NULLS, "a write has raised the size before a reader had copied its page");
+}
+
 /* A write unlocks its cached page, and the kernel evicts it. A reader then locks a new page, and is preempted. */
 static void write_beside_stalled_reader(const char *path, bool hides_reader)
 {
@@ -209,12 +216,38 @@ static void write_beside_stalled_reader(const char *path, bool hides_reader)
     await_flag(&reader->is_reading, true);
     fiber_sleep(PREEMPTED_US);
     writer->stalls_request = false;
-    fiber_sleep(PREEMPTED_US);
+    fiber_sleep(hides_reader ? PROMPT_WRITE_US : PREEMPTED_US);
     reader->stalls_read = false;
     await_flag(&read.is_done, true);
     await_flag(&write.is_done, true);
-    if (memchr(read.cells.data, 0, read.cells.count))
-        run_fail(VIOLATION_NULLS, "a write has raised the size before a reader had applied its short reply");
+    expect_no_nulls(&read);
+}
+
+static void run_two_writes(void *user)
+{
+    struct file_call *call = user;
+    CHECK(vfs_write(call->file, 1, 1, 'B') == 0 && vfs_write(call->file, 2, 1, 'C') == 0);
+    end_call(call);
+}
+
+/* A reader is preempted with an unlocked page. The first write drops that page, and the second fills another. */
+static void write_beside_copying_reader(const char *path)
+{
+    write_key((struct kv_request){.op = KV_OP_SET}, path);
+    struct file_call write = {.file = open_path(path, O_WRONLY)};
+    struct file_call read = {open_path(path, O_RDONLY), .cells.wanted = PAGE_CELLS};
+    CHECK(vfs_write(write.file, 0, 1, 'A') == 0);
+    struct fiber *reader = start_call("A4", run_reader, &read);
+    reader->stalls_read = reader->stalls_copy = true;
+    await_flag(&reader->is_reading, true);
+    reader->stalls_read = false;
+    fiber_sleep(PREEMPTED_US);
+    start_call("A5", run_two_writes, &write);
+    fiber_sleep(PREEMPTED_US);
+    reader->stalls_copy = false;
+    await_flag(&read.is_done, true);
+    await_flag(&write.is_done, true);
+    expect_no_nulls(&read);
 }
 
 /* The reader sleeps between its reads, like tail -f. This time the write itself keeps the page locked. */
@@ -285,9 +318,10 @@ static void run_embedded_scripts(void *user)
 {
     (void)user;
     evict_beside_stalled_lister();
+    write_beside_sleeping_reader("r/followed");
     write_beside_stalled_reader("r/visible", false);
     write_beside_stalled_reader("r/hidden", true);
-    write_beside_sleeping_reader("r/followed");
+    write_beside_copying_reader("r/copied");
     run_exit();
 }
 

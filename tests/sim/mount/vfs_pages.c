@@ -166,11 +166,28 @@ bool vfs_peek_cells(const struct vfs_inode *inode, struct cells *cells)
     return true;
 }
 
+/* filemap_read reads the size after it has got the page, which may have left the cache by then. */
+static void stall_and_copy(const struct vfs_inode *inode, unsigned index, struct cells *cells)
+{
+    const struct vfs_page *page = inode->pages[index];
+    fiber_self()->is_reading = true;
+    while (fiber_self()->stalls_copy)
+        fiber_sleep(STALL_POLL_US);
+    fiber_self()->is_reading = false;
+    unsigned end = MIN(vfs_size(inode), (index + 1) * PAGE_CELLS);
+    for (unsigned at; cells->count < cells->wanted && (at = cells->offset + cells->count) < end;)
+        cells->data[cells->count++] = page->data[at % PAGE_CELLS];
+}
+
 static int copy_cells(struct vfs_file *file, struct cells *cells, bool reads_ahead)
 {
     int rc = 0;
-    while (rc == 0 && !vfs_peek_cells(file->inode, cells))
-        rc = load_page(file, (cells->offset + cells->count) / PAGE_CELLS, reads_ahead);
+    while (rc == 0 && !vfs_peek_cells(file->inode, cells)) {
+        unsigned index = (cells->offset + cells->count) / PAGE_CELLS;
+        rc = load_page(file, index, reads_ahead);
+        if (rc == 0 && fiber_self()->stalls_copy)
+            stall_and_copy(file->inode, index, cells);
+    }
     return rc;
 }
 

@@ -176,6 +176,20 @@ static void only_another_threads_read_of_the_page_can_overtake_a_write(void **st
     assert_stale(INODE_CONTENTS);
 }
 
+static void append_to_a_large_file_waits_only_after_a_read_of_its_end(void **state)
+{
+    enum { LAST_PAGE = 2 * INODE_SMALL_BYTES, END = LAST_PAGE + 10 };
+    (void)state;
+    start(S_IFREG);
+    change_here(INODE_WRITTEN, END);
+    STEP(INODE_PAGES_READ, .thread = READER, .end = INODE_SMALL_BYTES);
+    STEP(INODE_PAGES_WRITTEN, .thread = WRITER, .start = END, .end = END + 1);
+    assert_stale(0);
+    STEP(INODE_PAGES_READ, .thread = READER, .start = LAST_PAGE, .end = LAST_PAGE + 4096);
+    STEP(INODE_PAGES_WRITTEN, .thread = WRITER, .start = END, .end = END + 1);
+    assert_stale(INODE_CONTENTS);
+}
+
 static void list(uint32_t thread, bool has_pending_page)
 {
     STEP(INODE_LISTING_REQUESTED, .thread = thread);
@@ -307,6 +321,7 @@ int main(void)
         cmocka_unit_test(read_waits_for_a_reply_that_would_raise_the_size),
         cmocka_unit_test(failed_write_makes_its_pages_stale),
         cmocka_unit_test(only_another_threads_read_of_the_page_can_overtake_a_write),
+        cmocka_unit_test(append_to_a_large_file_waits_only_after_a_read_of_its_end),
         cmocka_unit_test(listing_that_overlaps_a_change_is_dropped_first),
         cmocka_unit_test(changed_name_drops_only_a_partial_listing),
         cmocka_unit_test(first_end_is_safe_only_after_the_threads_own_first_page),
