@@ -1,4 +1,4 @@
-# An image with kvfs, kv, kvcored, kvsentinel and kvproxy. docs/recipes.md shows how to run it.
+# An image with kvfs, kv, kvcored, kvsentinel and kvproxy. docs/advanced/containers.md shows how to run it.
 #
 #     buildah build -t kvfs .
 #
@@ -8,7 +8,7 @@ ARG BASE=debian:bookworm-slim
 FROM $BASE AS build
 WORKDIR /src
 COPY scripts/install scripts/
-RUN scripts/install build
+RUN scripts/install build man
 COPY . .
 ARG CFLAGS=-O2
 RUN make install DESTDIR=/staged CFLAGS="$CFLAGS"

@@ -314,12 +314,12 @@ check-packages: | packages
 check-containers: $(PROGRAMS)
 	@tests/containers/run $(BUILD)/bin build/container-host $(ON)
 
-# ON="tutorial readme" selects parts.
+# ON="tutorial guides" selects parts.
 .PHONY: check-members
 check-members:
 	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes \
 		TESTS='$(strip tests/cluster/saved_members.bats tests/cli/setup_repairs.bats \
-		tests/docs/members.bats tests/docs/clients.bats tests/released/upgrade_setup.bats)' check
+		tests/docs/members.bats tests/docs/clients.bats tests/docs/guides.bats tests/released/upgrade_setup.bats)' check
 
 .PHONY: check-systemd
 check-systemd: all
@@ -526,14 +526,16 @@ MAN := $(PREFIX)/share/man
 # The manual pages cite the guides as docs/NAME.
 DOC := $(PREFIX)/share/doc/kvfs
 MONITORING := $(PREFIX)/share/kvfs
+MAN_PAGES := $(basename $(notdir $(wildcard docs/man/*.md)))
 
 install: all
+	@command -v lowdown >/dev/null || scripts/install man
 	install -d $(DESTDIR)$(PREFIX)/bin $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(SBINDIR)
 	for program in kvcored kvsentinel kvproxy kv kvfs; do install -m 755 $(BIN)/$$program $(DESTDIR)$(PREFIX)/bin/ || exit; done
 	install -m 755 $(LIBEXEC)/kv-copy scripts/nightly-dump $(DESTDIR)$(PREFIX)/libexec/kvfs/
 	ln -sf $(PREFIX)/bin/kvfs $(DESTDIR)$(SBINDIR)/mount.kvfs
-	for page in $(wildcard docs/man/*.[158]); do \
-		install -D -m 644 $$page $(DESTDIR)$(MAN)/man$${page##*.}/$${page##*/} || exit; done
+	for page in $(MAN_PAGES); do dir=$(DESTDIR)$(MAN)/man$${page##*.}; install -d $$dir && \
+		scripts/man-page docs/man/$$page.md >$$dir/$$page && chmod 644 $$dir/$$page || exit; done
 	for completion in $(wildcard scripts/completion/*.bash); do name=$${completion##*/}; \
 		install -D -m 644 $$completion $(DESTDIR)$(BASH_COMPLETIONS)/$${name%.bash} || exit; done
 	install -D -m 644 -t $(DESTDIR)$(MONITORING) $(wildcard scripts/monitoring/*)
@@ -553,7 +555,7 @@ uninstall:
 	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(DOC)
 	rm -f $(patsubst scripts/monitoring/%,$(DESTDIR)$(MONITORING)/%,$(wildcard scripts/monitoring/*))
 	rmdir $(DESTDIR)$(MONITORING) 2>/dev/null || true
-	rm -f $(foreach section,1 5 8,$(patsubst docs/man/%,$(DESTDIR)$(MAN)/man$(section)/%,$(wildcard docs/man/*.$(section))))
+	rm -f $(foreach section,1 5 8,$(addprefix $(DESTDIR)$(MAN)/man$(section)/,$(filter %.$(section),$(MAN_PAGES))))
 	rm -f $(patsubst scripts/completion/%.bash,$(DESTDIR)$(BASH_COMPLETIONS)/%,$(wildcard scripts/completion/*.bash))
 	rm -f $(DESTDIR)$(BASH_COMPLETIONS)/mount.kvfs $(DESTDIR)$(MAN)/man8/mount.kvfs.8
 	rm -f $(patsubst scripts/systemd/%,$(DESTDIR)$(UNITS)/%,$(wildcard scripts/systemd/*))

@@ -1,4 +1,4 @@
-/* Runs the mount of an existing Redis or Valkey (docs/internals/redis-mount.md). */
+/* Runs the mount of an existing Redis or Valkey (docs/dev/redis-mount.md). */
 #ifndef KV_FSD_REDIS_MOUNT_H
 #define KV_FSD_REDIS_MOUNT_H
 

@@ -1,4 +1,4 @@
-/* Handles the requests that clients, nodes and other sentinels send to a sentinel. docs/reference/operations.md
+/* Handles the requests that clients, nodes and other sentinels send to a sentinel. docs/dev/operations.md
  * describes each operation.
  */
 #include "kvcore/base/error.h"

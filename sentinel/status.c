@@ -1,4 +1,4 @@
-/* Builds a sentinel's replies to `info` and to the status operations. docs/reference lists their fields. */
+/* Builds a sentinel's replies to `info` and to the status operations. The manual lists their fields. */
 #include "sentinel/sentinel_internal.h"
 
 #include "kvcore/os/clock.h"

@@ -141,7 +141,7 @@ static void drop_dir(struct meta_cache *cache, struct cached_dir *dir)
 }
 
 /* A link count of 1 marks a directory that is filtered for this user, in which other names fail with EACCES
- * (docs/operating/users.md). */
+ * (docs/reference/permissions.md). */
 bool meta_cache_is_listable(struct meta_cache *cache, uint64_t id)
 {
     const struct cached_inode *inode = meta_cache_find_inode(cache, id);

@@ -10,7 +10,7 @@
  *
  *   attributes   The attributes of recently seen inodes, and whether they have any xattr. They come from every
  *                leased reply. The reply to a write also has the new attributes of the other inodes that the write
- *                changed (docs/reference/protocol.md, "Leases").
+ *                changed (docs/dev/protocol.md, "Leases").
  *   entries      The inode that a name refers to, or the fact that the name is absent, under the entry's lease. As in
  *                the server's lease table, a name is stored only as its seeded 64-bit hash.
  *   directories  All names of directories that this mount created or listed completely, so that any other name is

@@ -1,4 +1,4 @@
-/* The memory file in which a mount's daemon keeps what its successor needs (docs/internals/restarts.md). Every
+/* The memory file in which a mount's daemon keeps what its successor needs (docs/dev/restarts.md). Every
  * instruction of the daemon may be its last, so it appends a record, publishes the new end, and only then acts.
  *
  *   header | request buffer | chunk 0 of log 0, of log 1, of the slots | chunk 1 ...

@@ -4,7 +4,7 @@
  * the attributes again before it checks the mode bits, but not before it checks the owner or group. A file's former
  * owner could thus still chmod a file that now belongs to root. So if an operation is restricted to the owner or to
  * members of the group, the request identifies the caller, and the store checks it against the current inode (if_owner
- * and groups in docs/reference/protocol.md, "Options").
+ * and groups in docs/dev/protocol.md, "Options").
  *
  * If /proc does not show the caller, its groups and capabilities are unknown, but the kernel has checked them. The
  * request then names the owner and group in the kernel's inode, and the store checks that they are current.

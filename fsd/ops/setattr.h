@@ -3,7 +3,7 @@
  * The mount announces that it clears S_ISUID and S_ISGID itself where chown(2), truncate(2) and write(2) require it
  * (FUSE_HANDLE_KILLPRIV_V2). Otherwise the kernel would fetch the xattr security.capability before every write. The
  * kernel then flags the requests that must clear the bits: a chown, and a write or truncate by a process without
- * CAP_FSETID. The store clears them atomically with the operation (drop_setid in docs/reference/operations.md). If the
+ * CAP_FSETID. The store clears them atomically with the operation (drop_setid in docs/dev/operations.md). If the
  * kernel's cached mode has such bits, it sends an empty setattr before a write: see ops_inode.c.
  */
 #ifndef KV_FSD_OPS_SETATTR_H

@@ -1,4 +1,4 @@
-/* Parses a users file (docs/operating/users.md) into a table of users. This module does no I/O. Each line has the form
+/* Parses a users file (docs/reference/permissions.md) into a table of users. No I/O. Each line has the form
  *
  *      NAME HASH PERMISSION...          alice $y$j9T$... read=config write=jobs write=session:* monitor
  */

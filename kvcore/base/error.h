@@ -2,7 +2,7 @@
  *
  * An operational failure is a negative int. POSIX conditions are -errno, so the mount needs no translation table.
  * Conditions without a POSIX name count up from -999. The protocol and messages identify an error by name
- * (docs/reference/protocol.md, "Errors"), because errno values differ between platforms.
+ * (docs/dev/protocol.md, "Errors"), because errno values differ between platforms.
  */
 #ifndef KV_BASE_ERROR_H
 #define KV_BASE_ERROR_H

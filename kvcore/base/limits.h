@@ -9,7 +9,7 @@
 
 #include <assert.h>
 
-/* Names (docs/reference/protocol.md, "Names and values") */
+/* Names (docs/dev/protocol.md, "Names and values") */
 #define NAME_BYTES_MAX    255
 #define KEY_BYTES_MAX     8191     /* a PATH_MAX path relative to a directory whose own path is PATH_MAX */
 #define CONTROL_DIR_NAME  ".kvfs"  /* reserved in the root directory for a mount's control files */

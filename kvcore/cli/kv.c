@@ -3,7 +3,7 @@
  *   kv [OPTIONS] COMMAND [ARGUMENTS]
  *
  * Options before the command are global; options after it belong to the command. The table below drives both dispatch
- * and the help pages. docs/man/kv.1 has more detail.
+ * and the help pages. kv(1) has more detail.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/version.h"
@@ -133,7 +133,7 @@ static const struct command commands[] = {
     {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory atomically",
      "As with rename(2), an existing TO is replaced. Between two shards of a cluster, large directories, hard\n"
      "links, directories with or below a time to live, and --exchange fail with EXDEV. So does a key with a\n"
-     "symbolic link to another shard. See \"Renames between shards\" in kv(1).\n\n"
+     "symbolic link to another shard. See \"Renames between shards\" in kv-cluster(1).\n\n"
      "  -n, --no-replace    fail if TO exists\n"
      "  --exchange          swap FROM and TO\n",
      run_mv},

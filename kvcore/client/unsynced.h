@@ -1,5 +1,5 @@
 /* Tracks the writes that one shard has acknowledged, and decides after a reconnect which of them the
- * shard may have lost (docs/reference/protocol.md, "Lost writes"). No I/O.
+ * shard may have lost (docs/dev/protocol.md, "Lost writes"). No I/O.
  *
  * Writes are numbered in the order of their replies. A `sync` covers those that were acknowledged before it was sent.
  * Synced writes keep their versions, because a restore or a forced promotion can lose them too.

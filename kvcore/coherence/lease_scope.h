@@ -42,7 +42,7 @@ void lease_scope_add_all(struct lease_scope *scope, const struct lease_scope *mo
 bool lease_scope_has(const struct lease_scope *scope, uint64_t id);
 bool lease_scope_equal(const struct lease_scope *a, const struct lease_scope *b);
 
-/* The maximum size of a scope update in the AOF (docs/reference/formats.md). */
+/* The maximum size of a scope update in the AOF (docs/dev/formats.md). */
 enum { LEASE_SCOPE_ENCODED_BYTES_MAX = 1 + VARINT_BYTES_MAX + SCOPE_ENTRIES_MAX * (2 + VARINT_BYTES_MAX) };
 
 /* Encodes an update that adds the entries of `scope`, or replaces all entries with them. Returns the end of the

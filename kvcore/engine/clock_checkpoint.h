@@ -1,5 +1,5 @@
 /* Loads and saves the file `timeline` in the data directory. It is a checkpoint of the expiry clock
- * (expiry_clock.h), from which that clock continues after a restart. docs/reference/formats.md specifies
+ * (expiry_clock.h), from which that clock continues after a restart. docs/dev/formats.md specifies
  * the file.
  *
  * The file is written at each start, and whenever the wall clock has been set. It is not synced: after a reboot it may

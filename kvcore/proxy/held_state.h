@@ -1,5 +1,5 @@
 /* Keeps a thin client's locks and unlinked inodes across reconnects, by the steps that a mount takes ("Lost locks" in
- * docs/reference/protocol.md): record each grant, reclaim after a restart or failover, and check after each reconnect.
+ * docs/dev/protocol.md): record each grant, reclaim after a restart or failover, and check after each reconnect.
  *
  * When a connection to any shard breaks, the state is in doubt until a probe of each inode has succeeded. A probe waits
  * only for the inode's own shard. The state counts as lost if a probe fails, or if the doubt lasts for half of the time

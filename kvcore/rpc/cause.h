@@ -1,4 +1,4 @@
-/* The cause of an error reply in the protocol (docs/reference/protocol.md, "Errors").
+/* The cause of an error reply in the protocol (docs/dev/protocol.md, "Errors").
  *
  * Released programs neither send nor read a cause. They match the parts of messages below, so a message that contains
  * one must keep it for as long as those releases are supported.

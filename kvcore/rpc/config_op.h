@@ -1,4 +1,4 @@
-/* Executes the operation `config` for nodes, sentinels and proxies. docs/reference/operations.md describes it. */
+/* Executes the operation `config` for nodes, sentinels and proxies. docs/dev/operations.md describes it. */
 #ifndef KV_RPC_CONFIG_OP_H
 #define KV_RPC_CONFIG_OP_H
 

@@ -335,7 +335,7 @@ static void read_request(struct decoder *decoder, struct bytes name, const msgpa
     zero_struct(&message->request, sizeof message->request);
     enum kv_op op = kv_op_from_name(name);
     if (op == KV_OP_COUNT) {
-        reject(message, -ENOSYS, "unknown method '%s'; see docs/reference/operations.md", excerpt(name).text);
+        reject(message, -ENOSYS, "unknown method '%s'; see docs/dev/operations.md", excerpt(name).text);
         return;
     }
     struct reader reader = {decoder, message, kv_op_info(op), params->via.array.ptr, params->via.array.size};

@@ -43,7 +43,7 @@ void decoder_trim(struct decoder *decoder);
 
 enum message_type { MESSAGE_REQUEST = 0, MESSAGE_RESPONSE = 1, MESSAGE_NOTIFICATION = 2 };
 
-/* The message id of a client's heartbeat pings to its primary (docs/reference/operations.md, "ping"). */
+/* The message id of a client's heartbeat pings to its primary (docs/dev/operations.md, "ping"). */
 enum { HEARTBEAT_ID = 1 };
 
 struct message {

@@ -1,4 +1,4 @@
-/* The notifications that a server sends to its clients (docs/reference/protocol.md, "Leases", "Open files", "Inodes in
+/* The notifications that a server sends to its clients (docs/dev/protocol.md, "Leases", "Open files", "Inodes in
  * use" and "Lost writes").
  *
  *    [2, "recall", [ticket, invalidation, ...]]   revokes leases; the client must drop the cached data

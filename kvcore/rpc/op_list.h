@@ -1,4 +1,4 @@
-/* The table of operations. The codec, the server's dispatch table, the client and docs/reference/operations.md are
+/* The table of operations. The codec, the server's dispatch table, the client and docs/dev/operations.md are
  * generated from this table or checked against it.
  *
  *   X(SYMBOL, "name", "arguments", options, flags, REPLY)

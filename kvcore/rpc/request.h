@@ -243,7 +243,7 @@ struct kv_reply {
     /* For KV_MOVED, the HOST:PORT of the node to retry at, or empty if unknown. For KV_DETOUR, the key to retry
      * with. */
     struct bytes primary;
-    /* If non-zero, the request may succeed on another shard (docs/reference/protocol.md, "Clusters"). For -ESTALE this
+    /* If non-zero, the request may succeed on another shard (docs/dev/protocol.md, "Clusters"). For -ESTALE this
      * is the number of files that the shard has received from other shards, and otherwise the version of its slot map.
      */
     uint64_t routing_version;

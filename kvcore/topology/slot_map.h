@@ -99,7 +99,7 @@ void slot_map_end_migration(struct slot_map *map, uint32_t shard, bool done);
  * and its whole range, before and after the change (else -EXDEV), and be in no migration (else -EBUSY). */
 
 /* Spreads a directory, or gives a spread one another range. A new one must have been pinned under the previous version
- * of the map (docs/internals/clusters.md). Also returns the errors of spread_table_put, and -ENOTSUP for independent
+ * of the map (docs/dev/clusters.md). Also returns the errors of spread_table_put, and -ENOTSUP for independent
  * nodes. */
 int slot_map_spread(struct slot_map *map, const struct spread_dir *dir);
 /* Makes a spread directory an ordinary one, or a mere ancestor with one slot if others are nested in it. Also removes

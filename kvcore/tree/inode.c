@@ -6,7 +6,7 @@
 #include <assert.h>
 
 static_assert(offsetof(struct inode, dentry.name) == 38,
-              "docs/internals/overview.md states the size of a small file's fixed part");
+              "docs/dev/overview.md states the size of a small file's fixed part");
 static_assert(sizeof(struct inode_owner) == INODE_FIELD_BYTES, "the owner is one field");
 
 /* The st_size of a directory: one block, as on most file systems. */

@@ -1,4 +1,4 @@
-/* Votes, and the epochs that a primary may begin, in a shard without sentinels (docs/internals/replication.md).
+/* Votes, and the epochs that a primary may begin, in a shard without sentinels (docs/dev/replication.md).
  *
  * A vote is a promise to one candidate. The winner of an election, and the primaries to which it hands over, continue
  * in steps that are much smaller than the gap below the next vote. To pass the epoch of another candidate, the primary

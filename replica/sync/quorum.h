@@ -1,4 +1,4 @@
-/* The quorums of a shard without sentinels. docs/internals/replication.md has the argument. No I/O.
+/* The quorums of a shard without sentinels. docs/dev/replication.md has the argument. No I/O.
  *
  * A set of members is a bit mask over membership->config.members. While the quorum is changing, each test applies to
  * both the old and the new one.

@@ -1,5 +1,5 @@
 /* Reads and writes shard.conf, the file in the data directory that holds a member's persistent state.
- * docs/reference/formats.md describes the format.
+ * docs/dev/formats.md describes the format.
  *
  * The file has two checksummed halves, which are written alternately. A write torn by a power loss therefore leaves the
  * previous half intact, a save costs one sync, and saving works on a full disk. The commit position changes too often

@@ -1,5 +1,5 @@
 /* Health checks: would the deployment survive the failure of any one process or machine? Each finding becomes a row of
- * the operation `advice` (docs/reference/operations.md), with a level and, for a problem, the remedy. Does no I/O.
+ * the operation `advice` (docs/dev/operations.md), with a level and, for a problem, the remedy. Does no I/O.
  */
 #ifndef KV_SENTINEL_CORE_HEALTH_CHECK_H
 #define KV_SENTINEL_CORE_HEALTH_CHECK_H

@@ -1,5 +1,5 @@
 /* Small checksummed files that are replaced atomically. Each has a magic number, a format version, a CRC and the
- * content (docs/reference/formats.md).
+ * content (docs/dev/formats.md).
  *
  * Replacing a file by a rename takes two syncs, and a failover waits for two votes. A file of votes therefore has a
  * spare file, and saves alternate between the two: the empty one is written and synced, and the other is then emptied

@@ -140,10 +140,9 @@ gone() { [ "$(kv exists "$1")" = 0 ]; }
 
 # example_of_manual TEXT: prints the example in kv(1) that has a line starting with TEXT.
 example_of_manual() {
-    sed 's/\\-/-/g; s/\\(aq/'\''/g; s/\\e/\\/g' "$KV_TOP/docs/man/kv.1" |
-        awk -v line="$1" '/^\.EX/ { block = ""; found = 0; next }
-            /^\.EE/ && found { printf "%s", block }
-            /^\.EE/ { found = 0 }
+    sed 's/^ *//' "$KV_TOP/docs/man/kv.1.md" |
+        awk -v line="$1" '/^```/ && found { printf "%s", block }
+            /^```/ { block = ""; found = 0; next }
             { found = found || index($0, line) == 1; block = block $0 "\n" }'
 }
 

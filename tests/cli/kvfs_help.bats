@@ -26,7 +26,7 @@ completed() {
     local option options
     options=$(completed '')
     [[ $options == *nolock* ]]
-    sed 's/\\-/-/g; s/\\f[A-Z]//g' "$KV_TOP"/docs/man/{kvfs.8,kvfs-redis.5} >"$T/page"
+    cat "$KV_TOP"/docs/man/{kvfs.8,kvfs-redis.5}.md >"$T/page"
     for option in $options; do
         echo "$option"
         grep -qw -- "${option%=*}" "$T/page"

@@ -352,7 +352,7 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
     start_host x
     installs 0 'redis://:PASSWORD@127.0.0.1:6379/1' x client setup client --redis /run/kv
     on-x sh -c 'printf hello >/run/kv/greeting'
-    is hello on-x redis-cli --no-auth-warning -a "$(<x/kvfs/password)" get greeting # as in the README
+    is hello on-x redis-cli --no-auth-warning -a "$(<x/kvfs/password)" get greeting
     PROXY_PASSWORD=$(<x/kvfs/password) start_libraries proxy 127.0.0.1:6379 inside
     counters_advance
     wait_until has_three_members_and_sentinels

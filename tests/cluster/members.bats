@@ -314,7 +314,7 @@ configure_sentinel() {
     printf 'listen = {"127.0.0.1:%s"}\nsentinels = {%s}\n%s\n' "${SENTINEL_PORT[$1]}" "$list" "$2" >"$T/$1.conf"
 }
 
-# move_to_members: the last step of the move in members.md, followed by a failure.
+# move_to_members: the last step of the move in manual-setup.md, followed by a failure.
 move_to_members() {
     local name
     for name in a b c; do

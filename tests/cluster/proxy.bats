@@ -335,7 +335,7 @@ holder_is_at() { on "$1" --json clients | jq -en 'input | any(.locks == 1 and .s
 @test "the manual's haproxy configuration is valid, and closes the connections of a proxy that is down" {
     local haproxy
     haproxy=$(command -v haproxy) || skip "there is no haproxy: run scripts/install"
-    sed -n '/^    listen kvfs/,/^$/ { s/p[12]:/127.0.0.1:/; p }' "$KV_TOP/docs/operating/clusters.md" >"$T/haproxy.cfg"
+    sed -n '/^    listen kvfs/,/^$/ { s/p[12]:/127.0.0.1:/; p }' "$KV_TOP/docs/advanced/clusters.md" >"$T/haproxy.cfg"
     "$haproxy" -c -f "$T/haproxy.cfg"
     # default-server applies only to the servers after it.
     grep -m1 'server .* check\|default-server' "$T/haproxy.cfg" | grep -q 'on-marked-down shutdown-sessions'

@@ -1,4 +1,4 @@
-"""Checks the nodes of a cluster with the independent client, relying only on docs/reference/protocol.md.
+"""Checks the nodes of a cluster with the independent client, relying only on docs/dev/protocol.md.
 
     shards.py CHECK ARGUMENT...
 """

@@ -12,7 +12,7 @@ be injected.
 A run without faults starts with rounds on locks, mappings, appends and disjoint writes (record_rounds.py).
 
 In some rounds, programs abandon listings, call exec and exit (programs.py). A mount that stops replying is a failure.
-So are EINTR, a short write, SIGBUS and an unverified reply. docs/internals/testing.md has the exceptions.
+So are EINTR, a short write, SIGBUS and an unverified reply. docs/dev/testing.md has the exceptions.
 
 With --shards, two of three rounds put their names directly in the root, so that the names belong to different shards.
 The same applies with --users (users.py), where no user sees the whole root. With the fault `spread`, all rounds are

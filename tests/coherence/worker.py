@@ -405,7 +405,7 @@ class ByKey:
 
 
 class ByShard(ByKey):
-    """A key-value client of a cluster. It follows the routing rules of docs/reference/protocol.md."""
+    """A key-value client of a cluster. It follows the routing rules of docs/dev/protocol.md."""
 
     def __init__(self, addresses, login):
         super().__init__(addresses, login)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Runs the numbered steps of docs/operating/backup.md, as they are written there. Each host is a node on loopback.
+# Runs the numbered steps of docs/advanced/restoring.md, as they are written there. Each host is a node on loopback.
 
 load ../lib/common
 load ../lib/expect
@@ -46,13 +46,15 @@ kv_by_names() {
 follow_steps() {
     local commands command
     mapfile -t commands < <(awk -v heading="## $1" '/^## / { inside = $0 == heading } inside && /^       [a-z]/' \
-        "$KV_TOP/docs/operating/backup.md" | sed -E "s,/(backup|mnt)/,$T&,g; s/(^| |\()kv /\1kv_by_names /g")
+        "$KV_TOP/docs/advanced/restoring.md" | sed -E "s,/(backup|mnt)/,$T&,g; s/(^| |\()kv /\1kv_by_names /g")
     ((${#commands[@]} >= 2))
     for command in "${commands[@]}"; do
         echo "$command"
         eval "$command"
     done
 }
+
+take_dump() { kv_by_names dump "$T/backup/kvfs.dump"; }
 
 write_keys() {
     local key
@@ -81,7 +83,7 @@ start_unmonitored_shard() {
 @test "a node is restored from a dump" {
     start_node a
     write_keys a
-    follow_steps 'Take a dump'
+    take_dump
     modify_keys a
     follow_steps 'Restore a node from a dump'
     is_restored "kv://$(address_of a)"
@@ -90,9 +92,9 @@ start_unmonitored_shard() {
 @test "a running store is restored from a dump" {
     start_node a
     write_keys a
-    follow_steps 'Take a dump'
+    take_dump
     modify_keys a
-    follow_steps 'Restore a running store from a dump'
+    on a load --replace "$T/backup/kvfs.dump"
     is_restored "kv://$(address_of a)"
 }
 
@@ -102,8 +104,8 @@ start_unmonitored_shard() {
     mount_kvfs "kv://$(address_of a)" "$T/mnt/kv"
     local dir=$T/mnt/kv/projects before expected
     cp -r "$KV_TOP/docs/man" "$dir"
-    ln "$dir/kv.1" "$dir/link"
-    ln -s kv.1 "$dir/symlink"
+    ln "$dir/kv.1.md" "$dir/link"
+    ln -s kv.1.md "$dir/symlink"
     touch -d 2099-01-01 "$dir/future"
     touch -d 1999-01-01 "$dir/old"
     expected=$(tar -C "$dir" --sort=name -c . | cksum)
@@ -115,8 +117,9 @@ start_unmonitored_shard() {
     done
     stop_node a
     start_node a
-    kvfs() { mount_kvfs "${1/\/var\/lib\/kvfs/$T/a}" "$2" "$3" "${4/-10m/$before}"; }
-    follow_steps 'Undo a deletion'
+    mount_kvfs "$T/a" "$T/mnt/past" -o "at=$before"
+    cp -a "$T/mnt/past/projects" "$T/mnt/kv/"
+    umount_kvfs "$T/mnt/past"
     [ "$(tar -C "$dir" --sort=name -c . | cksum)" = "$expected" ]
     is 3 on a get later
     umount_kvfs "$T/mnt/kv"
@@ -134,7 +137,7 @@ start_unmonitored_shard() {
 restore_shard_from_dump() {
     start_monitored_shard
     write_keys a
-    follow_steps 'Take a dump'
+    take_dump
     modify_keys a
     follow_steps 'Restore a shard from a dump'
     wait_until shard_is_healthy 3 s1 s2 s3
@@ -198,7 +201,7 @@ restore_shard_from_directory() {
     export KV_STORE
     start_proxy p "$KV_STORE"
     start_renames p "$(key_of 1)" "$(key_of 2)" "$(key_of 3)"
-    follow_steps 'Take a dump'
+    take_dump
     stop_load renames
     stop_node p
     modify_keys a

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Runs docs/operating/clients.md and the guides' commands on the tutorial's store, and checks what `kv setup reset` keeps.
+# Runs the manual's steps for a team and for a second store, and checks what `kv setup reset` keeps.
 
 load ../lib/common
 load store_hosts
@@ -103,10 +103,10 @@ refuses() {
     run_on admin 'kv setup init e,typo --dir cache-setup && ssh root@e kv setup server <cache-setup/e.server'
     refuses admin 'another store.*client --as NAME' 'ssh root@a kv setup client /mnt/cache <cache-setup/client'
     run_on admin 'ssh root@e kv setup reset --delete-data && kv setup reset --dir cache-setup'
-    follow operating/clients.md 'A second store'
+    follow operating/setups.md 'A second store'
     # After a restart of its server, a mount reads its credentials again.
     run_on a 'systemctl restart kvcored && echo first >/mnt/kv/greeting && grep -x hello /mnt/cache/greeting'
-    follow operating/clients.md 'Starting again, or uninstalling'
+    follow operating/setups.md 'Starting again, or uninstalling'
     run_on a '[ ! -e /etc/kvfs-cache ] && ! grep /mnt/cache /etc/fstab /proc/self/mounts && grep -x first /mnt/kv/greeting'
     run_on e '[ "$(echo /etc/kvfs/* /var/lib/kvfs/*)" = "/etc/kvfs/kvcored.conf /var/lib/kvfs/*" ]'
     run_on admin '[ ! -e cache-setup ]'
@@ -117,7 +117,7 @@ refuses() {
     start_store d
     follow tutorial.md '4. Mount the store'
     run_on a 'kv set secret 1 && echo password | kv user add taken read=secret'
-    follow operating/clients.md 'A directory for a team'
+    follow operating/access.md 'A directory for a team'
     refuses d denied 'cat /mnt/kv/secret'
     refuses d 'kv whoami shows' 'kv set other 1'
     run_on d 'kv get web/index.html && setpriv --reuid 52000 touch /mnt/kv/web/mine'
@@ -137,7 +137,7 @@ refuses() {
 
 # Prints each command of the guides that names a node of the tutorial's store with kv://, with the host a for a placeholder.
 guide_commands() {
-    grep -rhoE 'kv -s kv://[^ ]+ [^`|;&)"]*' "$KV_TOP/docs/operating" |
+    grep -rhoE 'kv -s kv://[^ ]+ [^`|;&)"]*' "$KV_TOP"/docs/{operating,advanced,reference} |
         sed -E 's,//(NODE|PRIMARY|REPLICA|SERVER) ,//a ,; s,\.example\.org,,; s, +$,,' | grep -E '//[abc,]+ ' | sort -u
 }
 

@@ -82,7 +82,7 @@ lose_disk() {
     wait_until run_on c 'for i in 0 1 2; do kv -s kvs://c --replica get before/$i; done | cmp - <(cat $T/admin/home/saved/*)'
     run_on a 'systemctl kill -s KILL kvcored && rm -r /var/lib/private/kvfs/*'
     run_on b 'systemctl kill -s KILL kvcored && rm -r /var/lib/private/kvfs/*'
-    follow_procedure 'Recover from a single disk'
+    follow operating/recovery.md 'Recover from a single disk'
     run_on admin 'systemctl restart /mnt/kv'
     start_load after
     survives_primary_kill
@@ -93,10 +93,9 @@ lose_disk() {
 @test "a dump is restored into empty servers" {
     start_store
     follow tutorial.md '4. Mount the store'
-    run_on a 'kv set key old && kv config set --save maxmemory 1gb &&
-        kv dump $T/kvfs.dump && kv config export >$T/kvfs.saved && kv set key new'
-    eval "$(declare -f section | sed '1s/section/page_section/')"
-    section() { page_section "$@" | sed "s,/backup/,$T/,g"; }
+    run_on a 'kv set key old && kv config set --save maxmemory 1gb'
+    follow operating/backup.md 'Take a dump'
+    run_on a 'kv set key new'
     follow operating/backup.md 'Restore into empty servers'
     run_on b 'grep -x old /mnt/kv/key && kv config get maxmemory | grep saved'
 }

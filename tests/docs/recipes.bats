@@ -8,7 +8,7 @@ declare -gA HOST_OF_PROMPT=([a]=server [b]=client)
 
 # follow_recipe HEADING: tests/systemd/run follows the recipes on the tutorial's hosts too.
 follow_recipe() {
-    follow operating/manual-setup.md
+    follow advanced/manual-setup.md
     run_on client 'cp /etc/fstab "$T/fstab"'
     run_on server 'cp "$T/fstab" /etc/fstab'
     follow recipes.md "$1"
@@ -26,13 +26,6 @@ follow_recipe() {
 @test "a second host gets a hit from the build cache" {
     command -v ccache >/dev/null || skip "ccache is not installed"
     follow_recipe 'Share a build cache'
-}
-
-@test "the examples of the cache guide give their output" {
-    follow operating/manual-setup.md
-    run_on client 'kv config set maxmemory-policy allkeys-lru && mkdir /mnt/cache && mount --bind /mnt/kv /mnt/cache'
-    wait_until run_on client 'kv info sessions | grep -qx expected:0' # the restart's grace period defers evictions
-    follow operating/cache.md
 }
 
 @test "sessions get a time to live and expire" {
@@ -71,7 +64,7 @@ follow_recipe() {
 @test "ordinary users with their own mounts can follow the recipes that configure no service" {
     local host heading
     declare -gA USER_ID=([server]=52000 [client]=52001)
-    follow operating/manual-setup.md
+    follow advanced/manual-setup.md
     add_users
     for host in server client; do
         section recipes.md 'Run a job queue' | blocks sh >"$T/worker.sh"

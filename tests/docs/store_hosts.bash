@@ -52,6 +52,7 @@ prepare_store_host() {
         [ "${STORE_HOSTS[i]}" != "$1" ] || ip address add "192.0.2.$((i + 1))/24" dev eth0 || return
     done
     ip link set eth0 up && mount -t tmpfs -o mode=755 tmpfs /var/cache || return
+    mount -t tmpfs -o mode=755 tmpfs /var/backups || return
     umount /var/lib/kvfs && mount -t tmpfs tmpfs /var/lib && ln -s private/kvfs /var/lib/kvfs || return
     cat /proc/sys/kernel/random/uuid >/run/boot_id && mount --bind /run/boot_id /proc/sys/kernel/random/boot_id || return
     mkdir -p /run/systemd/system && cp "$KV_TOP/scripts/kvcored.conf" /etc/kvfs || return

@@ -17,6 +17,13 @@ section() {
 # blocks LANGUAGE: prints the contents of the fenced blocks in that language on standard input.
 blocks() { awk -v fence="\`\`\`$1" '/^```$/ { inside = 0 } inside; $0 == fence { inside = 1 }'; }
 
+# save_programs PAGE HOST: writes each Python block to the file that its first line names, in the host's directory.
+save_programs() {
+    local code
+    code=$(section "$1" | blocks python)
+    [ -z "$code" ] || run_on "$2" "awk '/^# [a-z]+[.]py\$/ { file = \$2 } { print >file }' <<<$(printf %q "$code")"
+}
+
 # follow PAGE [HEADING]: runs the transcripts.
 follow() {
     local lines line host='' command expected

@@ -76,17 +76,28 @@ on_terminal() {
 
 @test "make install expands a ~ in PREFIX, and installs the guides that the manual pages cite" {
     is_long
-    local guide
+    local guide guides
     cp -R "$KV_TOP/docs" .
     make
     # shellcheck disable=SC2088
     HOME=$T/home make install PREFIX='~/.local'
     grep -F "dir = \"$T/home/.local/" home/.local/etc/kvfs/kvcored.conf
-    for guide in $(grep -oh 'docs/[^ ]*\.md' docs/man/* | sed 's/\\//g'); do
-        [ -f "home/.local/share/doc/kvfs/$guide" ]
-    done
+    guides=$(sed 's/\\-/-/g' home/.local/share/man/man*/* | grep -o 'docs/[^ ]*\.md')
+    for guide in $guides; do [ -f "home/.local/share/doc/kvfs/$guide" ]; done
     make uninstall PREFIX="$T/home/.local"
     is '' find home/.local -type f
+}
+
+@test "the manual pages show no Markdown, and keep their options, examples and links" {
+    is_long
+    local page
+    for page in "$KV_TOP"/docs/man/*.md; do scripts/man-page "$page"; done | sed 's/\\f[A-Z]//g' >roff
+    fails grep -E '`|\\\(ga|\]\(|\*\*|<!|LINEBREAK|^: ' roff
+    grep -Fx '.TH "KVFS-CLIENT.CONF" "5" "" "kvfs" "kvfs"' roff
+    grep -Fx '\-\-password\-file FILE' roff
+    grep -Fx '    kv set \-\- \(dq$key\(dq \(dq$value\(dq' roff
+    grep -F 'Mounting (docs/mounting.md)' roff
+    exits 2 'missing.1.md' scripts/man-page missing.1.md
 }
 
 @test "make uninstall keeps the default embedded store" {

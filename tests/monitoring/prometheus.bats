@@ -28,7 +28,7 @@ example() { awk -v fence="\`\`\`$2" '/^```$/ { on = 0 } on; $0 == fence { on = !
 
 # Follows the manual: test certificates, a password, and the user `metrics`. Sets SERVER to the settings of a node.
 secure_store() {
-    example "$KV_TOP/docs/operating/security.md" sh | sh -e 2>/dev/null
+    example "$KV_TOP/docs/advanced/tls.md" sh | sh -e 2>/dev/null
     openssl rand -base64 24 >password
     openssl rand -base64 24 >kvfs-password
     kv passwd -f users metrics monitor <kvfs-password
@@ -55,6 +55,7 @@ start_prometheus() {
     local name targets=
     for name; do targets+="\"$(http_of "$name")\","; done
     example "$MANUAL" yaml | sed "s|/etc/prometheus|$T|; s|/usr/share/kvfs|$SHIPPED|; s|15s|1s|
+        s|# \([a-z]*_file\)|\1|
         s|targets: .*|targets: [${targets%,}]|" >prometheus.yml
     prometheus --config.file=prometheus.yml --storage.tsdb.path=tsdb --web.listen-address=127.0.0.1:0 \
         >prometheus.log 2>&1 </dev/null 3>&- &

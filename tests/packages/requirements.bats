@@ -46,11 +46,11 @@ setup() {
     exits 0 '^none-linux-gnu-ar ' make -n CC=none-linux-gnu-gcc build/none-linux-gnu/libkvfs.a
 }
 
-@test "the README states the minimum version of each library" {
+@test "the manual states the minimum version of each library" {
     exits 1 cmocka env PKG_CONFIG=false scripts/build-check unit
     sed -n 's/^ *\(.*\) or later, with its headers.*/\1/p' last.out >minimums
     [ -s minimums ]
-    while read -r minimum; do grep -F "$minimum" "$KV_TOP/README.md"; done <minimums
+    while read -r minimum; do grep -F "$minimum" "$KV_TOP/docs/operating/setups.md"; done <minimums
 }
 
 @test "a long run prints the seed that it chooses, and accepts a given one" {

@@ -90,7 +90,7 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
 @test "with a password and TLS, the page needs a login and reaches the other members" {
     is_long
     cd "$T"
-    awk '/^```$/ { on = 0 } on; /^```sh$/ { on = !seen++ }' "$KV_TOP/docs/operating/security.md" | sh -e 2>/dev/null
+    awk '/^```$/ { on = 0 } on; /^```sh$/ { on = !seen++ }' "$KV_TOP/docs/advanced/tls.md" | sh -e 2>/dev/null
     echo secret >password
     secure=(--password-file password --tls-cert-file node.pem --tls-key-file node.key --tls-ca-cert-file ca.pem)
     start_node a "${secure[@]}" "${HTTP[@]}"

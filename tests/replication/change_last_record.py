@@ -1,4 +1,4 @@
-"""Changes the time of the last record in a stopped node's log, and corrects its CRC (docs/reference/formats.md).
+"""Changes the time of the last record in a stopped node's log, and corrects its CRC (docs/dev/formats.md).
 
 The log then looks as if another copy of the primary had written that record.
 """

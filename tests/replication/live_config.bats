@@ -107,7 +107,7 @@ teardown() {
 # step NUMBER: runs the commands of that step in the manual, with the test's directory and addresses.
 step() {
     awk -v step="$1." '/^## / { inside = $0 == "## Changing the password" } /^[0-9]\. / { wanted = $1 == step }
-        inside && wanted && /^       [a-z]/' "$KV_TOP/docs/operating/security.md" |
+        inside && wanted && /^       [a-z]/' "$KV_TOP/docs/advanced/tls.md" |
         sed "s|/etc/kvfs|$T/etc|g; s|kv://node1|kv://$(address_of a)|; s|kv://sentinel1:27400|kv://$(address_of s1)|
              s|kv://proxy1:7500|kv://$(address_of p)|" >"$T/step"
     [ -s "$T/step" ] && bash -ex "$T/step"

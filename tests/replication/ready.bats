@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# `kv ready` and /readyz on nodes, sentinels, proxies and mounts (docs/operating/monitoring.md, "Probes").
+# `kv ready` and /readyz on nodes, sentinels, proxies and mounts (docs/reference/http.md, "Probes").
 
 load ../lib/common
 load ../lib/expect

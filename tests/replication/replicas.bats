@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Replicas from the operator's side: the procedures of docs/operating/replicas.md, with real nodes.
+# Replicas from the operator's side: the procedures of docs/advanced/replicas.md, with real nodes.
 
 load ../lib/common
 load ../lib/expect

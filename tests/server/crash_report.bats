@@ -33,7 +33,7 @@ crash() {
 # functions_in LOG PROGRAM: resolves the stack with the command that the manual gives.
 functions_in() {
     grep 'crash: ' "$1" >"$T/report"
-    (cd "$T" && eval "$(sed -n "/^  *grep .*addr2line/s/kvcored/$2/gp" "$KV_TOP/docs/operating/troubleshooting.md")")
+    (cd "$T" && eval "$(sed -n "/^  *grep .*addr2line/s/kvcored/$2/gp" "$KV_TOP/docs/reference/messages.md")")
 }
 
 # has_report LOG PROGRAM SIGNAL

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The HTTP server: access, TLS and limits (docs/operating/http.md). tests/replication/ready.bats covers readiness.
+# The HTTP server: access, TLS and limits (docs/reference/http.md). tests/replication/ready.bats covers readiness.
 
 load ../lib/common
 load ../lib/expect

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The permission `monitor`, on nodes, sentinels and proxies (docs/operating/users.md). http.bats covers HTTP.
+# The permission `monitor`, on nodes, sentinels and proxies (docs/reference/permissions.md). http.bats covers HTTP.
 
 load ../lib/common
 load ../lib/expect

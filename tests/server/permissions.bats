@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# User permissions through kv: on a single node, on a replica, and in a cluster (docs/operating/users.md).
+# User permissions through kv: on a single node, on a replica, and in a cluster (docs/reference/permissions.md).
 
 load ../lib/common
 load ../lib/expect

@@ -33,7 +33,7 @@ start_tcp_server() { start_server --listen 127.0.0.1:0 "$@"; }
     start_tcp_server
     local address port
     address=$(tcp_address) port=${address##*:}
-    awk '/^```python/ { on = 1; next } /^```/ && on { exit } on' "$KV_TOP/docs/reference/protocol.md" |
+    awk '/^```python/ { on = 1; next } /^```/ && on { exit } on' "$KV_TOP/docs/dev/protocol.md" |
         sed "s/7400/$port/" >"$T/client.py"
     is $'b\'hello\'\n[\'42\']' /usr/bin/python3 "$T/client.py"
     cat >>"$T/client.py" <<'PY'

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# TLS and authentication end to end, with the certificates and example clients of docs/operating/security.md. The unit
+# TLS and authentication end to end, with the certificates and example clients of docs/advanced/tls.md. The unit
 # tests in tests/unit/net cover the messages for each kind of certificate and the limits on unauthenticated clients.
 
 load ../lib/common
@@ -10,7 +10,7 @@ load ../lib/proxy
 # example LANGUAGE N: prints the manual's Nth code block in that language, with the server's port substituted.
 example() {
     awk -v fence="\`\`\`$1" -v wanted="$2" '/^```$/ { on = 0 } on; $0 == fence { on = ++seen == wanted }' \
-        "$KV_TOP/docs/operating/security.md" | sed "s/7400/${PORT:-7400}/"
+        "$KV_TOP/docs/advanced/tls.md" | sed "s/7400/${PORT:-7400}/"
 }
 
 setup() {

@@ -163,7 +163,7 @@ def print_versions(programs):
     for tool in (PACKAGE_MANAGERS[program] for program in programs):
         if not shutil.which(tool.PROGRAM):
             raise SystemExit(f"soak: {tool.PROGRAM} is not in PATH. Install it, or name the other programs, as in "
-                             'make soak ON="go cargo". "Soak test" in docs/internals/testing.md says where to get each.')
+                             'make soak ON="go cargo". "Soak test" in docs/dev/testing.md says where to get each.')
         subprocess.run([tool.PROGRAM, tool.VERSION_ARGUMENT], check=True)
 
 

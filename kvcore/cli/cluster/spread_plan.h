@@ -4,7 +4,7 @@
  *   --undo   GATHER the range -> REMOVE -> the same for each ancestor that is no longer needed -> DONE
  *
  * A WAIT precedes DECLARE and REMOVE while the shard is in a migration. The caller carries out one step and asks again
- * with the newest map, whether or not the step has succeeded. docs/internals/clusters.md explains why that is safe.
+ * with the newest map, whether or not the step has succeeded. docs/dev/clusters.md explains why that is safe.
  */
 #ifndef KV_CLI_CLUSTER_SPREAD_PLAN_H
 #define KV_CLI_CLUSTER_SPREAD_PLAN_H

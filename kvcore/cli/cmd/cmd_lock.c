@@ -1,7 +1,7 @@
 /* kv lock: runs a command while it holds a flock(2) lock on a key.
  *
  * The session has leases, like a mount's. The store then keeps the lock for one lease duration after each request, also
- * across a failover (docs/reference/protocol.md, "Lost locks"). kv tests the lock ten times in that duration, and each
+ * across a failover (docs/dev/protocol.md, "Lost locks"). kv tests the lock ten times in that duration, and each
  * success moves the deadlines of the supervisor, which runs the command. The session never reads an inode, so no writer
  * waits for it.
  */

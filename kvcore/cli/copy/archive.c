@@ -1,5 +1,5 @@
 /* The dump format, which `kv dump` writes and `kv load` reads: a whole store in one file. See "Dump" in
- * docs/reference/formats.md.
+ * docs/dev/formats.md.
  *
  * A dump is a tar archive in pax format (POSIX.1-2001), compressed with lz4, with a checksum for each block and for the
  * stream. libarchive reads and writes it, so tar and bsdtar can list, unpack and create dumps. Data that tar cannot

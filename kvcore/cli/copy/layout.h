@@ -1,6 +1,6 @@
 /* The layout of a cluster in a dump: its spread directories, and the shard of each slot. With the same layout, each
  * shard of a new cluster receives what one shard of the old cluster held, so the data fits and hard links stay links.
- * "Dump" in docs/reference/formats.md describes the text.
+ * "Dump" in docs/dev/formats.md describes the text.
  */
 #ifndef KV_CLI_COPY_LAYOUT_H
 #define KV_CLI_COPY_LAYOUT_H

@@ -335,7 +335,7 @@ int setup_install_client(struct setup *setup)
         return -EINVAL;
     const char *scope = user ? "the team's files" : "the store";
     if (is_public)
-        setup_report(setup, "Every user of this host has full access to %s; see --private in kv(1).", scope);
+        setup_report(setup, "Every user of this host has full access to %s; see --private in kv-setup(1).", scope);
     else if (setup->group)
         setup_report(setup, "The group %s has full access to %s.", setup->group, scope);
     int rc = mount_store(setup, &mount);

@@ -333,7 +333,7 @@ static int check_servers(struct setup *setup)
             errmsg_append(&setup->errmsg, "Start that host, or remove it with `kv setup remove%s %s`. ",
                           setup_dir_option(setup), *entry);
         errmsg_append(&setup->errmsg, "A rotation needs ssh and systemd on every server; without them, see "
-                                      "\"Changing the password\" in the manual's security.md");
+                                      "\"Changing the password\" in docs/advanced/tls.md");
         return -EIO;
     }
     if ((entries[1] && fetch_shards(setup, entries[0], &live) < 0) ||

@@ -22,7 +22,7 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
-/* Patterns for FNM_EXTMATCH. docs/reference/formats.md lists the files of a node and of its sentinel. */
+/* Patterns for FNM_EXTMATCH. docs/dev/formats.md lists the files of a node and of its sentinel. */
 #define NODE_FILES                                                                                                     \
     "@(@(@(snapshot|copy|log|cut|cutting)-+([0-9-]).@(rdb|aof)|shard.conf|saved.conf|suspended|timeline)?(.tmp)|"      \
     "log-@(next|now).tmp|node.conf.tmp|saved.conf.discarded|removed|LOCK)"

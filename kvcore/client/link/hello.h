@@ -1,4 +1,4 @@
-/* Encodes `hello`, the first request on a connection, and decodes its reply (docs/reference/protocol.md). No I/O and no
+/* Encodes `hello`, the first request on a connection, and decodes its reply (docs/dev/protocol.md). No I/O and no
  * clock.
  */
 #ifndef KV_CLIENT_LINK_HELLO_H

@@ -1,4 +1,4 @@
-/* Locates an inode that is not at the shard where its id was expected (docs/reference/protocol.md, "Ids"). All shards
+/* Locates an inode that is not at the shard where its id was expected (docs/dev/protocol.md, "Ids"). All shards
  * are queried in parallel, and the first that has the inode ends the search. A shard that is down therefore delays only
  * the search for an inode that no other shard has.
  *

@@ -1,5 +1,5 @@
 /* Presents many shards as one store: a struct backend that routes each request to per-shard backends. It has no sockets
- * and no clock of its own. The routing rules are specified in docs/reference/protocol.md, "Clusters".
+ * and no clock of its own. The routing rules are specified in docs/dev/protocol.md, "Clusters".
  *
  *    request                                    is sent to
  *    a key, or a name in a spread directory     the owner of its slot; the root counts as a spread directory

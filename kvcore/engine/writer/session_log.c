@@ -1,5 +1,5 @@
 /* The flags of the event that starts or updates a session. See "Results and session events" and "Sessions" in
- * docs/reference/formats.md for their meaning and for the layout.
+ * docs/dev/formats.md for their meaning and for the layout.
  */
 #include "kvcore/engine/writer/session_log.h"
 

@@ -1,5 +1,5 @@
 /* Encodes resumable sessions, which outlive their connections, for the log and for snapshots, and restores them, so
- * that clients see a restart of the store only as a pause. This module does no I/O. docs/reference/formats.md specifies
+ * that clients see a restart of the store only as a pause. This module does no I/O. docs/dev/formats.md specifies
  * the encoding.
  *
  *    a write                  its record has the session, the message id, and the reply as its result

@@ -1,5 +1,5 @@
 /* First byte of the result in an epoch's first record. See "The first record of an epoch" in
- * docs/reference/formats.md. */
+ * docs/dev/formats.md. */
 #include "kvcore/persist/aof/epoch.h"
 
 #include "kvcore/base/id.h"

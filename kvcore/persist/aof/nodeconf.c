@@ -1,4 +1,4 @@
-/* See "node.conf" in docs/reference/formats.md for the layout.
+/* See "node.conf" in docs/dev/formats.md for the layout.
  *
  * Saving writes a temporary file, syncs it, renames it and syncs the directory, so a valid file exists at all times. On
  * a full disk the file is overwritten in place instead, which needs no space and is safe because a sector is written

@@ -1,6 +1,6 @@
 /* Loads and saves node.conf, the node's persistent state apart from its data: its id, the highest epoch that it has
  * accepted, and upper bounds on the inode ids and log indexes that it has issued (epoch.h). A save is atomic and
- * durable. docs/reference/formats.md specifies the file.
+ * durable. docs/dev/formats.md specifies the file.
  */
 #ifndef KV_PERSIST_AOF_NODECONF_H
 #define KV_PERSIST_AOF_NODECONF_H

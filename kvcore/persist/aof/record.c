@@ -1,4 +1,4 @@
-/* See "Record" in docs/reference/formats.md for the layout, and effect_codec.h for the effects.
+/* See "Record" in docs/dev/formats.md for the layout, and effect_codec.h for the effects.
  *
  * The checksum also covers the length, so recovery, which inspects what follows, can distinguish a flipped bit in the
  * length from an incomplete record. Fields that are known only at the end have a fixed size, so that they can be filled

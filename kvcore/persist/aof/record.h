@@ -1,6 +1,6 @@
 /* Encodes and decodes log records. A record holds all modifications made by one request, and is the unit of logging,
  * replication and recovery: these modifications, called effects, are applied completely or not at all.
- * docs/reference/formats.md specifies the encoding.
+ * docs/dev/formats.md specifies the encoding.
  *
  * A record is built in a buffer while its request executes, one effect at a time:
  *

@@ -1,4 +1,4 @@
-/* See "Log segment" in docs/reference/formats.md for the layout of the header and of sync markers. */
+/* See "Log segment" in docs/dev/formats.md for the layout of the header and of sync markers. */
 #include "kvcore/persist/aof/segment.h"
 
 #include "kvcore/base/crc32c.h"

@@ -1,5 +1,5 @@
 /* The format of a log segment, a file named `log-<20 digits>.aof` after the index of its first record. A segment has a
- * header followed by frames, each a record (record.h) or a sync marker. docs/reference/formats.md specifies the layout.
+ * header followed by frames, each a record (record.h) or a sync marker. docs/dev/formats.md specifies the layout.
  *
  * Sync markers distinguish a torn tail from corruption. A power loss can drop any part of the unsynced log, so an
  * invalid record there is expected even if valid records follow, and truncating at that point loses no write that was

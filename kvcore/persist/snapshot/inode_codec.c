@@ -1,4 +1,4 @@
-/* See "Inode records" in docs/reference/formats.md for the layout. The two enums below are its two bitmaps, and list
+/* See "Inode records" in docs/dev/formats.md for the layout. The two enums below are its two bitmaps, and list
  * the optional fields in the order in which they are encoded.
  */
 #include "kvcore/persist/snapshot/inode_codec.h"

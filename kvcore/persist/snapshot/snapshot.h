@@ -1,5 +1,5 @@
 /* Writes and loads snapshots. A snapshot is a point-in-time copy of the whole tree in the file `snapshot-<index>.rdb`,
- * taken without fork(2) while the store serves requests. docs/reference/formats.md specifies the format.
+ * taken without fork(2) while the store serves requests. docs/dev/formats.md specifies the format.
  *
  * The store's thread walks the inodes in id order, in slices (snapshot_slice), and encodes them into blocks. A writer
  * thread writes the blocks (snapshot_write), then syncs the file, renames it and syncs the directory. Before a request

@@ -1,4 +1,4 @@
-/* See "Snapshot" in docs/reference/formats.md for the layout of the header and of blocks. */
+/* See "Snapshot" in docs/dev/formats.md for the layout of the header and of blocks. */
 #include "kvcore/persist/snapshot/snapshot_format.h"
 
 #include "kvcore/base/crc32c.h"

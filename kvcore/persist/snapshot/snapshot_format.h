@@ -1,6 +1,6 @@
 /* Encodes and decodes the framing of a snapshot file: a header, followed by checksummed blocks numbered from 0. The
  * first block holds the id counters of the hash slots, and the last holds totals. The blocks in between hold metadata
- * and inodes (inode_codec.h). docs/reference/formats.md specifies the layout.
+ * and inodes (inode_codec.h). docs/dev/formats.md specifies the layout.
  *
  * The header's checksum seeds the checksum of each block, so a block from another snapshot is never accepted.
  */

@@ -1,6 +1,6 @@
 /* Post-operation attributes, as in NFS: the attributes of the inodes that a request has changed, other than the one in
  * its result. Lease recalls inform a caching client of other clients' writes; these attributes inform it of its own
- * (docs/reference/protocol.md, "Leases").
+ * (docs/dev/protocol.md, "Leases").
  */
 #ifndef KV_STORE_EXEC_POST_OP_ATTRS_H
 #define KV_STORE_EXEC_POST_OP_ATTRS_H

@@ -1,4 +1,4 @@
-/* Decides whether this shard of a cluster serves a request. docs/reference/protocol.md, "Clusters", describes how
+/* Decides whether this shard of a cluster serves a request. docs/dev/protocol.md, "Clusters", describes how
  * clients react.
  *
  *   all its slots are open                      served

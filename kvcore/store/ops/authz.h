@@ -1,4 +1,4 @@
-/* Authorization: decides whether a non-admin user may send a request (docs/operating/users.md). Internal to the store.
+/* Decides whether a non-admin user may send a request (docs/reference/permissions.md). Internal to the store.
  *
  *   request ──> authorization ──> slot check (in a cluster) ──> admission ──> handler
  *

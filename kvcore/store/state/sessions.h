@@ -119,7 +119,7 @@ static inline uint64_t session_revoked_hash(uint64_t id)
     return id ? id ^ id >> 32 : 1;
 }
 
-/* The logged events of a resumable session. These values are stored on disk (docs/reference/formats.md). */
+/* The logged events of a resumable session. These values are stored on disk (docs/dev/formats.md). */
 enum session_event { SESSION_STARTED = 1, SESSION_EXPIRED = 2, SESSION_ENDED = 3, SESSION_SCOPES = 4 };
 
 enum { SESSION_SCOPES_BYTES_MAX = 1 + 2 * LEASE_SCOPE_ENCODED_BYTES_MAX };

@@ -3,7 +3,7 @@
  *
  * The state changes only through ownership records, each stored as the value of an EFFECT_SLOT_OWNERSHIP, so the
  * primary, its replicas and recovery agree on it. The slot_ownership_put functions encode a record, and
- * slot_ownership_apply applies one. docs/reference/formats.md has the encoding.
+ * slot_ownership_apply applies one. docs/dev/formats.md has the encoding.
  *
  * The map and the migration stage determine how requests for the migrating slots are handled:
  *

@@ -1,4 +1,4 @@
-/* Encodes and decodes one tree mutation (struct effect) within an AOF record. docs/reference/formats.md specifies the
+/* Encodes and decodes one tree mutation (struct effect) within an AOF record. docs/dev/formats.md specifies the
  * format.
  */
 #ifndef KV_TREE_MUTATE_EFFECT_CODEC_H

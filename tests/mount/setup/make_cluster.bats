@@ -16,8 +16,9 @@ load demo
     page=$(sed -n 's/^Status page: //p' "$T/last.out")
     exits 0 '<title>kvfs status' curl -sSf --noproxy '*' "$page"
     is "$(seq 30)" kv -s "$(cat cluster/store)" get count
-    # The README's commands for a restart of the mount.
-    exits 0 '^30$' bash -ec "$(sed -n '/exec 5< mnt/,/make stop/ { s,build/bin/,,; s/; make stop.*//; p }' "$KV_TOP/README.md")"
+    # An open file survives a crash of the daemon, and the mount can then be upgraded.
+    { kill -9 "$(awk '/^pid:/ { print $2 }' mnt/.kvfs/stats)" && is 30 wc -l; } <mnt/count
+    kvfs --restart mnt
     exits 0 'Three nodes' scripts/cluster 3>&-
     exits 0 'Stopped 6' scripts/stop
     [ ! -e mnt ]

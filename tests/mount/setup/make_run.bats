@@ -10,7 +10,7 @@ needs_redis_cli() { command -v redis-cli >/dev/null || skip "there is no redis-c
 
 # Writes the README's first examples to the file `examples`.
 extract_examples() {
-    sed -n '/^A file is a key/,/^If you already/s/^    //p' "$KV_TOP/README.md" >examples
+    sed -n '/^A file is a key/,/^Where mounting/s/^    //p' "$KV_TOP/README.md" >examples
     mkdir build
     ln -s "$KV_BIN" build/bin
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Mounts by a user whose permissions are limited to some prefixes (docs/operating/users.md).
+# Mounts by a user whose permissions are limited to some prefixes (docs/reference/permissions.md).
 
 load ../../lib/common
 load ../../lib/expect

@@ -1,4 +1,4 @@
-/* Checks every order of events while a client locates a file by its id (docs/reference/protocol.md, "Clusters"), and
+/* Checks every order of events while a client locates a file by its id (docs/dev/protocol.md, "Clusters"), and
  * renames and migrations move the file between shards. The client must never conclude that the file is deleted.
  *
  * There are two slot maps. The second has one more shard, and the client starts with the first.

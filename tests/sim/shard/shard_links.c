@@ -176,7 +176,7 @@ static void on_sync_reply(int at, const struct message *message)
         log_position_is_after(sim_position_of(node->disk.tail), sim_position_of(message->record))) /* -ESTALE */
         return;
     /* Only a later epoch may truncate. The primary may also have deleted that part of its log, unless that is the only
-     * evidence of a rollback (docs/operating/backup.md). */
+     * evidence of a rollback (docs/operating/recovery.md). */
     bool is_only_evidence =
         sim.is_forked && sim.has_renewed && node->member.identity.diverged_node != node->member.file.node;
     bool is_full_sync = truncates && (has_same_epoch || (sim_maybe(300) && !is_only_evidence));

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-/* The offsets are those of docs/reference/formats.md. */
+/* The offsets are those of docs/dev/formats.md. */
 enum { AT_VERSION = 8, SHARD_AT_LENGTH = 12, PAXOS_AT_CRC = 12, PAXOS_HEADER_BYTES = 16, CRC_BYTES = 4 };
 
 static void shard_conf_is_rejected_if_either_half_is_newer(void **state)

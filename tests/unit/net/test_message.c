@@ -257,11 +257,11 @@ static const struct {
 } invalid_requests[] = {
     CASE("\xa3"
          "foo\x90",
-         -ENOSYS, "unknown method 'foo'; see docs/reference/operations.md"),
-    CASE("\xa0\x90", -ENOSYS, "unknown method ''; see docs/reference/operations.md"),
+         -ENOSYS, "unknown method 'foo'; see docs/dev/operations.md"),
+    CASE("\xa0\x90", -ENOSYS, "unknown method ''; see docs/dev/operations.md"),
     CASE("\xa4"
          "a\x00\xff'\x90",
-         -ENOSYS, "unknown method 'a?\?''; see docs/reference/operations.md"),
+         -ENOSYS, "unknown method 'a?\?''; see docs/dev/operations.md"),
     CASE("\xa3"
          "set\xc0",
          -EINVAL, "set: the parameters must be an array, not nil"),
