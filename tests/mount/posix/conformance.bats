@@ -25,7 +25,7 @@ compare_case() {
     "${COMPARE:-diff}" "$T/last.out.local" "$T/last.out.mnt"
 }
 
-# diff_privileges LOCAL MOUNT: like diff, but permits in a sidecar what "Hidden processes" in kvfs(8) describes: the
+# diff_privileges LOCAL MOUNT: like diff, but permits in a sidecar what "Hidden processes" in filesystem.md has: the
 # mount may clear more set-ID bits, and lists trusted.* by uid.
 diff_privileges() {
     if [[ ,${KV_SETTING:-}, != *,sidecar,* ]]; then
