@@ -224,3 +224,11 @@ retire_a() {
     kill_node n1a
     wait_until exits 0 "$(address_of n1b)" kv replicas
 }
+
+reads_from_replica() { kv --replica get key && kv -s "kv://$(address_of b)" info calls | grep "^get:[1-9]"; }
+
+@test "a client that prefers a replica does not delay one that it has cached" {
+    start_pair
+    cache_node b key
+    wait_until reads_from_replica
+}
