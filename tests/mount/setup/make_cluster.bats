@@ -17,7 +17,10 @@ load demo
     exits 0 '<title>kvfs status' curl -sSf --noproxy '*' "$page"
     is "$(seq 30)" kv -s "$(cat cluster/store)" get count
     # An open file survives a crash of the daemon, and the mount can then be upgraded.
-    { kill -9 "$(awk '/^pid:/ { print $2 }' mnt/.kvfs/stats)" && is 30 wc -l; } <mnt/count
+    {
+        kill -9 "$(awk '/^pid:/ { print $2 }' mnt/.kvfs/stats)"
+        is 30 wc -l
+    } <mnt/count
     kvfs --restart mnt
     exits 0 'Three nodes' scripts/cluster 3>&-
     exits 0 'Stopped 6' scripts/stop
