@@ -109,7 +109,7 @@ static bool merge_entry_attrs(struct route *parent, struct kv_entry *entries, si
         route_retry(parent);
         return false;
     }
-    if (!router->map->spreads.count || !has_attrs(&parent->request))
+    if (!count || !router->map->spreads.count || !has_attrs(&parent->request))
         return true;
     for (struct kv_entry *entry = entries; entry < entries + count; entry++) {
         if (!S_ISDIR(entry->attr.mode) || !spread_by_id(&router->map->spreads, entry->attr.id) ||
