@@ -319,7 +319,8 @@ void meta_cache_prefetch_on_page(struct meta_cache *cache, struct cached_dir *di
     if (!sent->leased_limit || !cache->values.bytes_max || ahead->is_listed ||
         (sent->cookie >= COOKIE_FIRST && sent->cookie > ahead->cookie))
         return;
-    for (const struct kv_entry *entry = reply->entries; entry < reply->entries + reply->count; entry++) {
+    for (size_t i = 0; i < reply->count; i++) {
+        const struct kv_entry *entry = &reply->entries[i];
         if (entry->cookie > ahead->cookie && S_ISREG(entry->attr.mode))
             (void)buf_append(&ahead->files, &entry->attr.id, sizeof entry->attr.id);
         ahead->cookie = entry->cookie > ahead->cookie ? entry->cookie : ahead->cookie;
