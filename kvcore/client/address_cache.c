@@ -377,7 +377,7 @@ void address_cache_update(struct address_cache *cache, const struct cached_store
     const struct cached_store *old = &cache->store;
     bool has_same_ids = store->cluster == old->cluster && store->shard == old->shard;
     if (cache->logs_errors && address_cache_is_other_store(cache, store))
-        log_warning("the store at this address has a new id; discarding the cached addresses %s", old->nodes);
+        log_warning("another store is at this address now; discarding the cached addresses %s", old->nodes);
     cache->is_dirty |= hash_nodes(store->nodes) != hash_nodes(old->nodes) || (!has_same_ids && store->nodes[0]);
     cache->store = *store;
     step(cache, 0);

@@ -46,7 +46,9 @@ static void format_members(const struct nodes *nodes, struct cached_store *store
     }
 }
 
-/* Any node but a serving primary may have an outdated list, so it only adds addresses. */
+/* Any node but a serving primary may have an outdated list, so it only adds addresses. An empty standalone node may be
+ * a member that has lost its disk, so it changes nothing. Once that node has keys, its users rely on it, and a later
+ * client must not fall back to the cached store. */
 static void update_address_cache(struct client *client)
 {
     struct address_cache *cache = client->options.address_cache;
@@ -55,8 +57,10 @@ static void update_address_cache(struct client *client)
         return;
     const struct identity *server = &link->machine.server;
     const struct slot_map *map = client_map(client);
-    bool has_id = !server->is_proxy && !client->by_proxy && (server->cluster || server->shard);
-    if (!has_id || (server->cluster && (!map || !map->version))) /* the slot map follows */
+    bool is_store = server->cluster || server->shard || server->is_standalone_with_keys;
+    if (!is_store || server->is_proxy || client->by_proxy)
+        return;
+    if (server->cluster && (!map || !map->version)) /* the slot map follows */
         return;
     bool is_only_shard = !server->cluster || (map->shard_count == 1 && map->shards[0].number == server->number);
     bool only_adds = server->is_replica || server->lacks_lease;
@@ -459,7 +463,8 @@ int shard_channel_open_seed(struct client *client)
     for (uint32_t i = 0; map && map->cluster && i < map->shard_count && i < SEED_SHARDS_MAX; i++)
         channel_describe(client->seed->channel, client->address.text, 0, map_shard_primary(&map->shards[i]));
     const struct address_cache *cache = client->options.address_cache;
-    if (rc == 0 && cache)
+    /* A parent that has been connected has chosen its store, which may not be the cached one. */
+    if (rc == 0 && cache && !(options.inherits && options.inherits->machine.was_up))
         link_machine_add_cached(&channel_link(client->seed->channel)->machine, cache->store.cluster, cache->store.shard,
                                 bytes_of(cache->store.nodes), (int64_t)uv_now(client->loop));
     return rc;

@@ -39,7 +39,7 @@ restart_proxy() {
     for _ in {1..10}; do
         stop_node p
         : >"$T/p.log"
-        start_proxy p "$KV_STORE"
+        start_proxy p "$@" "$KV_STORE"
         if has_loaded "$T/p.log"; then return 0; fi
     done
     return 1
@@ -95,6 +95,49 @@ retire_a() {
     exits 1 '' on b get key
 }
 
+@test "another store's replica at a cached address leads nowhere" {
+    start_pair
+    cache_node b key
+    kill_node a
+    kill_node b
+    rm -r "$T/b"
+    start_node c
+    start_node b --replica-of "$(address_of c)"
+    wait_until in_sync c b
+    wait_until exits 3 'cached address that belongs to another store' kv get key
+    fails grep -e promote -e "$(address_of c)" "$T/last.out"
+}
+
+@test "the client of a detached replica does not fall back to its former shard" {
+    start_pair
+    KV_STORE=kv://$(address_of b)
+    cache_node a key
+    on b replicaof none
+    has_dropped_a() { kv get key && fails is_cached a; }
+    wait_until has_dropped_a
+    stop_node b
+    exits 3 refused kv set key other
+    is value on a get key
+}
+
+@test "a proxy that uses an empty node opens no session at the cached store" {
+    start_pair
+    cache_node b key
+    retire_a
+    rm -r "$T/a"
+    start_node a
+    stop_node b
+    restart_proxy --timeout 3s
+    exits 1 '' on p get key
+    exits 1 '' kv get key
+    is_cached b # although the proxy's session is in the node's log
+    start_node b
+    wait_until on b set key value
+    stop_node a
+    /usr/bin/python3 -c 'import raw_client, sys
+raw_client.RawClient(sys.argv[1]).expect_error("ETIMEDOUT", "", "lock", "key")' "kv://$(address_of p)"
+}
+
 @test "an address of two stores is an error that names their nodes, and advises no promotion" {
     start_pair
     start_node c
@@ -120,7 +163,7 @@ retire_a() {
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a c
     restart_proxy
-    wait_until grep -q "has a new id.*$(address_of b)" "$T/p.log"
+    wait_until grep -q "another store is at this address.*$(address_of b)" "$T/p.log"
     wait_until is_cached c
 }
 

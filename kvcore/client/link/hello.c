@@ -129,6 +129,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         reply.identity = (struct identity){
             .in_shard = reply.members.len > 0,
             .is_replica = bytes_equal(kv_reply_text(&raw, "role"), bytes_of("replica")),
+            .is_standalone_with_keys = number_of(&raw, "has_keys", 1),
             .shard = kv_reply_number(&raw, "shard"),
             .node = kv_reply_number(&raw, "node"),
             .epoch = kv_reply_number(&raw, "epoch"),

@@ -28,6 +28,7 @@ struct write_verifier {
 struct identity {
     bool in_shard;
     bool is_replica;
+    bool is_standalone_with_keys;
     uint64_t shard; /* shard id; 0 if standalone, or if the node is too old to report it */
     uint64_t node;  /* id of the data directory; 0 if not reported */
     uint64_t epoch; /* the node's view of the shard's epoch; 0 if not reported */

@@ -328,6 +328,20 @@ static void query_store(struct link_machine *machine, struct link_socket *sock, 
     sock->state = SOCKET_IDENTIFYING;
 }
 
+/* Follows the redirect that query_store has delayed. A new replica knows the cluster's id only after its full sync. */
+static void handle_store_reply(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
+{
+    bool has_id = machine->cached_cluster ? reply->identity.cluster : reply->identity.shard;
+    const char *reason = has_id ? link_select_cached_rejection(machine, sock->node, &reply->identity) : NULL;
+    store_vote_record(&machine->nodes, sock->node, &reply->identity, reply->members);
+    if (reason) {
+        sock->node->state = NODE_UNKNOWN;
+        attempts_fail(machine, sock, -EXDEV, false, reason);
+    } else {
+        handle_rejection(machine, sock, &sock->reply);
+    }
+}
+
 static void accept_candidate(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
 {
     sock->reply = *reply;
@@ -343,13 +357,15 @@ static void handle_node(struct link_machine *machine, struct link_socket *sock, 
 {
     const struct link_options *options = &machine->options;
     bool may_query = reply.error == KV_MOVED && !sock->hello.from_replica;
+    bool needs_store_id = sock->node->origin == NODE_CACHED ? options->mode != CONNECT_ANY_NODE
+                                                            : link_select_uses_votes(machine) && sock->node->given_bit;
     if (!reply.error)
         store_vote_record(&machine->nodes, sock->node, &reply.identity, reply.members);
     if (reply.is_waiting && options->mode == CONNECT_PRIMARY && !options->while_waiting && !sock->hello.wants_session)
         reply.error = KV_MOVED; /* so that a request that times out reports the reason */
     machine->in_shard |= reply.error == KV_MOVED || reply.is_waiting;
     sock->node->state = state_of(&reply);
-    if (may_query && link_select_uses_votes(machine) && sock->node->given_bit && sock != machine->current)
+    if (may_query && needs_store_id && sock != machine->current)
         query_store(machine, sock, &reply);
     else if (may_query && options->mode == CONNECT_ANY_NODE)
         send_hello(machine, sock, false, true);
@@ -393,8 +409,7 @@ static void handle_hello_reply(struct link_machine *machine, struct link_socket 
     } else if (sock->state == SOCKET_IDLE) {
         attempts_close_socket(machine, sock, -EPROTO);
     } else if (sock->state == SOCKET_IDENTIFYING) {
-        store_vote_record(&machine->nodes, sock->node, &reply->identity, reply->members);
-        handle_rejection(machine, sock, &sock->reply);
+        handle_store_reply(machine, sock, reply);
     } else if (sock->node->is_sentinel) {
         handle_sentinel(machine, sock, reply);
     } else {

@@ -31,6 +31,9 @@ static inline int64_t link_redial_due_ms(const struct link_socket *sock)
 
 /* Returns whether the given nodes decide which store the client uses (store_vote.h). */
 bool link_select_uses_votes(const struct link_machine *machine);
+/* Returns why a NODE_CACHED with this identity does not belong to the cached store, or NULL. */
+const char *link_select_cached_rejection(const struct link_machine *machine, const struct client_node *node,
+                                         const struct identity *identity);
 /* Returns why the socket's node does not belong to the client's store, or NULL. */
 const char *link_select_rejection(const struct link_machine *machine, const struct link_socket *sock);
 /* Fails the unacceptable candidates. Returns the candidate to select now, or NULL. */

@@ -28,10 +28,12 @@ bool link_select_uses_votes(const struct link_machine *machine)
            !machine->options.tunnel && machine->options.mode != CONNECT_ANY_NODE;
 }
 
-static bool is_cached_store(const struct link_machine *machine, const struct identity *candidate)
+const char *link_select_cached_rejection(const struct link_machine *machine, const struct client_node *node,
+                                         const struct identity *identity)
 {
-    return machine->cached_cluster ? candidate->cluster == machine->cached_cluster
-                                   : candidate->shard == machine->cached_shard;
+    bool is_cached_store = machine->cached_cluster ? identity->cluster == machine->cached_cluster
+                                                   : identity->shard == machine->cached_shard;
+    return node->origin != NODE_CACHED || is_cached_store ? NULL : "a cached address that belongs to another store now";
 }
 
 /* Returns the time until which cached nodes wait for a given node that is running, but has not reported its store yet.
@@ -53,11 +55,12 @@ static int64_t cached_wait_until_ms(const struct link_machine *machine)
 
 const char *link_select_rejection(const struct link_machine *machine, const struct link_socket *sock)
 {
-    if (sock->node->origin == NODE_CACHED && !is_cached_store(machine, &sock->reply.identity))
-        return "a cached address that belongs to another store now";
+    const char *reason = link_select_cached_rejection(machine, sock->node, &sock->reply.identity);
+    if (reason)
+        return reason;
     if (sock->node->origin == NODE_CACHED && machine->now_ms < cached_wait_until_ms(machine))
         return deferred_text;
-    const char *reason = identity_check_error(check_identity(machine, sock));
+    reason = identity_check_error(check_identity(machine, sock));
     if (!reason && link_select_uses_votes(machine) && !store_vote_allows(&machine->nodes, &sock->reply.identity))
         reason = "belongs to another store than the other nodes; its address may have been reused";
     return reason ? reason : machine->check_node(machine, &sock->reply.identity);

@@ -331,6 +331,13 @@ int store_session_import(struct store *store, uint64_t key, uint32_t lease_ms, s
     return 0;
 }
 
+static bool is_standalone_with_keys(const struct store *store)
+{
+    const struct role *role = &store->role;
+    return !store->state.ownership.map && !role->shard.members && !role->is_replica && !role->is_loading &&
+           !role->suspended_reason && store->state.tree->inode_count > 1;
+}
+
 /* Adds the fields about the node and its shard to the reply to `hello`. */
 static void add_shard_fields(struct kv_fields *fields, const struct store *store)
 {
@@ -338,6 +345,8 @@ static void add_shard_fields(struct kv_fields *fields, const struct store *store
         fields_number(fields, "node", store->node_id);
         fields_number(fields, "spread", 1);
     }
+    if (is_standalone_with_keys(store))
+        fields_number(fields, "has_keys", 1);
     if (store->state.ownership.map) {
         fields_number(fields, "cluster", store->state.ownership.map->cluster);
         fields_number(fields, "number", store->state.ownership.number);

@@ -370,9 +370,53 @@ static void the_redirect_of_a_cached_node_leads_to_no_other_store(void **state)
     (void)state;
     fail_given_nodes();
     reply_from(2, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("d:1")});
+    accept_in_cluster(2, CLUSTER); /* the query for its store */
     run_timer();
     accept_in_cluster(3, OTHER_CLUSTER);
     assert_int_equal(actions.report, LINK_REPORT_FAILED);
+}
+
+static void the_redirect_of_a_cached_replica_of_another_store_is_ignored(void **state)
+{
+    (void)state;
+    fail_given_nodes();
+    reply_from(2, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("d:1")});
+    assert_ptr_equal(actions.hello, socket_to[2]);
+    accept_in_cluster(2, OTHER_CLUSTER);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_int_equal(actions.code, -ECONNREFUSED);
+    assert_int_equal(machine.nodes.count, 3);
+    assert_false(nodes_lack_primary(&machine.nodes));
+}
+
+static void a_cached_replica_that_lacks_the_slot_map_leads_to_its_primary(void **state)
+{
+    (void)state;
+    fail_given_nodes();
+    reply_from(2, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("d:1")});
+    reply_from(2, (struct hello_reply){.identity = {.in_shard = true, .is_replica = true, .shard = CLUSTER}});
+    run_timer();
+    accept_in_cluster(3, CLUSTER);
+    assert_ptr_equal(machine.current, socket_to[3]);
+}
+
+static void a_client_that_prefers_a_replica_returns_to_a_cached_one_after_a_slow_primary(void **state)
+{
+    const struct identity primary = {.in_shard = true, .shard = 7, .cluster = CLUSTER};
+    const struct identity replica = {.in_shard = true, .shard = 7, .cluster = CLUSTER, .is_replica = true};
+    const struct bytes members = bytes_of("a:1 c:1");
+    (void)state;
+    machine.options.mode = CONNECT_REPLICA;
+    cache_node_c();
+    step((struct link_event){.kind = LINK_CONTINUE});
+    run_timer();
+    reply_from(2, (struct hello_reply){.members = members, .identity = replica}); /* deferred */
+    refuse(1);
+    reply_from(0, (struct hello_reply){.members = members, .identity = primary});
+    assert_null(machine.current);
+    run_timer();
+    reply_from(2, (struct hello_reply){.members = members, .identity = replica});
+    assert_ptr_equal(machine.current, socket_to[2]);
 }
 
 static void a_failed_login_at_a_cached_node_is_reported(void **state)
@@ -468,6 +512,9 @@ int main(void)
         TEST(a_cached_node_of_another_shard_is_rejected),
         TEST(a_cached_node_of_another_store_is_rejected),
         TEST(the_redirect_of_a_cached_node_leads_to_no_other_store),
+        TEST(the_redirect_of_a_cached_replica_of_another_store_is_ignored),
+        TEST(a_cached_replica_that_lacks_the_slot_map_leads_to_its_primary),
+        TEST(a_client_that_prefers_a_replica_returns_to_a_cached_one_after_a_slow_primary),
         TEST(a_failed_login_at_a_cached_node_is_reported),
         TEST(a_tls_error_at_a_cached_node_is_no_rejection),
         TEST(a_cached_node_is_used_before_an_unresponsive_node_times_out),
