@@ -8,6 +8,7 @@ from harness import progress
 sys.path.insert(0, os.path.join(harness.TOP, "tests/lib"))
 from raw_client import RawClient  # pylint: disable=wrong-import-position
 
+FRESH_READ_CALLS = 4  # OPEN, FLUSH and RELEASE for locks, and READ because the file has just been written
 WARM = {"stat": "stat", "read": "open, read, close", "list": "list, per entry"}
 FILES, EXCHANGES, LEASES = 1000, 2000, 1_000_000
 EXCHANGE_BAR_US, BESIDE_BAR, LEASE_BAR_BYTES = 1000, 0.7, 64
@@ -40,7 +41,8 @@ def run(runner, options, report):
     report.at_most("one writes a small file, the other reads it: microseconds", exchanged, EXCHANGE_BAR_US)
     report.add("create, write, close: where the other has the directory cached / where not", beside, alone, BESIDE_BAR)
     for load, title in WARM.items():
-        report.at_most(f"warm {title}, beside an idle mount: calls to the daemon", calls[load], 0.01, digits=3)
+        report.at_most(f"warm {title}, beside an idle mount: calls to the daemon", calls[load],
+                       (FRESH_READ_CALLS if load == "read" else 0) + 0.01, digits=3)
     for subject in (one, other):
         runner.unmount(subject)
     count = max(10_000, int(LEASES * min(1, options.scale)))

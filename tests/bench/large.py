@@ -16,9 +16,9 @@ from report import Report
 
 FILE_MIB, MIB = 256, 1 << 20
 COPIES_MAX = 5  # the page cache, and the memory and the log of a primary and of its replica
-# Subject, peer and target.
+# Subject, peer and target. MooseFS writes one copy, and a server with a replica two copies and two logs.
 ROWS = [("embedded", "passthrough_ll", 0.7), ("server", "passthrough_ll", 0.55),
-        ("server with the log", "passthrough_ll", None), ("server with a replica", "MooseFS", 1.0)]
+        ("server with the log", "passthrough_ll", None), ("server with a replica", "MooseFS", None)]
 
 
 def mount_all(runner: Runner) -> dict[str, Subject]:

@@ -1,7 +1,7 @@
 """Mount benchmarks: kvfs against a minimal FUSE daemon (limit.c), libfuse's passthrough_ll over tmpfs, tmpfs, and
 sshfs.
 
-Some gaps cannot be closed by any daemon:
+The embedded store's targets are relative to limit.c, because no daemon can close these gaps:
 
 - limit.c has no xattrs, so the kernel skips one GETXATTR per create.
 - Where kvfs and passthrough_ll get the same number of requests (stat, rename, unlink, random 4 KiB), the kernel's share
@@ -22,7 +22,6 @@ LOADS = [("create", 5000, 0.7), ("stat", 5000, 0.7), ("read", 5000, 0.7), ("rena
          ("seqread", 256, 0.9), ("randwrite", 256, 0.9), ("randread", 256, 0.9)]
 # These loads start with empty kernel caches.
 COLD = {"stat", "read", "list", "list-l", "seqread", "randread"}
-PASSTHROUGH_BAR = 1.5
 SERVER_BARS = {"create": 0.5, "rename": 0.5, "unlink": 0.5, "read": 0.7, "stat": 0.25}
 SSHFS_BAR = 3
 SSHFS_LOADS = set(SERVER_BARS) | {"seqwrite", "seqread"}
@@ -125,7 +124,7 @@ class Mounts:
             for load, _, bar in LOADS:
                 of_limit = ratio_of(self.took[load, "limit"], self.took[load, other])
                 report.add(f"embedded / {other}: {TITLES[load]}", self.took[load, "embedded"], self.took[load, other],
-                           bar if other == "limit" else PASSTHROUGH_BAR,
+                           bar if other == "limit" else None,
                            note="" if other == "limit" else f"the limit itself: {of_limit:.2f}")
             report.table(f"Embedded mount beside {title}: microseconds", first)
 

@@ -26,6 +26,7 @@ class Comparison(NamedTuple):
     ours: Server
     theirs: Server
     target: float = TWEMPROXY_TARGET
+    keeps_order: bool = False  # a pipeline then takes several round trips, and has no target
     pipeline_min: int = 1
 
 
@@ -80,8 +81,9 @@ def compare(runner: Runner, options: Namespace, report: Report, nodes: str, comp
         servers = servers_of(rows)
         results = keyload.measure(runner, options, servers, case)
         for row in rows:
+            target = None if row.keeps_order and case.pipeline > 1 else row.target
             keyload.add_row(report, f"{load}: {row.title}", results[servers.index(row.ours)],
-                            results[servers.index(row.theirs)], row.target)
+                            results[servers.index(row.theirs)], target)
     progress("")
     report.table(f"kvproxy in front of {nodes}: requests per second, 64 B, 50 connections", first)
 
@@ -104,7 +106,7 @@ def compare_ring(runner: Runner, options: Namespace, report: Report) -> None:
     ours, theirs = start_kvproxy(runner, nodes), start_twemproxy(runner, nodes)
     split = start_kvproxy(runner, nodes, "--split-pipelines")
     compare(runner, options, report, f"{RING_NODES} nodes", [
-        Comparison("RESP / twemproxy", with_resp(ours), theirs),
+        Comparison("RESP / twemproxy", with_resp(ours), theirs, keeps_order=True),
         Comparison("RESP, --split-pipelines / twemproxy", with_resp(split), theirs, pipeline_min=2),
         Comparison("MessagePack / twemproxy", ours, theirs)])
 

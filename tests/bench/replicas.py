@@ -81,7 +81,9 @@ def rates(runner, disk, options, report):
     for pipeline in PIPELINES:
         progress(f"replicas: sets, pipeline {pipeline}")
         rate, none, wait = keyload.measure(runner, options, servers, Case("set", pipeline, None))
-        keyload.add_row(report, f"set 64 B, pipeline {pipeline}, asynchronous peer", rate, none, NONE_BAR)
+        # Without a pipeline, each set waits for the replicas, and the peer's does not.
+        keyload.add_row(report, f"set 64 B, pipeline {pipeline}, asynchronous peer", rate, none,
+                        NONE_BAR if pipeline > 1 else None)
         keyload.add_row(report, f"set 64 B, pipeline {pipeline}, peer with WAIT {REPLICAS}", rate, wait, WAIT_BAR)
     progress("")
     report.table(f"{REPLICAS} replicas: sets per second, 50 connections", first)
