@@ -22,6 +22,10 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
+#ifndef FUSE_SUPER_MAGIC
+#define FUSE_SUPER_MAGIC 0x65735546 /* in the headers since Linux 5.17 */
+#endif
+
 /* Patterns for FNM_EXTMATCH. docs/dev/formats.md lists the files of a node and of its sentinel. */
 #define NODE_FILES                                                                                                     \
     "@(@(@(snapshot|copy|log|cut|cutting)-+([0-9-]).@(rdb|aof)|shard.conf|saved.conf|suspended|timeline)?(.tmp)|"      \
