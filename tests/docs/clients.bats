@@ -82,7 +82,7 @@ refuses() {
     start_store_host d
     run_on admin "kv setup team web && $install /mnt/kv <kvfs-setup/web.client"
     refuses admin 'Install web.client instead' "$install --as main /mnt/main <kvfs-setup/client"
-    refuses admin 'Install web.client instead' "$install /mnt/kv <kvfs-setup/client"
+    refuses admin 'Install web.client instead.* first run .kv setup reset' "$install /mnt/kv <kvfs-setup/client"
     run_on d '[ ! -e /etc/kvfs-main ] && kv setup reset'
     run_on admin "$install --as main /mnt/main <kvfs-setup/client"
     refuses admin "team's file with --as" "$install /mnt/kv <kvfs-setup/web.client"
