@@ -206,13 +206,14 @@ check coverage-run: all $(if $(TESTS),$(NAMED_PROGRAMS),$(if $(LONG),test-progra
 check:
 	@$(RUN_TESTS)
 
-# -O0 keeps the build short. tests/run replays the corpus of each fuzzer. The first command checks the sources that
-# `make fuzz` compiles differently.
+# -O0 keeps the build short, but the random tests spend most of their time in TREE_SOURCES. tests/run replays the corpus
+# of each fuzzer. The first command checks the sources that `make fuzz` compiles differently.
+TREE_SOURCES := $(addprefix kvcore/,base/% containers/% tree/% persist/snapshot/% store/exec/%)
 CLANG_TESTS := $(filter $(foreach part,tree store server fsd,$(BUILD)/tests/unit/$(part)/%),$(UNIT_TESTS)) $(FUZZERS)
 check-clang: | packages
 	@clang -fsyntax-only -std=c11 -D_GNU_SOURCE -I. $(FUZZ_DEFINES) $(CORE_CFLAGS) $(FUSE_CFLAGS) \
 		$$(grep -rlw --include='*.c' SLOTS kvcore replica sentinel fsd tests/fuzz tests/support tests/sim)
-	@$(MAKE) --no-print-directory BUILD=build/clang CC=clang CFLAGS='-O0 -g1' SAN=address,undefined \
+	@$(MAKE) --no-print-directory BUILD=build/clang CC=clang CFLAGS='-O0 -g1' TREE_CFLAGS=-O1 SAN=address,undefined \
 		TESTS='$(call tests_in,build/clang,$(or $(TESTS),$(CLANG_TESTS)))' check
 
 coverage:
@@ -428,7 +429,7 @@ $(BUILD)/obj/tests/sim/%.o: CFLAGS += $(SIM_CFLAGS)
 
 $(BUILD)/obj/%.o: %.c $(BUILD)/compile.flags | packages
 	@mkdir -p $(@D) $(REJECT_MIXED_BUILD)
-	$(call step,cc $<)$(COMPILE) $(CORE_CFLAGS) -MMD -MP -c -o $@ $<
+	$(call step,cc $<)$(COMPILE) $(if $(filter $(TREE_SOURCES),$<),$(TREE_CFLAGS)) $(CORE_CFLAGS) -MMD -MP -c -o $@ $<
 
 # A new commit recompiles only version.c. The stamp's name holds the commit, so a different commit has no stamp yet.
 COMMIT_STAMP := $(BUILD)/commit/is-$(KVFS_COMMIT)
