@@ -93,6 +93,8 @@ on_terminal() {
     local page
     for page in "$KV_TOP"/docs/man/*.md; do scripts/man-page "$page"; done | sed 's/\\f[A-Z]//g' >roff
     fails grep -E '`|\\\(ga|\]\(|\*\*|<!|LINEBREAK|^: ' roff
+    is "'\\\" t" head -n 1 roff
+    scripts/man-page "$KV_TOP/docs/man/kvfs.8.md" | grep -F '\fBkv setup client\fR'
     grep -Fx '.TH "KVFS-CLIENT.CONF" "5" "" "kvfs" "kvfs"' roff
     grep -Fx '\-\-password\-file FILE' roff
     grep -Fx '    kv set \-\- \(dq$key\(dq \(dq$value\(dq' roff
