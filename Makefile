@@ -70,6 +70,8 @@ CFLAGS ?= -O2 -g
 # Optimized, most unit tests take longer to compile than to run. -O1 halves the compile time of the simulators.
 UNIT_CFLAGS := -O0 -g1
 SIM_CFLAGS := -O1 -g1
+# Only check-clang sets this, for TREE_SOURCES.
+TREE_CFLAGS :=
 # Without debug data, gold links a test program in a fifth of the time. The reports of a sanitizer need that data.
 UNIT_LDFLAGS := $(if $(SAN)$(CROSS),,-Wl,-S $(if $(shell command -v ld.gold),-fuse-ld=gold))
 # cmocka 2 deprecates assert_in_range, and cmocka 1 lacks its replacements.
@@ -390,7 +392,8 @@ packages:
 
 # Objects depend on compile.flags, and programs on link.flags. Each file holds the output of one of these commands, and
 # is rewritten only when that changes. A new variable with compiler flags must be added here.
-print_compile := { printf '%s\n' $(call quote,$(strip $(COMPILE) $(UNIT_CFLAGS) $(SIM_CFLAGS) $(TEST_DEFINES))); \
+print_compile := { printf '%s\n' $(call quote,$(strip $(COMPILE) $(UNIT_CFLAGS) $(SIM_CFLAGS) \
+	$(TREE_CFLAGS) $(TEST_DEFINES))); \
 	LC_ALL=C $(CC) --version | head -n 1; $(PKG_CONFIG) --cflags $(CORE_PACKAGES) fuse3 libcurl; }
 print_link := printf '%s\n' $(call quote,$(strip $(LINK) $(UNIT_LDFLAGS) $(AR)))
 changed_flags = $(shell $(print_$1) 2>/dev/null | cmp -s - $(BUILD)/$1.flags || echo $(BUILD)/$1.flags)
