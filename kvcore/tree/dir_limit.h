@@ -16,7 +16,9 @@ struct dir_limit {
     uint64_t evicted;  /* files that were evicted for this limit */
     uint64_t rejected; /* writes that this limit has failed */
     struct evict_hand hand;
+    struct evict_prober prober;
     struct evict_recent recent;
+    uint64_t peak_bytes;      /* usage up to which growth has advanced the prober */
     uint64_t unqueried_bytes; /* written since the last call of open_inodes_query for this limit */
     bool is_overdrawn;        /* it is in eviction.overdrawn */
     size_t charge_index;      /* a hint: the limit's position in eviction.limit_charges */

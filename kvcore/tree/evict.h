@@ -30,7 +30,8 @@
  *
  * A directory with a limit (dir_limit.h) has a hand of its own, which walks only its subtree and evicts the idlest of
  * every EVICT_WINDOW candidates. A small, busy directory may be replaced many times within one of the store's ticks, so
- * this hand also ages each candidate that it passes.
+ * this hand also ages each candidate that it passes. It moves only to evict, so a second cursor probes the directory
+ * while that grows towards its limit. The first victims would otherwise be chosen before any cached read is visible.
  */
 #ifndef KV_TREE_EVICT_H
 #define KV_TREE_EVICT_H
@@ -71,11 +72,23 @@ struct evict_pass {
     uint64_t secondary_bytes;
 };
 
-/* The clock hand of a directory with a limit. A zeroed hand is at the start. Its sizes are charges (file_counts.h). */
-struct evict_hand {
-    uint64_t dir_id; /* with `name`: the next dentry to visit */
+/* The next dentry to visit below a directory with a limit. A zeroed position is the start. */
+struct evict_position {
+    uint64_t dir_id;
     char name[NAME_BYTES_MAX];
     size_t name_len;
+};
+
+/* The cursor of evict_probe_below. It is separate from the hand, because a search that has yielded relies on whole
+ * passes. */
+struct evict_prober {
+    struct evict_position position;
+    int64_t due_bytes; /* the charges that it still has to pass; negative after a large candidate */
+};
+
+/* The clock hand of a directory with a limit. A zeroed hand is at the start. Its sizes are charges (file_counts.h). */
+struct evict_hand {
+    struct evict_position position;
     struct evict_name {
         uint64_t dir_id, id;
     } window[EVICT_WINDOW]; /* the candidates that have been passed since the last choice */
@@ -146,6 +159,10 @@ struct inode *evict_next(struct evict *evict, struct tree *tree, struct evict_ow
  * If there is no victim, returns NULL and leaves *steps above 0. */
 const struct dentry *evict_next_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner,
                                       const struct inode *top, struct evict_hand *hand, uint64_t *steps);
+/* Ages and probes the candidates below `top` at the pace of a hand that evicts `grown_bytes`. The next call continues
+ * what does not fit into `steps`. */
+void evict_probe_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
+                       struct evict_prober *prober, uint64_t grown_bytes, uint64_t steps);
 /* Measures the contents of `top` for hand->last, unless that takes more than `steps`. Does not move the hand. */
 void evict_scan_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
                       struct evict_hand *hand, uint64_t steps);

@@ -2,12 +2,18 @@
 #include "kvcore/tree/evict_internal.h"
 #include "kvcore/tree/file_counts.h"
 
+#include <sys/param.h>
+
 enum {
     /* Passes before EVICT_LATE inodes, and then EVICT_LAST inodes, are considered. A search may start in the middle of
      * a pass, and need one pass each to count, to probe and to evict. */
     HAND_PASSES_BEFORE_LAST = 5,
     HAND_PASSES_WITH_LATE = HAND_PASSES_BEFORE_LAST + 4,
     HAND_PASSES_MAX = HAND_PASSES_WITH_LATE + 4,
+    /* The prober ages no file beyond this, and so hardly any under LFU. The store's hand would otherwise take the files
+     * of a directory that often grows and shrinks before colder ones. */
+    PROBER_IDLENESS_MAX = 2 * PROBE_AGE_MIN,
+    PROBER_UNIT_NAMES_MAX = 1024, /* the prober does not walk a larger unit, because that would stall a write */
 };
 
 static enum inode_class classify_name(const struct evict_search *search, const struct dentry *name)
@@ -30,22 +36,33 @@ static bool is_eligible(const struct evict_hand *hand, enum inode_class kind)
            (kind == CLASS_SECONDARY && hand->last.secondary_bytes > hand->last.candidate_bytes / (SECONDARY_SHARE - 1));
 }
 
-/* Returns the dentry at the hand. If that was removed, the hand returns to the start of its directory, or of `top`. */
-static const struct dentry *resume_hand(const struct tree *tree, const struct inode *top, const struct evict_hand *hand)
+/* Returns the dentry at the position. If that was removed, returns the first one of its directory, or of `top`. */
+static const struct dentry *resume_at(const struct tree *tree, const struct inode *top, const struct evict_position *at)
 {
-    const struct inode *dir = hand->dir_id ? tree_find(tree, hand->dir_id) : NULL;
+    const struct inode *dir = at->dir_id ? tree_find(tree, at->dir_id) : NULL;
     if (!inode_is_within(dir, top))
         return dir_next(inode_dir(top), NULL);
-    const struct dentry *name = dir_find(inode_dir(dir), bytes_make(hand->name, hand->name_len));
+    const struct dentry *name = dir_find(inode_dir(dir), bytes_make(at->name, at->name_len));
     name = name ? name : dir_next(inode_dir(dir), NULL);
     return name || dir == top ? name : inode_dir_dentry(dir);
 }
 
-static void park_hand(struct evict_hand *hand, const struct dentry *name)
+static void save_position(struct evict_position *position, const struct dentry *name)
 {
-    hand->dir_id = name->dir->id;
-    hand->name_len = name->name_len;
-    memcpy(hand->name, name->name, name->name_len);
+    position->dir_id = name->dir->id;
+    position->name_len = name->name_len;
+    memcpy(position->name, name->name, name->name_len);
+}
+
+/* Returns the next name of a pass, or NULL at its end. Skips the contents of a candidate. */
+static const struct dentry *next_name(const struct inode *top, const struct dentry *name, enum inode_class kind)
+{
+    const struct dentry *next = NULL;
+    if (kind != CLASS_CANDIDATE && inode_is_dir(dentry_inode(name)))
+        next = dir_next(inode_dir(dentry_inode(name)), NULL);
+    while (!next && !(next = dir_next(inode_dir(name->dir), name)) && name->dir != top)
+        name = inode_dir_dentry(name->dir);
+    return next;
 }
 
 /* A whole pass in which every candidate was exempt need not be repeated. */
@@ -62,16 +79,16 @@ static void end_hand_pass(struct evict_hand *hand)
                                                                                    : HAND_PASSES_MAX;
 }
 
-/* Ages a candidate, and probes it if it is nearing eviction. An access reaches a unit's counter only through members
- * that have aged too. Under LRU one tick suffices for that, so an idle unit is not walked again. Returns the number of
- * members visited. */
-static uint64_t age_candidate(const struct evict_search *search, const struct dentry *top_name)
+/* Ages a candidate up to `idleness_max`, and probes it if it is nearing eviction. An access reaches a unit's counter
+ * only through members that have aged too. Under LRU one tick suffices for that, so an idle unit is not walked again.
+ * Returns the number of members visited. */
+static uint64_t age_candidate(const struct evict_search *search, const struct dentry *top_name, unsigned idleness_max)
 {
     struct lrulfu *lrulfu = &search->evict->lrulfu;
     struct inode *top = dentry_inode(top_name);
     unsigned idleness = lrulfu_idleness(lrulfu, top);
     bool is_lru = lrulfu->kind == LRULFU_LRU;
-    bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_WINDOW);
+    bool ages = idleness < idleness_max && (is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_WINDOW));
     bool probes = is_lru ? idleness >= PROBE_AGE_MIN : lrulfu_one_in(lrulfu, LFU_PROBE_PERIOD);
     bool walks = inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN : ages || probes);
     uint64_t visited = 0;
@@ -161,22 +178,19 @@ static bool count_name(const struct evict_search *search, struct evict_hand *han
 static bool step_hand(const struct evict_search *search, const struct inode *top, struct evict_hand *hand,
                       const struct dentry **at, uint64_t *steps)
 {
-    const struct dentry *name = *at, *next = NULL;
+    const struct dentry *name = *at;
     enum inode_class kind = classify_name(search, name);
     uint64_t cost = 1;
     bool is_candidate = count_name(search, hand, name, kind) && search->evicts;
     bool is_complete = is_candidate && is_in_window(hand, name); /* there are too few candidates to fill it */
     if (is_candidate && !is_complete) {
-        cost += search->evict->lrulfu.kind == LRULFU_NONE ? 0 : age_candidate(search, name);
+        cost += search->evict->lrulfu.kind == LRULFU_NONE ? 0 : age_candidate(search, name, LRULFU_MAX + 1);
         hand->window[hand->window_len++] = (struct evict_name){name->dir->id, dentry_inode(name)->id};
         is_complete = hand->window_len == EVICT_WINDOW;
     }
     if (kind == CLASS_CANDIDATE && search->evicts && search->evict->lrulfu.kind != LRULFU_NONE)
         evict_probe_if_entry(search, dentry_inode(name));
-    if (kind != CLASS_CANDIDATE && inode_is_dir(dentry_inode(name)))
-        next = dir_next(inode_dir(dentry_inode(name)), NULL);
-    while (!next && !(next = dir_next(inode_dir(name->dir), name)) && name->dir != top)
-        name = inode_dir_dentry(name->dir);
+    const struct dentry *next = next_name(top, name, kind);
     if (!next)
         end_hand_pass(hand);
     *at = next ? next : dir_next(inode_dir(top), NULL);
@@ -189,7 +203,7 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
                                       const struct inode *top, struct evict_hand *hand, uint64_t *steps)
 {
     struct evict_search search = {.evict = evict, .tree = tree, .owner = owner, .evicts = true};
-    const struct dentry *at = resume_hand(tree, top, hand), *victim = NULL;
+    const struct dentry *at = resume_at(tree, top, &hand->position), *victim = NULL;
     if (!at)
         return NULL;
     while (!victim && *steps > 0 && hand->fruitless_passes < HAND_PASSES_MAX) {
@@ -201,12 +215,49 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
             hand->fruitless_passes = 0;
         owner->has_deferred = false;
     }
-    park_hand(hand, at);
+    save_position(&hand->position, at);
     if (victim)
         hand->fruitless_steps = 0;
     if (victim || *steps > 0)
         hand->fruitless_passes = 0;
     return victim;
+}
+
+/* Counts the name and those below it. Stops above PROBER_UNIT_NAMES_MAX. */
+static uint64_t count_names(const struct dentry *name)
+{
+    const struct inode *top = dentry_inode(name);
+    uint64_t count = 1;
+    while (inode_is_dir(top) && count <= PROBER_UNIT_NAMES_MAX && (name = tree_next_in_subtree(top, name)))
+        count++;
+    return count;
+}
+
+void evict_probe_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
+                       struct evict_prober *prober, uint64_t grown_bytes, uint64_t steps)
+{
+    const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
+    const struct dentry *at = resume_at(tree, top, &prober->position);
+    int64_t pass_bytes = (int64_t)file_counts_bytes(tree, top);
+    prober->due_bytes = MIN(MAX(prober->due_bytes, -pass_bytes) + (int64_t)grown_bytes * EVICT_WINDOW, pass_bytes);
+    while (at && steps > 0 && prober->due_bytes > 0) {
+        struct inode *inode = dentry_inode(at);
+        enum inode_class kind = classify_name(&search, at);
+        uint64_t cost = 1, bytes = file_counts_charge(inode);
+        if (kind == CLASS_CANDIDATE) {
+            cost = count_names(at);
+            if (cost <= PROBER_UNIT_NAMES_MAX && allows(&search, owner->priority(owner, inode)))
+                cost += age_candidate(&search, at, PROBER_IDLENESS_MAX);
+            evict_probe_if_entry(&search, inode);
+            bytes = file_counts_subtree_bytes(tree, inode);
+        }
+        prober->due_bytes -= (int64_t)bytes;
+        steps -= MIN(cost, steps);
+        at = next_name(top, at, kind);
+        at = at ? at : dir_next(inode_dir(top), NULL);
+    }
+    if (at)
+        save_position(&prober->position, at);
 }
 
 void evict_scan_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,

@@ -1,5 +1,6 @@
 #include "kvcore/store/exec/eviction.h"
 
+#include "kvcore/base/buf_array.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
@@ -144,12 +145,32 @@ static bool probe(struct evict_owner *owner, struct inode *inode)
     struct store *store = chooser->store;
     if (!recall_cached(store, inode))
         return false;
-    if (chooser->need && (chooser->limit || store->evict.policy == EVICT_LFU) &&
+    if ((chooser->limit || (chooser->need && store->evict.policy == EVICT_LFU)) &&
         !entries_is_spared_entry(&chooser->spared, inode) && entries_record_probe(store, inode)) {
         entries_find_spared(store, chooser->limit, &chooser->spared);
         owner->has_deferred = true;
     }
     return true;
+}
+
+/* Under LFU, one pass of the store's hand can evict most of a small cache. An entry that a mount keeps reading would
+ * meanwhile drop out of the spared ones, because only its first use after a probe is visible. The spared entries are
+ * therefore probed as often as in ordinary passes. The others keep their leases, which make `probe` spare them. */
+static void probe_spared_entries(const struct chooser *chooser, const struct inode *victim)
+{
+    struct store *store = chooser->store;
+    struct eviction *eviction = &store->eviction;
+    if (store->evict.policy != EVICT_LFU || !store->state.tree->has_entries)
+        return;
+    eviction->unprobed_bytes += file_counts_subtree_bytes(store->state.tree, victim);
+    if (eviction->unprobed_bytes < chooser->owner.memory_bytes_max / EVICT_STEPS_PER_VICTIM)
+        return;
+    eviction->unprobed_bytes = 0;
+    for (size_t i = 0; i < FILLING_DIRS_MAX && eviction->used_entries[i].id; i++) {
+        struct inode *entry = tree_find(store->state.tree, eviction->used_entries[i].id);
+        if (entry && entries_is_spared_entry(&chooser->spared, entry))
+            recall_cached(store, entry);
+    }
 }
 
 static struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
@@ -377,10 +398,12 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
         if (dissolve_blocked(chooser, !victim && steps > 0) && !victim)
             continue;
-        if (victim)
+        if (victim) {
+            probe_spared_entries(chooser, victim);
             rc = remove_victim(store, victim, NULL);
-        else if (store->evict.exhausted)
+        } else if (store->evict.exhausted) {
             rc = -ENOSPC;
+        }
     }
     return rc;
 }
@@ -697,27 +720,61 @@ int eviction_shrink(struct store *store)
     return 0;
 }
 
-void eviction_prepare(struct store *store)
+/* --- before the first eviction --- */
+
+/* Updates *peak_bytes, and returns by how much the usage has exceeded both that and half of `max`. The peak follows a
+ * lower usage at a distance, so that a steady usage causes no probes. */
+static uint64_t measure_growth(uint64_t *peak_bytes, uint64_t used, uint64_t max)
+{
+    uint64_t peak = lower(*peak_bytes, used + max / EVICT_STEPS_PER_VICTIM + 1);
+    peak = peak > max / 2 ? peak : max / 2;
+    *peak_bytes = used <= max / 2 ? 0 : used > peak ? used : peak;
+    return used > peak ? used - peak : 0;
+}
+
+static void prepare_store(struct store *store)
 {
     struct eviction *eviction = &store->eviction;
     const struct tree *tree = store->state.tree;
-    uint64_t limit = store->options.memory_bytes_max;
+    uint64_t limit = store->options.memory_bytes_max, pass_bytes = limit / EVICT_STEPS_PER_VICTIM + 1;
     if (tree->mem.used <= limit / 2 && !eviction->peak_bytes)
         return;
-    uint64_t used = store_used(store), pass_bytes = limit / EVICT_STEPS_PER_VICTIM + 1;
-    uint64_t peak = eviction->peak_bytes < used + pass_bytes ? eviction->peak_bytes : used + pass_bytes;
-    peak = peak > limit / 2 ? peak : limit / 2;
-    eviction->peak_bytes = used <= limit / 2 ? 0 : used > peak ? used : peak;
-    if (used > peak && (store->evict.policy != EVICT_NONE || tree->emptied.count))
+    uint64_t grown_bytes = measure_growth(&eviction->peak_bytes, store_used(store), limit);
+    if (grown_bytes && (store->evict.policy != EVICT_NONE || tree->emptied.count))
         open_inodes_query(store);
     if (store->evict.policy == EVICT_NONE)
         return;
-    if (used > peak && eviction->scan_steps < tree->inode_count) /* same pace as eviction in a full store */
-        eviction->scan_steps += (uint64_t)((double)(used - peak) / (double)pass_bytes * (double)tree->inode_count) + 1;
+    if (grown_bytes && eviction->scan_steps < tree->inode_count) /* same pace as eviction in a full store */
+        eviction->scan_steps += (uint64_t)((double)grown_bytes / (double)pass_bytes * (double)tree->inode_count) + 1;
     uint64_t steps = eviction->scan_steps < SCAN_STEPS_MAX ? eviction->scan_steps : SCAN_STEPS_MAX;
     if (steps == 0)
         return;
     struct chooser chooser = chooser_of(store, NULL, NULL);
     eviction->scan_steps -= steps;
     evict_scan(&store->evict, tree, &chooser.owner, steps);
+}
+
+static void prepare_limits(struct store *store)
+{
+    const struct tree *tree = store->state.tree;
+    const struct buf *sums = &store->eviction.limit_charges;
+    BUF_FOREACH(const struct limit_charge, sum, sums) {
+        struct dir_limit *limit = radix_find(&tree->limits, sum->limit_id);
+        if (!limit)
+            continue;
+        uint64_t grown_bytes = measure_growth(&limit->peak_bytes, dir_limit_used(tree, limit), limit->max_bytes);
+        if ((!grown_bytes && limit->prober.due_bytes <= 0) || dir_limit_is_removed(tree, limit))
+            continue;
+        struct chooser chooser = chooser_of(store, NULL, limit);
+        evict_probe_below(&store->evict, tree, &chooser.owner, tree_find(tree, limit->id), &limit->prober, grown_bytes,
+                          SCAN_STEPS_MAX / (sums->len / sizeof *sum) + EVICT_WINDOW);
+    }
+}
+
+void eviction_prepare(struct store *store)
+{
+    prepare_store(store);
+    if (entries_are_used(store))
+        prepare_limits(store);
+    store->eviction.limit_charges.len = 0;
 }

@@ -82,8 +82,9 @@ struct eviction {
     int64_t period_ms;           /* start of the current period */
     uint64_t peak_bytes;         /* memory usage up to which growth has advanced the clock hand */
     uint64_t scan_steps;         /* steps that the clock hand still has to take for that growth */
+    uint64_t unprobed_bytes;     /* LFU: charges that were evicted since the spared entries were last probed */
 
-    struct buf charges, limit_charges;   /* of the last write that had any */
+    struct buf charges, limit_charges;   /* of the last write that had any; eviction_prepare clears the latter */
     struct dir_limit *current_limit;     /* the limit for which a victim is being removed, or NULL */
     struct limit_charge reserved_charge; /* like reserved_bytes, below a limit */
     struct buf overdrawn;                /* ids of the limits that a script has exceeded */
@@ -142,8 +143,8 @@ static inline void eviction_end_reservation(struct eviction *eviction, uint64_t 
         eviction->reserved_for = eviction->reserved_bytes = eviction->reserved_charge.bytes = 0;
 }
 
-/* Call this after each write. Once half of the memory limit is used, it probes the files that clients cache, so that
- * the hot ones are known by the time the store is full. */
+/* Call this after each write. Once half of the store or of a directory's limit is used, it probes the files that
+ * clients cache, so that the hot ones are known before the first eviction. */
 void eviction_prepare(struct store *store);
 
 /* Call this after each effect. `by_store` is true if no client has requested the effect. */

@@ -51,6 +51,22 @@ stays_whole() {
     stays_whole "$T/mnt/cache" "$T/mnt/cache" like_uv
 }
 
+@test "the first evictions below a limit keep the package that another host reads from its cache" {
+    start_server --maxmemory 64M
+    mount_kvfs "$KV_STORE" "$T/a"
+    mount_kvfs "$KV_STORE" "$T/b"
+    for policy in allkeys-lru allkeys-lfu; do
+        kv config set maxmemory-policy $policy
+        limit_directory $policy
+        kv policy --evict entries $policy
+        for number in {1..14}; do
+            like_cargo "$T/a/$policy/$number"
+            cat "$T/b/$policy"/{1,$number}/a >/dev/null
+        done
+        has_keys $policy 35 50
+    done
+}
+
 @test "a directory that has lost files while it was filled cannot be published" {
     start_server "${CACHE[@]}"
     mount_kvfs "$KV_STORE" "$T/a"

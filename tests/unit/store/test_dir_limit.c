@@ -279,11 +279,104 @@ static void packages_stay_whole_beside_hot_files(void **state)
                 snprintf(dir, sizeof dir, "a/p%u", i);
                 assert_int_equal(count_files(dir, 0, 20), exists(key("%s", dir)) ? 20 : 0);
             }
-            for (unsigned i = 0; i < 10; i++)
+            for (unsigned i = 0; i < 100; i++) /* under LFU, unpacking a package already counts as 20 uses */
                 DO(GET, key("a/p0/3"));
             DO(GET, key("a/p%u/0", n));
         }
     }
+}
+
+/* The limit has such a small share of this store's inodes that using them all does not end a tick. */
+static void open_large_store_with_limit(void)
+{
+    open_limited(EVICT_LRU);
+    DO(MKDIR, key("other"));
+    for (unsigned i = 0; i < 50 * FITS; i++)
+        DO(SET, key("other/%u", i), .value = ZEROS(1));
+}
+
+static void first_victims_of_a_limit_are_its_idle_files(void **state)
+{
+    (void)state;
+    open_large_store_with_limit();
+    put_files("a", 0, FITS / 10);
+    for (unsigned file = FITS / 10; file < FITS + FITS / 4; file++) {
+        for (unsigned hot = 0; hot < FITS / 10; hot++)
+            DO(GET, key("a/%u", hot));
+        put_files("a", file, file + 1);
+    }
+    assert_in_range(limit_at("a")->evicted, FITS / 4, FITS / 3);
+}
+
+static unsigned probes;
+
+static bool count_probe(struct store_holder *holder, uint64_t id, bool recall)
+{
+    (void)holder, (void)id;
+    probes += recall;
+    return false;
+}
+
+static bool wants_nothing(struct store_holder *holder, uint64_t id)
+{
+    (void)holder, (void)id;
+    return false;
+}
+
+/* A hand that evicts passes the directory once for each eighth of it, however small the writes are. */
+static void probes_of_a_limit_follow_its_growth(void **state)
+{
+    struct store_holder holder = {.wants = wants_nothing, .is_cached = count_probe};
+    (void)state;
+    open_limited(EVICT_LRU);
+    assert_int_equal(SETTING(key("a"), XATTR_EVICT, "unit"), 0);
+    DO(MKDIR, key("a/unit"));
+    put_files("a/unit", 0, FITS / 2);
+    cache.store.holder = &holder;
+    probes = 0;
+    for (unsigned i = 0; i < MAX / 4 / 10; i++)
+        DO(APPEND, key("a/log"), .value = ZEROS(10));
+    assert_in_range(probes, 1, 4 * FITS / 2);
+
+    probes = 0;
+    for (unsigned i = 0; i < FITS; i++) {
+        DO(SET, key("a/temporary"), .value = ZEROS(SIZE));
+        DO(UNLINK, key("a/temporary"));
+    }
+    assert_in_range(probes, 0, FITS / 2 + 3);
+    cache.store.holder = NULL;
+}
+
+static void growth_of_a_limit_does_not_walk_a_large_unit(void **state)
+{
+    struct store_holder holder = {.wants = wants_nothing, .is_cached = count_probe};
+    (void)state;
+    open_limited(EVICT_LRU);
+    set_limit("large", "4000000");
+    assert_int_equal(SETTING(key("large"), XATTR_EVICT, "unit"), 0);
+    DO(MKDIR, key("large/unit"));
+    put_files("large/unit", 0, 1900);
+    cache.store.holder = &holder;
+    probes = 0;
+    for (unsigned i = 0; i < 2000; i++)
+        DO(APPEND, key("large/log"), .value = ZEROS(1000));
+    cache.store.holder = NULL;
+    assert_in_range(probes, 0, 10);
+}
+
+static void directory_that_grows_and_shrinks_does_not_age_its_files(void **state)
+{
+    (void)state;
+    open_large_store_with_limit();
+    put_files("a", 0, FITS / 2);
+    uint64_t ticks = cache.store.evict.lrulfu.ticks;
+    for (unsigned i = 0; i < 50; i++) {
+        DO(SET, key("a/temporary"), .value = ZEROS(1));
+        DO(SET, key("a/temporary"), .value = ZEROS(MAX / 3));
+        DO(UNLINK, key("a/temporary"));
+    }
+    assert_in_range(lrulfu_idleness(&cache.store.evict.lrulfu, inode_at("a/0")), 4,
+                    4 + cache.store.evict.lrulfu.ticks - ticks);
 }
 
 static void lfu_evicts_the_newest_files_of_a_limit_last(void **state)
@@ -570,6 +663,10 @@ int main(void)
         LIMIT_TEST(growing_file_displaces_less_than_half),
         LIMIT_TEST(write_that_cannot_fit_evicts_nothing),
         cmocka_unit_test(packages_stay_whole_beside_hot_files),
+        LIMIT_TEST(first_victims_of_a_limit_are_its_idle_files),
+        LIMIT_TEST(probes_of_a_limit_follow_its_growth),
+        LIMIT_TEST(growth_of_a_limit_does_not_walk_a_large_unit),
+        LIMIT_TEST(directory_that_grows_and_shrinks_does_not_age_its_files),
         LIMIT_TEST(lfu_evicts_the_newest_files_of_a_limit_last),
         LIMIT_TEST(symlinks_and_emptied_directories_cannot_fill_a_limit),
         LIMIT_TEST(volatile_ttl_evicts_only_expiring_files),

@@ -217,7 +217,7 @@ static void entry_in_the_cache_of_a_mount_gets_time_to_be_used(void **state)
     }
 }
 
-enum { PACKAGES = 40, PACKAGE_FILES = CAPACITY / 16 };
+enum { PACKAGES = 40, PACKAGE_FILES = CAPACITY / 16, SEEDS = 5 };
 
 /* The ids of the packages whose attributes a kernel has cached, or 0. */
 static uint64_t cached_packages[PACKAGES];
@@ -246,20 +246,27 @@ static bool walk_into_package(unsigned package)
     return true;
 }
 
-/* One host reads a package from its kernel's cache, while another one fills the store with further packages. */
+/* One host reads a package from its kernel's cache, while another one fills the store with further packages. The store
+ * is never half full with the smaller limit, so the store's hand probes nothing. */
 static void entry_that_a_mount_reads_from_its_cache_is_kept(void **state)
 {
+    static const struct {
+        const char *limit;
+        unsigned files;
+    } cases[] = {{NULL, PACKAGE_FILES}, {"1900kb", PACKAGE_FILES}, {"475kb", PACKAGE_FILES / 4}};
     struct store_holder holder = {
         .wants = wants_nothing, .is_cached = has_cached_package, .query_open_inodes = ignore_query};
-    for (unsigned i = 0; i < 4; i++, cache_close(state)) {
-        cache_open(policies[i / 2]);
+    for (unsigned run = 0; run < 6 * SEEDS; run++, cache_close(state)) {
+        unsigned i = run % 6;
+        cache_open(policies[i % 2]);
+        cache.store.evict.lrulfu.random *= 2 * run + 1;
         DO(MKDIR, key("c"));
-        if (i & 1)
-            assert_int_equal(SETTING(key("c"), XATTR_LIMIT, "1900kb"), 0);
+        if (cases[i / 2].limit)
+            assert_int_equal(SETTING(key("c"), XATTR_LIMIT, cases[i / 2].limit), 0);
         memset(cached_packages, 0, sizeof cached_packages);
         cache.store.holder = &holder;
         for (unsigned package = 0; package < PACKAGES; package++, advance_ms(100)) {
-            for (unsigned file = 0; file < PACKAGE_FILES; file++) {
+            for (unsigned file = 0; file < cases[i / 2].files; file++) {
                 unpack("c/tmp", file, file + 1);
                 assert_true(!package || walk_into_package(0));
             }
@@ -271,6 +278,26 @@ static void entry_that_a_mount_reads_from_its_cache_is_kept(void **state)
             kept += exists(key("c/%u", package));
         assert_in_range(kept, 12, 18);
         cache.store.holder = NULL;
+    }
+}
+
+static void large_write_after_a_pause_keeps_the_entry_that_a_mount_has_cached(void **state)
+{
+    struct store_holder holder = {
+        .wants = wants_nothing, .is_cached = has_cached_package, .query_open_inodes = ignore_query};
+    for (unsigned used = 0; used < 14; used++, cache_close(state)) {
+        cache_open(EVICT_LFU);
+        memset(cached_packages, 0, sizeof cached_packages);
+        for (unsigned package = 0; package < 14; package++) {
+            unpack("c/tmp", 0, PACKAGE_FILES);
+            DO(RENAME, key("c/tmp"), .target = key("c/%u", package));
+        }
+        cache.store.holder = &holder;
+        assert_true(walk_into_package(used));
+        advance_ms(6000);
+        DO(SET, key("large"), .value = ZEROS(LIMIT * 2 / 3));
+        cache.store.holder = NULL;
+        assert_true(exists(key("c/%u", used)));
     }
 }
 
@@ -635,6 +662,7 @@ int main(void)
         cmocka_unit_test(entry_that_was_just_looked_up_is_evicted_last),
         cmocka_unit_test(entry_in_the_cache_of_a_mount_gets_time_to_be_used),
         cmocka_unit_test(entry_that_a_mount_reads_from_its_cache_is_kept),
+        cmocka_unit_test(large_write_after_a_pause_keeps_the_entry_that_a_mount_has_cached),
         cmocka_unit_test_teardown(module_counts_once_towards_the_spared_share, cache_close),
         cmocka_unit_test_teardown(complete_new_entries_do_not_displace_one_in_use, cache_close),
         cmocka_unit_test_teardown(lookups_do_not_displace_an_entry_that_is_being_filled, cache_close),
