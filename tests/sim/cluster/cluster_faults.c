@@ -73,7 +73,7 @@ void faults_lose_session(struct sim_conn *conn)
     if (!resumable || resumable->lease_ms || conn->primary->store.role.is_replica || !sim_fault_occurs(3))
         return;
     cluster_trace("shard %u discards the session of %s", conn->primary->shard->number, conn->session->client);
-    conn->primary->shard->sessions[sim_user_of(conn)->number].may_be_lost = true;
+    conn->primary->shard->sessions[sim_user_of(conn)->number] = (struct sim_session){true, conn->session->id};
     cluster.result.counts.lost_sessions++;
     resumable->is_closing = true;
 }

@@ -98,7 +98,8 @@ struct sim_shard {
     struct primary *former;  /* the most recently deposed primary */
     bool has_joined;
     struct sim_session {
-        bool may_be_lost; /* the session was discarded */
+        bool may_be_lost;      /* the session was discarded */
+        uint64_t discarded_id; /* of the last session that was discarded, or 0 */
     } sessions[SIM_USERS];
     uint64_t memory_bytes_max;
     enum evict_policy policy;

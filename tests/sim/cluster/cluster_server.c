@@ -126,6 +126,8 @@ static void track_session(struct sim_conn *conn)
     struct actor *user = sim_user_of(conn);
     struct sim_session *tracked = &primary->shard->sessions[user->number];
     bool is_new = conn->session->started_ms == cluster.now_ms;
+    /* A deposed primary still has a session that its successor has discarded, but not the replies of the next one. */
+    tracked->may_be_lost |= primary->is_deposed && conn->session->id == tracked->discarded_id;
     bool was_lost = tracked->may_be_lost;
     user->lost_sessions += was_lost;
     tracked->may_be_lost &= primary->is_deposed;
