@@ -23,8 +23,10 @@ struct victim {
     uint64_t id;    /* of the inode, or of the model's file in it, which a mount may cache under another link */
     char key[SIM_KEY_BYTES];
     int64_t evicted_ms;
-    uint64_t ancestors[ANCESTORS_MAX]; /* ids of the directories above all its names */
-    bool has_contents;                 /* it is a dN/s that contains t */
+    uint64_t ancestors[ANCESTORS_MAX];  /* ids of the directories above all its names */
+    bool has_contents;                  /* it is a dN/s that contains t */
+    bool was_incomplete;                /* it is an empty directory that had lost a file */
+    uint64_t successors[ANCESTORS_MAX]; /* if so: ids of the next directory with its key, and of those above that */
     bool is_committed;
     /* The request that caused the eviction, until its recalls are acknowledged: */
     const struct sim_conn *conn;
@@ -34,6 +36,7 @@ struct victim {
 
 WRAPPED(evict_next);
 WRAPPED(eviction_free_memory);
+WRAPPED(entries_after_add);
 WRAPPED(entries_check_rename);
 
 /* Iterates over all victims of the run, starting with NULL. */
@@ -138,6 +141,15 @@ static bool is_locked(const struct primary *primary, uint64_t id)
     return false;
 }
 
+static bool has_lost_file(const struct inode *dir)
+{
+    for (struct victim *victim = NULL; (victim = next_victim(victim));)
+        for (size_t i = 0; i < ANCESTORS_MAX; i++)
+            if (victim->ancestors[i] == dir->id || victim->successors[i] == dir->id)
+                return true;
+    return false;
+}
+
 static void record_victim(const struct primary *primary, const struct inode *inode)
 {
     const struct store *store = &primary->store;
@@ -147,7 +159,9 @@ static void record_victim(const struct primary *primary, const struct inode *ino
                             .index = store->state.index + 1,
                             .id = (file ? file : inode)->id,
                             .evicted_ms = cluster.now_ms,
-                            .has_contents = parent};
+                            .has_contents = parent,
+                            .was_incomplete =
+                                inode_is_dir(inode) && !dir_count(inode_dir(inode)) && has_lost_file(inode)};
     size_t count = 0;
     for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
         for (const struct inode *dir = name->dir; dir && count < ANCESTORS_MAX; dir = inode_dir_parent(dir))
@@ -245,17 +259,29 @@ int __wrap_eviction_free_memory(struct store *store, struct memory_need *need)
     return rc == -EINPROGRESS && cluster.bug == CLUSTER_TARGET_NEVER_YIELDS ? -ENOSPC : rc;
 }
 
-/* A rename may fail as incomplete only if something below the directory was evicted. */
+/* The next directory with the key of an incomplete victim inherits its loss (entries_record_lost). */
+void __wrap_entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode)
+{
+    __real_entries_after_add(exec, dir, inode);
+    if (!entries_are_used(exec->store) || !inode_is_dir(inode) || inode_btime_ns(inode) != exec->now_ns)
+        return;
+    for (struct victim *victim = NULL; (victim = next_victim(victim));) {
+        if (!victim->was_incomplete || victim->successors[0] || &victim->primary->store != exec->store ||
+            strcmp(victim->key, key_of(inode)) != 0)
+            continue;
+        size_t count = 0;
+        for (const struct inode *above = inode; above && count < ANCESTORS_MAX; above = inode_dir_parent(above))
+            victim->successors[count++] = above->id;
+    }
+}
+
+/* A rename may fail as incomplete only if the directory has lost a file, or has inherited such a loss. */
 int __wrap_entries_check_rename(struct exec *exec, const struct inode *inode, bool to_top_level)
 {
     int rc = __real_entries_check_rename(exec, inode, to_top_level);
-    bool has_lost_file = false;
     if (rc == 0)
         return 0;
-    for (struct victim *victim = NULL; (victim = next_victim(victim));)
-        for (size_t i = 0; i < ANCESTORS_MAX; i++)
-            has_lost_file |= victim->ancestors[i] == inode->id;
-    if (!has_lost_file)
+    if (!has_lost_file(inode))
         cluster_violation("%s cannot be renamed, although it has lost nothing", key_of(inode));
     cluster.incomplete_ms = cluster.now_ms;
     cluster.result.counts.incomplete_renames++;
