@@ -21,6 +21,7 @@ struct dir_limit {
     uint64_t peak_bytes;      /* usage up to which growth has advanced the prober */
     uint64_t unqueried_bytes; /* written since the last call of open_inodes_query for this limit */
     bool is_overdrawn;        /* it is in eviction.overdrawn */
+    bool is_charged;          /* it is in eviction.charged */
     size_t charge_index;      /* a hint: the limit's position in eviction.limit_charges */
     int64_t next_warning_ms;  /* a rejection is not logged before this time */
     int64_t exhausted_ms;     /* when a search last found no victim */

@@ -349,6 +349,8 @@ void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges)
     for (size_t i = 0; has_charges && i < eviction->limit_charges.len / sizeof *sums; i++) {
         struct dir_limit *limit = radix_find(&exec->tree->limits, sums[i].limit_id);
         count_in_period(&limit->recent, evictable_capacity(exec->store, limit), sums[i].bytes, exec->now_ns);
+        if (!limit->is_charged)
+            limit->is_charged = buf_append(&eviction->charged, &limit->id, sizeof limit->id) == 0;
     }
 }
 

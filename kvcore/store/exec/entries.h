@@ -58,7 +58,8 @@ const struct inode *entries_find_large(const struct store *store, const struct i
 /* Dissolves the entry with this id if it is large, and returns whether it did. */
 bool entries_dissolve_if_large(struct store *store, uint64_t id);
 
-/* Counts an admitted write for the periods (evict_recent) of the store and, if it `has_charges`, of its limits. */
+/* Counts an admitted write for the periods (evict_recent) of the store and, if it `has_charges`, of its limits. Also
+ * records those limits for eviction_prepare. */
 void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges);
 
 /* The files that one eviction takes last. */

@@ -757,24 +757,25 @@ static void prepare_store(struct store *store)
 static void prepare_limits(struct store *store)
 {
     const struct tree *tree = store->state.tree;
-    const struct buf *sums = &store->eviction.limit_charges;
-    BUF_FOREACH(const struct limit_charge, sum, sums) {
-        struct dir_limit *limit = radix_find(&tree->limits, sum->limit_id);
+    struct buf *charged = &store->eviction.charged;
+    BUF_FOREACH(const uint64_t, id, charged) {
+        struct dir_limit *limit = radix_find(&tree->limits, *id);
         if (!limit)
             continue;
+        limit->is_charged = false;
         uint64_t grown_bytes = measure_growth(&limit->peak_bytes, dir_limit_used(tree, limit), limit->max_bytes);
-        if ((!grown_bytes && limit->prober.due_bytes <= 0) || dir_limit_is_removed(tree, limit))
+        if ((!grown_bytes && limit->prober.due_bytes <= 0) || !entries_are_used(store) ||
+            dir_limit_is_removed(tree, limit))
             continue;
         struct chooser chooser = chooser_of(store, NULL, limit);
         evict_probe_below(&store->evict, tree, &chooser.owner, tree_find(tree, limit->id), &limit->prober, grown_bytes,
-                          SCAN_STEPS_MAX / (sums->len / sizeof *sum) + EVICT_WINDOW);
+                          SCAN_STEPS_MAX / (charged->len / sizeof *id) + EVICT_WINDOW);
     }
+    charged->len = 0;
 }
 
 void eviction_prepare(struct store *store)
 {
     prepare_store(store);
-    if (entries_are_used(store))
-        prepare_limits(store);
-    store->eviction.limit_charges.len = 0;
+    prepare_limits(store);
 }

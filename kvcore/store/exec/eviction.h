@@ -84,7 +84,8 @@ struct eviction {
     uint64_t scan_steps;         /* steps that the clock hand still has to take for that growth */
     uint64_t unprobed_bytes;     /* LFU: charges that were evicted since the spared entries were last probed */
 
-    struct buf charges, limit_charges;   /* of the last write that had any; eviction_prepare clears the latter */
+    struct buf charges, limit_charges;   /* of the last write that had any */
+    struct buf charged;                  /* LRU and LFU: ids of the limits that were charged since eviction_prepare */
     struct dir_limit *current_limit;     /* the limit for which a victim is being removed, or NULL */
     struct limit_charge reserved_charge; /* like reserved_bytes, below a limit */
     struct buf overdrawn;                /* ids of the limits that a script has exceeded */

@@ -13,6 +13,7 @@ void eviction_close(struct eviction *eviction)
     buf_close(&eviction->request_ids);
     buf_close(&eviction->charges);
     buf_close(&eviction->limit_charges);
+    buf_close(&eviction->charged);
     buf_close(&eviction->overdrawn);
     radix_close(&eviction->displaced, &eviction->mem);
     radix_close(&eviction->draining[0].sizes, &eviction->mem);

@@ -486,6 +486,20 @@ static void scripts_repay_every_limit_that_they_exceed(void **state)
                             "$-1");
 }
 
+static void script_starts_the_probes_of_every_limit_that_it_fills(void **state)
+{
+    (void)state;
+    open_large_store_with_limit();
+    set_limit("b", "200000");
+    cache.store.options.allows_scripts = true;
+    for (unsigned i = 0; i < FITS * 3 / 4; i++)
+        assert_string_equal(redis("EVAL local\tn=redis.call('incr','n')redis.call('set','a/'..n,ARGV[1])"
+                                  "redis.call('set','b/'..n,ARGV[1]) 0 #904"),
+                            "$-1");
+    assert_in_range(lrulfu_idleness(&cache.store.evict.lrulfu, inode_at("a/1")), 2, 4);
+    assert_in_range(lrulfu_idleness(&cache.store.evict.lrulfu, inode_at("b/1")), 2, 4);
+}
+
 static void transaction_is_charged_only_what_grows(void **state)
 {
     (void)state;
@@ -673,6 +687,7 @@ int main(void)
         LIMIT_TEST(lowered_limit_accepts_writes_and_shrinks_in_steps),
         LIMIT_TEST(large_write_yields_and_keeps_the_room_that_it_has_made),
         LIMIT_TEST(scripts_exceed_a_limit_only_briefly),
+        LIMIT_TEST(script_starts_the_probes_of_every_limit_that_it_fills),
         LIMIT_TEST(scripts_repay_every_limit_that_they_exceed),
         LIMIT_TEST(transaction_is_charged_only_what_grows),
         LIMIT_TEST(expired_directory_has_no_limit),
