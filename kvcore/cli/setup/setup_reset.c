@@ -302,9 +302,8 @@ static int check_remainder(struct setup *setup, bool has_own_server)
             return errmsg_set(&setup->errmsg, -EINVAL,
                               "kvcored.conf is missing or does not come from kv setup; nothing was changed. Omit "
                               "--delete-data, and then stop kvcored and delete its data yourself");
-        setup_report(setup,
-                     "kept the service kvcored, its key and its data, because kvcored.conf is missing or does not "
-                     "come from kv setup");
+        setup_report(setup, "kept the service kvcored and its files, because kvcored.conf is missing or does not come "
+                            "from kv setup");
     }
     if (setup->delete_data && access(OLD_DATA_DIR, F_OK) == 0)
         setup_report(setup, "kept " OLD_DATA_DIR ", which has the data from before a restore; delete it yourself");
