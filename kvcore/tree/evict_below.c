@@ -10,10 +10,9 @@ enum {
     HAND_PASSES_BEFORE_LAST = 5,
     HAND_PASSES_WITH_LATE = HAND_PASSES_BEFORE_LAST + 4,
     HAND_PASSES_MAX = HAND_PASSES_WITH_LATE + 4,
-    /* The prober ages no file beyond this, and so hardly any under LFU. The store's hand would otherwise take the files
-     * of a directory that often grows and shrinks before colder ones. */
+    /* The prober ages no file beyond this, and none under LFU. The store's hand would otherwise take the files of a
+     * directory that often grows and shrinks before colder ones. */
     PROBER_IDLENESS_MAX = 2 * PROBE_AGE_MIN,
-    PROBER_UNIT_NAMES_MAX = 1024, /* the prober does not walk a larger unit, because that would stall a write */
 };
 
 static enum inode_class classify_name(const struct evict_search *search, const struct dentry *name)
@@ -54,11 +53,11 @@ static void save_position(struct evict_position *position, const struct dentry *
     memcpy(position->name, name->name, name->name_len);
 }
 
-/* Returns the next name of a pass, or NULL at its end. Skips the contents of a candidate. */
-static const struct dentry *next_name(const struct inode *top, const struct dentry *name, enum inode_class kind)
+/* Returns the next name of a pass, or NULL at its end. Skips the contents of a directory unless `enters` is set. */
+static const struct dentry *next_name(const struct inode *top, const struct dentry *name, bool enters)
 {
     const struct dentry *next = NULL;
-    if (kind != CLASS_CANDIDATE && inode_is_dir(dentry_inode(name)))
+    if (enters && inode_is_dir(dentry_inode(name)))
         next = dir_next(inode_dir(dentry_inode(name)), NULL);
     while (!next && !(next = dir_next(inode_dir(name->dir), name)) && name->dir != top)
         name = inode_dir_dentry(name->dir);
@@ -79,18 +78,25 @@ static void end_hand_pass(struct evict_hand *hand)
                                                                                    : HAND_PASSES_MAX;
 }
 
-/* Ages a candidate up to `idleness_max`, and probes it if it is nearing eviction. An access reaches a unit's counter
- * only through members that have aged too. Under LRU one tick suffices for that, so an idle unit is not walked again.
- * Returns the number of members visited. */
-static uint64_t age_candidate(const struct evict_search *search, const struct dentry *top_name, unsigned idleness_max)
+static bool is_probe_due(struct lrulfu *lrulfu, unsigned idleness)
+{
+    return lrulfu->kind == LRULFU_LRU ? idleness >= PROBE_AGE_MIN : lrulfu_one_in(lrulfu, LFU_PROBE_PERIOD);
+}
+
+/* Ages a candidate, and probes it if it is nearing eviction. An access reaches a unit's counter only through members
+ * that have aged too. Under LRU one tick suffices for that, so an idle unit is not walked again once it has been
+ * probed. Its idleness does not show that, because the store's ticks age it too. Returns the number of members
+ * visited. */
+static uint64_t age_candidate(const struct evict_search *search, const struct dentry *top_name)
 {
     struct lrulfu *lrulfu = &search->evict->lrulfu;
     struct inode *top = dentry_inode(top_name);
     unsigned idleness = lrulfu_idleness(lrulfu, top);
     bool is_lru = lrulfu->kind == LRULFU_LRU;
-    bool ages = idleness < idleness_max && (is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_WINDOW));
-    bool probes = is_lru ? idleness >= PROBE_AGE_MIN : lrulfu_one_in(lrulfu, LFU_PROBE_PERIOD);
-    bool walks = inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN : ages || probes);
+    bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_WINDOW);
+    bool probes = is_probe_due(lrulfu, idleness);
+    bool walks =
+        inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN || !(top->flags & INODE_PROBED) : ages || probes);
     uint64_t visited = 0;
     for (const struct dentry *name = top_name; name; name = walks ? tree_next_in_subtree(top, name) : NULL, visited++) {
         if (ages)
@@ -98,6 +104,8 @@ static uint64_t age_candidate(const struct evict_search *search, const struct de
         if (probes)
             search->owner->probe(search->owner, dentry_inode(name));
     }
+    if (is_lru && probes && visited > 1)
+        top->flags |= INODE_PROBED;
     return visited - 1;
 }
 
@@ -184,13 +192,13 @@ static bool step_hand(const struct evict_search *search, const struct inode *top
     bool is_candidate = count_name(search, hand, name, kind) && search->evicts;
     bool is_complete = is_candidate && is_in_window(hand, name); /* there are too few candidates to fill it */
     if (is_candidate && !is_complete) {
-        cost += search->evict->lrulfu.kind == LRULFU_NONE ? 0 : age_candidate(search, name, LRULFU_MAX + 1);
+        cost += search->evict->lrulfu.kind == LRULFU_NONE ? 0 : age_candidate(search, name);
         hand->window[hand->window_len++] = (struct evict_name){name->dir->id, dentry_inode(name)->id};
         is_complete = hand->window_len == EVICT_WINDOW;
     }
     if (kind == CLASS_CANDIDATE && search->evicts && search->evict->lrulfu.kind != LRULFU_NONE)
         evict_probe_if_entry(search, dentry_inode(name));
-    const struct dentry *next = next_name(top, name, kind);
+    const struct dentry *next = next_name(top, name, kind != CLASS_CANDIDATE);
     if (!next)
         end_hand_pass(hand);
     *at = next ? next : dir_next(inode_dir(top), NULL);
@@ -223,37 +231,29 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
     return victim;
 }
 
-/* Counts the name and those below it. Stops above PROBER_UNIT_NAMES_MAX. */
-static uint64_t count_names(const struct dentry *name)
-{
-    const struct inode *top = dentry_inode(name);
-    uint64_t count = 1;
-    while (inode_is_dir(top) && count <= PROBER_UNIT_NAMES_MAX && (name = tree_next_in_subtree(top, name)))
-        count++;
-    return count;
-}
-
+/* The prober visits a unit's members one by one, so that a large unit does not stall a write. */
 void evict_probe_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
                        struct evict_prober *prober, uint64_t grown_bytes, uint64_t steps)
 {
     const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
     const struct dentry *at = resume_at(tree, top, &prober->position);
+    struct lrulfu *lrulfu = &evict->lrulfu;
     int64_t pass_bytes = (int64_t)file_counts_bytes(tree, top);
     prober->due_bytes = MIN(MAX(prober->due_bytes, -pass_bytes) + (int64_t)grown_bytes * EVICT_WINDOW, pass_bytes);
-    while (at && steps > 0 && prober->due_bytes > 0) {
+    for (; at && steps > 0 && prober->due_bytes > 0; steps--) {
         struct inode *inode = dentry_inode(at);
         enum inode_class kind = classify_name(&search, at);
-        uint64_t cost = 1, bytes = file_counts_charge(inode);
-        if (kind == CLASS_CANDIDATE) {
-            cost = count_names(at);
-            if (cost <= PROBER_UNIT_NAMES_MAX && allows(&search, owner->priority(owner, inode)))
-                cost += age_candidate(&search, at, PROBER_IDLENESS_MAX);
-            evict_probe_if_entry(&search, inode);
-            bytes = file_counts_subtree_bytes(tree, inode);
+        if (kind == CLASS_UNIT_MEMBER || (kind == CLASS_CANDIDATE && allows(&search, owner->priority(owner, inode)))) {
+            unsigned idleness = lrulfu_idleness(lrulfu, inode);
+            if (lrulfu->kind == LRULFU_LRU && idleness < PROBER_IDLENESS_MAX)
+                lrulfu_age(lrulfu, inode);
+            if (is_probe_due(lrulfu, idleness))
+                owner->probe(owner, inode);
         }
-        prober->due_bytes -= (int64_t)bytes;
-        steps -= MIN(cost, steps);
-        at = next_name(top, at, kind);
+        if (kind == CLASS_CANDIDATE)
+            evict_probe_if_entry(&search, inode);
+        prober->due_bytes -= (int64_t)file_counts_charge(inode);
+        at = next_name(top, at, true);
         at = at ? at : dir_next(inode_dir(top), NULL);
     }
     if (at)

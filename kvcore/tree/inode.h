@@ -54,7 +54,7 @@ enum inode_flag {
 
     INODE_EXT = 1 << 5,
     INODE_ROPE = 1 << 6,   /* the value is ext->rope, not inline */
-    INODE_PROBED = 1 << 7, /* eviction invalidated the attributes in an embedded mount; not accessed since */
+    INODE_PROBED = 1 << 7, /* not accessed since eviction probed it in an embedded mount, or probed it as a unit */
 };
 
 enum {

@@ -72,8 +72,10 @@ static void update_ancestors(const struct lrulfu *lrulfu, const struct inode *in
     unsigned idleness = lrulfu_idleness(lrulfu, inode), left = NAMES_MAX;
     for (const struct dentry *name = inode_first_dentry(inode); name && left--; name = inode_next_dentry(name))
         for (const struct dentry *up = name; up && lrulfu_idleness(lrulfu, up->dir) > idleness;
-             up = inode_dir_dentry(up->dir))
+             up = inode_dir_dentry(up->dir)) {
             lrulfu_cap_idleness(lrulfu, up->dir, idleness);
+            up->dir->flags &= (uint8_t)~INODE_PROBED;
+        }
 }
 
 /* Caps the ages of `count` inodes. After a pass, the cursor pauses until the oldest inode needs it again, which in a

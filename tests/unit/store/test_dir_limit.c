@@ -347,9 +347,10 @@ static void probes_of_a_limit_follow_its_growth(void **state)
     cache.store.holder = NULL;
 }
 
-static void growth_of_a_limit_does_not_walk_a_large_unit(void **state)
+static void one_write_probes_only_a_part_of_a_large_unit(void **state)
 {
     struct store_holder holder = {.wants = wants_nothing, .is_cached = count_probe};
+    unsigned total = 0;
     (void)state;
     open_limited(EVICT_LRU);
     set_limit("large", "4000000");
@@ -357,11 +358,81 @@ static void growth_of_a_limit_does_not_walk_a_large_unit(void **state)
     DO(MKDIR, key("large/unit"));
     put_files("large/unit", 0, 1900);
     cache.store.holder = &holder;
-    probes = 0;
-    for (unsigned i = 0; i < 2000; i++)
-        DO(APPEND, key("large/log"), .value = ZEROS(1000));
+    for (unsigned i = 0; i < 20; i++, total += probes) {
+        probes = 0;
+        DO(APPEND, key("large/log"), .value = ZEROS(100000));
+        assert_in_range(probes, 0, 300);
+    }
     cache.store.holder = NULL;
-    assert_in_range(probes, 0, 10);
+    assert_true(total >= 1900);
+}
+
+static uint64_t cached_id; /* the file that a kernel has cached, or 0 */
+
+static bool has_cached_file(struct store_holder *holder, uint64_t id, bool recall)
+{
+    (void)holder;
+    if (id != cached_id)
+        return false;
+    cached_id = recall ? 0 : id;
+    return true;
+}
+
+/* The store sees the read only if the kernel lacks the file. */
+static void read_through_cache(const char *file)
+{
+    if (!cached_id)
+        DO(GET, key("%s", file));
+    cached_id = inode_at(file)->id;
+}
+
+/* Uses files outside the limit until a tick ends, which makes all files below it idler. */
+static void end_tick(void)
+{
+    static unsigned next;
+    for (uint64_t ticks = cache.store.evict.lrulfu.ticks; cache.store.evict.lrulfu.ticks == ticks;)
+        DO(GET, key("other/%u", next++ % (50 * FITS)));
+}
+
+/* One host reads a file of the first unit from its cache, while another one writes units of `files` files. Meanwhile
+ * the store's ticks make all units idler than the limit's hand alone would. */
+static void read_first_unit_beside_others(unsigned first_files, unsigned units, unsigned files)
+{
+    static struct store_holder holder = {.wants = wants_nothing, .is_cached = has_cached_file};
+    open_large_store_with_limit();
+    set_limit("units", "4000000");
+    assert_int_equal(SETTING(key("units"), XATTR_EVICT, "unit"), 0);
+    DO(MKDIR, key("units/first"));
+    put_files("units/first", 0, first_files);
+    cached_id = 0;
+    cache.store.holder = &holder;
+    for (unsigned i = 0; i < units * files; i++) {
+        read_through_cache("units/first/7");
+        if (i % 15 == 0)
+            end_tick();
+        DO(SET, key("units/%u/%u", i / files, i % files), .value = ZEROS(10000));
+    }
+}
+
+/* The limit holds so few units that its hand passes all of them several times within one request. */
+static void first_evictions_keep_the_unit_that_a_mount_reads_from_its_cache(void **state)
+{
+    for (unsigned first_files = 20; first_files < 2000; first_files *= 60, cache_close(state)) {
+        read_first_unit_beside_others(first_files, 10, 70);
+        cache.store.holder = NULL;
+        assert_int_equal(count_files("units/first", 0, first_files), first_files);
+        assert_false(exists(key("units/0")));
+    }
+}
+
+static void large_write_keeps_the_unit_that_a_mount_reads_from_its_cache(void **state)
+{
+    for (unsigned units = 35; units < 40; units += 2, cache_close(state)) {
+        read_first_unit_beside_others(20, units, 20);
+        DO(SET, key("units/large"), .value = ZEROS(1500000));
+        cache.store.holder = NULL;
+        assert_int_equal(count_files("units/first", 0, 20), 20);
+    }
 }
 
 static void directory_that_grows_and_shrinks_does_not_age_its_files(void **state)
@@ -679,7 +750,9 @@ int main(void)
         cmocka_unit_test(packages_stay_whole_beside_hot_files),
         LIMIT_TEST(first_victims_of_a_limit_are_its_idle_files),
         LIMIT_TEST(probes_of_a_limit_follow_its_growth),
-        LIMIT_TEST(growth_of_a_limit_does_not_walk_a_large_unit),
+        LIMIT_TEST(one_write_probes_only_a_part_of_a_large_unit),
+        cmocka_unit_test(first_evictions_keep_the_unit_that_a_mount_reads_from_its_cache),
+        cmocka_unit_test(large_write_keeps_the_unit_that_a_mount_reads_from_its_cache),
         LIMIT_TEST(directory_that_grows_and_shrinks_does_not_age_its_files),
         LIMIT_TEST(lfu_evicts_the_newest_files_of_a_limit_last),
         LIMIT_TEST(symlinks_and_emptied_directories_cannot_fill_a_limit),
