@@ -160,8 +160,8 @@ static void record_victim(const struct primary *primary, const struct inode *ino
                             .id = (file ? file : inode)->id,
                             .evicted_ms = cluster.now_ms,
                             .has_contents = parent,
-                            .was_incomplete =
-                                inode_is_dir(inode) && !dir_count(inode_dir(inode)) && has_lost_file(inode)};
+                            .was_incomplete = inode_is_dir(inode) && !dir_count(inode_dir(inode)) &&
+                                              dir_policy_flags(inode) & DIR_INCOMPLETE && has_lost_file(inode)};
     size_t count = 0;
     for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name))
         for (const struct inode *dir = name->dir; dir && count < ANCESTORS_MAX; dir = inode_dir_parent(dir))
@@ -263,7 +263,8 @@ int __wrap_eviction_free_memory(struct store *store, struct memory_need *need)
 void __wrap_entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode)
 {
     __real_entries_after_add(exec, dir, inode);
-    if (!entries_are_used(exec->store) || !inode_is_dir(inode) || inode_btime_ns(inode) != exec->now_ns)
+    if (!entries_are_used(exec->store) || !inode_is_dir(inode) || inode_btime_ns(inode) != exec->now_ns ||
+        dir_count(inode_dir(inode)))
         return;
     for (struct victim *victim = NULL; (victim = next_victim(victim));) {
         if (!victim->was_incomplete || victim->successors[0] || &victim->primary->store != exec->store ||
