@@ -1,4 +1,5 @@
 /* The history of the users' calls, with the interval in which each call may have taken effect. */
+#include "kvcore/base/buf_array.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
 static const int64_t STILL_RUNNING = INT64_MAX; /* as a call's end time */
@@ -45,7 +46,7 @@ void calls_end_renames(void)
 {
     if (!cluster.has_running_rename || may_rename_be_orphaned())
         return;
-    for (struct call *call = calls(); call < calls() + call_count(); call++)
+    BUF_FOREACH(struct call, call, &cluster.calls)
         if (call->ended_ms == STILL_RUNNING)
             call->ended_ms = cluster.now_ms;
     cluster.has_running_rename = false;
@@ -54,7 +55,9 @@ void calls_end_renames(void)
 int64_t calls_renaming_since_ms(unsigned path, bool has_links)
 {
     int64_t since_ms = INT64_MAX;
-    for (const struct call *call = calls(); cluster.has_running_rename && call < calls() + call_count(); call++) {
+    if (!cluster.has_running_rename)
+        return since_ms;
+    BUF_FOREACH(const struct call, call, &cluster.calls) {
         bool affects = call->path == path || call->other == path || has_links;
         if (call->ended_ms == STILL_RUNNING && affects && call->started_ms < since_ms)
             since_ms = call->started_ms;
@@ -64,7 +67,7 @@ int64_t calls_renaming_since_ms(unsigned path, bool has_links)
 
 void calls_prolong_expiries(int64_t ms)
 {
-    for (struct call *call = calls(); call < calls() + call_count(); call++)
+    BUF_FOREACH(struct call, call, &cluster.calls)
         if (call->kind == CALL_EXPIRED && call->ended_ms >= cluster.now_ms - ms - cluster.skew_ms)
             call->ended_ms += ms;
 }
@@ -72,7 +75,7 @@ void calls_prolong_expiries(int64_t ms)
 int64_t calls_last_replaced_ms(unsigned path)
 {
     int64_t last_ms = 0;
-    for (const struct call *call = calls(); call < calls() + call_count(); call++) {
+    BUF_FOREACH(const struct call, call, &cluster.calls) {
         bool sets = (call->kind == CALL_SET || call->kind == CALL_PUBLISH) && call->path == path;
         bool links = call->kind >= CALL_RENAME && call->kind <= CALL_LINK && call->other == path && call->path != path;
         if ((sets || links) && call->outcome == CALL_DONE && call->started_ms > last_ms)
@@ -93,7 +96,7 @@ uint64_t calls_recent_id(unsigned skipped)
  * of that rename. */
 static void extend_expiries(void)
 {
-    for (struct call *expiry = calls(); expiry < calls() + call_count(); expiry++) {
+    BUF_FOREACH(struct call, expiry, &cluster.calls) {
         int64_t due_ms = expiry->ended_ms;
         for (const struct call *call = calls(); expiry->kind == CALL_EXPIRED && call < calls() + call_count(); call++)
             if (may_cross_shards(call) && call->started_ms <= due_ms && call->ended_ms > expiry->ended_ms)

@@ -190,7 +190,8 @@ bool dirs_next_page(struct actor *user, const struct kv_reply *reply, struct kv_
     const struct sim_dir *dir = &cluster.dirs[call->path];
     if (call->kind != CALL_DIR_LIST || reply->error || !reply->count)
         return false;
-    for (const struct kv_entry *entry = reply->entries; entry < reply->entries + reply->count; entry++) {
+    for (size_t at = 0; at < reply->count; at++) {
+        const struct kv_entry *entry = &reply->entries[at];
         if (user->is_mount ? entry->cookie <= call->id
                            : entry > reply->entries && bytes_compare(entry[-1].name, entry->name) >= 0)
             cluster_violation("the listing of %s is out of order, or has a name twice", dir->key);

@@ -15,13 +15,15 @@ static void trace_map(const char *author)
                                sim_owner_of(sim_key(sim_tops[i])));
     cluster_trace("map %" PRIu64 " by %s, %u shards;%s", cluster.map->version, author, cluster.map->shard_count,
                   owners);
-    for (const struct map_migration *migration = cluster.map->migrations;
-         migration < cluster.map->migrations + cluster.map->migration_count; migration++)
+    for (size_t i = 0; i < cluster.map->migration_count; i++) {
+        const struct map_migration *migration = &cluster.map->migrations[i];
         cluster_trace("  with migration %" PRIu64 " from %u to %u", migration->number, migration->from, migration->to);
-    for (const struct spread_dir *dir = cluster.map->spreads.dirs;
-         dir < cluster.map->spreads.dirs + cluster.map->spreads.count; dir++)
+    }
+    for (size_t i = 0; i < cluster.map->spreads.count; i++) {
+        const struct spread_dir *dir = &cluster.map->spreads.dirs[i];
         cluster_trace("  with %s (%" PRIx64 ") on shard %u, slots %u+%u", dir->key.data, dir->id,
                       sim_owner_of(dir->key), dir->first, dir->count);
+    }
 }
 
 /* Takes ownership of the map. */
