@@ -1,19 +1,16 @@
 #include "kvcore/store/exec/eviction.h"
 
-#include "kvcore/base/buf_array.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
+#include "kvcore/store/exec/chooser.h"
 #include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
-#include <stdlib.h>
-
 enum {
     DISPLACED_PERCENT = 45,    /* share of the other evictable memory that one growing file or unit may take */
-    RECENT_MS = 5000,          /* see evict_owner.recent_ns */
     REMOVALS_PER_RECORD = 100, /* inodes that are expired, reaped or purged in one record */
     /* After this many steps of the clock hand, a request is admitted up to 1/SMALL_SHARE over the limit, and later
      * requests continue the search. Passing a million hot or protected files therefore stalls no request. */
@@ -29,161 +26,10 @@ enum {
     /* 1/BATCH_SHARE of the limit is freed beyond the need, so that not every small write runs twice */
     BATCH_SHARE = 512,
     BATCH_BYTES_MAX = 64 << 10,
-    SCAN_STEPS_MAX = 256,        /* for each write */
     RECOUNT_STEPS_MAX = 1 << 17, /* steps to recount protected memory before a large request is rejected */
     UNIT_NAMES_MAX = 4096,       /* a larger unit is detached, which makes every mount look up all names again */
     VICTIM_RECORD_BYTES = 3 * RECORD_NAME_BYTES, /* for each name: its removal, its last key, its directory's flags */
 };
-
-/* The store's side of the interface in kvcore/tree/evict.h. */
-struct chooser {
-    struct evict_owner owner; /* must be first */
-    struct store *store;
-    const struct memory_need *need; /* NULL if the clock hand only scans */
-    uint64_t reserved_bytes;        /* reserved for another request; counts as used */
-    uint64_t request_bytes;         /* memory of the request's own inodes, unless they count as protected */
-    uint64_t growing_id;            /* the file or unit that the request extends, or 0 */
-    uint64_t displaced_bytes;       /* memory evicted for growing_id so far */
-    struct dir_limit *limit;        /* the limit below which victims are chosen, or NULL for the whole store */
-    bool has_blocked_entry;         /* see record_blocked */
-    struct spared_files spared;
-};
-
-/* --- classifying candidates --- */
-
-static int compare_ids(const void *a, const void *b)
-{
-    uint64_t one = *(const uint64_t *)a, other = *(const uint64_t *)b;
-    return (one > other) - (one < other);
-}
-
-static uint64_t *blocked_id_of(const struct chooser *chooser)
-{
-    return chooser->limit ? &chooser->limit->hand.blocked_id : &chooser->store->evict.blocked_id;
-}
-
-/* A lock or a working directory keeps its whole entry. A large entry is remembered, so that it can be dissolved before
- * an open file is evicted or a write fails. Its contents must therefore not count as protected. */
-static enum evict_priority record_blocked(struct chooser *chooser, const struct inode *inode,
-                                          enum evict_priority priority)
-{
-    const struct inode *entry = entries_find_large(chooser->store, inode);
-    if (entry) {
-        *blocked_id_of(chooser) = entry->id;
-        chooser->has_blocked_entry = true;
-    }
-    return entry == inode ? EVICT_NOT_NOW : priority;
-}
-
-/* Call this after each search. Returns whether it has dissolved an entry, so that another search may find a victim. */
-static bool dissolve_blocked(struct chooser *chooser, bool is_exhausted)
-{
-    bool has_dissolved = entries_dissolve_configured(chooser->store);
-    if (has_dissolved || !is_exhausted || !*blocked_id_of(chooser))
-        return has_dissolved;
-    has_dissolved = entries_dissolve_if_large(chooser->store, *blocked_id_of(chooser));
-    *blocked_id_of(chooser) = 0;
-    chooser->has_blocked_entry = false;
-    chooser->store->evict.exhausted &= !has_dissolved;
-    return has_dissolved;
-}
-
-/* After a restart every directory is presumed open, which must not stop a cache of entries from evicting. */
-static bool is_open(const struct store *store, const struct inode *inode)
-{
-    return open_inodes_has(store, inode->id) &&
-           (radix_find(&store->open_inodes.counts, inode->id) || !entries_are_used(store) || !inode_dir_dentry(inode) ||
-            !dir_policy_entry(store->state.tree, inode_dir_dentry(inode)));
-}
-
-static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
-{
-    struct chooser *chooser = (struct chooser *)owner;
-    const struct store *store = chooser->store;
-    const struct buf *request_ids = &store->eviction.request_ids;
-    if (locks_has(&store->locks, inode->id) || (inode_is_dir(inode) && store_is_pinned(store, inode)))
-        return record_blocked(chooser, inode, EVICT_LOCKED);
-    if (chooser->need && request_ids->len &&
-        bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
-        return EVICT_NOT_NOW;
-    if (!store_may_remove(store, inode))
-        return EVICT_NOT_NOW;
-    if (!is_open(store, inode))
-        return entries_is_spared(&chooser->spared, inode) ? EVICT_LATE : EVICT_NORMAL;
-    if (inode_is_dir(inode))
-        return record_blocked(chooser, inode, EVICT_NOT_NOW);
-    return chooser->has_blocked_entry ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
-}
-
-/* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
-static bool is_cached_by_holder(const struct store *store, const struct inode *inode, bool recall)
-{
-    return store->holder && !(inode->flags & INODE_PROBED) &&
-           store->holder->is_cached(store->holder, inode->id, recall);
-}
-
-static bool is_cached(const struct store *store, const struct inode *inode)
-{
-    return (store->coherence && leases_has(&store->coherence->leases, inode->id)) ||
-           is_cached_by_holder(store, inode, false);
-}
-
-static bool recall_cached(struct store *store, struct inode *inode)
-{
-    bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, inode->id);
-    if (!is_cached_by_holder(store, inode, true))
-        return was_leased;
-    inode->flags |= INODE_PROBED;
-    return true;
-}
-
-/* The store's LRU hand leaves time between a probe and the eviction. The other hands may return within one request,
- * before the mount can report that a program is using the entry. */
-static bool probe(struct evict_owner *owner, struct inode *inode)
-{
-    struct chooser *chooser = (struct chooser *)owner;
-    struct store *store = chooser->store;
-    if (!recall_cached(store, inode))
-        return false;
-    if ((chooser->limit || (chooser->need && store->evict.policy == EVICT_LFU)) &&
-        !entries_is_spared_entry(&chooser->spared, inode) && entries_record_probe(store, inode)) {
-        entries_find_spared(store, chooser->limit, &chooser->spared);
-        owner->has_deferred = true;
-    }
-    return true;
-}
-
-/* Under LFU, one pass of the store's hand can evict most of a small cache. An entry that a mount keeps reading would
- * meanwhile drop out of the spared ones, because only its first use after a probe is visible. The spared entries are
- * therefore probed as often as in ordinary passes. The others keep their leases, which make `probe` spare them. */
-static void probe_spared_entries(const struct chooser *chooser, const struct inode *victim)
-{
-    struct store *store = chooser->store;
-    struct eviction *eviction = &store->eviction;
-    if (store->evict.policy != EVICT_LFU || !store->state.tree->has_entries)
-        return;
-    eviction->unprobed_bytes += file_counts_subtree_bytes(store->state.tree, victim);
-    if (eviction->unprobed_bytes < chooser->owner.memory_bytes_max / EVICT_STEPS_PER_VICTIM)
-        return;
-    eviction->unprobed_bytes = 0;
-    for (size_t i = 0; i < FILLING_DIRS_MAX && eviction->used_entries[i].id; i++) {
-        struct inode *entry = tree_find(store->state.tree, eviction->used_entries[i].id);
-        if (entry && entries_is_spared_entry(&chooser->spared, entry))
-            recall_cached(store, entry);
-    }
-}
-
-static struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
-{
-    int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
-    struct chooser chooser = {
-        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, false},
-        .store = store,
-        .need = need,
-        .limit = limit};
-    entries_find_spared(store, limit, &chooser.spared);
-    return chooser;
-}
 
 /* Returns whether eviction for this chooser can reach the inode. */
 static bool is_in_scope(const struct chooser *chooser, const struct inode *inode)
@@ -230,7 +76,8 @@ static int remove_victim(struct store *store, struct inode *victim, const struct
 {
     struct inode *parent = (name ? name : inode_first_dentry(victim))->dir;
     uint64_t names = name && !inode_is_dir(victim) ? 1 : count_names(victim);
-    bool is_dir = inode_is_dir(victim), was_cached = dir_count(inode_dir(parent)) <= names && is_cached(store, parent);
+    bool is_dir = inode_is_dir(victim),
+         was_cached = dir_count(inode_dir(parent)) <= names && chooser_is_cached(store, parent);
     if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
     if (!store->eviction.current_limit)
@@ -282,8 +129,7 @@ static void analyze_request(struct chooser *chooser)
         chooser->displaced_bytes = (uintptr_t)radix_find(&store->eviction.displaced, chooser->growing_id);
         chooser->displaced_bytes += unit || chooser->displaced_bytes ? 0 : small;
     }
-    if (count)
-        qsort(ids, count, sizeof *ids, compare_ids);
+    chooser_sort_request_ids(store);
     for (size_t i = 0; i < count; i++)
         if ((i == 0 || ids[i] != ids[i - 1]) && (inode = tree_find(tree, ids[i])) && is_in_scope(chooser, inode) &&
             !evict_is_protected(&store->evict, tree, &chooser->owner, inode))
@@ -396,10 +242,10 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
         if (is_too_large(chooser))
             return -EFBIG;
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
-        if (dissolve_blocked(chooser, !victim && steps > 0) && !victim)
+        if (chooser_dissolve_blocked(chooser, !victim && steps > 0) && !victim)
             continue;
         if (victim) {
-            probe_spared_entries(chooser, victim);
+            chooser_probe_spared(chooser, victim);
             rc = remove_victim(store, victim, NULL);
         } else if (store->evict.exhausted) {
             rc = -ENOSPC;
@@ -485,7 +331,7 @@ static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t *steps)
     int rc = 0;
     while (rc == 0 && file_counts_bytes(tree, top) > goal) {
         const struct dentry *name = evict_next_below(&store->evict, tree, &chooser->owner, top, &limit->hand, steps);
-        if (dissolve_blocked(chooser, !name && *steps > 0) && !name)
+        if (chooser_dissolve_blocked(chooser, !name && *steps > 0) && !name)
             continue;
         if (!name)
             return *steps ? -ENOSPC : -EINPROGRESS;
@@ -705,7 +551,7 @@ int eviction_shrink(struct store *store)
     store->evict.exhausted = false;
     while (steps > 0 && !store_is_reaping(store) && is_over_limit_without_victims(store)) {
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser.owner, &steps);
-        if (dissolve_blocked(&chooser, !victim && steps > 0) && !victim)
+        if (chooser_dissolve_blocked(&chooser, !victim && steps > 0) && !victim)
             continue;
         if (victim && remove_victim(store, victim, NULL) < 0)
             return -EAGAIN;
@@ -718,64 +564,4 @@ int eviction_shrink(struct store *store)
         return -EINPROGRESS;
     store->eviction.fruitless_steps = 0;
     return 0;
-}
-
-/* --- before the first eviction --- */
-
-/* Updates *peak_bytes, and returns by how much the usage has exceeded both that and half of `max`. The peak follows a
- * lower usage at a distance, so that a steady usage causes no probes. */
-static uint64_t measure_growth(uint64_t *peak_bytes, uint64_t used, uint64_t max)
-{
-    uint64_t peak = lower(*peak_bytes, used + max / EVICT_STEPS_PER_VICTIM + 1);
-    peak = peak > max / 2 ? peak : max / 2;
-    *peak_bytes = used <= max / 2 ? 0 : used > peak ? used : peak;
-    return used > peak ? used - peak : 0;
-}
-
-static void prepare_store(struct store *store)
-{
-    struct eviction *eviction = &store->eviction;
-    const struct tree *tree = store->state.tree;
-    uint64_t limit = store->options.memory_bytes_max, pass_bytes = limit / EVICT_STEPS_PER_VICTIM + 1;
-    if (tree->mem.used <= limit / 2 && !eviction->peak_bytes)
-        return;
-    uint64_t grown_bytes = measure_growth(&eviction->peak_bytes, store_used(store), limit);
-    if (grown_bytes && (store->evict.policy != EVICT_NONE || tree->emptied.count))
-        open_inodes_query(store);
-    if (store->evict.policy == EVICT_NONE)
-        return;
-    if (grown_bytes && eviction->scan_steps < tree->inode_count) /* same pace as eviction in a full store */
-        eviction->scan_steps += (uint64_t)((double)grown_bytes / (double)pass_bytes * (double)tree->inode_count) + 1;
-    uint64_t steps = eviction->scan_steps < SCAN_STEPS_MAX ? eviction->scan_steps : SCAN_STEPS_MAX;
-    if (steps == 0)
-        return;
-    struct chooser chooser = chooser_of(store, NULL, NULL);
-    eviction->scan_steps -= steps;
-    evict_scan(&store->evict, tree, &chooser.owner, steps);
-}
-
-static void prepare_limits(struct store *store)
-{
-    const struct tree *tree = store->state.tree;
-    struct buf *charged = &store->eviction.charged;
-    BUF_FOREACH(const uint64_t, id, charged) {
-        struct dir_limit *limit = radix_find(&tree->limits, *id);
-        if (!limit)
-            continue;
-        limit->is_charged = false;
-        uint64_t grown_bytes = measure_growth(&limit->peak_bytes, dir_limit_used(tree, limit), limit->max_bytes);
-        if ((!grown_bytes && limit->prober.due_bytes <= 0) || !entries_are_used(store) ||
-            dir_limit_is_removed(tree, limit))
-            continue;
-        struct chooser chooser = chooser_of(store, NULL, limit);
-        evict_probe_below(&store->evict, tree, &chooser.owner, tree_find(tree, limit->id), &limit->prober, grown_bytes,
-                          SCAN_STEPS_MAX / (charged->len / sizeof *id) + EVICT_WINDOW);
-    }
-    charged->len = 0;
-}
-
-void eviction_prepare(struct store *store)
-{
-    prepare_store(store);
-    prepare_limits(store);
 }

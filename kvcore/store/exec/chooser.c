@@ -1,0 +1,149 @@
+#include "kvcore/store/exec/chooser.h"
+
+#include "kvcore/store/exec/open_inodes.h"
+#include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
+
+#include <stdlib.h>
+
+enum { RECENT_MS = 5000 }; /* see evict_owner.recent_ns */
+
+static int compare_ids(const void *a, const void *b)
+{
+    uint64_t one = *(const uint64_t *)a, other = *(const uint64_t *)b;
+    return (one > other) - (one < other);
+}
+
+void chooser_sort_request_ids(struct store *store)
+{
+    const struct buf *ids = &store->eviction.request_ids;
+    if (ids->len)
+        qsort(ids->data, ids->len / sizeof(uint64_t), sizeof(uint64_t), compare_ids);
+}
+
+static uint64_t *blocked_id_of(const struct chooser *chooser)
+{
+    return chooser->limit ? &chooser->limit->hand.blocked_id : &chooser->store->evict.blocked_id;
+}
+
+/* A lock or a working directory keeps its whole entry. A large entry is remembered, so that it can be dissolved before
+ * an open file is evicted or a write fails. Its contents must therefore not count as protected. */
+static enum evict_priority record_blocked(struct chooser *chooser, const struct inode *inode,
+                                          enum evict_priority priority)
+{
+    const struct inode *entry = entries_find_large(chooser->store, inode);
+    if (entry) {
+        *blocked_id_of(chooser) = entry->id;
+        chooser->has_blocked_entry = true;
+    }
+    return entry == inode ? EVICT_NOT_NOW : priority;
+}
+
+bool chooser_dissolve_blocked(struct chooser *chooser, bool is_exhausted)
+{
+    bool has_dissolved = entries_dissolve_configured(chooser->store);
+    if (has_dissolved || !is_exhausted || !*blocked_id_of(chooser))
+        return has_dissolved;
+    has_dissolved = entries_dissolve_if_large(chooser->store, *blocked_id_of(chooser));
+    *blocked_id_of(chooser) = 0;
+    chooser->has_blocked_entry = false;
+    chooser->store->evict.exhausted &= !has_dissolved;
+    return has_dissolved;
+}
+
+/* After a restart every directory is presumed open, which must not stop a cache of entries from evicting. */
+static bool is_open(const struct store *store, const struct inode *inode)
+{
+    return open_inodes_has(store, inode->id) &&
+           (radix_find(&store->open_inodes.counts, inode->id) || !entries_are_used(store) || !inode_dir_dentry(inode) ||
+            !dir_policy_entry(store->state.tree, inode_dir_dentry(inode)));
+}
+
+static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
+{
+    struct chooser *chooser = (struct chooser *)owner;
+    const struct store *store = chooser->store;
+    const struct buf *request_ids = &store->eviction.request_ids;
+    if (locks_has(&store->locks, inode->id) || (inode_is_dir(inode) && store_is_pinned(store, inode)))
+        return record_blocked(chooser, inode, EVICT_LOCKED);
+    if (chooser->need && request_ids->len &&
+        bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
+        return EVICT_NOT_NOW;
+    if (!store_may_remove(store, inode))
+        return EVICT_NOT_NOW;
+    if (!is_open(store, inode))
+        return entries_is_spared(&chooser->spared, inode) ? EVICT_LATE : EVICT_NORMAL;
+    if (inode_is_dir(inode))
+        return record_blocked(chooser, inode, EVICT_NOT_NOW);
+    return chooser->has_blocked_entry ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
+}
+
+/* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
+static bool is_cached_by_holder(const struct store *store, const struct inode *inode, bool recall)
+{
+    return store->holder && !(inode->flags & INODE_PROBED) &&
+           store->holder->is_cached(store->holder, inode->id, recall);
+}
+
+bool chooser_is_cached(const struct store *store, const struct inode *inode)
+{
+    return (store->coherence && leases_has(&store->coherence->leases, inode->id)) ||
+           is_cached_by_holder(store, inode, false);
+}
+
+static bool recall_cached(struct store *store, struct inode *inode)
+{
+    bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, inode->id);
+    if (!is_cached_by_holder(store, inode, true))
+        return was_leased;
+    inode->flags |= INODE_PROBED;
+    return true;
+}
+
+/* The store's LRU hand leaves time between a probe and the eviction. The other hands may return within one request,
+ * before the mount can report that a program is using the entry. */
+static bool probe(struct evict_owner *owner, struct inode *inode)
+{
+    struct chooser *chooser = (struct chooser *)owner;
+    struct store *store = chooser->store;
+    if (!recall_cached(store, inode))
+        return false;
+    if ((chooser->limit || (chooser->need && store->evict.policy == EVICT_LFU)) &&
+        !entries_is_spared_entry(&chooser->spared, inode) && entries_record_probe(store, inode)) {
+        entries_find_spared(store, chooser->limit, &chooser->spared);
+        owner->has_deferred = true;
+    }
+    return true;
+}
+
+/* Under LFU, one pass of the store's hand can evict most of a small cache. An entry that a mount keeps reading would
+ * meanwhile drop out of the spared ones, because only its first use after a probe is visible. The spared entries are
+ * therefore probed as often as in ordinary passes. The others keep their leases, which make `probe` spare them. */
+void chooser_probe_spared(const struct chooser *chooser, const struct inode *victim)
+{
+    struct store *store = chooser->store;
+    struct eviction *eviction = &store->eviction;
+    if (store->evict.policy != EVICT_LFU || !store->state.tree->has_entries)
+        return;
+    eviction->unprobed_bytes += file_counts_subtree_bytes(store->state.tree, victim);
+    if (eviction->unprobed_bytes < chooser->owner.memory_bytes_max / EVICT_STEPS_PER_VICTIM)
+        return;
+    eviction->unprobed_bytes = 0;
+    for (size_t i = 0; i < FILLING_DIRS_MAX && eviction->used_entries[i].id; i++) {
+        struct inode *entry = tree_find(store->state.tree, eviction->used_entries[i].id);
+        if (entry && entries_is_spared_entry(&chooser->spared, entry))
+            recall_cached(store, entry);
+    }
+}
+
+struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
+{
+    int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
+    struct chooser chooser = {
+        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, false},
+        .store = store,
+        .need = need,
+        .limit = limit};
+    entries_find_spared(store, limit, &chooser.spared);
+    return chooser;
+}
