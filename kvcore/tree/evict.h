@@ -83,7 +83,7 @@ struct evict_position {
  * passes. */
 struct evict_prober {
     struct evict_position position;
-    int64_t due_bytes; /* the charges that it still has to pass; negative after a large candidate */
+    int64_t due_bytes; /* the charges that it still has to pass; negative after a large file */
 };
 
 /* The clock hand of a directory with a limit. A zeroed hand is at the start. Its sizes are charges (file_counts.h). */
@@ -159,8 +159,8 @@ struct inode *evict_next(struct evict *evict, struct tree *tree, struct evict_ow
  * If there is no victim, returns NULL and leaves *steps above 0. */
 const struct dentry *evict_next_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner,
                                       const struct inode *top, struct evict_hand *hand, uint64_t *steps);
-/* Ages and probes the candidates below `top` at the pace of a hand that evicts `grown_bytes`. The next call continues
- * what does not fit into `steps`. */
+/* Ages and probes the candidates below `top`, including the members of units, at the pace of a hand that evicts
+ * `grown_bytes`. The next call continues what does not fit into `steps`. */
 void evict_probe_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
                        struct evict_prober *prober, uint64_t grown_bytes, uint64_t steps);
 /* Measures the contents of `top` for hand->last, unless that takes more than `steps`. Does not move the hand. */

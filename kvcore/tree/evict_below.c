@@ -96,7 +96,7 @@ static uint64_t age_candidate(const struct evict_search *search, const struct de
     bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_WINDOW);
     bool probes = is_probe_due(lrulfu, idleness);
     bool walks =
-        inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN || !(top->flags & INODE_PROBED) : ages || probes);
+        inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN || !inode_dir_part(top)->is_probed : ages || probes);
     uint64_t visited = 0;
     for (const struct dentry *name = top_name; name; name = walks ? tree_next_in_subtree(top, name) : NULL, visited++) {
         if (ages)
@@ -104,8 +104,8 @@ static uint64_t age_candidate(const struct evict_search *search, const struct de
         if (probes)
             search->owner->probe(search->owner, dentry_inode(name));
     }
-    if (is_lru && probes && visited > 1)
-        top->flags |= INODE_PROBED;
+    if (is_lru && walks && probes)
+        inode_dir_part(top)->is_probed = true;
     return visited - 1;
 }
 

@@ -54,7 +54,7 @@ enum inode_flag {
 
     INODE_EXT = 1 << 5,
     INODE_ROPE = 1 << 6,   /* the value is ext->rope, not inline */
-    INODE_PROBED = 1 << 7, /* not accessed since eviction probed it in an embedded mount, or probed it as a unit */
+    INODE_PROBED = 1 << 7, /* eviction invalidated the attributes in an embedded mount; not accessed since */
 };
 
 enum {
@@ -106,6 +106,7 @@ struct dir_part {
     uint32_t nlink;
     uint16_t limits; /* directories with a limit (dir_limit.h) in the subtree, including this one */
     char flags;      /* without an extension: the value of XATTR_DIR_FLAGS, or 0 if that is absent */
+    bool is_probed;  /* LRU: a limit's hand has probed all descendants, and none was accessed since */
 };
 
 struct inode_ext {

@@ -74,7 +74,7 @@ static void update_ancestors(const struct lrulfu *lrulfu, const struct inode *in
         for (const struct dentry *up = name; up && lrulfu_idleness(lrulfu, up->dir) > idleness;
              up = inode_dir_dentry(up->dir)) {
             lrulfu_cap_idleness(lrulfu, up->dir, idleness);
-            up->dir->flags &= (uint8_t)~INODE_PROBED;
+            inode_dir_part(up->dir)->is_probed = false;
         }
 }
 

@@ -41,7 +41,8 @@ unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct inode *inode)
 /* Lowers the inode's idleness to at most `idleness`. */
 void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct inode *inode, unsigned idleness);
 
-/* Makes the inode one step idler. The caller must do the same to all descendants that would be less idle. */
+/* Makes the inode one step idler. The caller must do the same to all descendants that would be less idle. Until it has,
+ * an access to one of them may leave the inode one step too idle. */
 void lrulfu_age(struct lrulfu *lrulfu, struct inode *inode);
 
 /* LFU only: decrements the counter with probability 1/period. */

@@ -5,7 +5,12 @@
 
 #include <sys/param.h>
 
-enum { SCAN_STEPS_MAX = 256 }; /* for each write */
+enum {
+    SCAN_STEPS_MAX = 256, /* for each write */
+    /* A large write advances a limit's prober further, because few such writes fill the limit. */
+    GROWN_BYTES_PER_STEP = 64,
+    GROWTH_STEPS_MAX = 4096,
+};
 
 /* Updates *peak_bytes, and returns by how much the usage has exceeded both that and half of `max`. The peak follows a
  * lower usage at a distance, so that a steady usage causes no probes. */
@@ -53,8 +58,9 @@ static void prepare_limits(struct store *store)
             dir_limit_is_removed(tree, limit))
             continue;
         struct chooser chooser = chooser_of(store, NULL, limit);
+        uint64_t steps = SCAN_STEPS_MAX + MIN(grown_bytes / GROWN_BYTES_PER_STEP, GROWTH_STEPS_MAX);
         evict_probe_below(&store->evict, tree, &chooser.owner, tree_find(tree, limit->id), &limit->prober, grown_bytes,
-                          SCAN_STEPS_MAX / (charged->len / sizeof *id) + EVICT_WINDOW);
+                          steps / (charged->len / sizeof *id) + EVICT_WINDOW);
     }
     charged->len = 0;
 }

@@ -347,33 +347,35 @@ static void probes_of_a_limit_follow_its_growth(void **state)
     cache.store.holder = NULL;
 }
 
-static void one_write_probes_only_a_part_of_a_large_unit(void **state)
+static void each_write_probes_a_part_of_a_large_unit(void **state)
 {
+    enum { NAMES = 20000 };
     struct store_holder holder = {.wants = wants_nothing, .is_cached = count_probe};
     unsigned total = 0;
     (void)state;
     open_limited(EVICT_LRU);
     set_limit("large", "4000000");
     assert_int_equal(SETTING(key("large"), XATTR_EVICT, "unit"), 0);
-    DO(MKDIR, key("large/unit"));
-    put_files("large/unit", 0, 1900);
+    for (unsigned i = 0; i < NAMES; i++)
+        DO(SET, key("large/unit/%u", i));
     cache.store.holder = &holder;
-    for (unsigned i = 0; i < 20; i++, total += probes) {
+    for (unsigned i = 0; i < 15; i++, total += probes) {
         probes = 0;
-        DO(APPEND, key("large/log"), .value = ZEROS(100000));
-        assert_in_range(probes, 0, 300);
+        DO(SET, key("large/%u", i), .value = ZEROS(i ? 100000 : 500000));
+        assert_in_range(probes, 0, NAMES / 4);
     }
     cache.store.holder = NULL;
-    assert_true(total >= 1900);
+    assert_true(total >= NAMES);
 }
 
 static uint64_t cached_id; /* the file that a kernel has cached, or 0 */
 
+/* The kernel keeps every directory. */
 static bool has_cached_file(struct store_holder *holder, uint64_t id, bool recall)
 {
     (void)holder;
     if (id != cached_id)
-        return false;
+        return inode_is_dir(tree_find(cache.store.state.tree, id));
     cached_id = recall ? 0 : id;
     return true;
 }
@@ -750,7 +752,7 @@ int main(void)
         cmocka_unit_test(packages_stay_whole_beside_hot_files),
         LIMIT_TEST(first_victims_of_a_limit_are_its_idle_files),
         LIMIT_TEST(probes_of_a_limit_follow_its_growth),
-        LIMIT_TEST(one_write_probes_only_a_part_of_a_large_unit),
+        LIMIT_TEST(each_write_probes_a_part_of_a_large_unit),
         cmocka_unit_test(first_evictions_keep_the_unit_that_a_mount_reads_from_its_cache),
         cmocka_unit_test(large_write_keeps_the_unit_that_a_mount_reads_from_its_cache),
         LIMIT_TEST(directory_that_grows_and_shrinks_does_not_age_its_files),
