@@ -1,6 +1,7 @@
 #include "kvcore/tree/dir_limit.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/containers/size_class.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
@@ -36,6 +37,12 @@ uint64_t dir_limit_used(const struct tree *tree, const struct dir_limit *limit)
 {
     file_counts_apply_deferred(tree);
     return file_counts_bytes(tree, tree_find(tree, limit->id));
+}
+
+uint64_t dir_limit_cost(const struct tree *tree, const struct inode *dir)
+{
+    enum { INDEX_BYTES = 256 }; /* new branches of tree->limits */
+    return dir_limit_of(tree, dir) ? 0 : size_class_ceil(sizeof(struct dir_limit)) + INDEX_BYTES;
 }
 
 int dir_limit_reserve(struct tree *tree, const struct inode *dir)

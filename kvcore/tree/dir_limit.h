@@ -52,6 +52,8 @@ static inline bool dir_limit_is_in_subtree(const struct inode *inode)
 
 /* --- for the code that changes the tree --- */
 
+/* Returns about how much memory dir_limit_reserve would allocate. */
+uint64_t dir_limit_cost(const struct tree *tree, const struct inode *dir);
 /* Allocates the directory's limit before its xattr is set. Returns 0 or -ENOMEM. dir_limit_update must follow, even if
  * setting the xattr fails. */
 int dir_limit_reserve(struct tree *tree, const struct inode *dir);

@@ -209,9 +209,12 @@ int exec_SETXATTR(struct exec *exec)
     /* An operator must be able to change the settings inside a directory that is full. */
     if (new_bytes > old_bytes && !dir_policy_is_setting(request->name))
         exec_charge_names(exec, inode, new_bytes - old_bytes);
+    uint64_t cost = inode_ext_cost(inode) + new_bytes;
+    if (bytes_equal(request->name, bytes_of(XATTR_LIMIT)))
+        cost += dir_limit_cost(exec->tree, inode);
     /* If a full shard rejected what the owner of the name has accepted, the copies would differ. The memory that this
      * takes is limited by SPREAD_DIRS_MAX and XATTR_TOTAL_BYTES_MAX. */
-    rc = is_secondary_copy(exec, inode) ? 0 : exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
+    rc = is_secondary_copy(exec, inode) ? 0 : exec_admit(exec, cost);
     if (rc == 0)
         rc = exec_make_permanent(exec, inode);
     if (rc < 0)

@@ -452,6 +452,16 @@ static void directory_that_grows_and_shrinks_does_not_age_its_files(void **state
                     4 + cache.store.evict.lrulfu.ticks - ticks);
 }
 
+static void memory_of_a_limit_counts_towards_maxmemory(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    DO(MKDIR, key("b"));
+    cache.store.options.memory_bytes_max = store_used(&cache.store) + sizeof(struct dir_limit) / 2;
+    assert_int_equal(SETTING(key("b"), XATTR_LIMIT, "1mb"), -ENOSPC);
+    assert_int_equal(SETTING(key("a"), XATTR_LIMIT, "1mb"), 0);
+}
+
 static void lfu_evicts_the_newest_files_of_a_limit_last(void **state)
 {
     (void)state;
@@ -756,6 +766,7 @@ int main(void)
         cmocka_unit_test(first_evictions_keep_the_unit_that_a_mount_reads_from_its_cache),
         cmocka_unit_test(large_write_keeps_the_unit_that_a_mount_reads_from_its_cache),
         LIMIT_TEST(directory_that_grows_and_shrinks_does_not_age_its_files),
+        LIMIT_TEST(memory_of_a_limit_counts_towards_maxmemory),
         LIMIT_TEST(lfu_evicts_the_newest_files_of_a_limit_last),
         LIMIT_TEST(symlinks_and_emptied_directories_cannot_fill_a_limit),
         LIMIT_TEST(volatile_ttl_evicts_only_expiring_files),
