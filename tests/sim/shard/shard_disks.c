@@ -9,10 +9,12 @@ enum { FAST_SAVE_MS = 4, FAST_LOG_SYNC_MS = 30 };
 
 static void schedule_end(int endpoint, uint32_t job, unsigned syncs, unsigned fast_ms)
 {
-    const struct disk_faults *faults = &sim.disks[endpoint];
+    struct disk_faults *faults = &sim.disks[endpoint];
     int64_t end_ms = sim.now_ms + sim_below(fast_ms);
     for (; syncs && faults->slow_until_ms > sim.now_ms; syncs--)
         end_ms += faults->is_erratic ? sim_below(faults->sync_ms) : faults->sync_ms;
+    if (faults->slow_until_ms > sim.now_ms && end_ms > faults->slow_job_end_ms)
+        faults->slow_job_end_ms = end_ms;
     sim_schedule(end_ms,
                  &(struct message){.kind = DISK_DONE, .to = endpoint, .run = sim.processes[endpoint].run, .op = job});
 }

@@ -138,6 +138,7 @@ struct process {
 
 struct disk_faults {
     int64_t slow_until_ms, hung_until_ms, limited_until_ms;
+    int64_t slow_job_end_ms; /* of the last job that began while the disk was slow */
     unsigned sync_ms;
     bool is_erratic;   /* sync_ms is only the maximum */
     uint64_t capacity; /* of the log, in records */

@@ -230,6 +230,9 @@ static const char *find_problem(void)
             return "a client gets no replies";
     if (!sim.sentinel_count)
         return sim.membership->next_quorum.size ? "the quorum is still changing" : NULL;
+    for (int i = 0; i < sim.sentinel_count; i++)
+        if (sim.disks[FIRST_SENTINEL + i].slow_job_end_ms > sim.now_ms)
+            return "a sentinel still waits for a slow sync";
     if (!sim_sentinels_are_complete())
         return "a sentinel is not a member";
     return sim_sentinels_agree() ? NULL : "a sentinel does not report the primary";
