@@ -52,6 +52,8 @@ void evict_record_access(struct evict *evict, const struct tree *tree, struct in
 {
     if (inode->flags & INODE_PROBED)
         inode->flags &= (uint8_t)~INODE_PROBED;
+    if (inode_is_dir(inode))
+        inode_dir_part(inode)->is_probed = false;
     lrulfu_record_access(&evict->lrulfu, tree, inode);
 }
 

@@ -380,12 +380,14 @@ static bool has_cached_file(struct store_holder *holder, uint64_t id, bool recal
     return true;
 }
 
-/* The store sees the read only if the kernel lacks the file. */
-static void read_through_cache(const char *file)
+/* The store sees the read only if the kernel lacks the file. With `uses_dir`, it sees a use of the directory first. */
+static void read_first_unit(bool uses_dir)
 {
+    if (!cached_id && uses_dir)
+        DO(STAT, kv_ref_id(inode_at("units/first")->id));
     if (!cached_id)
-        DO(GET, key("%s", file));
-    cached_id = inode_at(file)->id;
+        DO(GET, key("units/first/7"));
+    cached_id = inode_at("units/first/7")->id;
 }
 
 /* Uses files outside the limit until a tick ends, which makes all files below it idler. */
@@ -398,7 +400,7 @@ static void end_tick(void)
 
 /* One host reads a file of the first unit from its cache, while another one writes units of `files` files. Meanwhile
  * the store's ticks make all units idler than the limit's hand alone would. */
-static void read_first_unit_beside_others(unsigned first_files, unsigned units, unsigned files)
+static void read_first_unit_beside_others(unsigned first_files, unsigned units, unsigned files, bool uses_dir)
 {
     static struct store_holder holder = {.wants = wants_nothing, .is_cached = has_cached_file};
     open_large_store_with_limit();
@@ -409,7 +411,7 @@ static void read_first_unit_beside_others(unsigned first_files, unsigned units, 
     cached_id = 0;
     cache.store.holder = &holder;
     for (unsigned i = 0; i < units * files; i++) {
-        read_through_cache("units/first/7");
+        read_first_unit(uses_dir);
         if (i % 15 == 0)
             end_tick();
         DO(SET, key("units/%u/%u", i / files, i % files), .value = ZEROS(10000));
@@ -420,7 +422,7 @@ static void read_first_unit_beside_others(unsigned first_files, unsigned units, 
 static void first_evictions_keep_the_unit_that_a_mount_reads_from_its_cache(void **state)
 {
     for (unsigned first_files = 20; first_files < 2000; first_files *= 60, cache_close(state)) {
-        read_first_unit_beside_others(first_files, 10, 70);
+        read_first_unit_beside_others(first_files, 10, 70, false);
         cache.store.holder = NULL;
         assert_int_equal(count_files("units/first", 0, first_files), first_files);
         assert_false(exists(key("units/0")));
@@ -429,8 +431,8 @@ static void first_evictions_keep_the_unit_that_a_mount_reads_from_its_cache(void
 
 static void large_write_keeps_the_unit_that_a_mount_reads_from_its_cache(void **state)
 {
-    for (unsigned units = 35; units < 40; units += 2, cache_close(state)) {
-        read_first_unit_beside_others(20, units, 20);
+    for (unsigned run = 0; run < 6; run++, cache_close(state)) {
+        read_first_unit_beside_others(20, 35 + run / 2 * 2, 20, run % 2);
         DO(SET, key("units/large"), .value = ZEROS(1500000));
         cache.store.holder = NULL;
         assert_int_equal(count_files("units/first", 0, 20), 20);
