@@ -347,27 +347,6 @@ static void probes_of_a_limit_follow_its_growth(void **state)
     cache.store.holder = NULL;
 }
 
-static void each_write_probes_a_part_of_a_large_unit(void **state)
-{
-    enum { NAMES = 20000 };
-    struct store_holder holder = {.wants = wants_nothing, .is_cached = count_probe};
-    unsigned total = 0;
-    (void)state;
-    open_limited(EVICT_LRU);
-    set_limit("large", "4000000");
-    assert_int_equal(SETTING(key("large"), XATTR_EVICT, "unit"), 0);
-    for (unsigned i = 0; i < NAMES; i++)
-        DO(SET, key("large/unit/%u", i));
-    cache.store.holder = &holder;
-    for (unsigned i = 0; i < 15; i++, total += probes) {
-        probes = 0;
-        DO(SET, key("large/%u", i), .value = ZEROS(i ? 100000 : 500000));
-        assert_in_range(probes, 0, NAMES / 4);
-    }
-    cache.store.holder = NULL;
-    assert_true(total >= NAMES);
-}
-
 static uint64_t cached_id; /* the file that a kernel has cached, or 0 */
 
 /* The kernel keeps every directory. */
@@ -378,6 +357,36 @@ static bool has_cached_file(struct store_holder *holder, uint64_t id, bool recal
         return inode_is_dir(tree_find(cache.store.state.tree, id));
     cached_id = recall ? 0 : id;
     return true;
+}
+
+static bool count_probe_of_cached_file(struct store_holder *holder, uint64_t id, bool recall)
+{
+    count_probe(holder, id, recall);
+    return has_cached_file(holder, id, recall);
+}
+
+static void writes_probe_a_large_unit_in_parts(void **state)
+{
+    enum { NAMES = 20000 };
+    struct store_holder holder = {.wants = wants_nothing, .is_cached = count_probe_of_cached_file};
+    (void)state;
+    open_limited(EVICT_LRU);
+    set_limit("large", "4000000");
+    assert_int_equal(SETTING(key("large"), XATTR_EVICT, "unit"), 0);
+    for (unsigned i = 0; i < NAMES; i++)
+        DO(SET, key("large/unit/%u", i));
+    put_files("other", 0, NAMES / 4); /* ends two ticks, so that the first pass probes */
+    const struct inode *unit = inode_at("large/unit");
+    for (const struct dentry *name = inode_dir_dentry(unit); name; name = tree_next_in_subtree(unit, name))
+        cached_id = dentry_inode(name)->id; /* the prober reaches the last one last */
+    cache.store.holder = &holder;
+    for (unsigned i = 0; i < 15; i++) {
+        probes = 0;
+        DO(SET, key("large/%u", i), .value = ZEROS(i ? 100000 : 500000));
+        assert_in_range(probes, 0, NAMES / 4);
+    }
+    cache.store.holder = NULL;
+    assert_int_equal(cached_id, 0);
 }
 
 /* The store sees the read only if the kernel lacks the file. With `uses_dir`, it sees a use of the directory first. */
@@ -573,16 +582,22 @@ static void scripts_repay_every_limit_that_they_exceed(void **state)
 
 static void script_starts_the_probes_of_every_limit_that_it_fills(void **state)
 {
-    (void)state;
-    open_large_store_with_limit();
-    set_limit("b", "200000");
-    cache.store.options.allows_scripts = true;
-    for (unsigned i = 0; i < FITS * 3 / 4; i++)
-        assert_string_equal(redis("EVAL local\tn=redis.call('incr','n')redis.call('set','a/'..n,ARGV[1])"
-                                  "redis.call('set','b/'..n,ARGV[1]) 0 #904"),
-                            "$-1");
-    assert_in_range(lrulfu_idleness(&cache.store.evict.lrulfu, inode_at("a/1")), 2, 4);
-    assert_in_range(lrulfu_idleness(&cache.store.evict.lrulfu, inode_at("b/1")), 2, 4);
+    struct store_holder holder = {.wants = wants_nothing, .is_cached = has_cached_file};
+    static const char *const files[] = {"a/cached", "b/cached"};
+    for (size_t run = 0; run < 2; run++, close_limited(state)) {
+        open_large_store_with_limit();
+        set_limit("b", "200000");
+        DO(SET, key("%s", files[run]), .value = ZEROS(SIZE));
+        cached_id = inode_at(files[run])->id;
+        cache.store.options.allows_scripts = true;
+        cache.store.holder = &holder;
+        for (unsigned i = 0; i < FITS * 9 / 10; i++)
+            assert_string_equal(redis("EVAL local\tn=redis.call('incr','n')redis.call('set','a/'..n,ARGV[1])"
+                                      "redis.call('set','b/'..n,ARGV[1]) 0 #904"),
+                                "$-1");
+        cache.store.holder = NULL;
+        assert_int_equal(cached_id, 0);
+    }
 }
 
 static void transaction_is_charged_only_what_grows(void **state)
@@ -764,7 +779,7 @@ int main(void)
         cmocka_unit_test(packages_stay_whole_beside_hot_files),
         LIMIT_TEST(first_victims_of_a_limit_are_its_idle_files),
         LIMIT_TEST(probes_of_a_limit_follow_its_growth),
-        LIMIT_TEST(each_write_probes_a_part_of_a_large_unit),
+        LIMIT_TEST(writes_probe_a_large_unit_in_parts),
         cmocka_unit_test(first_evictions_keep_the_unit_that_a_mount_reads_from_its_cache),
         cmocka_unit_test(large_write_keeps_the_unit_that_a_mount_reads_from_its_cache),
         LIMIT_TEST(directory_that_grows_and_shrinks_does_not_age_its_files),
@@ -775,7 +790,7 @@ int main(void)
         LIMIT_TEST(lowered_limit_accepts_writes_and_shrinks_in_steps),
         LIMIT_TEST(large_write_yields_and_keeps_the_room_that_it_has_made),
         LIMIT_TEST(scripts_exceed_a_limit_only_briefly),
-        LIMIT_TEST(script_starts_the_probes_of_every_limit_that_it_fills),
+        cmocka_unit_test(script_starts_the_probes_of_every_limit_that_it_fills),
         LIMIT_TEST(scripts_repay_every_limit_that_they_exceed),
         LIMIT_TEST(transaction_is_charged_only_what_grows),
         LIMIT_TEST(expired_directory_has_no_limit),
