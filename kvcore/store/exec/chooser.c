@@ -51,12 +51,17 @@ bool chooser_dissolve_blocked(struct chooser *chooser, bool is_exhausted)
     return has_dissolved;
 }
 
-/* After a restart every directory is presumed open, which must not stop a cache of entries from evicting. */
+/* After a restart or a failover, the directories are presumed open until all mounts have reported. That excludes units
+ * and entries, because a dead host would otherwise stop a cache of them from evicting. */
 static bool is_open(const struct store *store, const struct inode *inode)
 {
-    return open_inodes_has(store, inode->id) &&
-           (radix_find(&store->open_inodes.counts, inode->id) || !entries_are_used(store) || !inode_dir_dentry(inode) ||
-            !dir_policy_entry(store->state.tree, inode_dir_dentry(inode)));
+    const struct inode *unit;
+    if (!open_inodes_has(store, inode->id))
+        return false;
+    if (store->evict.policy == EVICT_NONE || radix_find(&store->open_inodes.counts, inode->id))
+        return true;
+    enum evict_scope scope = entries_scope(store, inode, &unit);
+    return scope != SCOPE_UNIT && scope != SCOPE_UNIT_MEMBER;
 }
 
 static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)

@@ -276,6 +276,8 @@ static int evict_for(struct chooser *chooser, uint64_t used_before)
 {
     const struct store *store = chooser->store;
     uint64_t limit = store_limit(store), batch = limit / BATCH_SHARE;
+    if (sessions_may_reclaim_any(&store->state.sessions))
+        limit += limit / GRACE_SHARE;
     int rc = evict_until(chooser, limit - (batch < BATCH_BYTES_MAX ? batch : BATCH_BYTES_MAX), REQUEST_STEPS);
     if (used_with_need(chooser) <= limit)
         return 0;

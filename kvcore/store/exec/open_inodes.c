@@ -79,7 +79,7 @@ bool open_inodes_has(const struct store *store, uint64_t id)
     if (!store->open_inodes.awaited || !store->state.sessions.awaiting_reclaim)
         return false;
     const struct inode *inode = tree_find(store->state.tree, id);
-    return inode && inode_is_dir(inode);
+    return inode && inode_is_dir(inode) && inode_btime_ns(inode) <= store->open_inodes.awaited_since_ns;
 }
 
 bool open_inodes_are_newer(const struct store *store, int64_t since_ms)
@@ -100,6 +100,8 @@ static void set_awaited(struct open_inodes *open, struct open_report *report, bo
 void open_inodes_await(struct store *store, struct session *session)
 {
     set_awaited(&store->open_inodes, &session->open_report, true);
+    store->open_inodes.awaited_since_ns =
+        expiry_clock_write_time(store->state.last_time_ns, clock_real_ns(store->options.clock));
 }
 
 static int add_id(struct store *store, struct open_report *report, uint64_t id)

@@ -12,6 +12,7 @@
  * are many: the interval is one millisecond for each mount. Opening a file for writing usually sends a request.
  *
  * After a restart or failover every directory counts as in use until each mount has reported, or the grace period ends.
+ * Directories that are created meanwhile do not, because a mount must reconnect before it can look them up here.
  * No request waits for a report, so an inode that was opened since the last scan is not protected yet.
  */
 #ifndef KV_STORE_EXEC_OPEN_INODES_H
@@ -32,7 +33,8 @@ struct open_inodes {
     size_t total;        /* sum of the counts */
     size_t local;        /* sum of the reports' `local`, for info, which clients add up over all shards */
     LIST_HEAD(, open_report) reports;
-    size_t awaited; /* number of reports whose flag `awaited` is set */
+    size_t awaited;           /* number of reports whose flag `awaited` is set */
+    int64_t awaited_since_ns; /* the real time of the restart or failover */
     bool has_queried;
     int64_t queried_ms;
     int64_t next_idle_query_ms;

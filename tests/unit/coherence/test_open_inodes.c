@@ -4,6 +4,7 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role_change.h"
+#include "kvcore/tree/dir_policy.h"
 #include "tests/support/authz_fixture.h"
 
 static struct authz_env env;
@@ -220,6 +221,113 @@ static void a_mount_that_cannot_report_is_awaited_only_for_the_grace_period(void
     assert_false(has(dir));
 }
 
+static void set_xattr(const char *key, const char *name, const char *value)
+{
+    const struct kv_request request = {
+        .op = KV_OP_SETXATTR, .inode = key_ref(key), .name = bytes_of(name), .value = bytes_of(value)};
+    assert_int_equal(env_run(&env, env.root, request), 0);
+}
+
+enum { CAPACITY = 200000, VALUE = 10000, LONG_TTL_MS = 1 << 30 };
+
+static const enum evict_policy policies[] = {EVICT_LRU, EVICT_LFU, EVICT_TTL};
+
+static void make_cache(enum evict_policy policy, bool has_limit)
+{
+    evict_set_policy(&env.store.evict, policy);
+    if (has_limit)
+        set_xattr("rw", XATTR_LIMIT, "200000");
+    else
+        env.store.options.memory_bytes_max = store_used(&env.store) + CAPACITY;
+}
+
+/* Writes one file into each of the directories rw/FROM/sub to rw/TO/sub, without the last. */
+static void put_in_dirs(unsigned from, unsigned to, size_t value_bytes, int64_t ttl_ms)
+{
+    static const char value[VALUE];
+    char key[32];
+    for (unsigned i = from; i < to; i++) {
+        snprintf(key, sizeof key, "rw/%u/sub/file", i);
+        const struct kv_request set = {.op = KV_OP_SET,
+                                       .inode = key_ref(key),
+                                       .value = bytes_make(value, value_bytes),
+                                       .options = KV_OPT_TTL,
+                                       .ttl_ms = ttl_ms};
+        assert_int_equal(env_run(&env, env.root, set), 0);
+    }
+}
+
+static unsigned count_units(unsigned end)
+{
+    unsigned count = 0;
+    char name[16];
+    for (unsigned i = 0; i < end; i++) {
+        snprintf(name, sizeof name, "%u", i);
+        count += tree_lookup(tree_find(env.store.state.tree, dir), bytes_of(name)) != NULL;
+    }
+    return count;
+}
+
+/* One mount never reports again. Returns the other one, which has reconnected. */
+static struct session *fail_over_beside_dead_mount(void)
+{
+    env_mount(&env, NULL, 0);
+    uint64_t live_key = env_mount(&env, NULL, 0)->resumable->key;
+    store_become_replica(&env.store, "");
+    store_become_primary(&env.store);
+    return env_mount(&env, NULL, live_key);
+}
+
+static void a_dead_mount_does_not_stop_the_eviction_of_units(void **state)
+{
+    for (size_t run = 0; run < 6; run++, teardown(state)) {
+        setup(state);
+        set_xattr("rw", XATTR_EVICT, "unit");
+        make_cache(policies[run / 2], run % 2);
+        put_in_dirs(0, 15, VALUE, LONG_TTL_MS);
+        uint64_t used = env_id(&env, "rw/0/sub");
+        env.now_ms += 10000; /* volatile-ttl evicts a unit last while it may still be written */
+        assert_int_equal(REPORT(fail_over_beside_dead_mount(), kv_ref_id(used)), 0);
+        put_in_dirs(15, 100, VALUE, LONG_TTL_MS);
+        assert_true(has(dir) && env_id(&env, "rw/0/sub/file"));
+        assert_in_range(count_units(15), 1, 7); /* LFU ranks old and new ones alike */
+    }
+}
+
+static void a_dead_mount_does_not_protect_new_directories(void **state)
+{
+    for (size_t run = 0; run < 6; run++, teardown(state)) {
+        setup(state);
+        make_cache(policies[run / 2], run % 2);
+        fail_over_beside_dead_mount();
+        put_in_dirs(0, 3000, 1, LONG_TTL_MS);
+        assert_true(has(dir));
+    }
+}
+
+static void a_store_of_emptied_directories_accepts_writes_beside_a_dead_mount(void **state)
+{
+    (void)state;
+    evict_set_policy(&env.store.evict, EVICT_TTL);
+    put_in_dirs(0, 200, 1, 1);
+    while (store_expire(&env.store, 100))
+        env.now_ms++;
+    env.store.options.memory_bytes_max = store_used(&env.store);
+    fail_over_beside_dead_mount();
+    put_in_dirs(200, 300, VALUE / 10, LONG_TTL_MS);
+    assert_true(has(dir));
+}
+
+static void a_directory_stays_in_use_if_the_new_primarys_clock_is_behind(void **state)
+{
+    (void)state;
+    env.now_ms += 30000;
+    put_in_dirs(0, 1, 1, LONG_TTL_MS);
+    env.now_ms -= 30000;
+    fail_over_beside_dead_mount();
+    assert_true(has(env_id(&env, "rw/0/sub")));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -234,6 +342,10 @@ int main(void)
         TEST(invalid_reports_protect_nothing),
         TEST(after_a_failover_every_directory_is_in_use_until_all_mounts_have_reported),
         TEST(a_mount_that_cannot_report_is_awaited_only_for_the_grace_period),
+        cmocka_unit_test(a_dead_mount_does_not_stop_the_eviction_of_units),
+        cmocka_unit_test(a_dead_mount_does_not_protect_new_directories),
+        TEST(a_store_of_emptied_directories_accepts_writes_beside_a_dead_mount),
+        TEST(a_directory_stays_in_use_if_the_new_primarys_clock_is_behind),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -587,6 +587,7 @@ static void entries_stay_evictable_while_a_mount_has_not_reconnected(void **stat
     FOR_EACH_POLICY(state)
     {
         char dir[16];
+        publish("c/old", FILES);
         open_inodes_await(&cache.store, &cache.session);
         cache.store.state.sessions.awaiting_reclaim++;
         assert_true(open_inodes_has(&cache.store, ROOT_ID));
@@ -594,6 +595,7 @@ static void entries_stay_evictable_while_a_mount_has_not_reconnected(void **stat
             snprintf(dir, sizeof dir, "c/%u", i);
             publish(dir, FILES);
         }
+        assert_int_equal(count_files("c/old", FILES), 0);
         cache.store.state.sessions.awaiting_reclaim--;
     }
 }
