@@ -276,13 +276,13 @@ static int evict_for(struct chooser *chooser, uint64_t used_before)
 {
     const struct store *store = chooser->store;
     uint64_t limit = store_limit(store), batch = limit / BATCH_SHARE;
-    if (sessions_may_reclaim_any(&store->state.sessions))
-        limit += limit / GRACE_SHARE;
+    bool is_in_grace = sessions_may_reclaim_any(&store->state.sessions);
+    limit += is_in_grace ? limit / GRACE_SHARE : 0;
     int rc = evict_until(chooser, limit - (batch < BATCH_BYTES_MAX ? batch : BATCH_BYTES_MAX), REQUEST_STEPS);
     if (used_with_need(chooser) <= limit)
         return 0;
     /* A store above its limit, after a restart with a lower one for instance, shrinks a little with each write. */
-    uint64_t ceiling = limit + (store->evict.last.candidates ? limit / SMALL_SHARE : 0);
+    uint64_t ceiling = limit + (store->evict.last.candidates && !is_in_grace ? limit / SMALL_SHARE : 0);
     return rc < 0 ? rc : evict_or_yield(chooser, used_before > ceiling ? used_before : ceiling);
 }
 

@@ -100,8 +100,7 @@ static void set_awaited(struct open_inodes *open, struct open_report *report, bo
 void open_inodes_await(struct store *store, struct session *session)
 {
     set_awaited(&store->open_inodes, &session->open_report, true);
-    store->open_inodes.awaited_since_ns =
-        expiry_clock_write_time(store->state.last_time_ns, clock_real_ns(store->options.clock));
+    store->open_inodes.awaited_since_ns = MAX(store->state.last_time_ns, clock_real_ns(store->options.clock));
 }
 
 static int add_id(struct store *store, struct open_report *report, uint64_t id)

@@ -34,7 +34,7 @@ struct open_inodes {
     size_t local;        /* sum of the reports' `local`, for info, which clients add up over all shards */
     LIST_HEAD(, open_report) reports;
     size_t awaited;           /* number of reports whose flag `awaited` is set */
-    int64_t awaited_since_ns; /* the real time of the restart or failover */
+    int64_t awaited_since_ns; /* no directory from before the restart or failover was born later */
     bool has_queried;
     int64_t queried_ms;
     int64_t next_idle_query_ms;

@@ -321,9 +321,9 @@ static void a_store_of_emptied_directories_accepts_writes_beside_a_dead_mount(vo
 static void a_directory_stays_in_use_if_the_new_primarys_clock_is_behind(void **state)
 {
     (void)state;
-    env.now_ms += 30000;
+    env.now_ms += 100000;
     put_in_dirs(0, 1, 1, LONG_TTL_MS);
-    env.now_ms -= 30000;
+    env.now_ms -= 100000;
     fail_over_beside_dead_mount();
     assert_true(has(env_id(&env, "rw/0/sub")));
 }
