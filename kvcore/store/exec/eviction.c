@@ -271,7 +271,8 @@ static int evict_or_yield(struct chooser *chooser, uint64_t goal)
     return yields ? -EINPROGRESS : rc;
 }
 
-/* Evicts a small batch beyond the need, or less than the need if the search is long and the excess small. */
+/* Evicts a small batch beyond the need, or less than the need if the search is long and the excess small. While locks
+ * are unknown, the extra quarter replaces that excess, because scripts are rejected above it. */
 static int evict_for(struct chooser *chooser, uint64_t used_before)
 {
     const struct store *store = chooser->store;

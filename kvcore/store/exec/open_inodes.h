@@ -12,7 +12,8 @@
  * are many: the interval is one millisecond for each mount. Opening a file for writing usually sends a request.
  *
  * After a restart or failover every directory counts as in use until each mount has reported, or the grace period ends.
- * Directories that are created meanwhile do not, because a mount must reconnect before it can look them up here.
+ * Directories that are created meanwhile do not, because a mount must reconnect before it can look them up here. The
+ * exception is a clock that is over a minute behind the last write, because birth times then do not show the order.
  * No request waits for a report, so an inode that was opened since the last scan is not protected yet.
  */
 #ifndef KV_STORE_EXEC_OPEN_INODES_H
