@@ -252,8 +252,11 @@ void exec_drop_hold(struct exec *exec, uint64_t id);
 /* Returns whether the inode is held in the tree but has no holder. exec_release frees such an inode. */
 bool exec_is_orphan(const struct exec *exec, const struct inode *inode);
 void exec_release(struct exec *exec, uint64_t id);
-/* Reserves the unlinked inodes in the cached replies of a session that has reconnected after a restart. */
-void exec_reserve_cached_holds(struct exec *exec, struct resumable_session *resumable);
+/* Call this when a session reconnects and has yet to reclaim its inodes. Marks the holds of an interrupted attempt as
+ * unconfirmed, and reserves the unlinked inodes in its cached replies. */
+void exec_begin_reclaim(struct exec *exec, struct resumable_session *resumable);
+/* Call this when the session has reclaimed all its inodes. The store takes over its unconfirmed holds. */
+void exec_complete_reclaim(struct exec *exec, struct session *session);
 /* Starts an in-use query for the unlinked inodes that a mount holds through replies that it may not have received. */
 void exec_query_cached_holds(struct exec *exec, const struct resumable_session *resumable);
 /* Turns the reservation of inode `id` into a hold, because the client has resent `request`, which left that inode

@@ -17,6 +17,10 @@
  * In the grace period, the holders of an inode from before the restart are not all known yet. So with its first
  * holder, the store holds it too. Otherwise one session could reclaim and release an inode before another reclaims it.
  *
+ * If a connection breaks during the reclaim, `hello` reports the restart again, and a mount then discards its pending
+ * releases. So the holds of the first attempt end when a later attempt completes without them. They stay if the grace
+ * period ends first, because the files may be open.
+ *
  * If the log has no space for a release, the inode stays until the next start, which finds it without a holder.
  */
 #include "kvcore/base/error.h"
@@ -106,7 +110,7 @@ int exec_reclaim_hold(struct exec *exec, struct session *session, const struct i
 
 /* --- reservations --- */
 
-void exec_reserve_cached_holds(struct exec *exec, struct resumable_session *resumable)
+static void reserve_cached_holds(struct exec *exec, struct resumable_session *resumable)
 {
     struct radix *reserved = &resumable->session.reserved;
     for (uint32_t i = 0; i < resumable->slot_count; i++) {
@@ -117,6 +121,24 @@ void exec_reserve_cached_holds(struct exec *exec, struct resumable_session *resu
         if (radix_set(reserved, &exec->tree->mem, cached->held, resumable) < 0)
             exec_drop_hold(exec, cached->held);
     }
+}
+
+/* If memory runs out, a hold may last until the session ends. */
+void exec_begin_reclaim(struct exec *exec, struct resumable_session *resumable)
+{
+    struct session *session = &resumable->session;
+    for (uint64_t id = 0; radix_next(&session->held, id, &id); id++)
+        (void)radix_set(&session->unconfirmed, &exec->tree->mem, id, session);
+    reserve_cached_holds(exec, resumable);
+}
+
+/* The store takes the holds over until the grace period ends, because another session may still reclaim the inodes. */
+void exec_complete_reclaim(struct exec *exec, struct session *session)
+{
+    for (uint64_t id = 0; radix_next(&session->unconfirmed, id, &id); id++)
+        if (radix_find(&session->held, id) && count_up(exec, &exec->store->grace_holds, id) == 0)
+            count_down(exec, &session->held, id);
+    radix_close(&session->unconfirmed, &exec->tree->mem);
 }
 
 static void end_reservation(struct exec *exec, struct session *session, uint64_t id)
@@ -130,6 +152,7 @@ void store_take_reserved(struct store *store, struct session *session, const str
     if (!radix_find(&session->reserved, id) || !(request->op == KV_OP_TMPFILE || request->options & KV_OPT_HOLD))
         return;
     struct exec exec = exec_begin(store, session, NULL, NULL);
+    radix_remove(&session->unconfirmed, &exec.tree->mem, id);
     if (radix_find(&session->held, id) || exec_hold(&exec, session, id) == 0)
         end_reservation(&exec, session, id); /* the session holds the inode, so the tree does not change */
 }
@@ -379,7 +402,8 @@ int exec_RELEASE(struct exec *exec)
             end_reservation(exec, exec->session, ref->id);
         if (ref->kind != KV_REF_ID || !radix_find(held, ref->id))
             continue; /* a resent request has nothing left to release */
-        count_down(exec, held, ref->id);
+        if (count_down(exec, held, ref->id))
+            radix_remove(&exec->session->unconfirmed, &exec->tree->mem, ref->id);
         exec_drop_hold(exec, ref->id);
     }
     return 0;
@@ -403,4 +427,5 @@ void exec_release_session(struct exec *exec, struct session *session)
 {
     exec_release_held(exec, &session->held, SIZE_MAX);
     release_reserved(exec, session);
+    radix_close(&session->unconfirmed, &exec->tree->mem);
 }

@@ -291,7 +291,7 @@ static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expi
         cleanup_schedule(store);
         sessions_resume(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
         if (resumable->awaiting_reclaim)
-            exec_reserve_cached_holds(exec, resumable);
+            exec_begin_reclaim(exec, resumable);
     } else {
         int rc = add_resumable(store, store->state.ownership.map ? key : 0, &resumable);
         if (rc < 0)
@@ -547,11 +547,16 @@ int exec_CLAIM(struct exec *exec)
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_is_visible(exec, inode);
         int rc = is_held && !radix_find(&session->held, ref->id) ? exec_reclaim_hold(exec, session, inode) : 0;
-        if (rc < 0)
+        if (rc < 0) {
+            radix_close(&session->unconfirmed, &exec->tree->mem); /* the remaining ids may be among them */
             return rc;
+        }
+        if (is_held)
+            radix_remove(&session->unconfirmed, &exec->tree->mem, ref->id);
     }
     if (request->inode_count)
         return 0;
+    exec_complete_reclaim(exec, session);
     sessions_end_reclaim(&exec->store->state.sessions, session->resumable);
     (void)store_end_grace_if_due(exec->store);
     return 0;

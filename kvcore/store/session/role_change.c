@@ -109,6 +109,7 @@ void store_drop_unlogged_state(struct store *store, struct session *session)
         coherence_end_session(store->coherence, &session->lease_client);
     radix_close(&session->held, &store->state.tree->mem);
     radix_close(&session->reserved, &store->state.tree->mem);
+    radix_close(&session->unconfirmed, &store->state.tree->mem);
     hash_set_free(&session->revoked_ids);
     open_inodes_end_session(store, session);
 }

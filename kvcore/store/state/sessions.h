@@ -73,13 +73,14 @@ struct session {
     struct hash_set *revoked_ids;
     bool user_is_known; /* a client has logged in; for a resumable session, since the last restart */
     bool authenticated;
-    bool reads_replica;    /* the client has declared that it only reads, and accepts a replica */
-    bool expects_primary;  /* on a replica: a Redis client has not sent READONLY */
-    bool predates_map;     /* the client has connected outside a cluster, and does not route by a slot map yet */
-    bool knows_cluster;    /* the reply to its last `hello` has named a cluster */
-    char client[64];       /* name that the client has given in `hello` */
-    struct radix held;     /* id of each unlinked inode that the session holds -> hold count (as a pointer) */
-    struct radix reserved; /* ids of the unlinked inodes in its cached replies after a restart (exec_hold.c) */
+    bool reads_replica;       /* the client has declared that it only reads, and accepts a replica */
+    bool expects_primary;     /* on a replica: a Redis client has not sent READONLY */
+    bool predates_map;        /* the client has connected outside a cluster, and does not route by a slot map yet */
+    bool knows_cluster;       /* the reply to its last `hello` has named a cluster */
+    char client[64];          /* name that the client has given in `hello` */
+    struct radix held;        /* id of each unlinked inode that the session holds -> hold count (as a pointer) */
+    struct radix reserved;    /* ids of the unlinked inodes in its cached replies after a restart (exec_hold.c) */
+    struct radix unconfirmed; /* ids in `held` from an interrupted reclaim that were not reclaimed again */
     struct lease_client lease_client; /* the session's leases */
     struct locker locker;             /* the session's locks */
     struct locker expired_locker;     /* its locks in store->fencing.expired_locks */

@@ -447,6 +447,43 @@ static void release_in_the_grace_period_spares_an_inode_that_another_session_rec
     assert_null(tree_find(f->store.state.tree, ids[0].id));
 }
 
+/* The mount closes one file while its connection breaks, and discards that release at the next reported restart. */
+static void an_interrupted_reclaim_keeps_only_what_is_reclaimed_again(void **state)
+{
+    struct fixture *f = *state;
+    const struct kv_ref ids[] = {kv_ref_id(leave_orphan(f)), kv_ref_id(leave_orphan(f))};
+    simulate_restart(f, 5);
+    struct session *mount = hello(f, 5, "elsewhere");
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_CLAIM, .inodes = ids, .inode_count = 2}), 0);
+    store_session_disconnect(&f->store, mount);
+    mount = hello(f, 5, "elsewhere");
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_CLAIM, .inodes = ids, .inode_count = 1}), 0);
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
+    release_orphans(&f->store);
+    assert_non_null(tree_find(f->store.state.tree, ids[0].id));
+    assert_null(tree_find(f->store.state.tree, ids[1].id));
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = ids, .inode_count = 1}), 0);
+    assert_null(tree_find(f->store.state.tree, ids[0].id));
+}
+
+static void an_interrupted_reclaim_keeps_its_inodes_if_the_grace_period_ends_first(void **state)
+{
+    struct fixture *f = *state;
+    const struct kv_ref id = kv_ref_id(leave_orphan(f));
+    const struct kv_request claim = {.op = KV_OP_CLAIM, .inodes = &id, .inode_count = 1};
+    simulate_restart(f, 5);
+    struct session *mount = hello(f, 5, "elsewhere");
+    assert_int_equal(run(f, mount, &claim), 0);
+    f->now_ms += LEASE_MS;
+    store_session_disconnect(&f->store, mount);
+    mount = hello(f, 5, "elsewhere");
+    assert_true(store_end_grace_if_due(&f->store));
+    assert_int_equal(run(f, mount, &claim), 0);
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
+    release_orphans(&f->store);
+    assert_non_null(tree_find(f->store.state.tree, id.id));
+}
+
 enum { STORED_MESSAGE = 0x10003 };
 
 /* Returns a mount that has resumed after a restart and reclaimed nothing. Its reply cache has `reply`, for the write
@@ -604,6 +641,8 @@ int main(void)
         TEST(session_ids_are_unique_after_a_restart),
         TEST(many_held_inodes_of_one_session_do_not_hide_those_of_the_next),
         TEST(only_reclaimed_orphans_survive_the_grace_period),
+        TEST(an_interrupted_reclaim_keeps_only_what_is_reclaimed_again),
+        TEST(an_interrupted_reclaim_keeps_its_inodes_if_the_grace_period_ends_first),
         TEST(release_in_the_grace_period_spares_an_inode_that_another_session_reclaims_later),
         TEST(partial_keep_adds_one_hold_for_each_message_id),
         TEST(resent_keep_adds_no_second_hold),
