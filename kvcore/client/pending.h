@@ -128,7 +128,8 @@ void pending_connection_lost(struct pending_table *table, int resend_code, int64
 void pending_session_lost(struct pending_table *table);
 /* Fails each `keep` that was sent before, because its number could complete another query of the new server. The caller
  * reclaims the inodes instead. Also fails each `release` of a mount: its hold has ended with the old server, and it
- * could end the hold that the mount reclaims for a file that it has opened again. */
+ * could end the hold that the mount reclaims for a file that it has opened again. A mount's unsent `keep` fails too,
+ * because the release of its hold may just have been discarded. */
 void pending_server_restarted(struct pending_table *table, bool is_mount);
 
 /* Fail the unsent requests, or all requests, with `code`. */
