@@ -181,12 +181,6 @@ int exec_evict(struct exec *exec);
  * -ENOSPC, or the error of charges_reject. */
 int exec_reject_full(struct exec *exec, int cause);
 
-/* Writes the inode's key for a message, shortened if necessary, and returns `out`. */
-enum { EXEC_SHOWN_KEY_BYTES = 100 };
-const char *exec_show_key(const struct inode *inode, char out[EXEC_SHOWN_KEY_BYTES]);
-/* Copies the reply's message to one of eviction.warnings, unless that is in use or *next_ms has not come. */
-void exec_warn(struct exec *exec, char warning[ERROR_TEXT_BYTES], int64_t *next_ms, int64_t interval_ms);
-
 /* Checks that the disk has space for the request's record. On failure returns a negative error and sets a message in
  * the reply. */
 int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply);
@@ -344,6 +338,12 @@ bool exec_is_acl(struct bytes name);
 int exec_set_acl(struct exec *exec, struct inode *inode, struct bytes name, struct bytes acl);
 
 /* --- replies (reply.c) --- */
+
+/* Writes the inode's key for a message, shortened if necessary, and returns `out`. */
+enum { EXEC_SHOWN_KEY_BYTES = 100 };
+const char *exec_show_key(const struct inode *inode, char out[EXEC_SHOWN_KEY_BYTES]);
+/* Copies the reply's message to one of eviction.warnings, unless that is in use or *next_ms has not come. */
+void exec_warn(struct exec *exec, char warning[ERROR_TEXT_BYTES], int64_t *next_ms, int64_t interval_ms);
 
 /* Defers the reply (deferred.h) and zeroes `deferred`; the handler then returns 0. Returns KV_BUSY with a message if
  * the session has too many deferred replies. */

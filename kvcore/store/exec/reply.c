@@ -1,8 +1,29 @@
 /* Fills the replies of operation handlers. exec.h declares these functions. */
 #include "kvcore/base/error.h"
+#include "kvcore/containers/key.h"
 #include "kvcore/store/exec/dir_filter.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/tree/dir_policy.h"
+
+const char *exec_show_key(const struct inode *inode, char out[EXEC_SHOWN_KEY_BYTES])
+{
+    char key[KEY_BYTES_MAX];
+    int len = tree_key_of(inode, key), max = EXEC_SHOWN_KEY_BYTES - (int)sizeof "...";
+    int shown = len < 0 ? 0 : len < max ? len : max;
+    for (int i = 0; i < shown; i++) /* a name must not start a new line in the log */
+        out[i] = (unsigned char)key[i] < ' ' ? '?' : key[i];
+    strcpy(out + shown, shown == len ? "" : "...");
+    return out;
+}
+
+void exec_warn(struct exec *exec, char warning[ERROR_TEXT_BYTES], int64_t *next_ms, int64_t interval_ms)
+{
+    int64_t now_ms = clock_mono_ms(exec->store->options.clock);
+    if (warning[0] || now_ms < *next_ms)
+        return;
+    *next_ms = now_ms + interval_ms;
+    memcpy(warning, exec->reply->text, ERROR_TEXT_BYTES);
+}
 
 int exec_defer(struct exec *exec, struct deferred *deferred, const struct deferred_kind *kind)
 {
