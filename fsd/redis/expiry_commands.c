@@ -6,8 +6,12 @@
  *   MULTI, PTTL, the command, [HPEXPIRE,] EXEC
  *   PEXPIRE, if PTTL has found no key
  *
+ * The key is permanent until that PEXPIRE, and stays so if the first reply is lost. So a string that is known to be
+ * missing is created with SET NX PX instead. Redis has no such command for a hash.
+ *
  * Rejected: an unconditional PEXPIRE in the transaction, which would undo another client's EXPIRE or PERSIST. Its
- * option NX needs Redis 7.0, and would still undo PERSIST.
+ * option NX needs Redis 7.0, and would still undo PERSIST. It is also unsafe for a key that was just seen missing: to
+ * repair the expiry of another client's new key would take a further command, which has the same races.
  */
 #include "fsd/redis/ops.h"
 
@@ -138,13 +142,13 @@ static void on_written(struct mount_call *call, const struct redis_reply *replie
     int64_t ttl_ms = is_created ? redis_expiry_ttl_ms(*expiry, now_ms) : 0;
     if (has_pttl)
         redis_expiry_update(expiry, ttl_ms ? ttl_ms : ttl_of(replies), now_ms);
-    if (ttl_ms)
+    if (ttl_ms && !call->expiry.has_px)
         mount_call_restore_expiry(call, &call->at, ttl_ms, call->expiry.then);
     else
         call->expiry.then(call);
 }
 
-void mount_call_write(struct mount_call *call, struct redis_args command, redis_step *then)
+static void send_write(struct mount_call *call, struct redis_args command, bool has_px, redis_step *then)
 {
     const struct redis_expiry *expiry = &key_inode(call)->expiry;
     int64_t field_ttl_ms = call->at.is_field ? redis_expiry_ttl_ms(call->inode->expiry, uv_now(call->fs->loop)) : 0;
@@ -155,7 +159,26 @@ void mount_call_write(struct mount_call *call, struct redis_args command, redis_
         COMMAND("HPEXPIRE", key, bytes_of(ttl.text), bytes_of("FIELDS"), bytes_of("1"), command.args[2])};
     call->expiry.index = expiry->ttl_ms > 0;
     call->expiry.count = call->expiry.index + 1 + (field_ttl_ms > 0);
+    call->expiry.has_px = has_px;
     call->expiry.then = then;
     unsigned flags = REDIS_SEND_ONCE | (call->expiry.count > 1 ? REDIS_SEND_ATOMIC : 0);
     mount_call_send_all(call, commands + 1 - call->expiry.index, call->expiry.count, flags, on_written);
+}
+
+void mount_call_write(struct mount_call *call, struct redis_args command, redis_step *then)
+{
+    send_write(call, command, false, then);
+}
+
+void mount_call_create(struct mount_call *call, struct bytes value, redis_step *then)
+{
+    int64_t ttl_ms = redis_expiry_ttl_ms(call->inode->expiry, uv_now(call->fs->loop));
+    struct redis_number ttl = redis_number(ttl_ms);
+    struct bytes key = mount_call_key(call);
+    if (call->at.is_field)
+        mount_call_write(call, COMMAND("HSETNX", key, mount_call_field(call), value), then);
+    else if (ttl_ms)
+        send_write(call, COMMAND("SET", key, value, bytes_of("NX"), bytes_of("PX"), bytes_of(ttl.text)), true, then);
+    else
+        mount_call_write(call, COMMAND("SET", key, value, bytes_of("NX")), then);
 }

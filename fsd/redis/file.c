@@ -215,11 +215,29 @@ static void send_value(struct mount_call *call)
     const struct redis_file *file = call->store.file;
     struct bytes key = mount_call_key(call), value = buf_bytes(&file->value->buf);
     call->store.edits = file->edits;
-    if (call->at.is_field)
-        mount_call_write(call, COMMAND(file->is_new ? "HSETNX" : "HSET", key, mount_call_field(call), value),
-                         on_stored);
+    if (file->is_new)
+        mount_call_create(call, value, on_stored);
+    else if (call->at.is_field)
+        mount_call_write(call, COMMAND("HSET", key, mount_call_field(call), value), on_stored);
     else
-        mount_call_write(call, COMMAND("SET", key, value, bytes_of(file->is_new ? "NX" : "KEEPTTL")), on_stored);
+        mount_call_write(call, COMMAND("SET", key, value, bytes_of("KEEPTTL")), on_stored);
+}
+
+static void on_store_locked(struct mount_call *call);
+
+static void on_recreated(struct mount_call *call)
+{
+    if (call->result)
+        on_stored(call);
+    else /* another client has just created the key, perhaps with another type */
+        on_store_locked(call);
+}
+
+/* Stores a string whose key has expired or was removed, together with its time to live. */
+static void recreate_key(struct mount_call *call)
+{
+    call->store.edits = call->store.file->edits;
+    mount_call_create(call, buf_bytes(&call->store.file->value->buf), on_recreated);
 }
 
 static void on_type(struct mount_call *call, const struct redis_reply *reply)
@@ -227,7 +245,9 @@ static void on_type(struct mount_call *call, const struct redis_reply *reply)
     if (!mount_call_expect(call, reply, RESP_TYPE_SIMPLE))
         return;
     enum key_type type = key_type_parse(reply->item.text);
-    if (type == (call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING) || type == KEY_TYPE_NONE)
+    if (type == KEY_TYPE_NONE && !call->at.is_field && call->inode->expiry.ttl_ms)
+        recreate_key(call);
+    else if (type == (call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING) || type == KEY_TYPE_NONE)
         send_value(call);
     else
         mount_call_fail(call, -ESTALE, "the key has changed its type since the file was opened");

@@ -183,6 +183,7 @@ struct mount_call {
         int64_t ttl_ms;      /* the reply to PTTL, or for a field to HPTTL */
         size_t index, count; /* of the commands */
         bool has_hpttl;
+        bool has_px;                     /* the write itself gives a new key its time to live */
         const struct redis_location *at; /* of the key whose expiry is being restored */
         int64_t restored_ms;
         void (*on_failure)(struct mount_call *call, int error, const char *message); /* after the restore */

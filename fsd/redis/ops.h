@@ -38,6 +38,8 @@ bool mount_call_send_with_ttl(struct mount_call *call, const struct redis_args *
 /* Sends a command that writes the key of call->inode, or the field that is its second argument, and keeps the inode's
  * expiries. Sets call->result to an integer reply, 1 for OK, or 0 for a null. */
 void mount_call_write(struct mount_call *call, struct redis_args command, redis_step *then);
+/* Likewise, for a value that is stored only if its key or field is missing. */
+void mount_call_create(struct mount_call *call, struct bytes value, redis_step *then);
 /* Sets the expiry of a key that the call has just created. `then` also runs after a signal or timeout. */
 void mount_call_restore_expiry(struct mount_call *call, const struct redis_location *at, int64_t ttl_ms,
                                redis_step *then);

@@ -177,7 +177,6 @@ static void on_created(struct mount_call *call)
 
 static void create_file(struct mount_call *call)
 {
-    struct bytes key = mount_call_key(call), empty = bytes_of("");
     enum redis_kind kind = call->at.is_field ? REDIS_KIND_FIELD : REDIS_KIND_KEY;
     if (!mount_call_get_inode(call, kind))
         return;
@@ -185,12 +184,10 @@ static void create_file(struct mount_call *call)
                                             .type = call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING,
                                             .changed_ns = clock_real_ns(clock_system())};
     call->inode->expiry = call->inherited;
-    if (!(call->info.flags & O_EXCL))
-        mount_call_probe(call, read_for_open);
-    else if (call->at.is_field)
-        mount_call_write(call, COMMAND("HSETNX", key, mount_call_field(call), empty), on_created);
+    if (call->info.flags & O_EXCL)
+        mount_call_create(call, bytes_of(""), on_created);
     else
-        mount_call_write(call, COMMAND("SET", key, empty, bytes_of("NX")), on_created);
+        mount_call_probe(call, read_for_open);
 }
 
 void redis_op_create(struct kernel_request *req, uint64_t parent, const char *name, mode_t mode,

@@ -64,6 +64,30 @@ later_write_survives() {
     later_write_survives
 }
 
+@test "a key that is saved after its expiry gets its time to live" {
+    redis_at a expire key 1000
+    start_writer FIRST /usr/bin/python3 -c 'import subprocess, sys
+with open(sys.argv[1], "w") as file:
+    subprocess.run(["redis_at", "a", "del", "key"], check=True)
+    file.write("FIRST")' "$M/key"
+    wait_until redis_replies a FIRST get key
+    break_connections
+    fails wait "$WRITER"
+    redis_replies a '^[0-9]+$' ttl key
+}
+
+@test "a key that replaces a removed one gets its time to live" {
+    redis_at a expire key 1000
+    start_writer $'\nNX\r' /usr/bin/python3 -c 'import os, sys
+os.unlink(sys.argv[1])
+open(sys.argv[1], "x")' "$M/key"
+    wait_until redis_replies a '^0$' strlen key
+    wait_until redis_replies a string type key
+    break_connections
+    fails wait "$WRITER"
+    redis_replies a '^[0-9]+$' ttl key
+}
+
 # start_recreating_append [drop]: an append creates an expired key again, and its PEXPIRE gets no reply. Sets WRITER.
 start_recreating_append() {
     redis_at a expire key 1000

@@ -119,6 +119,31 @@ for key, temporary in ('edited', 'edited'), ('replaced', 'temporary'):
 END
 }
 
+@test "a save keeps the expiry of a key that another client creates at the same moment" {
+    mount_redis
+    python_here <<'END'
+def await_blocked(count):
+    while f'blocked_clients:{count}' not in redis('info', 'clients'):
+        pass
+cases = [('string', '', 'set string other', True, -1), ('later', '', 'set later other ex 90000', True, 90000),
+         ('hash', '/field', 'hset hash other x', True, -1), ('list', '', 'rpush list x', False, -1),
+         ('typed', '/field', 'set typed other ex 90000', False, 90000)]
+for key, field, command, succeeds, ttl in cases:
+    redis(*(['hset', key, 'field'] if field else ['set', key]), 'old'), redis('expire', key, '1000')
+    fd = os.open(key + field, os.O_WRONLY | os.O_TRUNC)
+    os.write(fd, b'new')
+    redis('del', key), redis('client', 'pause', '60000', 'write')
+    other = subprocess.Popen(['redis_at', 'a', *command.split()])
+    await_blocked(1)
+    sync = subprocess.Popen([sys.executable, '-c', f'import os; os.fsync({fd})'], pass_fds=[fd])
+    await_blocked(2)
+    redis('client', 'unpause')
+    assert other.wait() == 0 and (sync.wait() == 0) == succeeds, key
+    assert not succeeds or redis(*(['hget', key, 'field'] if field else ['get', key])) == 'new', key
+    assert max(ttl - 1000, -1) <= int(redis('ttl', key)) <= ttl, key
+END
+}
+
 @test "a key gets no expiry that the user or the application has removed" {
     mount_redis
     python_here <<'END'

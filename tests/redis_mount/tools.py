@@ -134,6 +134,11 @@ class Case:
         """The temporary files of a failed program. The table's own commands leave tmp."""
         return set(os.listdir(options.mount / self.directory)) - {'k', 'other', 'tmp'}
 
+    def awaits_store(self):
+        """In a sidecar, the store may follow the last close. A new hash gets its expiry with a second command."""
+        _, value, ttls = self.state()
+        return value != NEW or (self.is_field and ttls != self.before[2])
+
     def run(self):
         """Returns a description of the failure, or None."""
         out = options.scratch / self.directory
@@ -141,8 +146,8 @@ class Case:
         result = subprocess.run(['sh', '-c', self.command], cwd=options.mount / self.directory, timeout=60,
                                 env={**os.environ, 'S': str(options.scratch), 'OUT': str(out), 'N': self.directory},
                                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-        deadline = time.monotonic() + 10  # in a sidecar, the store may follow the last close
-        while options.sidecar and self.command in SAVES and not result.returncode and self.state()[1] != NEW:
+        deadline = time.monotonic() + 10
+        while options.sidecar and self.command in SAVES and not result.returncode and self.awaits_store():
             if time.monotonic() > deadline:
                 break
             time.sleep(0.01)
