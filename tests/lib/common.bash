@@ -232,6 +232,9 @@ time.sleep(600)' "$T/empty-root" "$1" "$T/unseen" 3>&- &
 
 has_unseen_tmpfs() { [ -e "/proc/$UNSEEN_PID/cwd$UNSEEN_DIR/mark" ]; }
 
+# raises_events DIR: succeeds if the mount has the option notify, whose events keep it busy for a moment.
+raises_events() { grep -qsz notify= "/proc/$(daemon_of "$1")/cmdline"; }
+
 # umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount is busy.
 umount_all() {
     local point points status=0
@@ -240,6 +243,7 @@ umount_all() {
     [ -n "$points" ] || return 0
     while IFS= read -r point; do
         fusermount3 -u "$point" && continue
+        raises_events "$point" && wait_until fusermount3 -u "$point" && continue
         echo "$point could not be unmounted"
         status=1
     done <<<"$points"
