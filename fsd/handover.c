@@ -10,7 +10,14 @@
 
 #include <sys/param.h>
 
-enum { CHECK_MS = 1, PAUSE_MIN_MS = 8, PAUSE_MAX_MS = 250, PAUSE_PER_SERVICE = 4, DRAIN_MS_MAX = 500 };
+enum {
+    CHECK_MS = 1,
+    PAUSE_MIN_MS = 8,
+    PAUSE_MAX_MS = 250,
+    PAUSE_PER_SERVICE = 4,
+    DRAIN_MS_MAX = 500,
+    RESIZE_MS_MAX = 250,
+};
 
 void handover_init(struct handover *handover, uv_loop_t *loop)
 {
@@ -24,6 +31,16 @@ static bool has_busy_thread(struct store_events *events)
 {
     return events->fs->barrier->busy || events->follower.state > DIR_FOLLOWER_IDLE || events->is_notifying ||
            notifier_is_busy(&events->notifier) || events->fs->replay->step;
+}
+
+/* Returns false if the exit may proceed. Otherwise counts the time until the next check. */
+static bool postpone_for_resize(struct handover *handover, uint64_t now_ms)
+{
+    if (!handover->resize_ms || now_ms + handover->resize_ms >= handover->deadline_ms ||
+        !attr_barrier_may_zero_small_file(handover->events->fs->barrier))
+        return false;
+    handover->resize_ms -= MIN(handover->resize_ms, CHECK_MS);
+    return true;
 }
 
 /* Returns true once the recovery file is on disk. The exit for an upgrade does not wait for the thread pool. */
@@ -45,7 +62,7 @@ static void on_check(uv_timer_t *timer)
     writeback_send_all(handover->events->fs);
     bool has_write = recorder_has_pending_write(handover->events->fs);
     if (!has_write && sync_recovery_file(handover->events->fs->writeback) &&
-        !(handover->awaits_threads && has_busy_thread(handover->events))) {
+        !(handover->awaits_threads && has_busy_thread(handover->events)) && !postpone_for_resize(handover, now_ms)) {
         if (handover->events->fs->calls.close_count)
             log_warning("the server has not confirmed the close of a file; other hosts may miss IN_CLOSE_WRITE");
         handover->on_done(handover, true);
@@ -67,6 +84,7 @@ void handover_begin(struct handover *handover, uint32_t timeout_ms)
     replay_pause(handover->events->fs, true);
     timed_names_pause(handover->events->fs, true);
     handover->drain_end_ms = uv_now(handover->timer.loop) + MIN(timeout_ms / 2, DRAIN_MS_MAX);
+    handover->resize_ms = MIN(timeout_ms / 4, RESIZE_MS_MAX);
     handover->pause_ms = PAUSE_MIN_MS;
     handover->switch_ms = 0;
     handover->deadline_ms = uv_now(handover->timer.loop) + timeout_ms;

@@ -5,6 +5,9 @@
  *
  * The daemon then stops reading the device and flushes. A pending write may itself wait for a later request, so pauses
  * alternate with short periods of service. Each pause that was too short for the writes doubles the next one.
+ *
+ * While a worker resizes a small file, a READ needs the value of that size, which only this daemon has (ops_read.c). So
+ * the daemon also waits for such workers. That wait is limited, because a worker may be blocked until an outage ends.
  */
 #ifndef KV_FSD_HANDOVER_H
 #define KV_FSD_HANDOVER_H
@@ -23,6 +26,7 @@ struct handover {
 
     uv_timer_t timer;
     uint64_t pause_ms, switch_ms, drain_end_ms, deadline_ms;
+    uint64_t resize_ms; /* how much longer workers that resize a small file may postpone the exit */
 };
 
 void handover_init(struct handover *handover, uv_loop_t *loop);

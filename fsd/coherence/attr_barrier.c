@@ -188,6 +188,16 @@ bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id)
     return may_truncate_pages(barrier, id, ANY_SIZE);
 }
 
+bool attr_barrier_may_zero_small_file(const struct attr_barrier *barrier)
+{
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
+        const struct attr_repair *repair = &barrier->repairs[i];
+        if (repair->worker.id && may_zero(repair, repair->worker.id) && repair->sent_size < KEPT_VALUE_BYTES)
+            return true;
+    }
+    return false;
+}
+
 static bool is_behind_resize(const struct attr_barrier *barrier, const struct attr_wait *wait)
 {
     for (size_t i = 0; is_drop(wait) && barrier->has_old_workers && i < RECENT_RESIZES_WORKERS_MAX; i++) {

@@ -171,6 +171,8 @@ bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id);
 
 /* Returns whether a worker may still zero the end of a page, which a write that extends the file would expose. */
 bool attr_barrier_may_zero(const struct attr_barrier *barrier, uint64_t id);
+/* Returns whether a worker of this daemon may still zero the page of any file below KEPT_VALUE_BYTES. */
+bool attr_barrier_may_zero_small_file(const struct attr_barrier *barrier);
 
 /* Returns whether the kernel has applied the directory's last empty READDIR reply. */
 bool attr_barrier_poll_completer(struct attr_barrier *barrier, uint64_t id);

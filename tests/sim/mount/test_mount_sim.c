@@ -176,6 +176,8 @@ static void upgrade_fails_no_page_fault(void **state)
     (void)state;
     expect_coherence((struct mount_options){84000433, WORKLOAD_UNRESPONSIVE, SETTING_USER, .has_restarts = true,
                                             .has_notify = true});
+    expect_coherence(
+        (struct mount_options){9006821, WORKLOAD_MAPPINGS, SETTING_USER, .has_restarts = true, .has_notify = true});
 }
 
 static void killed_worker_zeroes_no_write(void **state)
