@@ -422,6 +422,62 @@ bool store_needs_lease(const struct store *store, const struct session *session,
     return !store_is_status_request(request) && !is_rejected;
 }
 
+struct hello_result {
+    bool is_resumable, is_resumed, is_expired, has_leases;
+};
+
+static int reply_to_hello(struct exec *exec, const struct session *session, struct hello_result result)
+{
+    const struct kv_request *request = exec->request;
+    struct store *store = exec->store;
+    const struct coherence *coherence = store->coherence;
+    struct resumable_session *resumable = exec->outcome->session;
+    struct kv_fields fields = exec_fields(exec, (struct bytes){0});
+    fields_text(&fields, "server", "kvcored");
+    fields_text(&fields, "version", "%s", KVFS_VERSION);
+    fields_number(&fields, "protocol", 1);
+    fields_number(&fields, "session", session->resumable ? session->resumable->key : session->id);
+    fields_number(&fields, "closes", 1);
+    if (resumable)
+        fields_number(&fields, "session_id", session->id);
+    if (result.is_resumable) {
+        fields_number(&fields, "resumed", result.is_resumed);
+        fields_number(&fields, "rounds", 1);
+        fields_number(&fields, "fencing", 1);
+        fields_number(&fields, "min_size", 1);
+    }
+    if (resumable && close_watchers_exist(store))
+        fields_number(&fields, "watched", 1);
+    if (request->options & (KV_OPT_SESSION | KV_OPT_LEASE | KV_OPT_REPLICA)) {
+        fields_number(&fields, "peek_stat", 1);
+        fields_number(&fields, "statfs_id", 1);
+    }
+    if (result.is_expired || session->expired_locker.count ||
+        (session->resumable && session->resumable->awaiting_reclaim))
+        fields_number(&fields, "restarted", 1);
+    if (role_reports_loading(&store->role))
+        fields_number(&fields, "loading", store->role.loaded_percent);
+    else if (!store->role.is_replica)
+        add_verifier_fields(&fields, store, resumable);
+    if (resumable && !result.has_leases)
+        fields_number(&fields, "resume_ms", (uint64_t)store_lease_ms(store));
+    if (resumable && !result.has_leases && resumable->locks_unchecked)
+        fields_number(&fields, "unchecked", 1);
+    if (result.has_leases) {
+        fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
+        if (coherence->cache_lease_ms && coherence->cache_lease_ms < coherence->lease_ms)
+            fields_number(&fields, "cache_lease_ms", coherence->cache_lease_ms);
+        fields_number(&fields, "traverse", 1);
+        fields_number(&fields, "short_stat", 1);
+        fields_number(&fields, "value", 1);
+        fields_number(&fields, "descendants", 1);
+        fields_number(&fields, "file_cache", 1);
+        fields_number(&fields, "time_ms", (uint64_t)(clock_real_ns(store->options.clock) / 1000000));
+    }
+    add_shard_fields(&fields, store);
+    return fields_finish(&fields, exec->reply);
+}
+
 int exec_HELLO(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -477,49 +533,7 @@ int exec_HELLO(struct exec *exec)
     }
     if (resumable)
         log_if_changed(exec, resumable, resumed && !expired && !renamed, leases ? (uint32_t)coherence->lease_ms : 0);
-    struct kv_fields fields = exec_fields(exec, (struct bytes){0});
-    fields_text(&fields, "server", "kvcored");
-    fields_text(&fields, "version", "%s", KVFS_VERSION);
-    fields_number(&fields, "protocol", 1);
-    fields_number(&fields, "session", session->resumable ? session->resumable->key : session->id);
-    fields_number(&fields, "closes", 1);
-    if (resumable)
-        fields_number(&fields, "session_id", session->id);
-    if (is_resumable) {
-        fields_number(&fields, "resumed", resumed);
-        fields_number(&fields, "rounds", 1);
-        fields_number(&fields, "fencing", 1);
-        fields_number(&fields, "min_size", 1);
-    }
-    if (resumable && close_watchers_exist(store))
-        fields_number(&fields, "watched", 1);
-    if (request->options & (KV_OPT_SESSION | KV_OPT_LEASE | KV_OPT_REPLICA)) {
-        fields_number(&fields, "peek_stat", 1);
-        fields_number(&fields, "statfs_id", 1);
-    }
-    if (expired || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
-        fields_number(&fields, "restarted", 1);
-    if (role_reports_loading(&store->role))
-        fields_number(&fields, "loading", store->role.loaded_percent);
-    else if (!store->role.is_replica)
-        add_verifier_fields(&fields, store, resumable);
-    if (resumable && !leases)
-        fields_number(&fields, "resume_ms", (uint64_t)store_lease_ms(store));
-    if (resumable && !leases && resumable->locks_unchecked)
-        fields_number(&fields, "unchecked", 1);
-    if (leases) {
-        fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
-        if (coherence->cache_lease_ms && coherence->cache_lease_ms < coherence->lease_ms)
-            fields_number(&fields, "cache_lease_ms", coherence->cache_lease_ms);
-        fields_number(&fields, "traverse", 1);
-        fields_number(&fields, "short_stat", 1);
-        fields_number(&fields, "value", 1);
-        fields_number(&fields, "descendants", 1);
-        fields_number(&fields, "file_cache", 1);
-        fields_number(&fields, "time_ms", (uint64_t)(clock_real_ns(store->options.clock) / 1000000));
-    }
-    add_shard_fields(&fields, store);
-    return fields_finish(&fields, exec->reply);
+    return reply_to_hello(exec, session, (struct hello_result){is_resumable, resumed, expired, leases});
 }
 
 int exec_BYE(struct exec *exec)
