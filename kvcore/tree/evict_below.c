@@ -78,7 +78,7 @@ static void end_hand_pass(struct evict_hand *hand)
                                                                                    : HAND_PASSES_MAX;
 }
 
-static bool is_probe_due(struct lrulfu *lrulfu, unsigned idleness)
+static bool is_probe_due_below(struct lrulfu *lrulfu, unsigned idleness)
 {
     return lrulfu->kind == LRULFU_LRU ? idleness >= PROBE_AGE_MIN : lrulfu_one_in(lrulfu, LFU_PROBE_PERIOD);
 }
@@ -94,7 +94,7 @@ static uint64_t age_candidate(const struct evict_search *search, const struct de
     unsigned idleness = lrulfu_idleness(lrulfu, top);
     bool is_lru = lrulfu->kind == LRULFU_LRU;
     bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_WINDOW);
-    bool probes = is_probe_due(lrulfu, idleness);
+    bool probes = is_probe_due_below(lrulfu, idleness);
     bool walks =
         inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN || !inode_dir_part(top)->is_probed : ages || probes);
     uint64_t visited = 0;
@@ -247,7 +247,7 @@ void evict_probe_below(struct evict *evict, const struct tree *tree, struct evic
             unsigned idleness = lrulfu_idleness(lrulfu, inode);
             if (lrulfu->kind == LRULFU_LRU && idleness < PROBER_IDLENESS_MAX)
                 lrulfu_age(lrulfu, inode);
-            if (is_probe_due(lrulfu, idleness))
+            if (is_probe_due_below(lrulfu, idleness))
                 owner->probe(owner, inode);
         }
         if (kind == CLASS_CANDIDATE)
