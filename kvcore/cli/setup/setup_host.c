@@ -121,9 +121,8 @@ static int check_user(struct setup *setup, const char *password_path)
     if (!*user)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s is for a team, but the input has the main password, so no file was changed. Install "
-                          "%s.client instead if "
-                          "the host stays with the team. To make it a server, or a client of the whole store, "
-                          "first run `kv setup reset` there",
+                          "%s.client instead if the host stays with the team. To make it a server, or a client of the "
+                          "whole store, first run `kv setup reset` there",
                           config->path, setup_find_setting(setup, config->text, "user"));
     return errmsg_set(
         &setup->errmsg, -EEXIST,
