@@ -6,8 +6,8 @@
  *   MULTI, PTTL, the command, [HPEXPIRE,] EXEC
  *   PEXPIRE, if PTTL has found no key
  *
- * The key is permanent until that PEXPIRE, and stays so if the first reply is lost. So a string that is known to be
- * missing is created with SET NX PX instead. Redis has no such command for a hash.
+ * The key is permanent until that PEXPIRE, and stays so if the first reply is lost. So a save or an exclusive open
+ * creates a missing string with SET NX PX instead. An append and a write of a field still need PEXPIRE.
  *
  * Rejected: an unconditional PEXPIRE in the transaction, which would undo another client's EXPIRE or PERSIST. Its
  * option NX needs Redis 7.0, and would still undo PERSIST. It is also unsafe for a key that was just seen missing: to

@@ -14,7 +14,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-enum { DIGEST_BYTES_MAX = 1 << 20 };
+enum { DIGEST_BYTES_MAX = 1 << 20, CREATIONS_MAX = 3 };
 
 struct redis_file *redis_file_new(struct redis_fs *fs, struct redis_inode *inode)
 {
@@ -237,6 +237,7 @@ static void on_recreated(struct mount_call *call)
 static void recreate_key(struct mount_call *call)
 {
     call->store.edits = call->store.file->edits;
+    call->store.creations++;
     mount_call_create(call, buf_bytes(&call->store.file->value->buf), on_recreated);
 }
 
@@ -245,7 +246,8 @@ static void on_type(struct mount_call *call, const struct redis_reply *reply)
     if (!mount_call_expect(call, reply, RESP_TYPE_SIMPLE))
         return;
     enum key_type type = key_type_parse(reply->item.text);
-    if (type == KEY_TYPE_NONE && !call->at.is_field && call->inode->expiry.ttl_ms)
+    if (type == KEY_TYPE_NONE && !call->at.is_field && call->inode->expiry.ttl_ms &&
+        call->store.creations < CREATIONS_MAX)
         recreate_key(call);
     else if (type == (call->at.is_field ? KEY_TYPE_HASH : KEY_TYPE_STRING) || type == KEY_TYPE_NONE)
         send_value(call);
@@ -275,6 +277,7 @@ void mount_call_store(struct mount_call *call, struct redis_file *file, redis_st
     }
     call->store.file = file;
     call->store.then = then;
+    call->store.creations = 0;
     call->on_failure = on_store_failure;
     mount_call_lock(call, call->inode, on_store_locked);
 }

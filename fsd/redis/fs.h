@@ -177,6 +177,7 @@ struct mount_call {
     struct {
         struct redis_file *file;
         uint64_t edits;
+        unsigned creations; /* attempts to create a missing key with its time to live */
         redis_step *then;
     } store;
     struct {
