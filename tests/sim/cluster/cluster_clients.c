@@ -29,8 +29,9 @@ static void on_inuse_query(void *subject, const struct kv_inuse_query *query)
 
 static void on_restart(void *subject)
 {
-    const struct actor *user = subject;
+    struct actor *user = subject;
     const struct kv_ref held = kv_ref_id(user->held);
+    user->has_claimed = user->held != 0;
     if (user->locked && !user->saw_lock_loss && cluster.bug != CLUSTER_NO_LOCK_RECLAIM)
         client_notify(user->client, &(struct kv_request){
                                         .op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .inode = kv_ref_id(user->locked)});

@@ -139,6 +139,7 @@ struct actor {
     struct call call;
     struct kv_call pending;
     uint64_t held, locked; /* an unlinked inode that the user holds, and an inode that it has locked; 0 if none */
+    bool has_claimed;      /* it has reclaimed `held` after a restart */
     int64_t locked_ms;     /* when the reply that granted the lock arrived */
     bool saw_lock_loss;    /* a check has found the lock lost, so the user no longer reclaims it */
     int64_t superseded_ms; /* when the lock was first seen to be lost; 0 if never */

@@ -494,12 +494,15 @@ static void on_released(struct kv_call *pending, const struct kv_reply *reply)
         end_call(user);
 }
 
+/* A claim may have added a hold at another shard, so a mount releases a reclaimed inode once more (fs_forget). */
 static void release(struct actor *user)
 {
-    const struct kv_ref held = kv_ref_id(user->held);
+    const struct kv_ref ids[] = {kv_ref_id(user->held), kv_ref_id(user->held)};
+    size_t count = 1 + user->has_claimed;
     user->held = 0;
+    user->has_claimed = false;
     user->pending.on_reply = on_released;
-    submit(user, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = &held, .inode_count = 1});
+    submit(user, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = ids, .inode_count = count});
 }
 
 static bool is_any_migration_known(void)

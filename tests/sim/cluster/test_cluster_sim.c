@@ -45,6 +45,7 @@ static void seeds_of_rare_races_pass(void **state)
         4498,      4542, /* another shard queries a file from `tmpfile` before its link has returned */
         9201543,         /* a mount closes an unlinked file while its reclaim is interrupted */
         9304866,         /* a mount closes a file while its `keep` waits for a new primary */
+        9605598,         /* a mount reclaims a file that its link has just moved to the restarted shard */
         5002345,         /* a client resumes a discarded session at a deposed primary */
         6001382,         /* a new directory has the key of an incomplete one that was evicted */
     };
