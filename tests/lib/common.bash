@@ -200,7 +200,7 @@ mount_kvfs() {
 
 is_mounted() { [[ $(mounts_below "$1")$'\n' == *"$1"$'\n'* ]]; }
 
-# umount_kvfs DIR: unmounts, and waits until the daemon has released the store.
+# umount_kvfs DIR: unmounts at the first attempt, and waits until the daemon has released the store.
 umount_kvfs() { fusermount3 -u "$1" && wait_until no_kvfs_runs; }
 
 # Succeeds if no kvfs of this test is running. Also succeeds while other mounts remain, since their daemons keep
@@ -232,18 +232,15 @@ time.sleep(600)' "$T/empty-root" "$1" "$T/unseen" 3>&- &
 
 has_unseen_tmpfs() { [ -e "/proc/$UNSEEN_PID/cwd$UNSEEN_DIR/mark" ]; }
 
-# raises_events DIR: succeeds if the mount has the option notify, whose events keep it busy for a moment.
-raises_events() { grep -qsz notify= "/proc/$(daemon_of "$1")/cmdline"; }
-
-# umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount is busy.
+# umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount stays busy. A mount can be
+# busy for a moment, because a killed program keeps its files until it has ended, and `notify` opens files for its events.
 umount_all() {
     local point points status=0
     [ -z "${UNSEEN_PID:-}" ] || { kill "$UNSEEN_PID" && wait "$UNSEEN_PID"; } || UNSEEN_PID=
     points=$(mounts_below "$T")
     [ -n "$points" ] || return 0
     while IFS= read -r point; do
-        fusermount3 -u "$point" && continue
-        raises_events "$point" && wait_until fusermount3 -u "$point" && continue
+        WAIT_S=${WAIT_S:-10} wait_until fusermount3 -u "$point" && continue
         echo "$point could not be unmounted"
         status=1
     done <<<"$points"
