@@ -197,6 +197,27 @@ mount_through_relay() {
     is $'good\nlist\nmalformed\nmistyped' ls "$M"
 }
 
+@test "a save ends behind a proxy whose lagging replica lacks the key" {
+    start_redis a
+    redis_at a set key old ex 1000
+    start_redis_relay a
+    mount_kvfs "redis+unix://$T/relay.sock" "$M"
+    mkfifo "$T/input"
+    dd if="$T/input" of="$M/key" conv=notrunc,fsync status=none 3>&- &
+    local writer=$!
+    exec 4>"$T/input"
+    wait_until test "/proc/$writer/fd/1" -ef "$M/key"
+    kill_redis relay
+    rm -f "$T/relay.sock"
+    start_redis_relay a --replace +string +none 4>&-
+    printf new >&4
+    exec 4>&-
+    wait_until process_ended "$writer"
+    wait "$writer"
+    is new redis_at a get key
+    (($(redis_at a ttl key) > 500))
+}
+
 @test "a rename keeps the type and the expiry behind a proxy that hides a cluster" {
     needs_redis_7
     reserve_redis_port a
