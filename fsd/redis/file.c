@@ -14,7 +14,10 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-enum { DIGEST_BYTES_MAX = 1 << 20, CREATIONS_MAX = 3 };
+enum { DIGEST_BYTES_MAX = 1 << 20 };
+
+/* Behind a proxy that reads from a lagging replica, TYPE can keep missing a key that SET NX finds. */
+enum { CREATIONS_MAX = 3 };
 
 struct redis_file *redis_file_new(struct redis_fs *fs, struct redis_inode *inode)
 {

@@ -223,7 +223,8 @@ static struct router_shard *hold_remove(struct router *router, uint64_t id)
 }
 
 /* A file that was linked to another shard may have been unlinked there. Reclaiming it here would create a hold that is
- * never released. A mount sends a release for each claim, and its open file may have migrated since the record. */
+ * never released. A mount sends a release for each reclaimed inode, and its open file may have migrated since the
+ * record. */
 size_t router_filter_reclaim(const struct router_shard *shard, struct kv_ref *refs, size_t count)
 {
     size_t kept = 0;
