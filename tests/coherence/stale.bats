@@ -15,7 +15,8 @@ run_stale() {
     done
     echo "checking $2"
     taskset -c "$cpu" "$KV_BIN/../tests/coherence/stale" "$1" "$2" "$3" "${STALE_S:-1}" "$4"
-    umount_all
+    umount_kvfs "$2"
+    [ -z "$3" ] || umount_kvfs "$3"
 }
 
 # check_on_server NAME KIND

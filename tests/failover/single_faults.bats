@@ -107,6 +107,6 @@ END
     wait_until grep -q 'waits for its sentinels' "$T/a.log"
     kill -CONT "${SENTINELS[@]}" "${NODES[c]}"
     wait $!
-    umount_all
+    umount_kvfs "$T/mnt"
     [ "$(grep -c lost "$T/mount.log")" = 0 ]
 }

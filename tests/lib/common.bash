@@ -200,7 +200,7 @@ mount_kvfs() {
 
 is_mounted() { [[ $(mounts_below "$1")$'\n' == *"$1"$'\n'* ]]; }
 
-# umount_kvfs DIR: unmounts at the first attempt, and waits until the daemon has released the store.
+# umount_kvfs DIR: tries once to unmount, and waits until the daemon has released the store.
 umount_kvfs() { fusermount3 -u "$1" && wait_until no_kvfs_runs; }
 
 # Succeeds if no kvfs of this test is running. Also succeeds while other mounts remain, since their daemons keep
@@ -232,15 +232,16 @@ time.sleep(600)' "$T/empty-root" "$1" "$T/unseen" 3>&- &
 
 has_unseen_tmpfs() { [ -e "/proc/$UNSEEN_PID/cwd$UNSEEN_DIR/mark" ]; }
 
-# umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount stays busy. A mount can be
-# busy for a moment, because a killed program keeps its files until it has ended, and `notify` opens files for its events.
+# umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount stays busy. It retries,
+# because a killed program keeps its files until it has ended, and `notify` opens files for its events. To check that
+# kvfs itself leaves a mount idle, use umount_kvfs.
 umount_all() {
     local point points status=0
     [ -z "${UNSEEN_PID:-}" ] || { kill "$UNSEEN_PID" && wait "$UNSEEN_PID"; } || UNSEEN_PID=
     points=$(mounts_below "$T")
     [ -n "$points" ] || return 0
     while IFS= read -r point; do
-        WAIT_S=${WAIT_S:-10} wait_until fusermount3 -u "$point" && continue
+        wait_until fusermount3 -u "$point" && continue
         echo "$point could not be unmounted"
         status=1
     done <<<"$points"
