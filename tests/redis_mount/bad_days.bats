@@ -197,7 +197,7 @@ mount_through_relay() {
     is $'good\nlist\nmalformed\nmistyped' ls "$M"
 }
 
-@test "a save ends behind a proxy whose lagging replica lacks the key" {
+@test "a save ends even if TYPE keeps missing the key, as behind a proxy with a lagging replica" {
     start_redis a
     redis_at a set key old ex 1000
     start_redis_relay a
@@ -210,10 +210,12 @@ mount_through_relay() {
     kill_redis relay
     rm -f "$T/relay.sock"
     start_redis_relay a --replace +string +none 4>&-
+    redis_at a config resetstat
     printf new >&4
     exec 4>&-
     wait_until process_ended "$writer"
     wait "$writer"
+    redis_replies a cmdstat_set:calls=4, info commandstats # three with NX, and one with KEEPTTL
     is new redis_at a get key
     (($(redis_at a ttl key) > 500))
 }
