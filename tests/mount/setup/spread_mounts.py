@@ -92,9 +92,9 @@ def costs(mount, proxy, *addresses):
             os.stat(f"{mount}/{name}")
             os.stat(f"{mount}/{directory}")
             os.unlink(f"{mount}/{name}")
-        for name in (f"{directory}/{prefix}" for i in range(30)):
-            client.call("set", name, "value")
-            client.call("get", name)
+        for _ in range(30):  # a new name in each attempt would recall the directory, which costs a stat
+            client.call("set", f"{directory}/key", "value")
+            client.call("get", f"{directory}/key")
 
     def cost(directory, attempt):
         os.listdir(f"{mount}/{directory}")
@@ -102,7 +102,7 @@ def costs(mount, proxy, *addresses):
         work(directory, f"f{attempt}-")
         return requests() - before
 
-    # The first attempts fill the caches, and a node withholds a lease for a moment after repeated recalls.
+    # The first attempt fills the caches and updates the proxy's slot map. A stall can end a lease in any attempt.
     deadline = time.monotonic() + 30
     for attempt in itertools.count():
         plain, spread = cost("plain", attempt), cost("spread", attempt)
