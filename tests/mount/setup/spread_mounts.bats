@@ -100,8 +100,9 @@ child_of() { key_of "$2" "$1/c"; }
 @test "a spread directory costs the same requests as an ordinary one" {
     start_cluster 3
     start_proxy p "$KV_STORE"
-    kv mkdir plain spread
+    kv mkdir plain spread plain-keys spread-keys
     kv cluster spread -q spread
+    kv cluster spread -q spread-keys
     mount_kvfs "$KV_STORE" "$M"
     run_case costs "$M" "kv://$(address_of p)" "kv://$(address_of n1a)" "kv://$(address_of n2a)" "kv://$(address_of n3a)"
 }

@@ -92,9 +92,9 @@ def costs(mount, proxy, *addresses):
             os.stat(f"{mount}/{name}")
             os.stat(f"{mount}/{directory}")
             os.unlink(f"{mount}/{name}")
-        for _ in range(30):  # a new name in each attempt would recall the directory, which costs a stat
-            client.call("set", f"{directory}/key", "value")
-            client.call("get", f"{directory}/key")
+        for _ in range(30):  # a new name in the mount's directory would cost the mount a stat in the next attempt
+            client.call("set", f"{directory}-keys/{prefix}", "value")
+            client.call("get", f"{directory}-keys/{prefix}")
 
     def cost(directory, attempt):
         os.listdir(f"{mount}/{directory}")
