@@ -109,7 +109,8 @@ are_coherent() {
     grep -q 'closed . tunnels to shard 1: unresponsive' "$T/p.log"
     are_coherent "$M" "$T/second"
     expect_clean_finish "$T/second"
-    umount_all
+    umount_kvfs "$T/second"
+    umount_kvfs "$M"
     kill_node b
 }
 

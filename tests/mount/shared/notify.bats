@@ -270,7 +270,7 @@ PYTHON
     wait_until grep -q '^notify.failures: [1-9]' /proc/self/fd/4/stats
     is local cat "$M/config/app"
     exec 4<&-
-    umount "$M"
+    wait_until umount "$M" # each attempt to raise an event opens the mount point
 }
 
 @test "Python's watchdog and Node see a change, a replacement and a removal" {
