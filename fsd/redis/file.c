@@ -16,8 +16,8 @@
 
 enum { DIGEST_BYTES_MAX = 1 << 20 };
 
-/* A save tries SET NX this often, and then uses SET KEEPTTL. Behind a proxy that reads from a lagging replica, TYPE can
- * keep missing a key that SET NX finds. */
+/* A save tries SET NX at most this many times, and then uses SET KEEPTTL. Behind a proxy that reads from a lagging
+ * replica, TYPE can keep missing a key that SET NX finds. */
 enum { CREATIONS_MAX = 3 };
 
 struct redis_file *redis_file_new(struct redis_fs *fs, struct redis_inode *inode)
