@@ -92,9 +92,10 @@ def costs(mount, proxy, *addresses):
             os.stat(f"{mount}/{name}")
             os.stat(f"{mount}/{directory}")
             os.unlink(f"{mount}/{name}")
-        for _ in range(30):  # a new name in the mount's directory would cost the mount a stat in the next attempt
-            client.call("set", f"{directory}-keys/{prefix}", "value")
-            client.call("get", f"{directory}-keys/{prefix}")
+        # A new name in the mount's directory would cost the mount a stat in the next attempt.
+        for name in (f"{directory}-keys/{prefix}{i}" for i in range(30)):
+            client.call("set", name, "value")
+            client.call("get", name)
 
     def cost(directory, attempt):
         os.listdir(f"{mount}/{directory}")
