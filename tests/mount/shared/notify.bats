@@ -270,7 +270,7 @@ PYTHON
     wait_until grep -q '^notify.failures: [1-9]' /proc/self/fd/4/stats
     is local cat "$M/config/app"
     exec 4<&-
-    wait_until umount "$M" # each attempt to raise an event opens the mount point
+    wait_until umount "$M" # kvfs calls statx on the mount point before each event
 }
 
 @test "Python's watchdog and Node see a change, a replacement and a removal" {
