@@ -1,6 +1,7 @@
 #include "kvcore/store/migrate/slot_check.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/migrate/rename_tree.h"
 #include "kvcore/store/session/fencing.h"
@@ -248,8 +249,10 @@ static int check_many(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     int rc = PASSES;
-    for (size_t i = 0; rc == PASSES && i < request->inode_count; i++)
+    for (size_t i = 0; rc == PASSES && i < request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         rc = check_one(exec, &request->inodes[i]);
+    }
     if (rc == KV_MOVED && !has_one_owner(exec)) {
         kv_reply_fail(
             exec->reply, KV_CROSSSLOT,

@@ -167,6 +167,7 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
 {
     struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0}, name, parent = key_parent(key, &name);
     if (parent.len && bytes_equal(parent, missing->key) && key.len <= KEY_BYTES_MAX && name_check(name, NULL) == 0) {
+        liveness_report(LIVENESS_ITEM_BYTES); /* as exec_lookup does */
         *bytes += missing->bytes + file_cost(exec, missing->dir, name, value.len);
         charge_file(exec, missing->dir, value.len);
         *ret_planned = missing->planned;

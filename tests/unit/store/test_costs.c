@@ -236,6 +236,20 @@ TEST(keys_with_different_deep_parents_walk_each_directory_once_and_report_livene
     assert_in_range(cache.store.walk_cache.misses - misses, 1, 1000);
 }
 
+/* The last key rejects the request, so only the checks of the keys can report liveness. */
+TEST(checking_an_mset_below_a_missing_directory_reports_liveness)
+{
+    unsigned reports = 0;
+    DO(MKDIR, key("other"));
+    f.refs[KEYS - 1] = kv_ref_key(bytes_of("other"));
+    struct kv_request request = {.op = KV_OP_MSET, .inodes = f.refs, .values = f.values, .inode_count = KEYS};
+    liveness_observe((struct liveness_observer){count_progress, &reports});
+    store_execute(&cache.store, &cache.session, &request, &cache.reply);
+    liveness_observe((struct liveness_observer){0});
+    assert_int_equal(cache.reply.error, -EISDIR);
+    assert_true(reports >= KEYS * LIVENESS_ITEM_BYTES / LIVENESS_STEP_BYTES);
+}
+
 TEST(the_targets_of_a_chain_of_symlinks_are_walked_once)
 {
     char target[256] = "";
@@ -599,6 +613,7 @@ int main(void)
         ENTRY(mset_is_rejected_exactly_if_one_key_is_below_another),
         ENTRY(keys_with_one_parent_still_follow_and_lose_symlinks),
         ENTRY(keys_with_different_deep_parents_walk_each_directory_once_and_report_liveness),
+        ENTRY(checking_an_mset_below_a_missing_directory_reports_liveness),
         ENTRY(the_targets_of_a_chain_of_symlinks_are_walked_once),
         ENTRY(a_cached_walk_equals_a_plain_walk),
         ENTRY(a_long_key_is_checked_at_every_position),

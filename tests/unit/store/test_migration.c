@@ -1,4 +1,5 @@
 /* Tests slot migration and renames between two shards, one rule at a time. */
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/persist/snapshot/snapshot.h"
@@ -621,6 +622,27 @@ static void serving_shard_pauses_between_purge_steps(void **state)
     assert_false(source->store.runtime.is_purged);
 }
 
+static void count_progress(void *user) { (*(unsigned *)user)++; }
+
+/* The last key rejects the request, so only the check of the slots can report liveness. */
+static void checking_the_slots_of_many_keys_reports_liveness(void **state)
+{
+    enum { REPORTS = 8, KEYS = REPORTS * LIVENESS_STEP_BYTES / LIVENESS_ITEM_BYTES };
+    static struct kv_ref refs[KEYS + 1];
+    struct pair *pair = *state;
+    unsigned reports = 0;
+    if (owner_of(pair, "a") == owner_of(pair, "b"))
+        migrate_key(pair, "b");
+    for (size_t i = 0; i <= KEYS; i++)
+        refs[i] = kv_ref_key(bytes_of(i < KEYS ? "a" : "b"));
+    liveness_observe((struct liveness_observer){count_progress, &reports});
+    int rc =
+        run_at(owner_of(pair, "a"), (struct kv_request){.op = KV_OP_EXISTS, .inodes = refs, .inode_count = KEYS + 1});
+    liveness_observe((struct liveness_observer){0});
+    assert_int_equal(rc, KV_CROSSSLOT);
+    assert_true(reports >= REPORTS);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -653,6 +675,7 @@ int main(void)
         PAIR_TEST(stream_that_touches_another_slot_is_rejected),
         PAIR_TEST(corrupt_stream_leaves_a_valid_tree),
         PAIR_TEST(serving_shard_pauses_between_purge_steps),
+        PAIR_TEST(checking_the_slots_of_many_keys_reports_liveness),
     };
     return cmocka_run_group_tests_name("migration", tests, NULL, NULL);
 }
