@@ -7,8 +7,8 @@
  *   PEXPIRE, if PTTL has found no key
  *
  * The key is permanent until that PEXPIRE, and stays so if the first reply is lost. So a save or an exclusive open
- * creates a missing string with SET NX PX instead. Other writes still need PEXPIRE. A save needs it only if the key
- * vanishes after TYPE has found it, or is missing after CREATIONS_MAX attempts.
+ * creates a missing string with SET NX PX instead. Other writes still need PEXPIRE. Saving a string needs it only if
+ * the key vanishes after TYPE has found it, or is missing after SET NX has failed CREATIONS_MAX times.
  *
  * Rejected: an unconditional PEXPIRE in the transaction, which would undo another client's EXPIRE or PERSIST. Its
  * option NX needs Redis 7.0, and would still undo PERSIST. It is also unsafe for a key that was just seen missing: to
