@@ -239,9 +239,11 @@ static uint32_t mapped_owner(const struct exec *exec, const struct kv_ref *ref)
 static bool has_one_owner(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    for (size_t i = 1; i < request->inode_count; i++)
+    for (size_t i = 1; i < request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         if (mapped_owner(exec, &request->inodes[i]) != mapped_owner(exec, &request->inodes[0]))
             return false;
+    }
     return true;
 }
 

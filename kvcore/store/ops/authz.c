@@ -3,6 +3,7 @@
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/hash_set.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/permission.h"
@@ -504,8 +505,10 @@ int authz_check(struct exec *exec)
         rule.node = PERM_WRITE;
     int rc = 0;
     if (!strchr(info->args, 'n')) {
-        for (size_t i = 0; rc == 0 && i < request->inode_count; i++)
+        for (size_t i = 0; rc == 0 && i < request->inode_count; i++) {
+            liveness_report(LIVENESS_ITEM_BYTES);
             rc = check_ref(exec, &request->inodes[i], rule.node, rule.flags);
+        }
         return rc;
     }
     rc = check_ref(exec, &request->inode, rule.node, rule.flags);

@@ -1,6 +1,7 @@
 #include "kvcore/store/ops/execute.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/resp/keymap.h"
 #include "kvcore/rpc/message.h"
@@ -504,17 +505,21 @@ struct store_outcome store_execute(struct store *store, struct session *session,
 static bool is_plainly_authorized(const struct user *user, const struct kv_request *request)
 {
     enum permission perm = request->op == KV_OP_RESP ? PERM_WRITE : PERM_READ;
-    for (size_t i = 0; i < request->inode_count; i++)
+    for (size_t i = 0; i < request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         if (permissions_for_key(&user->permissions, request->inodes[i].name) < perm)
             return false;
+    }
     return true;
 }
 
 static bool has_only_open_slots(const struct slot_ownership *ownership, const struct kv_request *request)
 {
-    for (size_t i = 0; i < request->inode_count; i++)
+    for (size_t i = 0; i < request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         if (!slot_set_has(&ownership->open, spread_value_slot(&ownership->map->spreads, request->inodes[i].name)))
             return false;
+    }
     return true;
 }
 

@@ -1,11 +1,13 @@
 /* Tests the store's permission checks case by case. test_authz_model.c covers random requests. */
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
+#include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/effective_perm.h"
 #include "tests/support/authz_fixture.h"
 #include "tests/support/deferred_next.h"
+#include "tests/support/progress.h"
 
 #include <time.h>
 
@@ -514,6 +516,22 @@ static void rename_that_revokes_nothing_checks_no_locks(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
+/* The request is rejected or only queued, so only the checks of the permissions can report liveness. */
+static void authorizing_many_keys_reports_liveness(void **state)
+{
+    static struct kv_ref refs[PROGRESS_ITEMS + 1];
+    (void)state;
+    for (size_t i = 0; i <= PROGRESS_ITEMS; i++)
+        refs[i] = kv_ref_key(bytes_of(i < PROGRESS_ITEMS ? "ro/f" : "hid/f"));
+    progress_begin();
+    EXPECT(-EACCES, al, EXISTS, .inodes = refs, .inode_count = PROGRESS_ITEMS + 1);
+    assert_true(progress_end() >= PROGRESS_ITEMS);
+    const struct kv_request queued = {.op = KV_OP_RESP_READ, .inodes = refs, .inode_count = PROGRESS_ITEMS};
+    progress_begin();
+    assert_int_equal(store_check_queued(&env.store, al, &queued, &env.reply), 0);
+    assert_true(progress_end() >= PROGRESS_ITEMS);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -539,6 +557,7 @@ int main(void)
         TEST(request_is_rejected_before_its_record_gets_too_long),
         TEST(permission_search_over_hard_links_is_bounded),
         TEST(rename_that_revokes_nothing_checks_no_locks),
+        TEST(authorizing_many_keys_reports_liveness),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,5 @@
 /* Tests that large requests do a bounded amount of work, and that the shortcuts for them change no result. Work is
  * counted in steps; tests/bench/costs.py measures the time. */
-#include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/exec.h"
@@ -8,6 +7,7 @@
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/watches.h"
 #include "kvcore/tree/dir_policy.h"
+#include "tests/support/progress.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>
@@ -209,16 +209,12 @@ TEST(keys_with_one_parent_still_follow_and_lose_symlinks)
     assert_true(cache.reply.uint == 1 && exists(key("dir/kept")));
 }
 
-static void count_progress(void *user) { (*(unsigned *)user)++; }
-
 /* Returns how often the request reports liveness. */
-static unsigned count_reports(struct kv_request request)
+static size_t count_reports(struct kv_request request)
 {
-    unsigned reports = 0;
-    liveness_observe((struct liveness_observer){count_progress, &reports});
+    progress_begin();
     run_as(&cache.session, request);
-    liveness_observe((struct liveness_observer){0});
-    return reports;
+    return progress_end() * LIVENESS_ITEM_BYTES / LIVENESS_STEP_BYTES;
 }
 
 TEST(keys_with_different_deep_parents_walk_each_directory_once_and_report_liveness)
@@ -239,15 +235,13 @@ TEST(keys_with_different_deep_parents_walk_each_directory_once_and_report_livene
 /* The last key rejects the request, so only the checks of the keys can report liveness. */
 TEST(checking_an_mset_below_a_missing_directory_reports_liveness)
 {
-    unsigned reports = 0;
     DO(MKDIR, key("other"));
     f.refs[KEYS - 1] = kv_ref_key(bytes_of("other"));
     struct kv_request request = {.op = KV_OP_MSET, .inodes = f.refs, .values = f.values, .inode_count = KEYS};
-    liveness_observe((struct liveness_observer){count_progress, &reports});
+    progress_begin();
     store_execute(&cache.store, &cache.session, &request, &cache.reply);
-    liveness_observe((struct liveness_observer){0});
+    assert_true(progress_end() >= PROGRESS_ITEMS);
     assert_int_equal(cache.reply.error, -EISDIR);
-    assert_true(reports >= KEYS * LIVENESS_ITEM_BYTES / LIVENESS_STEP_BYTES);
 }
 
 TEST(the_targets_of_a_chain_of_symlinks_are_walked_once)

@@ -1,11 +1,12 @@
 /* Tests slot migration and renames between two shards, one rule at a time. */
-#include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/store/exec/temporary_name.h"
+#include "kvcore/store/ops/execute.h"
 #include "kvcore/store/state/inode_stream.h"
 #include "tests/support/disk_sim.h"
+#include "tests/support/progress.h"
 #include "tests/support/rng.h"
 #include "tests/support/tree_dump.h"
 #include "tests/support/tree_verify.h"
@@ -622,25 +623,24 @@ static void serving_shard_pauses_between_purge_steps(void **state)
     assert_false(source->store.runtime.is_purged);
 }
 
-static void count_progress(void *user) { (*(unsigned *)user)++; }
-
-/* The last key rejects the request, so only the check of the slots can report liveness. */
+/* No key is looked up, so only the checks of the slots can report liveness. */
 static void checking_the_slots_of_many_keys_reports_liveness(void **state)
 {
-    enum { REPORTS = 8, KEYS = REPORTS * LIVENESS_STEP_BYTES / LIVENESS_ITEM_BYTES };
-    static struct kv_ref refs[KEYS + 1];
+    static struct kv_ref refs[PROGRESS_ITEMS + 1];
     struct pair *pair = *state;
-    unsigned reports = 0;
     if (owner_of(pair, "a") == owner_of(pair, "b"))
         migrate_key(pair, "b");
-    for (size_t i = 0; i <= KEYS; i++)
-        refs[i] = kv_ref_key(bytes_of(i < KEYS ? "a" : "b"));
-    liveness_observe((struct liveness_observer){count_progress, &reports});
-    int rc =
-        run_at(owner_of(pair, "a"), (struct kv_request){.op = KV_OP_EXISTS, .inodes = refs, .inode_count = KEYS + 1});
-    liveness_observe((struct liveness_observer){0});
-    assert_int_equal(rc, KV_CROSSSLOT);
-    assert_true(reports >= REPORTS);
+    for (size_t i = 0; i <= PROGRESS_ITEMS; i++)
+        refs[i] = kv_ref_key(bytes_of(i < PROGRESS_ITEMS ? "a" : "b"));
+    struct kv_request request = {.op = KV_OP_EXISTS, .inodes = refs, .inode_count = PROGRESS_ITEMS + 1};
+    struct side *owner = owner_of(pair, "a");
+    progress_begin();
+    assert_int_equal(run_at(owner, request), KV_CROSSSLOT);
+    assert_true(progress_end() >= 2 * PROGRESS_ITEMS); /* it checks each key, and then compares their shards */
+    request = (struct kv_request){.op = KV_OP_RESP_READ, .inodes = refs, .inode_count = PROGRESS_ITEMS};
+    progress_begin();
+    assert_int_equal(store_check_queued(&owner->store, &owner->session, &request, &pair->reply), 0);
+    assert_true(progress_end() >= PROGRESS_ITEMS);
 }
 
 int main(void)
