@@ -514,8 +514,6 @@ static void rename_that_revokes_nothing_checks_no_locks(void **state)
     assert_int_equal(al->locker.count, 0);
 }
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
-
 /* The request is rejected or only queued, so only the checks of the permissions can report liveness. */
 static void authorizing_many_keys_reports_liveness(void **state)
 {
@@ -531,6 +529,8 @@ static void authorizing_many_keys_reports_liveness(void **state)
     assert_int_equal(store_check_queued(&env.store, al, &queued, &env.reply), 0);
     assert_true(progress_end() >= PROGRESS_ITEMS);
 }
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {

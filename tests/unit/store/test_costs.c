@@ -240,7 +240,7 @@ TEST(checking_an_mset_below_a_missing_directory_reports_liveness)
     struct kv_request request = {.op = KV_OP_MSET, .inodes = f.refs, .values = f.values, .inode_count = KEYS};
     progress_begin();
     store_execute(&cache.store, &cache.session, &request, &cache.reply);
-    assert_true(progress_end() >= PROGRESS_ITEMS);
+    assert_true(progress_end() >= KEYS);
     assert_int_equal(cache.reply.error, -EISDIR);
 }
 
