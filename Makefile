@@ -173,6 +173,7 @@ help:
 	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS), ON="frame script")'
 	@echo 'make check-systemd   run the tutorial, power failures and reboots on hosts that boot systemd'
 	@echo 'make check-members   change the members of a store under load, upgrade it, and kill its primary'
+	@echo 'make check-releases  test upgrades and mixed versions with all earlier releases (TESTS=)'
 	@echo 'make check-packages  build, mount and install on fresh Debian systems (RELEASES=)'
 	@echo '                     ON="run deb install container oldest aarch64" selects parts'
 	@echo 'make check-containers  test the Compose file and the Helm chart (ON="compose kubernetes")'
@@ -323,6 +324,12 @@ check-members:
 	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes \
 		TESTS='$(strip tests/cluster/saved_members.bats tests/cli/setup_repairs.bats \
 		tests/docs/members.bats tests/docs/clients.bats tests/docs/guides.bats tests/released/upgrade_setup.bats)' check
+
+# The timeout allows for the builds of the releases.
+.PHONY: check-releases
+check-releases:
+	@KV_ALL_RELEASES=yes KV_TEST_TIMEOUT_S=3600 $(MAKE) --no-print-directory LONG=yes \
+		TESTS='$(or $(TESTS),$(sort $(shell grep -rlE --include='*.bats' 'released/|^load release' tests)))' check
 
 .PHONY: check-systemd
 check-systemd: all
