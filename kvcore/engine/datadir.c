@@ -124,6 +124,7 @@ bool datadir_is_foreign(const char *path, char *ret_name, size_t name_bytes)
     DIR *dir = opendir(path);
     while (dir && !owned && (entry = readdir(dir))) {
         owned = strcmp(entry->d_name, LOCK_NAME) == 0;
+        owned |= strcmp(entry->d_name, NODECONF_NAME) == 0; /* a backup may omit the lock file */
         if (foreign || is_ours(entry->d_name))
             continue;
         foreign = true;
