@@ -87,6 +87,16 @@ static const struct released_options {
     /* 5eb34997 */
     {"kvcored", "members cache-lease"},
     {"setup", "dir days cache group root-only no-start skip-host-check"},
+
+    /* 93b7c9a9 */
+    {"kvcored", "first-shard max-leases"},
+    {"kvproxy", "unix-any-user"},
+    {"config", "save"},
+    {"keys", "null"},
+    {"load", "replace"},
+    {"lock", "shared exclusive nonblock nb wait timeout conflict-exit-code command"},
+    {"policy", "limit"},
+    {"setup", "private as server delete-data redis from shard shard-of name ssh-user limit ca finish"},
 };
 
 /* Rewritten arguments must live as long as argv, so they are never freed. The list keeps them reachable. */

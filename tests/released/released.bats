@@ -62,7 +62,12 @@ opens_intact() {
     opens_intact b4058765 upgraded lease/token moved
 }
 
-@test "a store that was upgraded to 5eb34997 loads" { opens_intact 5eb34997 upgraded lease/token moved; }
+@test "a store that was upgraded to 5eb34997 loads" {
+    is_long
+    opens_intact 5eb34997 upgraded lease/token moved
+}
+
+@test "a store that was upgraded to 93b7c9a9 loads" { opens_intact 93b7c9a9 upgraded lease/token moved; }
 
 @test "a server loads the policies, TTLs and Redis keys of 5609303" {
     unpack 5609303 upgraded
@@ -82,4 +87,15 @@ opens_intact() {
     unpack b4058765 upgraded
     start_server --dir "$DATA"
     for dir in in-snapshot in-log; do exits 0 '^set: replace$' kv policy $dir/b405/conf; done
+}
+
+@test "a server loads the limits, the entries and the saved setting of 93b7c9a9" {
+    unpack 93b7c9a9 upgraded
+    start_server --dir "$DATA"
+    for dir in {in-snapshot,in-log}/93b7; do
+        exits 0 '^limit: 4mb' kv policy $dir/limited
+        exits 0 '^limit: 1mb' kv policy $dir/limited/inner
+        exits 0 '^evict: entries$' kv policy $dir/entries
+    done
+    kv --json info memory | jq -en 'input | .memory.max_bytes == 900 * 1024 * 1024'
 }

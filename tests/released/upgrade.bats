@@ -150,9 +150,19 @@ upgrade_monitored_shard() {
     stop_load
 }
 
+@test "a cluster of the previous release with a spread directory is upgraded node by node under load" {
+    use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_cluster cache
+}
+
 @test "a cluster of 5eb34997 with a spread directory is upgraded node by node under load" {
     use_release 5eb34997 --mount
     upgrade_cluster cache
+}
+
+@test "a shard and its sentinels of the previous release are upgraded one by one under load" {
+    use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_monitored_shard
 }
 
 @test "a shard and its sentinels of 5eb34997 are upgraded one by one under load" {
@@ -192,16 +202,33 @@ upgrade_mount() {
     runs_kvfs_of "$keeper" "$OLD_BIN"
 }
 
+@test "a running mount of the previous release is upgraded, and keeps its keeper, locks and open files" {
+    use_release "$PREVIOUS_RELEASE" --mount
+    start_node a
+    upgrade_mount "kv://$(address_of a)"
+}
+
 @test "a running mount of 5eb34997 is upgraded, and keeps its keeper, locks and open files" {
     use_release 5eb34997 --mount
     start_node a
     upgrade_mount "kv://$(address_of a)"
 }
 
+@test "a running mount of the previous release with writeback and notify is upgraded" {
+    use_release "$PREVIOUS_RELEASE" --mount
+    KV_BIN=$NEW_BIN start_node a
+    upgrade_mount "kv://$(address_of a)" -o writeback,notify=/
+}
+
 @test "a running mount of 5eb34997 with writeback and notify is upgraded" {
     use_release 5eb34997 --mount
     KV_BIN=$NEW_BIN start_node a
     upgrade_mount "kv://$(address_of a)" -o writeback,notify=/
+}
+
+@test "a running mount of the previous release with an embedded store is upgraded" {
+    use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_mount "$T/data"
 }
 
 @test "a running mount of 5eb34997 with an embedded store is upgraded" {
@@ -227,8 +254,7 @@ promote_most_recent() {
     [[ $reply == *'has more recent writes'* ]] && on "$2" promote
 }
 
-@test "members of b4058765 and of this release vote for each other" {
-    use_release b4058765
+vote_for_each_other() {
     NODE_ARGUMENTS+=(--min-in-sync 2)
     start_node a
     KV_BIN=$NEW_BIN start_node b --replica-of "$(address_of a)"
@@ -243,8 +269,17 @@ promote_most_recent() {
     wait_until in_sync c a
 }
 
-@test "a shard of b4058765 without sentinels is upgraded member by member under load" {
-    use_release b4058765 --mount
+@test "members of the previous release and of this release vote for each other" {
+    use_release "$PREVIOUS_RELEASE"
+    vote_for_each_other
+}
+
+@test "members of b4058765 and of this release vote for each other" {
+    use_release b4058765
+    vote_for_each_other
+}
+
+upgrade_unmonitored_shard() {
     NODE_ARGUMENTS+=(--min-in-sync 2)
     start_node a
     start_node b --replica-of "$(address_of a)"
@@ -271,6 +306,16 @@ promote_most_recent() {
     promote_most_recent b c
     load_continues
     stop_load
+}
+
+@test "a shard of the previous release without sentinels is upgraded member by member under load" {
+    use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_unmonitored_shard
+}
+
+@test "a shard of b4058765 without sentinels is upgraded member by member under load" {
+    use_release b4058765 --mount
+    upgrade_unmonitored_shard
 }
 
 @test "a cluster of 5609303 with a spread directory is upgraded node by node under load" {
@@ -305,6 +350,11 @@ downgrades_in_place() {
     fails runs_new_program a kvcored
     is 1 on a get in-snapshot
     is 2 on a get in-log
+}
+
+@test "a node is downgraded to the previous release on its data directory" {
+    use_release "$PREVIOUS_RELEASE"
+    downgrades_in_place
 }
 
 @test "a node is downgraded to 5eb34997 on its data directory" {
@@ -535,8 +585,7 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     [ "$(rcli ttl two)" -gt 0 ]
 }
 
-@test "a proxy of this release sends Redis commands to independent nodes of b4058765" {
-    use_release b4058765
+proxy_old_nodes() {
     start_node a
     start_node b
     KV_BIN=$NEW_BIN start_proxy p "$(hash_of a b)"
@@ -545,6 +594,16 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     is 10 rcli dbsize
     is k2 rcli eval "return redis.call('get', KEYS[1])" 1 k1
     is 10 rcli del k{1..20}
+}
+
+@test "a proxy of this release sends Redis commands to independent nodes of the previous release" {
+    use_release "$PREVIOUS_RELEASE"
+    proxy_old_nodes
+}
+
+@test "a proxy of this release sends Redis commands to independent nodes of b4058765" {
+    use_release b4058765
+    proxy_old_nodes
 }
 
 @test "a node of 5609303 is dumped with a warning" {

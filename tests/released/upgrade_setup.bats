@@ -21,9 +21,8 @@ upgrade_client() {
     runs_new_program admin "sed -n 's/^pid: //p' /mnt/kv/.kvfs/stats" kvfs
 }
 
-@test "a store from kv setup of 5eb34997 is upgraded host by host under load, and can then replace a host" {
+upgrade_store() {
     local host primary
-    use_release 5eb34997 --mount
     start_store f
     start_load data
     store_status '.shards[0].primary | split(":")[0]'
@@ -38,4 +37,14 @@ upgrade_client() {
     follow operating/members.md 'Replace a host'
     survives_primary_kill
     stop_load
+}
+
+@test "a store from kv setup of the previous release is upgraded host by host under load, and can then replace a host" {
+    use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_store
+}
+
+@test "a store from kv setup of 5eb34997 is upgraded host by host under load, and can then replace a host" {
+    use_release 5eb34997 --mount
+    upgrade_store
 }

@@ -8,6 +8,7 @@ load ../../lib/cluster
 load ../../lib/proxy
 load ../../lib/restart
 load ../../lib/sentinel
+load ../../released/release
 
 setup() {
     setup_sentinels
@@ -168,14 +169,17 @@ check_restarts() {
     is .... on a get after/log
 }
 
-@test "a server of an earlier release resumes the session" {
-    local old status=0
-    old=$("$KV_TOP/tests/released/programs" b4058765 3>&-) || status=$?
-    [ $status -ne 77 ] || skip "$old"
-    KV_BIN=$old start_node a
+# resumes_on_release COMMIT
+resumes_on_release() {
+    find_release "$1"
+    KV_BIN=$OLD_BIN start_node a
     mount_logged "kv://$(address_of a)"
     check_restarts "$M" a
 }
+
+@test "a server of the previous release resumes the session" { resumes_on_release "$PREVIOUS_RELEASE"; }
+
+@test "a server of b4058765 resumes the session" { resumes_on_release b4058765; }
 
 @test "a successor finds the new primary through the sentinels" {
     start_monitored_shard

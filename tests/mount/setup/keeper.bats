@@ -5,6 +5,7 @@ load ../../lib/common
 load ../../lib/expect
 load ../../lib/mounts
 load ../../lib/restart
+load ../../released/release
 
 setup() {
     setup_kvfs
@@ -751,22 +752,30 @@ end_blocked_daemon() {
     [ "$(head -qc 4 "$T"/core*)" = $'\x7fELF' ]
 }
 
-@test "a keeper of release 0.3.0 replaces a new daemon whose worker aborts" {
-    is_long
-    local old status=0
-    old=$("$KV_TOP/tests/released/programs" 5eb34997 3>&-) || status=$?
-    [ $status -ne 77 ] || skip "$old"
+# abort_under_old_keeper COMMIT
+abort_under_old_keeper() {
+    find_release "$1"
     start_upgraded() {
-        ln -sf "$old/kvfs" "$PROGRAM"
+        ln -sf "$OLD_BIN/kvfs" "$PROGRAM"
         start_mount
         ln -sf "$KV_BIN/kvfs" "$PROGRAM"
         kvfs --restart "$M"
     }
     BLOCKED_THREAD_CRASH=abort block_thread start_upgraded
     end_blocked_daemon USR1
-    ln -sf "$old/kvfs" "$PROGRAM"
+    ln -sf "$OLD_BIN/kvfs" "$PROGRAM"
     kvfs --restart "$M"
     is value cat "$M/file"
+}
+
+@test "a keeper of the previous release replaces a new daemon whose worker aborts" {
+    is_long
+    abort_under_old_keeper "$PREVIOUS_RELEASE"
+}
+
+@test "a keeper of release 0.3.0 replaces a new daemon whose worker aborts" {
+    is_long
+    abort_under_old_keeper 5eb34997
 }
 
 @test "the keeper fails the request of a blocked thread if the successor needs the HTTP port" {
