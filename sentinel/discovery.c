@@ -23,9 +23,11 @@ static void on_timer(uv_timer_t *timer);
 
 /* --- monitors ----------------------------------------------------------------------------------------------------- */
 
-static void settings_of(const struct map_shard *shard, struct monitor_settings *ret_settings)
+static void settings_of(const struct sentinel *sentinel, const struct map_shard *shard,
+                        struct monitor_settings *ret_settings)
 {
-    *ret_settings = (struct monitor_settings){.down_after_ms = DOWN_AFTER_MS_DEFAULT, .is_discovered = true};
+    *ret_settings =
+        (struct monitor_settings){.down_after_ms = sentinel->settings->discovered_down_after_ms, .is_discovered = true};
     slot_map_shard_name(shard->number, ret_settings->name);
     for (const char *at = shard->addresses; *at && ret_settings->node_count < SHARD_MEMBERS_MAX;
          at += strspn(at, " ")) {
@@ -69,7 +71,7 @@ static bool has_joined(const struct slot_map *map, const struct map_shard *shard
 static void monitor_shard(struct sentinel *sentinel, const struct map_shard *shard)
 {
     struct monitor_settings settings;
-    settings_of(shard, &settings);
+    settings_of(sentinel, shard, &settings);
     struct monitor_io *io = find_monitor(sentinel, &settings);
     if (!io && monitor_io_add(sentinel, &settings) < 0)
         log_warning("cannot monitor %s: %s", settings.name, error_text(-ENOMEM));
@@ -94,6 +96,8 @@ static void sync_monitors(struct sentinel *sentinel)
             monitor_io_retire(sentinel->monitors[i]);
 }
 
+void sentinel_refresh_down_after(struct sentinel *sentinel) { sync_monitors(sentinel); }
+
 const char *discovery_client_address(const struct sentinel *sentinel)
 {
     const struct slot_map *map = sentinel->discovery.map;
@@ -101,7 +105,7 @@ const char *discovery_client_address(const struct sentinel *sentinel)
     for (unsigned slot = 0; slot < SLOTS; slot++) { /* a shard without slots may not have joined the cluster yet */
         if (slot && map->owners[slot] == map->owners[slot - 1])
             continue;
-        settings_of(slot_map_shard(map, map->owners[slot]), &settings);
+        settings_of(sentinel, slot_map_shard(map, map->owners[slot]), &settings);
         const struct monitor_io *io = find_monitor(sentinel, &settings);
         if (io && monitor_client_address(&io->monitor)[0])
             return monitor_client_address(&io->monitor);

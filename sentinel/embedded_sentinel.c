@@ -18,13 +18,15 @@ enum {
 struct embedded_sentinel {
     struct settings settings;
     uv_loop_t loop;
-    uv_async_t stop;
+    uv_async_t wakeup; /* the owner's thread has changed down_after_ms or must_stop */
     uv_thread_t thread;
     struct sentinel *sentinel;
     uv_timer_t summary_timer;
     uint64_t summary_count;
-    pthread_mutex_t summary_lock;
+    pthread_mutex_t lock; /* protects the fields below */
     struct summary summary;
+    uint32_t down_after_ms;
+    bool must_stop;
 };
 
 static int read_settings(struct settings *settings, const char *path, const char *dir, const struct auth_config *auth,
@@ -56,27 +58,47 @@ static void on_summary_due(uv_timer_t *timer)
     struct summary summary;
     sentinel_refresh_users(embedded->sentinel);
     sentinel_summarize(embedded->sentinel, &summary);
-    pthread_mutex_lock(&embedded->summary_lock);
+    pthread_mutex_lock(&embedded->lock);
     embedded->summary = summary;
-    pthread_mutex_unlock(&embedded->summary_lock);
+    pthread_mutex_unlock(&embedded->lock);
     bool is_starting = ++embedded->summary_count < STARTUP_SUMMARIES_MAX && !(summary.can_vote && summary.shard_count);
     uv_timer_start(timer, on_summary_due, is_starting ? SUMMARY_STARTUP_PERIOD_MS : SUMMARY_PERIOD_MS, 0);
 }
 
 void embedded_sentinel_summarize(struct embedded_sentinel *embedded, struct summary *ret_summary)
 {
-    pthread_mutex_lock(&embedded->summary_lock);
+    pthread_mutex_lock(&embedded->lock);
     *ret_summary = embedded->summary;
-    pthread_mutex_unlock(&embedded->summary_lock);
+    pthread_mutex_unlock(&embedded->lock);
 }
 
-static void on_stop(uv_async_t *stop)
+static void stop(struct embedded_sentinel *embedded)
 {
-    struct embedded_sentinel *embedded = stop->data;
     if (embedded->sentinel)
         sentinel_free(embedded->sentinel);
     uv_close((uv_handle_t *)&embedded->summary_timer, NULL);
-    uv_close((uv_handle_t *)stop, NULL);
+    uv_close((uv_handle_t *)&embedded->wakeup, NULL);
+}
+
+static void on_wakeup(uv_async_t *wakeup)
+{
+    struct embedded_sentinel *embedded = wakeup->data;
+    pthread_mutex_lock(&embedded->lock);
+    bool must_stop = embedded->must_stop;
+    embedded->settings.discovered_down_after_ms = embedded->down_after_ms;
+    pthread_mutex_unlock(&embedded->lock);
+    if (must_stop)
+        stop(embedded);
+    else
+        sentinel_refresh_down_after(embedded->sentinel);
+}
+
+void embedded_sentinel_set_down_after(struct embedded_sentinel *embedded, uint32_t down_after_ms)
+{
+    pthread_mutex_lock(&embedded->lock);
+    embedded->down_after_ms = down_after_ms;
+    pthread_mutex_unlock(&embedded->lock);
+    uv_async_send(&embedded->wakeup);
 }
 
 static void run(void *user)
@@ -89,14 +111,14 @@ static void run(void *user)
 /* Closes the loop on failure. */
 static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
 {
-    int rc = uv_async_init(&embedded->loop, &embedded->stop, on_stop);
+    int rc = uv_async_init(&embedded->loop, &embedded->wakeup, on_wakeup);
     if (rc < 0) {
         uv_loop_close(&embedded->loop);
         return rc;
     }
     uv_timer_init(&embedded->loop, &embedded->summary_timer);
-    embedded->stop.data = embedded->summary_timer.data = embedded;
-    embedded->summary_lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
+    embedded->wakeup.data = embedded->summary_timer.data = embedded;
+    embedded->lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     (void)host_boot_id(); /* the first call is not thread-safe */
     rc = sentinel_new(&embedded->loop, &embedded->settings, paxos_uv_registers_new, &embedded->sentinel, errmsg);
     if (rc == 0) {
@@ -107,7 +129,7 @@ static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
         rc = uv_thread_create(&embedded->thread, run, embedded);
     }
     if (rc < 0) {
-        on_stop(&embedded->stop);
+        stop(embedded);
         run(embedded);
     }
     return rc;
@@ -175,7 +197,10 @@ void embedded_sentinel_free(struct embedded_sentinel *embedded)
 {
     if (!embedded)
         return;
-    uv_async_send(&embedded->stop);
+    pthread_mutex_lock(&embedded->lock);
+    embedded->must_stop = true;
+    uv_async_send(&embedded->wakeup); /* under the lock, or an earlier wakeup could close the handle first */
+    pthread_mutex_unlock(&embedded->lock);
     uv_thread_join(&embedded->thread);
     free(embedded);
 }

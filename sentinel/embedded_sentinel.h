@@ -30,6 +30,9 @@ int embedded_sentinel_start(const struct settings *settings, struct embedded_sen
 /* Returns the sentinel's state of at most a second ago, without waiting for its thread. */
 void embedded_sentinel_summarize(struct embedded_sentinel *embedded, struct summary *ret_summary);
 
+/* Sets down-after for the shards without a monitor section. Does not wait for the sentinel's thread. */
+void embedded_sentinel_set_down_after(struct embedded_sentinel *embedded, uint32_t down_after_ms);
+
 /* Stops the sentinel and joins its thread. Accepts NULL. */
 void embedded_sentinel_free(struct embedded_sentinel *embedded);
 

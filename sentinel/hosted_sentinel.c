@@ -266,6 +266,12 @@ static int remove_sentinel(struct hosted_sentinel *hosted, struct errmsg *errmsg
     return 0;
 }
 
+static void apply_down_after(const struct hosted_sentinel *hosted)
+{
+    if (hosted->sentinel)
+        embedded_sentinel_set_down_after(hosted->sentinel, hosted->options.down_after_ms);
+}
+
 /* --- jobs --- */
 
 static void on_retry(uv_timer_t *timer);
@@ -312,6 +318,7 @@ static void on_job_done(uv_work_t *work, int status)
     hosted->state = job->state;
     hosted->is_copy = job->is_copy;
     hosted->sentinel = job->sentinel;
+    apply_down_after(hosted);
     if (uv_is_closing((uv_handle_t *)&hosted->retry))
         return;
     if (job->action == ACTION_RESTART && job->rc < 0) {
@@ -560,6 +567,7 @@ int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *o
     }
     uv_timer_init(loop, &hosted->retry);
     hosted->retry.data = hosted;
+    apply_down_after(hosted);
     if (!hosted->sentinel)
         restore_sentinel(hosted);
     *ret_hosted = hosted;
@@ -591,6 +599,14 @@ bool hosted_sentinel_can_vote(struct hosted_sentinel *hosted, struct sentinel_gr
         embedded_sentinel_summarize(hosted->sentinel, &summary);
     *ret_group = summary.group;
     return summary.can_vote;
+}
+
+void hosted_sentinel_set_down_after(struct hosted_sentinel *hosted, uint32_t down_after_ms)
+{
+    if (!hosted)
+        return;
+    hosted->options.down_after_ms = down_after_ms;
+    apply_down_after(hosted);
 }
 
 void hosted_sentinel_add_info(struct hosted_sentinel *hosted, struct kv_fields *fields)

@@ -43,6 +43,7 @@ struct hosted_sentinel_options {
     bool is_copy;                      /* the data directory was copied since the last start */
     bool is_restored;                  /* the operator wants the saved sentinel to run even from a copy */
     bool has_members;                  /* the node has the setting `members` */
+    uint32_t down_after_ms;            /* for the shards without a monitor section */
     struct service *other;             /* handles all operations except `duty` */
 };
 
@@ -60,6 +61,9 @@ void hosted_sentinel_create(struct hosted_sentinel *hosted, const char *node, co
 const char *hosted_sentinel_address(const struct hosted_sentinel *hosted);
 /* Returns whether the sentinel is a working acceptor, and its group. Both may be a second old. */
 bool hosted_sentinel_can_vote(struct hosted_sentinel *hosted, struct sentinel_group *ret_group);
+
+/* Applies to the running sentinel, and to any that starts later. Accepts NULL. */
+void hosted_sentinel_set_down_after(struct hosted_sentinel *hosted, uint32_t down_after_ms);
 
 /* Adds the sentinel's sections to the node's `info`, if the node runs a sentinel or fails to. */
 void hosted_sentinel_add_info(struct hosted_sentinel *hosted, struct kv_fields *fields);

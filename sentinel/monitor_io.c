@@ -247,8 +247,11 @@ int monitor_io_add(struct sentinel *sentinel, const struct monitor_settings *set
 void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings *settings)
 {
     bool has_same_nodes = memcmp(io->settings.nodes, settings->nodes, sizeof settings->nodes) == 0;
-    if (!io->is_retired && has_same_nodes)
+    bool has_same_timeout = io->settings.down_after_ms == settings->down_after_ms;
+    if (!io->is_retired && has_same_nodes && has_same_timeout)
         return;
+    if (settings->down_after_ms < io->settings.down_after_ms)
+        monitor_restart_timeout(&io->monitor, clock_now_ms());
     io->settings = *settings;
     if (io->is_retired)
         monitor_init(&io->monitor, &io->settings, on_event, io, clock_now_ms());

@@ -36,6 +36,9 @@ void sentinel_use_live_config(struct sentinel *sentinel, struct live_config *liv
 /* See auth_refresh_users. */
 void sentinel_refresh_users(struct sentinel *sentinel);
 
+/* Applies a changed settings->discovered_down_after_ms. */
+void sentinel_refresh_down_after(struct sentinel *sentinel);
+
 /* Returns the listen addresses, each as " kv://HOST:PORT". The result is borrowed. */
 struct bytes sentinel_addresses(const struct sentinel *sentinel);
 

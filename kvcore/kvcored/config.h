@@ -37,6 +37,7 @@ struct config {
     bool has_min_in_sync;                /* min-in-sync is set explicitly */
     uint32_t replica_timeout_ms;         /* a replica without progress for this long leaves the in-sync set */
     uint32_t primary_lease_ms;           /* 0 means replica_timeout_ms */
+    uint32_t down_after_ms;              /* of the hosted sentinel, for the shards of its cluster */
     uint32_t priority;                   /* a failover promotes the lowest first; 0 is never promoted */
     char sentinel[4096];                 /* configuration file of a sentinel hosted by this node, or "" */
     int sentinel_port;                   /* port of a sentinel that `kv cluster` starts; 0 for the default */

@@ -167,6 +167,7 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
                                                     .is_copy = engine_is_copied(&daemon->engine),
                                                     .is_restored = config->restored,
                                                     .has_members = config->members[0],
+                                                    .down_after_ms = config->down_after_ms,
                                                     .other = &daemon->replication.service};
     int rc = hosted_sentinel_new(&daemon->loop, &options, &daemon->sentinel, errmsg);
     if (rc < 0)
@@ -369,6 +370,7 @@ static void apply_config(void *user)
     daemon->engine.coherence.leases.max = config->leases_max;
     replication_set_min_in_sync(&daemon->replication, config->min_in_sync);
     formation_io_apply_min_in_sync(&daemon->formation);
+    hosted_sentinel_set_down_after(daemon->sentinel, config->down_after_ms);
     server_set_connections_max(daemon->server, config->connections_max);
     auth_warn_file_limit(config->connections_max);
 }

@@ -19,7 +19,7 @@ _kvcored() {
     --slowlog-threshold | --slowlog-max-len) ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
         --cache-lease | --max-leases | \
-        --keep-history | \
+        --keep-history | --down-after | \
         --members | --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
         --sentinel-port | --announce-sentinel-port | --http) ;;
     *) mapfile -t COMPREPLY < <(compgen -W "$(command kvcored --help=all | grep -oE -- '--[a-z][a-z-]*')" -- "$cur") ;;

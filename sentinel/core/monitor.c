@@ -41,6 +41,12 @@ void monitor_init(struct monitor *monitor, const struct monitor_settings *settin
     monitor_list_nodes(monitor);
 }
 
+void monitor_restart_timeout(struct monitor *monitor, int64_t now_ms)
+{
+    if (monitor->phase == MONITOR_IDLE)
+        monitor->served_ms = now_ms;
+}
+
 /* --- queries --- */
 
 const char *monitor_primary(const struct monitor *monitor)

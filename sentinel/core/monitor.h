@@ -196,6 +196,9 @@ struct monitor_actions {
 void monitor_init(struct monitor *monitor, const struct monitor_settings *settings, monitor_on_event *on_event,
                   void *user, int64_t now_ms);
 
+/* Call this when down-after is lowered. The last probe of a healthy primary may be older than the new value. */
+void monitor_restart_timeout(struct monitor *monitor, int64_t now_ms);
+
 /* Rebuilds `nodes` from the membership, or from the settings if there is none. Addresses that remain keep their last
  * status. */
 void monitor_list_nodes(struct monitor *monitor);

@@ -204,6 +204,7 @@ void settings_init(struct settings *settings)
 {
     memset(settings, 0, sizeof *settings);
     settings_set_defaults(&table, settings);
+    settings->discovered_down_after_ms = DOWN_AFTER_MS_DEFAULT;
 }
 
 int settings_read(struct settings *settings, const char *path, const struct settings *running, struct errmsg *errmsg)

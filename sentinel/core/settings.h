@@ -54,7 +54,9 @@ struct settings {
     struct monitor_settings monitors[MONITORS_MAX];
     unsigned monitor_count;
     enum log_level log_level;
-    bool has_members; /* not in the file: the sentinel runs inside a node with the setting `members` */
+    /* Not in the file. A node sets these for the sentinel that it runs. */
+    bool has_members;                  /* the node has the setting `members` */
+    uint32_t discovered_down_after_ms; /* for the shards without a monitor section */
 };
 
 extern const struct config_schema sentinel_settings_schema;

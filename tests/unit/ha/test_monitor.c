@@ -96,6 +96,23 @@ static void primary_is_considered_down_exactly_after_down_after(void **state)
     assert_false(monitor_considers_down(&f.monitor, EPOCH));
 }
 
+static void lowered_down_after_counts_from_the_change(void **state)
+{
+    static struct monitor_settings live;
+    (void)state;
+    live = settings;
+    live.down_after_ms = 5000;
+    f.monitor.settings = &live;
+    advance(900);
+    live.down_after_ms = 500;
+    monitor_restart_timeout(&f.monitor, f.now_ms);
+    step();
+    advance(499);
+    assert_false(monitor_considers_down(&f.monitor, EPOCH));
+    advance(1);
+    assert_true(monitor_considers_down(&f.monitor, EPOCH));
+}
+
 static void paused_sentinel_does_not_consider_the_primary_down(void **state)
 {
     (void)state;
@@ -627,6 +644,7 @@ int main(void)
         TEST(only_a_node_that_has_joined_as_this_shard_is_invited),
         TEST(another_shard_at_all_addresses_is_invited_only_after_a_tombstone),
         TEST(primary_is_considered_down_exactly_after_down_after),
+        TEST(lowered_down_after_counts_from_the_change),
         TEST(paused_sentinel_does_not_consider_the_primary_down),
         TEST(primary_of_another_epoch_is_considered_down),
         TEST(members_that_have_swapped_addresses_are_corrected_in_one_swap),
