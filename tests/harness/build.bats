@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
-# Tests what the Makefile rebuilds and prints, in a tree whose programs are empty.
+# Tests what the Makefile rebuilds and prints, in a tree whose programs are empty. Like the tree of a package,
+# it has no tests/tests.mk.
 
 load ../lib/common
 load ../lib/expect
@@ -146,6 +147,7 @@ on_terminal() {
     command -v gcovr || skip "needs gcovr"
     printf '#!/bin/sh\n"$KV_BUILD/bin/$1" && [ "$1" = kv ]\n' >tests/run
     chmod +x tests/run
+    cp "$KV_TOP/tests/tests.mk" tests
     make coverage TESTS=kv
     grep '^kvcore/cli/kv.c .* 100%' build/coverage/report/lines.txt
     exits 2 'The report is' make coverage TESTS=kvfs

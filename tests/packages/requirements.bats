@@ -7,7 +7,7 @@ load ../lib/expect
 setup() {
     setup_kvfs
     unset CC AR PKG_CONFIG MAKEFLAGS SAN SEED
-    (cd "$KV_TOP" && cp --parents Makefile scripts/build-check kvcore/base/version.h "$T")
+    (cd "$KV_TOP" && cp --parents Makefile tests/tests.mk scripts/build-check kvcore/base/version.h "$T")
     cd "$T"
     printf '#!/bin/sh\necho "$*" >>installed\n' >scripts/install
     chmod +x scripts/install

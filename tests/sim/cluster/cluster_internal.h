@@ -31,7 +31,7 @@ enum {
 
 #define SIM_UNLIMITED (UINT64_MAX / 2)
 
-/* Declares the two functions of the linker's --wrap. The Makefile wraps each function that is declared this way. */
+/* Declares the two functions of the linker's --wrap. tests.mk wraps each function that is declared this way. */
 #define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
 
 struct host {

@@ -1,6 +1,6 @@
 /* Memory limits and eviction. Each shard has a random policy, and a limit that keeps moving to near its usage.
  *
- * The linker redirects the store's search for a victim to this file (--wrap in the Makefile), so every eviction is
+ * The linker redirects the store's search for a victim to this file (--wrap in tests.mk), so every eviction is
  * known. Once its record is committed, an eviction becomes a call of the model, at the instant at which it happened. An
  * eviction that a failover discards never reaches the model.
  */

@@ -1,5 +1,5 @@
 /* Injects one bug at a time into the built-in registers, to show that the tests detect it. The linker redirects calls
- * to the wrappers in paxos_bugs.c (--wrap in the Makefile).
+ * to the wrappers in paxos_bugs.c (--wrap in tests.mk).
  */
 #ifndef KV_TESTS_SIM_MODELS_PAXOS_BUGS_H
 #define KV_TESTS_SIM_MODELS_PAXOS_BUGS_H

@@ -13,7 +13,7 @@
 #include <inttypes.h>
 #include <string.h>
 
-/* Declares the replacement of a function, and its original. The Makefile passes each such name to ld --wrap. */
+/* Declares the replacement of a function, and its original. tests.mk passes each such name to ld --wrap. */
 #define WRAP(name) __typeof__(name) __wrap_##name, __real_##name
 
 /* Evaluates its arguments only if the line is printed, so they must not affect the run. */

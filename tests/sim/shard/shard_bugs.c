@@ -1,5 +1,5 @@
 /* Injects bugs into replica/sync and replica/member. The linker redirects the member's calls to these
- * wrappers (--wrap in the Makefile).
+ * wrappers (--wrap in tests.mk).
  */
 #include "replica/member/member_internal.h"
 #include "tests/sim/shard/shard_internal.h"

@@ -1,4 +1,4 @@
-/* Tests how the server handles new connections when it is out of memory or at its connection limit. The Makefile wraps
+/* Tests how the server handles new connections when it is out of memory or at its connection limit. tests.mk wraps
  * calloc so that it can fail.
  */
 #include "kvcore/base/error.h"
