@@ -24,7 +24,6 @@ static const char summary[] =
     "  Many small reads                   nolock        no locks between hosts; their appends can mix\n"
     "  Programs that reload their files   notify=PATH   this host processes every change below PATH\n"
     "  Errors instead of waiting          soft          a write that timed out may have been executed\n"
-    "  Another mount or an overlay on top submounts     slower lookups of names; conflicts with soft\n"
     "\n"
     "Common options:\n"
     "  -o password-file=FILE  read the password from the first line of FILE\n"

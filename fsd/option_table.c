@@ -46,8 +46,8 @@ const struct mount_option option_table[] = {
      .help = "memory for a server's data that is read ahead or bypasses the page cache (default 64M; 0 disables it)",
      REMOTE_ONLY, .error[ON_REDIS] = "a mount of Redis caches no values" OMIT},
     {"submounts", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(submounts),
-     .help = "allow mounting other file systems inside this mount; a server's directory entries are then cached by "
-             "kvfs, not by the kernel; conflicts with soft",
+     .help = "with notify: protect nested mounts and overlays that kvfs cannot detect, by raising only IN_ATTRIB "
+             "for cached names; conflicts with soft",
      .error[ON_REDIS] = "a directory of Redis vanishes with its last key, and a mount on it would vanish too" OMIT},
     {"writeback", OPTION_FEATURE, REMOUNT_FIXED, OPTION_FIELD(writeback),
      .help = "buffer writes and attribute changes until close, fsync or at most a second, as NFS does",

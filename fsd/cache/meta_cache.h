@@ -1,6 +1,6 @@
 /* The mount's own cache. While the session has leases, it serves lookups, getattr, getxattr and reads
- * without a round trip to the server. A kernel without FUSE epochs sends a LOOKUP for every path component, and every
- * kernel sends several messages for one system call, of which all but one ask for what earlier replies contained:
+ * without a round trip to the server. The kernel sends a LOOKUP for each name that has timed out (timed_names.h).
+ * It also sends several messages for one system call, of which all but one ask for what earlier replies contained:
  *
  *   unlink(2)           GETATTR of the directory, UNLINK
  *   rename(2)           GETATTR of the directories, LOOKUP of the new name, RENAME

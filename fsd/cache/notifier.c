@@ -111,7 +111,8 @@ static bool retry_missed(struct notifier *notifier)
     notifier->missed = (struct buf){0};
     notifier->retries++;
     if (notifier->retries > NOTIFIER_RETRIES_MAX) {
-        notifier_begin_epoch(notifier, "the kernel has not finished a lookup of a changed file");
+        if (!notifier->has_timed_names)
+            notifier_begin_epoch(notifier, "the kernel has not finished a lookup of a changed file");
         missed.len = 0;
     }
     for (size_t at = 0; at < missed.len; at += sizeof message) {
@@ -173,7 +174,7 @@ bool notifier_change(struct notifier *notifier, const struct kv_invalidation *ch
 
 void notifier_begin_epoch(struct notifier *notifier, const char *cause)
 {
-    if (notifier->no_epochs || kernel_notify_epoch(notifier->conn) < 0)
+    if (kernel_notify_epoch(notifier->conn) < 0)
         return;
     notifier->epochs++;
     int64_t now_ms = clock_now_ms();
@@ -181,7 +182,7 @@ void notifier_begin_epoch(struct notifier *notifier, const char *cause)
         return;
     notifier->next_epoch_log_ms = now_ms + NOTIFIER_EPOCH_LOG_MS;
     log_warning("invalidated all cached names because %s (%" PRIu64 " so far). That unmounts any file system inside "
-                "this mount; -o submounts prevents it",
+                "this mount; mount it again if there was one",
                 cause, notifier->epochs);
 }
 

@@ -36,9 +36,9 @@ struct notifier {
     bool is_sending; /* the thread is writing notifications */
     /* notifications for inodes that the kernel did not have; owned by the thread while is_sending */
     struct buf missed;
-    unsigned retries; /* how often the missed notifications have been retried */
-    bool no_epochs;   /* never increment the FUSE epoch (recalls.h) */
-    uint64_t epochs;  /* how often the FUSE epoch was incremented */
+    unsigned retries;     /* how often the missed notifications have been retried */
+    bool has_timed_names; /* every dentry times out by itself, so the last retry needs no epoch */
+    uint64_t epochs;      /* how often the FUSE epoch was incremented */
     int64_t next_epoch_log_ms;
     bool started;
     bool ended; /* the thread is about to return */
@@ -84,8 +84,8 @@ static inline uint64_t notifier_sent_seq(const struct notifier *notifier)
     return notifier->queued_entries - notifier->unsent_entries;
 }
 
-/* Increments the FUSE epoch without blocking, unless `no_epochs` is set, and counts and logs that. This is a last
- * resort, because it unmounts nested mounts (recalls.h). `cause` completes "invalidated all cached names because". */
+/* Increments the FUSE epoch without blocking, and counts and logs that. This is a last resort, because it unmounts
+ * nested mounts. `cause` completes "invalidated all cached names because". */
 void notifier_begin_epoch(struct notifier *notifier, const char *cause);
 
 #endif

@@ -1,5 +1,5 @@
 /* Decides how long the kernel may cache the attributes and the name in a reply. No I/O: the caller collects the facts.
- * late_timeouts.h and revalidations.h may still refuse a name's timeout, if they cannot record its thread. */
+ * timed_names.h grants the timeouts of a primary's names. */
 #ifndef KV_FSD_CACHE_REPLY_TIMEOUTS_H
 #define KV_FSD_CACHE_REPLY_TIMEOUTS_H
 
@@ -31,7 +31,7 @@ struct reply_timeouts {
 };
 
 struct reply_timeouts reply_timeouts_decide(const struct reply_facts *facts);
-/* Returns whether the name may get a short timeout on a mount without epochs (timed_names.h). */
+/* Returns whether the name may get a short timeout (timed_names.h). */
 bool reply_timeouts_allows_timed_name(const struct reply_facts *facts);
 
 /* Returns whether the kernel applies this reply unchecked. For a getattr or lookup, the kernel checks whether something

@@ -17,7 +17,7 @@
 
 enum {
     TAKEN_NAMES_MAX = 32,
-    TAKEN_NAMES_WAIT_MS = 150, /* by then a short timeout has ended, or a stuck recall has blocked the directory */
+    TAKEN_NAMES_WAIT_MS = 150, /* by then a short timeout has ended */
     TAKEN_NAMES_ANY_THREAD = -1,
 };
 

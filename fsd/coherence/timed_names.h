@@ -1,7 +1,7 @@
-/* Lets the kernel cache a server's names for TIMED_NAMES_MS each, on a mount that cannot use FUSE epochs.
+/* Lets the kernel cache a server's names for TIMED_NAMES_MS each.
  *
- * Dropping a dentry takes its directory's lock, whose holder may be waiting for another mount (recalls.h). An epoch is
- * one way out of that deadlock. A short timeout is another: waiting for it takes no lock, and unmounts nothing.
+ * Dropping a dentry takes its directory's lock, whose holder may be waiting for another mount (recalls.h). A short
+ * timeout ends that deadlock: waiting for it takes no lock, and unmounts nothing.
  *
  * A name is *valid* while the kernel may use it without a lookup. It is *stale* if it is valid and its lease has ended.
  * No name gets a timeout while another is stale, so each of these waits ends:
@@ -20,7 +20,8 @@
  * names. A collision only causes a needless notification or wait.
  *
  * Rejected: timeouts as long as the cache lease. They save few more lookups, and waiting for one would suspend the
- * mount. Also rejected: using this on every kernel, which makes `git status` three times as slow as epochs do.
+ * mount. Also rejected: long timeouts, with a FUSE epoch (Linux 6.16) to end the deadlock. That saves the lookups of
+ * `git status`, but each epoch unmounts nested mounts, and makes getcwd(3) fail for a moment in every directory.
  */
 #ifndef KV_FSD_COHERENCE_TIMED_NAMES_H
 #define KV_FSD_COHERENCE_TIMED_NAMES_H

@@ -1,7 +1,6 @@
 #include "fsd/control/mount_stats.h"
 
 #include "fsd/coherence/attr_barrier.h"
-#include "fsd/coherence/timed_names.h"
 #include "fsd/control/control_files.h"
 #include "fsd/control/trace.h"
 #include "fsd/keeper/journal.h"
@@ -26,7 +25,7 @@ static const char *timeout_text(const struct fs *fs)
         return "1 s";
     if (!fs->backend->shared)
         return "unlimited";
-    return !fs->lease.is_held ? "none" : fs->timed_names->is_enabled ? "leased, names not" : "leased";
+    return fs->lease.is_held ? "leased, names not" : "none";
 }
 
 static void add_calls(const struct call_meter *meter, struct kv_fields *fields)

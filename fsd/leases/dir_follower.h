@@ -8,8 +8,9 @@
  * The writer's reply waits for on_done. The lookup may need a lock whose holder waits for that writer, so the wait is
  * limited. After any failure, such as a server without `dirkey`, the dentry moves when a program looks up the new name.
  *
- * A mount without epochs invalidates only a dentry that is still valid (timed_names.h), and cannot tell whether another
- * is in use. Of the others, it follows only the directories that need a repair (attr_barrier.h).
+ * A dentry that has timed out is not invalidated (timed_names.h), so getcwd(2) would show the old path instead. The mount
+ * cannot tell whether such a directory is in use, and follows it in any case. Rejected: invalidating it to find out,
+ * which would unmount the nested mounts of containers.
  */
 #ifndef KV_FSD_LEASES_DIR_FOLLOWER_H
 #define KV_FSD_LEASES_DIR_FOLLOWER_H

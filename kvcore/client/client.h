@@ -173,8 +173,6 @@ bool client_may_have_lost_state(const struct client *client);
  * late if the process was stopped or the machine is busy. */
 void client_check_lease(struct client *client);
 
-/* Returns whether the client holds leases at every shard that it uses. */
-bool client_has_all_leases(const struct client *client);
 /* Returns the duration of the longest cache lease at a connected shard, or 0 if there is none. */
 int64_t client_cache_lease_ms(const struct client *client);
 

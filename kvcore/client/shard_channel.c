@@ -249,15 +249,6 @@ int64_t client_cache_lease_ms(const struct client *client)
     return longest_ms;
 }
 
-bool client_has_all_leases(const struct client *client)
-{
-    const struct shard_channel *conn;
-    TAILQ_FOREACH(conn, &client->channels, list)
-        if (!conn->has_lease && !conn->closing && !(conn->shard && router_shard_number(conn->shard) == ROUTER_NO_SHARD))
-            return false;
-    return true;
-}
-
 static bool recalls_whole_root(const struct client *client, const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)

@@ -65,7 +65,7 @@ static int parse_min_in_sync(const struct setting_input *input, struct errmsg *e
     return setting_parse(input, errmsg);
 }
 
-/* A mount's safety margin is a fifth of the cache lease, and must cover its CACHE_LEASE_KERNEL_MS. */
+/* A mount's safety margin is a fifth of the cache lease, and must cover a kernel timeout that starts 100 ms late. */
 enum { CACHE_LEASE_MS_MIN = 500 };
 /* One listing must fit into the lease table, and its records have 32-bit indexes. */
 enum { LEASES_SETTING_MIN = 100000, LEASES_SETTING_MAX = 1000000000 };

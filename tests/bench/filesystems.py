@@ -1,6 +1,5 @@
 """Starts the servers of kvfs, sshfs and MooseFS on a host, and mounts them from that host or from another one."""
 import os
-import re
 import shutil
 from collections.abc import Sequence
 
@@ -10,7 +9,6 @@ from network import Host
 from raw_client import RawClient
 
 KVFS, KVCORED, KV = (os.path.join(harness.BIN, name) for name in ("kvfs", "kvcored", "kv"))
-HAS_EPOCHS = [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 16]
 
 
 def has_mount_option(runner: Runner, option: str) -> bool:
@@ -18,14 +16,6 @@ def has_mount_option(runner: Runner, option: str) -> bool:
     summary = runner.run(KVFS, "--help")
     text = runner.run(KVFS, "--help=all") if "--help=all" in summary else summary
     return option in text.replace(",", " ").split()
-
-
-def old_kernel_options(runner: Runner) -> tuple[str, ...]:
-    """Returns the options with which a mount caches names as it does before Linux 6.16."""
-    if HAS_EPOCHS and not has_mount_option(runner, "submounts"):
-        print("These programs do not have the option submounts, so they are measured as on Linux 6.16")
-        return ()
-    return ("-o", "submounts") if HAS_EPOCHS else ()
 
 
 def mount_as_user(runner: Runner, name: str, *arguments: str, prefix: Sequence[str] = ()) -> Subject:

@@ -1,14 +1,13 @@
 """Sequential writes of 1 MiB with every process on one CPU: kvfs against passthrough_ll and MooseFS.
 
-All files, logs and chunks are on tmpfs, so no disk limits the rate. An ordinary user mounts kvfs, as before Linux 6.16,
-and writes the files.
+All files, logs and chunks are on tmpfs, so no disk limits the rate. An ordinary user mounts kvfs and writes the files.
 """
 import mmap
 import os
 from argparse import Namespace
 
 import harness
-from filesystems import MooseFs, mount_as_user, old_kernel_options
+from filesystems import MooseFs, mount_as_user
 from harness import Runner, Subject, progress
 from network import Host
 from replicas import in_sync, wait_until
@@ -28,8 +27,7 @@ def mount_all(runner: Runner) -> dict[str, Subject]:
     stores = {"embedded": runner.user_workdir("embedded.data"), "server": runner.kvcored()[0],
               "server with the log": runner.kvcored("--dir", runner.workdir("logged"))[0],
               "server with a replica": primary}
-    options = old_kernel_options(runner)
-    subjects = {name: mount_as_user(runner, name.replace(" ", "-"), *options, store) for name, store in stores.items()}
+    subjects = {name: mount_as_user(runner, name.replace(" ", "-"), store) for name, store in stores.items()}
     host = Host(runner, "10.77.1.1")
     return subjects | {"passthrough_ll": runner.passthrough("-o", "allow_other"),
                        "MooseFS": MooseFs(runner, host).mount("moosefs", host)}

@@ -78,7 +78,6 @@ def many_inodes(runner, directories, report):
             runner.wait_until_idle()
         report.at_most(f"first read after the {fault.__name__}, seconds", waited_s, None)
         walk(f"after the {fault.__name__}")
-    report.at_most("FUSE epochs", read_number(f"{mount.path}/.kvfs/stats", "cache.epochs"), 0, digits=0)
     progress("")
     report.table(f"A mount of {directories * FILES_PER_DIR:,} files; CPU time of kvfs and its keeper", first)
 

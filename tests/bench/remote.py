@@ -3,7 +3,7 @@
 Each file system is also accessible on the server's host, without the delay. The input of a job is prepared there, so
 that the client has not cached it, and the result is checked there, so that it must have reached the server.
 
-An ordinary user mounts kvfs and runs all jobs. Unless a row says otherwise, kvfs caches names as before Linux 6.16.
+An ordinary user mounts kvfs and runs all jobs.
 """
 import os
 import random
@@ -13,13 +13,13 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import NamedTuple, Optional
 
-from filesystems import HAS_EPOCHS, Kvfs, MooseFs, Sshfs, has_mount_option, old_kernel_options
+from filesystems import Kvfs, MooseFs, Sshfs, has_mount_option
 from harness import Runner, progress
 from network import DelayedLink
 from report import Report
 
 ROUND_TRIP_US = 1000
-KVFS, NEW_KERNEL, WRITEBACK = "kvfs", "kvfs since Linux 6.16", "kvfs -o writeback"
+KVFS, WRITEBACK = "kvfs", "kvfs -o writeback"
 PEERS = ("sshfs", "MooseFS")
 COUNTED_FILES, TIMED_FILES, FILES_PER_DIRECTORY, FILE_BYTES_MAX = 500, 100, 25, 4096
 COMPILED_FILES = 8
@@ -46,17 +46,15 @@ class Place(NamedTuple):
 class Testbed:
     """The three servers on one end of the link, and their mounts on the other."""
 
-    def __init__(self, runner: Runner, with_new_kernel: bool) -> None:
+    def __init__(self, runner: Runner) -> None:
         self.link = DelayedLink(runner, ROUND_TRIP_US)
         client, server = self.link.client, self.link.server
         self.kvfs, sshfs, moosefs = Kvfs(runner, server), Sshfs(runner, server), MooseFs(runner, server)
         self.places: dict[str, Place] = {}
         local = self.kvfs.mount_as_user("kvfs.local", server).path
-        variants = {KVFS: old_kernel_options(runner)}
-        if with_new_kernel:
-            variants[NEW_KERNEL] = ()
+        variants: dict[str, tuple[str, ...]] = {KVFS: ()}
         if has_mount_option(runner, "writeback"):
-            variants[WRITEBACK] = (*variants[KVFS], "-o", "writeback")
+            variants[WRITEBACK] = ("-o", "writeback")
         else:
             print(f"Skipping the rows of {WRITEBACK}: these programs do not have that option")
         for name, options in variants.items():
@@ -140,19 +138,18 @@ def count_jobs(bed: Testbed, sources: Sources, top: Place) -> dict[str, Count]:
         path = f"{old.client}/{min(sources.files)}"
         os.stat(path)
         count("stat", lambda: [os.stat(path) for _ in range(STATS)])
-    if top.name != NEW_KERNEL:
-        count("tar", lambda: sources.extract(new.client))
-        count("read after write", lambda: read_all(new))
-        sources.check_copy(new, "tar x")
-        blocks, data = top.mkdir(f"{prefix}.blocks"), os.urandom(WRITES * WRITE_BYTES)
-        count("writes", lambda: write_blocks(f"{blocks.client}/file", data))
-        top.check(read_tree(blocks.server) == {"file": data}, "writing in blocks")
+    count("tar", lambda: sources.extract(new.client))
+    count("read after write", lambda: read_all(new))
+    sources.check_copy(new, "tar x")
+    blocks, data = top.mkdir(f"{prefix}.blocks"), os.urandom(WRITES * WRITE_BYTES)
+    count("writes", lambda: write_blocks(f"{blocks.client}/file", data))
+    top.check(read_tree(blocks.server) == {"file": data}, "writing in blocks")
     return counts
 
 
 def trips(runner: Runner, _options: Namespace, report: Report) -> None:
     """Counts round trips. They hardly vary, so there is one round, at a fixed scale."""
-    bed = Testbed(runner, with_new_kernel=HAS_EPOCHS)
+    bed = Testbed(runner)
 
     def count_all() -> dict[str, dict[str, Count]]:
         sources = Sources(runner, COUNTED_FILES)
@@ -170,9 +167,8 @@ def trips(runner: Runner, _options: Namespace, report: Report) -> None:
             report.beside(f"{name}: {title}", round_trips, sshfs, target, digits,
                           f"MooseFS: {moosefs:,.{digits}f}; requests of kvfs: {requests:,.{digits}f}")
 
-    for name in KVFS, NEW_KERNEL:
-        add(f"{STATS:,} warm stats of one file", "stat", name, 5)
-        add("reading all files again", "second read", name, 25)
+    add(f"{STATS:,} warm stats of one file", "stat", KVFS, 5)
+    add("reading all files again", "second read", KVFS, 25)
     add("reading all files for the first time", "first read", KVFS, 125)
     add("reading files that this mount has just written", "read after write", KVFS, 25)
     for name, tar_target, writes_target in (KVFS, None, None), (WRITEBACK, 2.5, 15):
@@ -264,7 +260,7 @@ def time_jobs(runner: Runner, bed: Testbed, files: int, rounds: int) -> dict[str
 
 def network(runner: Runner, options: Namespace, report: Report) -> None:
     files, first = max(COMPILED_FILES, int(TIMED_FILES * options.scale)), len(report.rows)
-    bed = Testbed(runner, with_new_kernel=False)
+    bed = Testbed(runner)
     for title, took_s in runner.as_user(lambda: time_jobs(runner, bed, files, options.rounds)).items():
         for name in (name for name in bed.places if name not in PEERS):
             for peer in PEERS:

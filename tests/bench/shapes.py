@@ -16,7 +16,7 @@ from typing import NamedTuple, Optional
 import durable
 import harness
 import stores
-from filesystems import mount_as_user, old_kernel_options
+from filesystems import mount_as_user
 from harness import Runner, progress, resident_bytes
 from report import Report, print_table
 
@@ -214,7 +214,7 @@ def compare_mount(runner: Runner, options: Namespace, report: Report) -> None:
     comparison = Comparison(runner, report, "smaller, through a mount", MOUNT_READS * options.scale, MOUNT_MEMORY_MIB, 1)
     for number, shape in enumerate(TARGETS):
         ours, theirs = comparison.start_both()
-        mount = mount_as_user(runner, f"shape-{number}", *old_kernel_options(runner), f"kv://127.0.0.1:{ours.port}")
+        mount = mount_as_user(runner, f"shape-{number}", f"kv://127.0.0.1:{ours.port}")
         runner.as_user(lambda: os.setxattr(mount.path, "user.kv.default-ttl", b"%d" % TTL_S))
         comparison.add(shape, [ours._replace(name="kvfs + kvcored", mount=mount), theirs])
     comparison.show()

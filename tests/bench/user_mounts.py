@@ -1,4 +1,4 @@
-"""The part user: what a mount costs an ordinary user, on a kernel before Linux 6.16 and across a network.
+"""The part user: what a mount costs an ordinary user, over loopback and across a network.
 
 Each row gets a new server and a new mount. Rows without a delay run on one CPU. Only counts have targets, so that
 tests/kernel/counts can check the same rows on real kernels in an emulated guest.
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple, Optional
 
 import harness
-from filesystems import HAS_EPOCHS, Kvfs, mount_as_user, old_kernel_options
+from filesystems import Kvfs, mount_as_user
 from harness import LIBC, Runner, T, cpu_ns, progress
 from large import touch_free_memory
 from network import DelayedLink, Host, build_relay
@@ -28,6 +28,7 @@ COUNTED_MS, TIMED_MS = 20, 5  # the round trips of the links on which round trip
 GUEST_SLOWDOWN, GUEST_ROUNDS = 10, 2
 BATCH_KEYS = 1000
 LISTED_NAMES, OLD_LISTING_BYTES, LISTING_BYTES = 5000, 4096, 32768
+HAS_LARGE_LISTINGS = [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 16]
 TREE_DIRECTORIES, SEARCHED_DIRECTORIES = 145, 10  # of BATCH_KEYS files; the mount caches 131,072 inodes
 CHANGES, CHANGE_INTERVAL_S = 15, 0.15
 SMALL_BYTES, SMALL_READS, CREATED_FILES = 4096, 20_000, 2000
@@ -65,7 +66,6 @@ class Row(NamedTuple):
     job: Callable[["Testbed"], list[Cost]]
     targets: dict[Metric, Optional[float]]
     round_trip_ms: int = 0
-    is_old_kernel: bool = True
     by_root: bool = False
     options: tuple[str, ...] = ()
     store: str = "server"  # or "embedded", or "replicated"
@@ -85,7 +85,7 @@ class Testbed:
         self.link = DelayedLink(runner, row.round_trip_ms * 1000, settings.relay) if row.round_trip_ms else None
         if self.link and ROUND_TRIPS in row.targets:
             self.link.widen_tcp_windows()
-        options = [*(old_kernel_options(runner) if row.is_old_kernel else ()), *row.options]
+        options = list(row.options)
         self.server_pids: list[int] = []
         if row.store == "server":
             server = self.link.server if self.link else Host(runner, "10.77.1.1")
@@ -197,10 +197,10 @@ def read_small(is_fresh: bool, bed: Testbed) -> list[Cost]:
     return bed.measure(reads, read, prepare)
 
 
-def list_names(bed: Testbed) -> list[Cost]:
+def list_names(buffer_bytes: int, bed: Testbed) -> list[Cost]:
     """Lists a directory after another host has added a name. Before Linux 6.16, a FUSE message carries 4 KiB of names.
     A later kernel does the same if the program's buffer is that small."""
-    buffer = ctypes.create_string_buffer(OLD_LISTING_BYTES if HAS_EPOCHS and bed.row.is_old_kernel else LISTING_BYTES)
+    buffer = ctypes.create_string_buffer(buffer_bytes)
     bed.set_keys([f"list/{number:032}" for number in range(bed.scaled(LISTED_NAMES))])
 
     def read_directory(_number: int) -> None:
@@ -285,11 +285,13 @@ def write_large(file_mib: int, block_bytes: int, bed: Testbed) -> list[Cost]:
 
 def list_rows() -> list[Row]:
     rows, job = [], functools.partial
-    for kernel, is_old in [("before Linux 6.16", True)] + [("since Linux 6.16", False)] * HAS_EPOCHS:
-        for kind, target, cpu in ((WarmStat, 0.2, CPU_US), (MissingName, 0.2, CPU_US), (GitStatus, None, CPU_MS),
-                                  (HeaderSearch, None, CPU_MS)):
-            rows.append(Row(f"{kind.TITLE}, {kernel}", job(run_warm, kind), {MESSAGES: target, cpu: None}, 0, is_old))
-        rows.append(Row(f"listing {LISTED_NAMES:,} names, {kernel}", list_names, {ROUND_TRIPS: 6}, COUNTED_MS, is_old))
+    for kind, target, cpu in ((WarmStat, 0.2, CPU_US), (MissingName, 0.2, CPU_US), (GitStatus, None, CPU_MS),
+                              (HeaderSearch, None, CPU_MS)):
+        rows.append(Row(kind.TITLE, job(run_warm, kind), {MESSAGES: target, cpu: None}))
+    buffers = {"before": OLD_LISTING_BYTES, "since": LISTING_BYTES} if HAS_LARGE_LISTINGS else {"before": LISTING_BYTES}
+    for kernel, size in buffers.items():
+        rows.append(Row(f"listing {LISTED_NAMES:,} names, {kernel} Linux 6.16", job(list_names, size), {ROUND_TRIPS: 6},
+                        COUNTED_MS))
     for title, read, by_root in (("large read", job(read_large, LargeRead, False), False),
                                  ("large read by root", job(read_large, LargeRead, False), True),
                                  ("large read of a fresh file", job(read_large, LargeRead, True), False),
@@ -327,7 +329,7 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
             progress(f"user: {row.title}")
             add_row(row, settings, report)
     progress("")
-    report.table("An ordinary user's mount, as before Linux 6.16 unless a row says otherwise: per operation", first)
+    report.table("An ordinary user's mount: per operation", first)
 
 
 def check_counts_in_guest() -> None:

@@ -18,11 +18,6 @@ teardown() {
     teardown_nodes
 }
 
-mount_leased() {
-    mount_kvfs "$1" "$2"
-    grep -q '^cache.timeout: leased$' "$2/.kvfs/stats" || skip "this kernel does not cache names (Linux 6.16)"
-}
-
 stop_mount() {
     STOPPED+=("$(daemon_of "$1")")
     kill -STOP "${STOPPED[-1]}"
@@ -47,7 +42,7 @@ set_must_wait() {
 
 @test "a write waits until a slow mount has seen the rename of its key" {
     kv mset dir/file old dir/temporary renamed dir/unrelated old
-    mount_leased "$KV_STORE" "$SLOW"
+    mount_kvfs "$KV_STORE" "$SLOW"
     file_is "$SLOW/dir/file" old
     stop_mount "$SLOW"
     kv mv dir/temporary dir/file 3>&- &
@@ -60,8 +55,8 @@ set_must_wait() {
 
 @test "a write waits until the mount that renamed its directory has completed the rename" {
     kv set dir/temporary/file renamed
-    mount_leased "$KV_STORE" "$SLOW"
-    mount_leased "$KV_STORE" "$FAST"
+    mount_kvfs "$KV_STORE" "$SLOW"
+    mount_kvfs "$KV_STORE" "$FAST"
     [ ! -e "$SLOW/dir/current" ]
     [ ! -e "$FAST/dir/current" ]
     # SLOW delays the reply to the rename until FAST is stopped too.
@@ -80,7 +75,7 @@ set_must_wait() {
 check_dead_mount() {
     local prefix=${1:+$1/} name
     kv set "${prefix}own/file" value
-    mount_leased "$KV_STORE${1:+/$1}" "$SLOW"
+    mount_kvfs "$KV_STORE${1:+/$1}" "$SLOW"
     file_is "$SLOW/own/file" value
     mkdir "$SLOW/made1" "$SLOW/made2"
     stop_mount "$SLOW"
@@ -106,7 +101,7 @@ check_dead_mount() {
 
 @test "a new top-level key waits for a stopped mount only if the mount has cached the root's listing" {
     kv set own/file value
-    mount_leased "$KV_STORE" "$SLOW"
+    mount_kvfs "$KV_STORE" "$SLOW"
     is own ls "$SLOW"
     stop_mount "$SLOW"
     fails kv --timeout 1.5 set first value
@@ -121,7 +116,7 @@ check_dead_mount() {
 
 @test "a responsive mount shows the root's new link count immediately" {
     local i
-    mount_leased "$KV_STORE" "$FAST"
+    mount_kvfs "$KV_STORE" "$FAST"
     for i in {1..10}; do
         kv mkdir "dir$i"
         is $((2 + i)) stat -c %h "$FAST"
@@ -130,8 +125,8 @@ check_dead_mount() {
 
 @test "a delayed chmod reply does not give the kernel a size from before another host's write" {
     kv set file old
-    mount_leased "$KV_STORE" "$SLOW"
-    mount_leased "$KV_STORE" "$FAST"
+    mount_kvfs "$KV_STORE" "$SLOW"
+    mount_kvfs "$KV_STORE" "$FAST"
     file_is "$SLOW/file" old
     exec 5<"$FAST/file" # a lookup by name would refresh the inode
     stop_mount "$SLOW"
@@ -154,8 +149,8 @@ check_dead_mount() {
 @test "a reader of pages waits for a delayed truncation, and a signal ends that wait" {
     is_long
     kv set file old
-    mount_leased "$KV_STORE" "$SLOW"
-    mount_leased "$KV_STORE" "$FAST"
+    mount_kvfs "$KV_STORE" "$SLOW"
+    mount_kvfs "$KV_STORE" "$FAST"
     touch -d @1 "$FAST/file" # a quiet file is read through the page cache
     file_is "$SLOW/file" old
     exec 5<"$FAST/file" 6<"$FAST/file"
@@ -180,8 +175,8 @@ check_dead_mount() {
     is_long
     needs_root "to mount a tmpfs"
     kv mkdir -p dir/removed project/volume
-    mount_leased "$KV_STORE" "$SLOW"
-    mount_leased "$KV_STORE" "$FAST"
+    mount_kvfs "$KV_STORE" "$SLOW"
+    mount_kvfs "$KV_STORE" "$FAST"
     mount_unseen_tmpfs "$FAST/project/volume"
     is removed ls "$SLOW/dir"
     [ -d "$FAST/dir/removed" ]

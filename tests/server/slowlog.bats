@@ -38,7 +38,6 @@ has_client() { kv --json clients | jq -en "input | any($1)" >/dev/null; }
 stop_caching_mount() {
     kv set d/f old
     mount_kvfs "$KV_STORE" "$T/mnt"
-    grep -q '^cache.timeout: leased$' "$T/mnt/.kvfs/stats" || skip "this kernel does not cache names (Linux 6.16)"
     cat "$T/mnt/d/f"
     STOPPED=$(daemon_of "$T/mnt")
     kill -STOP "$STOPPED"

@@ -142,7 +142,6 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
 @test "a working directory follows a move in a cluster, also through a proxy" {
     is_long
     mount_twice
-    grep -qx 'cache.timeout: leased' "$M/.kvfs/stats" || skip "the kernel caches no names"
     kv mkdir -p "$K2/old" "$K2/run"
     path_is() { [ "$(readlink "/proc/self/fd/$1")" = "$2" ]; }
     {

@@ -30,7 +30,7 @@ child_of() { key_of "$2" "$1/c"; }
     kv mkdir -p app/users
     mount_kvfs "$KV_STORE" "$M"
     mount_kvfs "kv://$(address_of p)/app" "$OTHER" -o writeback
-    mount_kvfs "$KV_STORE/app/users" "$T/own" -o submounts
+    mount_kvfs "$KV_STORE/app/users" "$T/own"
     mount_kvfs "kv://$(address_of p)/app/users" "$T/cached"
     run_case coherence "kv://$(address_of p)" app/users "$M/app/users" "$OTHER/users" "$T/own" "$T/cached"
 }

@@ -12,15 +12,18 @@ two_mounts() {
     A=$T/a B=$T/b
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$KV_STORE" "$B"
-    grep -q '^cache.timeout: leased$' "$A/.kvfs/stats" || skip "this kernel has no epochs (Linux 6.16): names are not kept"
 }
 
 setup() { :; }
 
-# Prints the number of FUSE read-side requests that the daemon has received.
-calls() { awk '/^calls\.(lookup|getattr|read|readdir|readdirplus|statx|opendir):/ { sum += $2 } END { print sum }' "$1/.kvfs/stats"; }
+# Prints the number of FUSE read-side requests, plus the requests to the server. A name times out in the kernel, so its
+# lookup counts only if it reaches the server.
+calls() {
+    awk '/^(requests\.total|calls\.(getattr|read|readdir|readdirplus|statx|opendir)):/ { sum += $2 } END { print sum }' \
+        "$1/.kvfs/stats"
+}
 
-# cost_of MOUNT COMMAND...: prints the number of FUSE requests that the command causes, minus the cost of reading the
+# cost_of MOUNT COMMAND...: prints the number of those requests that the command causes, minus the cost of reading the
 # counters. An exact count needs a long cache lease, because each renewal costs a getattr for each directory.
 cost_of() {
     local mount=$1 first second third
@@ -32,7 +35,7 @@ cost_of() {
     echo $((third - second - (second - first)))
 }
 
-@test "repeated stat, cat, ls and negative lookups cause no FUSE request" {
+@test "repeated stat, cat, ls and negative lookups cost only lookups in the mount's cache" {
     two_mounts 600s
     mkdir -p "$A/d"
     echo value >"$A/d/file"
@@ -268,7 +271,7 @@ PY
     echo "B showed '$shown' and the size '$size'"
     [ -z "$shown$size" ]
     # Leases are granted again.
-    lost_once() { [ "$(sed -n 's/^leases.lost: //p' "$B/.kvfs/stats")" -ge 1 ] && grep -q '^cache.timeout: leased$' "$B/.kvfs/stats"; }
+    lost_once() { [ "$(sed -n 's/^leases.lost: //p' "$B/.kvfs/stats")" -ge 1 ] && grep -q '^cache.timeout: leased' "$B/.kvfs/stats"; }
     wait_until lost_once
     echo newer >"$A/file"
     is newer cat "$B/file"
@@ -325,12 +328,12 @@ expect_exit_on() {
     return $status
 }
 
-@test "with the option submounts, a nested mount survives the loss of leases" {
+@test "a nested mount survives the loss of leases" {
     needs_root "to mount"
     setup_kvfs
     start_server --lease 1s
     A=$T/a
-    mount_kvfs "$KV_STORE" "$A" -o submounts
+    mount_kvfs "$KV_STORE" "$A"
     mkdir "$A/dir"
     mount -t tmpfs none "$A/dir"
     : >"$A/dir/inside"
@@ -345,7 +348,7 @@ expect_exit_on() {
 
 @test "a directory that another mount has moved can be renamed while its old dentry is cached" {
     two_mounts
-    mount_kvfs "$KV_STORE" "$T/c" -o submounts # gets no recall of the old name
+    mount_kvfs "$KV_STORE" "$T/c" # gets no recall of the old name
     /usr/bin/python3 - "$A" "$T/c" <<'PYTHON'
 import itertools, os, sys
 cases = itertools.product((".", "e"), (False, True), ("absolute", "relative", "descriptors"))
@@ -366,10 +369,10 @@ for case, (parent, replaces, form) in enumerate(cases):
 PYTHON
 }
 
-@test "with the option submounts, a nested mount follows a directory that another mount has moved" {
+@test "a nested mount follows a directory that another mount has moved" {
     needs_root "to mount"
     two_mounts
-    mount_kvfs "$KV_STORE" "$T/c" -o submounts
+    mount_kvfs "$KV_STORE" "$T/c"
     mkdir -p "$A/old/dir" "$A/d"
     mount -t tmpfs none "$T/c/old/dir"
     : >"$T/c/old/dir/inside"

@@ -98,7 +98,6 @@ PYTHON
     exec 5<&-
 }
 
-needs_cached_names() { grep -qx 'cache.timeout: leased' "$T/mnt/.kvfs/stats" || skip "the kernel caches no names"; }
 
 # expect_cwd_to_follow PREFIX: moves the working directory with kv. $T/mnt shows the keys with this prefix.
 expect_cwd_to_follow() (
@@ -116,7 +115,6 @@ expect_cwd_to_follow() (
 @test "a working directory follows a move by another client" {
     start_server
     mount_kvfs "$KV_STORE" "$T/mnt"
-    needs_cached_names
     expect_cwd_to_follow ""
 }
 
@@ -124,7 +122,6 @@ expect_cwd_to_follow() (
     start_server --listen 127.0.0.1:0
     kv mkdir top
     mount_kvfs "$(tcp_address)/top" "$T/mnt"
-    needs_cached_names
     expect_cwd_to_follow top/
 }
 
@@ -133,24 +130,24 @@ expect_cwd_to_follow() (
     KV_STORE=kv+unix://$T/data/kvfs.sock expect_cwd_to_follow ""
 }
 
-@test "a directory is not followed if it is unused or has not moved" {
+@test "a directory is not followed if it has not moved, or an embedded store's kernel does not use it" {
+    expect_no_dirkey() { is 0 awk -F: '/^dirkey:/ { sum += $2 } END { print sum + 0 }' <(kv info calls); }
     start_server
-    mount_kvfs "$KV_STORE" "$T/remote" -o submounts
+    mount_kvfs "$KV_STORE" "$T/remote"
+    mkdir -p "$T/remote/old/sub"
+    kv expire old 1h
+    expect_no_dirkey
     mount_kvfs "$T/data" "$T/embedded"
-    expect_no_dirkey() {
-        mkdir -p "$1/old/sub"
-        kv expire old 1h
-        kv mv old new
-        is 0 awk -F: '/^dirkey:/ { sum += $2 } END { print sum + 0 }' <(kv info calls)
-    }
-    expect_no_dirkey "$T/remote"
-    KV_STORE=kv+unix://$T/data/kvfs.sock expect_no_dirkey "$T/embedded"
+    KV_STORE=kv+unix://$T/data/kvfs.sock
+    mkdir -p "$T/embedded/old/sub"
+    kv expire old 1h
+    kv mv old new
+    expect_no_dirkey
 }
 
 @test "contended names leave working directories and nested mounts alone" {
     is_long
     needs_root "to mount a tmpfs"
-    [ -z "${KV_SETTING:-}" ] && grep -q . /proc/self/stack || skip "kvfs cannot read kernel stacks"
     start_server
     kv mkdir -p project/volume spool1 spool3
     mount_kvfs "$KV_STORE" "$T/mnt"
@@ -166,12 +163,11 @@ expect_cwd_to_follow() (
 @test "a call that loses the race for a name finds that name afterwards" {
     local option rounds=10
     [ -z "${LONG:-}" ] || rounds=60
-    start_server --lease 60s --cache-lease 60s # an expired lease would cost an epoch
-    for option in lazydirtimes submounts; do
+    start_server --lease 60s --cache-lease 60s
+    for option in lazydirtimes rw; do
         kv mkdir "$option"
         mount_kvfs "$KV_STORE" "$T/a$option" -o "$option"
         mount_kvfs "$KV_STORE" "$T/b$option" -o "$option"
         /usr/bin/python3 "$BATS_TEST_DIRNAME/lost_race.py" "$rounds" "$T"/{a,b}"$option/$option"
-        is 2 grep -cx 'cache.epochs: 0' <(cat "$T"/{a,b}"$option/.kvfs/stats")
     done
 }

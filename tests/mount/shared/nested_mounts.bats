@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # A mount that loses its leases keeps its nested mounts, whatever calls are in flight. A relay holds those calls.
-# Most nested mounts here are hidden from kvfs, so it still uses epochs.
+# Most nested mounts here are hidden from kvfs.
 
 load ../../lib/common
 load ../../lib/lost_reply
@@ -17,8 +17,7 @@ setup() {
 teardown() {
     [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
     [ -z "${SERVER_PID:-}" ] || start_mute_relay "$T/s.sock" unused
-    [ -z "${CONTAINER_PID:-}" ] || { kill "$CONTAINER_PID" && wait "$CONTAINER_PID"; } || true
-    [ -z "${IS_DETECTED:-}" ] || umount "$NESTED" || true
+    [ -z "${IS_VISIBLE:-}" ] || umount "$NESTED" || true
     umount_all
     stop_mute_relay
     teardown_kvfs
@@ -32,7 +31,6 @@ mount_store() {
     start_mute_relay "$T/s.sock" "$1"
     "${MOUNT:-mount_kvfs}" "kv+unix://$T/mute.sock" "$M"
     wait_until grep -q '^cache.timeout: leased' "$M/.kvfs/stats"
-    ! grep -q 'names not' "$M/.kvfs/stats" || skip "the kernel caches no names"
     # A mount adopts a short cache lease only after a fast round trip.
     [ "${CACHE_LEASE:-}" != 1s ] || wait_until grep -qx 'cache.lease_ms: 1000' "$M/.kvfs/stats"
     cat "$M"/{top,other} "$M"/app/data/{first,second,third}
@@ -45,14 +43,8 @@ mount_nested() {
 
 mount_tmpfs() {
     mount -t tmpfs none "$NESTED"
-    IS_DETECTED=yes
+    IS_VISIBLE=yes
     touch "$NESTED/mark"
-}
-
-mount_detected() {
-    mount_store "$1"
-    mount_tmpfs
-    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
 }
 
 # This daemon has its own PID namespace, so all its callers are hidden.
@@ -63,22 +55,6 @@ mount_hidden() {
 }
 
 mount_nested_without_stacks() { KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_nested "$1"; }
-
-# Like that of an ordinary user, this daemon can read the system calls of its callers, but not their stacks.
-mount_with_ptrace() {
-    local device
-    needs_mount
-    mkdir "$2"
-    exec {device}<>/dev/fuse
-    mount -i -t fuse -o "fd=$device,rootmode=40000,user_id=0,group_id=0,default_permissions" kvfs "$2"
-    setpriv --inh-caps -all --bounding-set -all,+sys_ptrace kvfs -o "mountpoint=$2" "$1" "/dev/fd/$device" 3>&-
-    exec {device}>&-
-    # With a passed device, kvfs trusts thread ids only after one of its workers has updated an inode.
-    mount_kvfs "$KV_STORE" "$T/b"
-    stat "$2/app"
-    chmod 700 "$T/b/app"
-    stat "$2/app"
-}
 
 start_call() {
     "$@" 3>&- &
@@ -104,8 +80,7 @@ finish_calls() {
 
 expect_nested() {
     finish_calls
-    if [ -n "${UNSEEN_PID:-}" ]; then has_unseen_tmpfs; else [ -e "${CONTAINER_ROOT:-}$NESTED/mark" ]; fi
-    grep -x 'cache.epochs: 0' "$M/.kvfs/stats"
+    if [ -n "${UNSEEN_PID:-}" ]; then has_unseen_tmpfs; else [ -e "$NESTED/mark" ]; fi
 }
 
 has_value() { [ "$(kv get "$1" 2>/dev/null)" = "$2" ]; }
@@ -179,30 +154,9 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     [ "$(cat "$M/app/data/second")" = 1 ]
 }
 
-@test "without stacks, a name that has changed in such a directory is not used" {
-    CACHE_LEASE=1s mount_nested_without_stacks made
-    start_call mkdir "$M/app/data/made"
-    wait_until waits_for_mount $!
-    kv mv app/data/first app/data/fourth
-    start_blocked test ! -e "$M/app/data/first"
-    break_connections
-    finish_calls
-}
-
-@test "with system calls but no stacks, a call restarts if a name has changed in its locked directory" {
-    CACHE_LEASE=1s MOUNT=mount_with_ptrace mount_nested made
-    start_call mkdir "$M/app/data/made"
-    wait_until waits_for_mount $!
-    kv mv app/data/first app/data/fourth
-    start_blocked test ! -e "$M/app/data/first"
-    break_connections
-    expect_nested
-    [ "$(cd "$M/app/data" && echo *)" = 'fourth made second third volume' ]
-}
-
-@test "with system calls but no stacks, many calls that wait for that lock restart in turn" {
+@test "without stacks, many calls that wait for the lock of a directory in which a name has changed" {
     local number
-    CACHE_LEASE=5s MOUNT=mount_with_ptrace mount_nested made
+    CACHE_LEASE=5s mount_nested_without_stacks made
     start_call mkdir "$M/app/data/made"
     wait_until waits_for_mount $!
     for number in {1..16}; do start_blocked mkdir "$M/app/data/queued$number"; done
@@ -228,7 +182,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     expect_nested
 }
 
-# change_name_in_locked_dir: the mount can neither expire that name nor restart the call that holds the lock.
+# change_name_in_locked_dir: the mount cannot expire that name.
 change_name_in_locked_dir() {
     start_call mkdir "$M/app/data/made"
     wait_until waits_for_mount $!
@@ -239,30 +193,20 @@ change_name_in_locked_dir() {
     [ "$(cd "$M/app/data" && echo *)" = 'fourth made second third volume' ]
 }
 
-@test "a detected mount stays if a name has changed in a locked directory, without stacks and system calls" {
-    CACHE_LEASE=1s KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_detected made
+@test "without stacks, a name that has changed in a locked directory is not used" {
+    CACHE_LEASE=1s mount_nested_without_stacks made
     change_name_in_locked_dir
 }
 
-@test "a mount that exists only in a container is detected, without the permission to inspect that container" {
-    CACHE_LEASE=1s KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_store made
-    # shellcheck disable=SC2016 # the inner shell's argument
-    unshare --mount sh -c 'mount -t tmpfs none "$1" && touch "$1/mark" && exec sleep 600' sh "$NESTED" 3>&- &
-    CONTAINER_PID=$! CONTAINER_ROOT=/proc/$!/root
-    wait_until test -e "$CONTAINER_ROOT$NESTED/mark"
-    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
-    change_name_in_locked_dir
-}
-
-@test "a detected mount stays if a hidden process has locked that directory" {
+@test "a nested mount stays if a hidden process has locked that directory" {
     unshare --pid --fork true 2>/dev/null || skip "cannot create a PID namespace here"
-    CACHE_LEASE=1s MOUNT=mount_hidden mount_detected made
+    CACHE_LEASE=1s MOUNT=mount_hidden mount_nested made
     change_name_in_locked_dir
 }
 
-@test "a detected mount stays if a tree expires, also after a crash of the daemon" {
+@test "a nested mount stays if a tree expires, also after a crash of the daemon" {
     local round
-    mount_detected unused
+    mount_nested unused
     for round in before after; do
         kv set "$round/dir/file" 1
         cat "$M/$round/dir/file"
@@ -272,26 +216,12 @@ change_name_in_locked_dir() {
         kill_daemon "$M"
         wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
     done
-    umount "$NESTED" # so that only the journal can inform the next daemon
-    kill_daemon "$M"
-    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
 }
 
-@test "a detected mount follows a directory that another client renames" {
-    mount_detected unused
+@test "a nested mount follows a directory that another client renames" {
+    mount_store unused
+    mount_tmpfs
     kv mv app/data app/moved
     NESTED=$M/app/moved/volume
     expect_nested
-}
-
-@test "a bind mount of a directory ends the epochs only once another mount covers it" {
-    mount_store unused
-    mkdir "$T/bound"
-    NESTED=$T/bound IS_DETECTED=yes
-    mount --bind "$M/app" "$NESTED"
-    run timeout 2 sh -c "until grep -q 'names not' '$M/.kvfs/stats'; do sleep 0.1; done"
-    [ "$status" = 124 ]
-    mount -t tmpfs none "$NESTED"
-    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
-    umount "$NESTED"
 }

@@ -131,7 +131,6 @@ watch_config() {
     unshare --mount sh -c 'mount -t tmpfs tmpfs "$0/volume" && touch "$1" && exec sleep infinity' "$M/config/old" "$T/mounted" 3>&- &
     WATCHERS+=($!)
     wait_until test -e "$T/mounted"
-    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
     mkdir "$M/config/other"
     kv mv config/old config/new
     kv mv config/other config/moved
@@ -233,18 +232,6 @@ PYTHON
     drain_events config
     is 1000 stat -c %Y "$M/config/sub/file"
     umount "$M/config/sub"
-}
-
-@test "names still raise their events after the mount has detected a nested mount" {
-    is_long
-    needs_root 'to mount a tmpfs'
-    BATS_TEST_FILENAME=notify_over_unix.bats watch_config # an embedded store uses no epochs
-    mkdir "$M/volume"
-    mount -t tmpfs tmpfs "$M/volume" || skip "cannot mount a tmpfs here"
-    wait_until grep -qx 'cache.timeout: leased, names not' "$M/.kvfs/stats"
-    umount "$M/volume"
-    kv set config/new 1
-    events_are config 'CREATE config/new' 'MODIFY config/new' 'CLOSE_WRITE,CLOSE config/new'
 }
 
 @test "a read-only bind mount gets the events, and the mount itself cannot become read-only" {

@@ -99,7 +99,7 @@ uses_three() {
     needs_root "to mount"
     start_server --listen 127.0.0.1:0 "${SMALL[@]}"
     kv mkdir -p 'top/a volume' top/covered
-    mount_kvfs "$(tcp_address)/top" "$M" -o submounts
+    mount_kvfs "$(tcp_address)/top" "$M"
     mkdir "$T/bound"
     start_program "mount --bind '$M/a volume' $T/bound && mount -t tmpfs none $M/covered" unshare --mount
     fill "$KV_STORE"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A mount without FUSE epochs lets the kernel cache names briefly. The option submounts selects that on every kernel.
+# A mount of a server lets the kernel cache names briefly.
 
 load ../../lib/common
 load ../../lib/expect
@@ -19,8 +19,8 @@ teardown() {
 # mount_two [OPTIONS]
 mount_two() {
     start_server --dir "$T/data"
-    mount_kvfs "$KV_STORE" "$M" -o "submounts${1:+,$1}"
-    mount_kvfs "$KV_STORE" "$T/other" -o submounts
+    mount_kvfs "$KV_STORE" "$M" -o "${1:-rw}"
+    mount_kvfs "$KV_STORE" "$T/other"
 }
 
 check() { /usr/bin/python3 "$BATS_TEST_DIRNAME/timed_names.py" "$M" "$T/other" "$@"; }

@@ -1,6 +1,6 @@
 """Usage: timed_names.py MOUNT OTHER_MOUNT CHECK...
 
-Checks that the first mount, which has no FUSE epochs, caches names and still sees each change made on the other.
+Checks that the first mount caches names and still sees each change made on the other.
 """
 import os
 import subprocess

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # An unlinked inode that no program uses is freed, even if the kernel of another mount (B) has dentries for it that no
-# recall reaches. With the option submounts, a mount caches names as it does on a kernel without FUSE epochs.
+# recall reaches.
 
 load ../../lib/common
 load ../../lib/expect
@@ -102,7 +102,7 @@ remove_tree() {
 
 @test "without cached names, files that the mount itself created, linked, renamed or exchanged are freed" {
     start_server
-    two_mounts -o submounts
+    two_mounts
     cache_tree
     touch "$B"/tree/{created,old,left,right}
     mkdir "$B/tree/made"
@@ -121,7 +121,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, left, AT_FDCWD, right, RENAME_EXC
 
 @test "a file that this mount removes is freed although its kernel has a name that another mount removed" {
     start_server
-    two_mounts -o submounts
+    two_mounts
     echo value >"$B/first"
     mv "$A/first" "$A/second"
     rm "$B/second"
@@ -130,7 +130,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, left, AT_FDCWD, right, RENAME_EXC
 
 @test "without cached names, expired files and directories are freed" {
     start_server
-    two_mounts -o submounts
+    two_mounts
     cache_tree
     echo value >"$B/file"
     kv expire file 1ms
@@ -141,7 +141,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, left, AT_FDCWD, right, RENAME_EXC
 
 @test "without cached names, an open file and a working directory stay until their last use, and no longer" {
     start_server
-    two_mounts -o submounts
+    two_mounts
     mkdir "$A/dir"
     echo value >"$A/file"
     exec 5<"$B/file"
@@ -159,7 +159,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, left, AT_FDCWD, right, RENAME_EXC
 @test "a cache that evicts under two mounts holds no unlinked inodes" {
     local value
     start_server --maxmemory 4M --maxmemory-policy allkeys-lru
-    two_mounts -o submounts
+    two_mounts
     printf -v value '\n%50000s' ''
     for i in {1..200}; do
         echo "$value" >"$A/$i"

@@ -8,7 +8,7 @@ setup() {
     setup_kvfs
     needs_root "to drop capabilities"
     start_server
-    KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_kvfs "$KV_STORE" "$T/a" -o submounts
+    KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_kvfs "$KV_STORE" "$T/a"
     mount_kvfs "$KV_STORE" "$T/b"
     mkdir -m 755 "$T/b/dir"
     exec 4<"$T/a/dir"

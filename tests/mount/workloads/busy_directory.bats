@@ -25,11 +25,6 @@ check() {
 
 @test "with lazydirtimes, new names cause few recalls and requests" { check lazy_reads -o lazydirtimes; }
 
-@test "with lazydirtimes and submounts, new names cause few recalls and requests" {
-    is_long
-    check lazy_reads -o lazydirtimes,submounts
-}
-
 @test "with lazydirtimes, names and permissions are exact, and so are the times after a listing" {
     check lazy_limits -o lazydirtimes
 }

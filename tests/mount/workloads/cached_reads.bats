@@ -1,6 +1,5 @@
 #!/usr/bin/env bats
-# The mount's own cache saves requests for names and small files. With the option submounts, a mount behaves as on a
-# kernel before Linux 6.16.
+# The mount's own cache saves requests for names and small files.
 
 load ../../lib/common
 load ../../lib/expect
@@ -19,11 +18,11 @@ set_files() {
     kv mset "${pairs[@]}" >/dev/null
 }
 
-@test "reading 500 small files takes few requests: just written, cold, and again on an old kernel" {
+@test "reading 500 small files takes few requests: just written, cold, and again" {
     start_server
     mount_kvfs "$KV_STORE" "$T/writer"
     mount_kvfs "$KV_STORE" "$T/reader"
-    mount_kvfs "$KV_STORE" "$T/old" -o submounts
+    mount_kvfs "$KV_STORE" "$T/old"
     /usr/bin/python3 "$BATS_TEST_DIRNAME/cached_reads.py" "$T/writer" "$T/reader" "$T/old"
 }
 
@@ -32,7 +31,7 @@ set_files() {
     M=$T/mnt
     set_files dir 40 5000
     for dir in a b c; do set_files $dir 2 5000; done
-    mount_kvfs "$KV_STORE" "$M" -o submounts
+    mount_kvfs "$KV_STORE" "$M"
     cat "$M/a/1" >/dev/null
     stat "$M"/dir/{1..10}
     ls -l "$M/dir"
@@ -91,7 +90,7 @@ has_reported() { [ "$(requests exists)" -ge 1 ]; }
     start_server
     M=$T/mnt
     seq -f 'dir/%g' 20000 | sed p | xargs -n 2000 kv mset >/dev/null
-    mount_kvfs "$KV_STORE" "$M" -o submounts
+    mount_kvfs "$KV_STORE" "$M"
     cmp <(seq -f "$M/dir/%g" 20000 | xargs cat) <(seq -f 'dir/%g' 20000 | tr -d '\n')
     before=$(counter requests.total)
     [ "$(requests mget)" -le 200 ]

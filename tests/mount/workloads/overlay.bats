@@ -4,6 +4,8 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/inotify
+load ../../lib/restart
 
 setup() {
     needs_root "to mount an overlay"
@@ -16,23 +18,16 @@ setup() {
     M=$T/mnt
 }
 
-stop_renamer() {
-    touch "$T/stop"
-    wait "$RENAMER"
-    RENAMER=
-}
-
 teardown() {
-    [ -z "${RENAMER:-}" ] || stop_renamer || true
     [ -z "${MERGED:-}" ] || umount "$MERGED" || true
-    [ -z "${BOUND:-}" ] || umount "$BOUND" || true
+    stop_watchers
     teardown_kvfs
 }
 
 # mount_image [ARGUMENT...]: the arguments are passed to the server.
 mount_image() {
     start_server --dir "$T/data" "$@"
-    mount_kvfs "$KV_STORE" "$M"
+    mount_kvfs "$KV_STORE" "$M" -o "${MOUNT_OPTIONS:-rw}"
     mkdir -p "$M/image/etc" "$T/upper" "$T/work"
     echo lower >"$M/image/etc/file"
 }
@@ -91,69 +86,10 @@ expect_fresh_names() {
     expect_usable_overlay
 }
 
-# look_up_missing_names COUNT: each twice, since the kernel may cache only the second reply.
-look_up_missing_names() {
-    python3 -c 'import os, sys
-for number in range(int(sys.argv[2]) * 2):
-    os.path.exists(f"{sys.argv[1]}/{number // 2}")' "$M/image" "$1"
-}
-
-mount_inside() {
-    mkdir "$M/bound" "$T/source"
-    echo bound >"$T/source/file"
-    mount --bind "$T/source" "$M/bound"
-    BOUND=$M/bound
-}
-
-@test "an overlay unmounts nothing and shows no stale name after more misses than the mount records" {
-    is_long
-    mount_image
-    cache_names
-    look_up_missing_names 90000
-    mount_inside
-    mount_overlay "$M/merged"
-    is bound cat "$BOUND/file"
-    restart_server
-    expect_usable_overlay
-    expect_fresh_names
-    for name in 0 70000 89999; do
-        kv set "image/$name" new
-        is new cat "$M/image/$name"
-    done
-    is bound cat "$BOUND/file"
-}
-
-@test "an overlay unmounts nothing and shows no stale name while a program renames among many cached names" {
-    is_long
-    mount_image
-    mkdir "$M/many"
-    python3 -c 'import os, sys
-for number in range(70000):
-    os.mknod(f"{sys.argv[1]}/{number}")' "$M/many"
-    python3 -c 'import os, sys
-for number in range(70000):
-    os.rename(f"{sys.argv[1]}/{number}", f"{sys.argv[1]}/renamed-{number}")
-    if os.path.exists(sys.argv[2]):
-        break' "$M/many" "$T/stop" 3>&- &
-    RENAMER=$!
-    wait_until test -e "$M/many/renamed-0"
-    mount_inside
-    mount_overlay "$M/merged"
-    stop_renamer
-    is bound cat "$BOUND/file"
-    kv ls many | grep -o 'renamed-[0-9]*' >"$T/renamed"
-    restart_server
-    sed 's|^|many/|' "$T/renamed" | xargs "$KV_BIN/kv" rm
-    is 0 python3 -c 'import os, sys
-print(sum(os.path.exists(f"{sys.argv[1]}/{name}") for name in sys.stdin.read().split()))' "$M/many" <"$T/renamed"
-    expect_usable_overlay
-}
-
 # A file mounted over the caller's entry in /proc makes the caller appear to be waiting for a processor.
 @test "the event loop does not sleep while the caller of a statfs is still running" {
     strace -o /dev/null true || skip "needs strace, and permission to trace"
     mount_image
-    grep -q '^cache.timeout: leased$' "$M/.kvfs/stats" || skip "this kernel does not cache names (Linux 6.16)"
     echo running >"$T/running"
     strace -o "$T/trace" -e trace=openat,nanosleep,clock_nanosleep -p "$(daemon_of "$M")" 2>"$T/strace.log" 3>&- &
     local tracer=$!
@@ -175,18 +111,27 @@ finally:
     is_long
     mount_image
     mount_overlay "$T/merged"
-    grep -x 'cache.timeout: leased, names not' "$M/.kvfs/stats"
     mount_kvfs "$KV_STORE" "$T/other"
     /usr/bin/python3 "$BATS_TEST_DIRNAME/../shared/timed_names.py" "$M" "$T/other" files missing changes
     expect_usable_overlay
 }
 
-@test "df and a bind mount do not disable the kernel's dentry cache" {
-    mount_image
-    local before
-    before=$(grep cache.timeout "$M/.kvfs/stats")
+@test "notify drops cached names after df and a bind mount, but not below an overlay" {
+    MOUNT_OPTIONS=notify=image mount_image
+    mkdir "$M"/image/{a,c}
+    start_watcher image
     df "$M"
     mount --bind "$M/image" "$T/upper"
     umount "$T/upper"
-    is "$before" grep cache.timeout "$M/.kvfs/stats"
+    kv mv image/a image/b
+    await_events 'MOVED_FROM,ISDIR image/a'
+    mount_overlay "$T/merged"
+    upgrade_daemon "$M"
+    forget_events image
+    kv mv image/c image/d
+    drain_events image
+    has_event 'ATTRIB,ISDIR image'
+    fails has_event 'MOVED_FROM,ISDIR image/c'
+    umount "$MERGED"
+    MERGED=
 }

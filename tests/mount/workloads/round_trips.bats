@@ -11,7 +11,6 @@ requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
-    grep -q '^cache.timeout: leased' "$M/.kvfs/stats" || skip "this server's leases are not for this kernel"
     mkdir "$M/dir"
     /usr/bin/python3 - "$M/dir" <<'PY'
 import os, sys
@@ -28,8 +27,6 @@ PY
         [ "$(requests $operation)" -eq 50 ]
     done
     # Resolving the directory's path takes a few requests.
-    # Before Linux 6.16, so does the first use of each renamed name, which only the kernel would have cached.
-    grep -q '^cache.timeout: leased$' "$M/.kvfs/stats" || lookups=$((lookups + 50))
     [ "$(requests stat)" -le "$lookups" ]
     [ "$(requests getxattr)" -eq 0 ]
 }
@@ -62,7 +59,6 @@ PY
     set_files names 5000
     set_files attrs 5000
     mount_kvfs "$KV_STORE" "$M"
-    grep -q '^cache.timeout: leased' "$M/.kvfs/stats" || skip "this server's leases are not for this kernel"
     # A page that a busy machine delays makes the next one shorter, so these limits are twice the usual counts.
     [ "$(list_in_small_pages "$M/names")" -eq 5000 ]
     [ "$(requests readdir)" -le 8 ]

@@ -65,7 +65,6 @@ check_store() {
     for i in {1..8}; do kv -s "$store" set "${prefix}d$i/sub/file" value; done
     MOUNTED=$store${2:+/$2}
     mount_kvfs "$MOUNTED" "$M"
-    grep -q '^cache.timeout: leased$' "$M/.kvfs/stats" || skip "this kernel does not cache names (Linux 6.16)"
     free_around add_top_level_key "$store" "$prefix"
 }
 

@@ -29,7 +29,6 @@ struct fiber {
     bool is_hidden;  /* its requests have no thread id, as from another PID namespace */
     void (*on_readdir_reply)(uint64_t offset); /* if set, runs before the fiber applies that reply */
     uint64_t stalled_us;                       /* the time that stalls_lookup has taken from its CPU time */
-    bool is_blocked;                           /* with stalls_lookup: /proc shows the state D */
     bool stalls_write;                         /* while set, the fiber does not apply the reply to a write */
     bool stalls_request;                       /* likewise, but it does not send the request of a write */
     bool stalls_read;                          /* likewise for the reply to a READ; the fiber uses no readahead */

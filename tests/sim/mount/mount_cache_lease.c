@@ -88,7 +88,7 @@ static void write_key(enum kv_op op, const char *key)
         run_fail(VIOLATION_STALL, "a write to %s waits for %" PRIu64 " ms", key, (fiber_now_us() - start_us) / 1000);
 }
 
-/* The kernel caches the attributes before the open, and the name before the rename, both without a timeout. */
+/* The kernel caches the attributes before the open, without a timeout. */
 static void fill_caches(void)
 {
     struct vfs *vfs = &sim.mount->vfs;
@@ -179,7 +179,6 @@ static void run_late_timeout(void)
     fiber_sleep(SETTLE_US);
     struct fiber *thread = fiber_start(sim.mount, "late", run_lookup, path);
     thread->is_hidden = run_one_in(3);
-    thread->is_blocked = run_one_in(2) && sim.mount->has_epochs; /* no reply with a short timeout makes it sleep */
     thread->stalls_lookup = true;
     fiber_sleep(SETTLE_US);
     if (run_one_in(2))

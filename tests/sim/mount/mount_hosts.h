@@ -24,7 +24,7 @@ struct host {
     /* for a mount: */
     struct device *device;
     struct vfs vfs;
-    bool is_privileged, buffers_writes, has_epochs, has_nested_mount;
+    bool is_privileged, buffers_writes;
     struct thread_pool *pool;
     struct host *store_host; /* NULL if the store is embedded */
     const char *mount_options;

@@ -313,7 +313,7 @@ static void run_scripts(void *user)
     run_exit();
 }
 
-/* Before Linux 6.16, only the mount of an embedded store lets the kernel cache names. */
+/* Only the mount of an embedded store lets the kernel cache a name from its first lookup. */
 static void run_embedded_scripts(void *user)
 {
     (void)user;

@@ -97,11 +97,11 @@ void mount_sim_run(const struct mount_options *options, uint64_t first_line, str
 
 void mount_sim_report(const struct mount_options *options, const struct mount_result *result)
 {
-    printf("%s: %s\n    build/tests/sim/mount/simulate_mount --workload %s --setting %s%s%s%s%s%s%s%s --seed %" PRIu64
+    printf("%s: %s\n    build/tests/sim/mount/simulate_mount --workload %s --setting %s%s%s%s%s%s%s --seed %" PRIu64
            "\n",
            mount_violation_names[result->violation], result->text, mount_workload_names[options->workload],
            mount_setting_names[options->setting], options->has_restarts ? " --restarts" : "",
-           options->has_notify ? " --notify" : "", options->has_nested_mount ? " --nested-mount" : "",
+           options->has_notify ? " --notify" : "",
            options->kernel ? run_format(" --kernel %s", mount_kernel_names[options->kernel]) : "",
            options->kill_step ? run_format(" --kill-step %u", options->kill_step) : "",
            options->bug ? run_format(" --bug %s", mount_bug_names[options->bug]) : "",

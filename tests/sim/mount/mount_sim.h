@@ -111,14 +111,9 @@
     X(UNTIMED_DIR, "untimed-dir")               /* the attributes of a directory outlast the cache lease */            \
     X(UNTIMED_FILE, "untimed-file")             /* likewise those of an open file */                                   \
     X(UNTIMED_OPEN, "untimed-open")             /* likewise those from before the open */                              \
-    X(UNTIMED_TOP, "untimed-top")               /* likewise a name in the root */                                      \
-    X(UNTIMED_MOVE, "untimed-move")             /* likewise a name that was renamed into the root */                   \
     X(NO_LEASE_WAIT, "no-lease-wait")           /* a getattr does not wait for the cache lease */                      \
     X(SUSPENDED_CACHE, "suspended-cache")       /* the mount's cache is used without the cache lease */                \
     X(ROOT_LISTING, "root-listing")             /* the root keeps its listing during an outage */                      \
-    X(UNLEASED_NAMES, "unleased-names")         /* names stay valid after a reconnect */                               \
-    X(LATE_TIMEOUT, "late-timeout")             /* a timeout is assumed to start when the reply is sent */             \
-    X(LATE_LOOKUP, "late-lookup")               /* an expired name is trusted although a thread is revalidating it */  \
     X(FIRST_LOOKUP, "first-lookup")             /* a first lookup gets a short timeout, like a revalidation */         \
     X(PAGE_WAIT, "page-wait")                   /* so does a revalidation that may wait for a page */                  \
     X(EARLY_TIMEOUT, "early-timeout")           /* a short timeout is assumed to start with the reply */               \
@@ -134,7 +129,6 @@
     X(UNMOVED_TIMEOUT, "unmoved-timeout")       /* a rename leaves the short timeout at the old name */                \
     X(EARLY_RENAME, "early-rename")             /* a rename returns while its old name is stale */                     \
     X(OLD_NAME, "old-name")                     /* the old name gets a timeout before the dentry has moved */          \
-    X(EARLY_END, "early-end")                   /* the end of epochs does not wait for pending lookup replies */       \
     X(NO_BARRIER, "no-barrier")                 /* no worker enters the mount */                                       \
     X(HANDLES_ONLY, "handles-only")             /* a worker opens no inode by path */                                  \
     X(LAZY_LISTING, "lazy-listing")             /* with lazydirtimes, the times still lag after a listing */           \
@@ -205,7 +199,6 @@ struct mount_options {
     unsigned kill_step;       /* if set, the workload `takeover` kills its daemon once, at this step */
     bool has_notify;          /* the mounts have the option notify, as always in the workload of that name */
     enum mount_kernel kernel; /* if set, every mount has this kernel */
-    bool has_nested_mount;    /* each mount detects a nested mount at a random time, and so ends its epochs */
 };
 
 struct mount_result {

@@ -48,7 +48,7 @@ char __wrap_proc_stat_read(int thread, uint64_t *ret_ticks)
         return 0;
     const struct fiber *fiber = fiber_find((uint32_t)thread);
     *ret_ticks = fiber->is_listing || fiber->is_reading ? 0 : (fiber_now_us() - fiber->stalled_us) / TICK_US;
-    return fiber->stalls_lookup && fiber->is_blocked ? 'D' : state;
+    return state;
 }
 
 /* --- inode_probe.h --- */

@@ -366,25 +366,6 @@ static void undo_rename_beside_stalled_thread(void)
     expect_missing(renamer.new_path);
 }
 
-/* --- the end of epochs --- */
-
-static void end_epochs_beside_stalled_revalidation(void)
-{
-    enum { DETECTION_US = 600000, LONG_STALL_US = 3000000 }; /* the second exceeds STACKED_APPLY_MS */
-    struct task reader = {.path = "d/long"};
-    create_key(reader.path);
-    make_valid(reader.path);
-    CHECK(vfs_invalidate_name(sim.dir, "long", true) == 0);
-    start_task(&reader, run_lookup)->stalls_lookup = true;
-    fiber_sleep(STEP_US);
-    sim.mount->has_nested_mount = true;
-    fiber_sleep(run_one_in(2) ? DETECTION_US : LONG_STALL_US);
-    finish_task(&reader);
-    fiber_sleep(SETTLE_US);
-    rename_key(reader.path, "old");
-    expect_missing(reader.path);
-}
-
 static void run_scripts(void *user)
 {
     struct vfs_file *dir;
@@ -392,8 +373,6 @@ static void run_scripts(void *user)
     create_key("d/first");
     CHECK(vfs_open(&sim.mount->vfs, "d", O_PATH, &dir) == 0);
     sim.dir = dir->inode;
-    if (sim.mount->has_epochs)
-        end_epochs_beside_stalled_revalidation();
     change_valid_names();
     change_name_in_locked_dir();
     change_name_beside_stalled_revalidation();

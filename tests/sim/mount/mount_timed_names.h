@@ -1,4 +1,4 @@
-/* The workload timed-names: one scripted race for each rule of fsd/coherence/timed_names.h, on a mount without epochs.
+/* The workload timed-names: one scripted race for each rule of fsd/coherence/timed_names.h.
  * Random calls rarely find them, because a name is valid only for 100 ms. */
 #ifndef KV_TESTS_SIM_MOUNT_MOUNT_TIMED_NAMES_H
 #define KV_TESTS_SIM_MOUNT_MOUNT_TIMED_NAMES_H

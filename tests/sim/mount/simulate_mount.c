@@ -18,7 +18,6 @@ static const char usage[] =
     "  --bug NAME                        omit one rule of the protocol\n"
     "  --restarts                        kill and upgrade the daemons at random\n"
     "  --notify                          mount with the option notify, in the random workloads\n"
-    "  --nested-mount                    let each mount detect a nested mount at a random time\n"
     "  --kill-step N                     in the workload takeover, kill the daemon only at this step\n"
     "  --jobs N                          by default, one for each core\n";
 
@@ -59,19 +58,13 @@ static uint64_t parse_number(const char *text)
 
 static struct plan parse_plan(int argc, char **argv)
 {
-    static const struct option known[] = {{"workload", required_argument, NULL, 'w'},
-                                          {"setting", required_argument, NULL, 's'},
-                                          {"kernel", required_argument, NULL, 'K'},
-                                          {"find", required_argument, NULL, 'f'},
-                                          {"bug", required_argument, NULL, 'b'},
-                                          {"jobs", required_argument, NULL, 'j'},
-                                          {"seconds", required_argument, NULL, 't'},
-                                          {"seed", required_argument, NULL, 'r'},
-                                          {"restarts", no_argument, NULL, 'R'},
-                                          {"kill-step", required_argument, NULL, 'k'},
-                                          {"notify", no_argument, NULL, 'n'},
-                                          {"nested-mount", no_argument, NULL, 'N'},
-                                          {0}};
+    static const struct option known[] = {
+        {"workload", required_argument, NULL, 'w'}, {"setting", required_argument, NULL, 's'},
+        {"kernel", required_argument, NULL, 'K'},   {"find", required_argument, NULL, 'f'},
+        {"bug", required_argument, NULL, 'b'},      {"jobs", required_argument, NULL, 'j'},
+        {"seconds", required_argument, NULL, 't'},  {"seed", required_argument, NULL, 'r'},
+        {"restarts", no_argument, NULL, 'R'},       {"kill-step", required_argument, NULL, 'k'},
+        {"notify", no_argument, NULL, 'n'},         {0}};
     struct plan plan = {.options = {.workload = MOUNT_WORKLOADS, .setting = MOUNT_SETTINGS},
                         .jobs = (uint64_t)sysconf(_SC_NPROCESSORS_ONLN)};
     for (int letter; (letter = getopt_long(argc, argv, "", known, NULL)) != -1;) {
@@ -89,8 +82,6 @@ static struct plan parse_plan(int argc, char **argv)
             plan.options.has_restarts = true;
         } else if (letter == 'n') {
             plan.options.has_notify = true;
-        } else if (letter == 'N') {
-            plan.options.has_nested_mount = true;
         } else if (letter == 'k') {
             plan.options.kill_step = (unsigned)parse_number(optarg);
         } else if (letter == 'j') {

@@ -34,14 +34,9 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_UNTIMED_DIR, .wanted = VIOLATION_LISTING},
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_UNTIMED_FILE, .wanted = VIOLATION_ATTRS},
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_UNTIMED_OPEN, .wanted = VIOLATION_ATTRS},
-    {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_UNTIMED_TOP, .wanted = VIOLATION_NAME},
-    {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_UNTIMED_MOVE, .wanted = VIOLATION_NAME},
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_NO_LEASE_WAIT, .wanted = VIOLATION_NAME},
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_SUSPENDED_CACHE, .wanted = VIOLATION_NAME},
     {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_ROOT_LISTING, .wanted = VIOLATION_LISTING},
-    {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_UNLEASED_NAMES, .wanted = VIOLATION_NAME},
-    {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_LATE_LOOKUP, .wanted = VIOLATION_NAME},
-    {1, WORKLOAD_CACHE_LEASE, SETTING_ROOT, BUG_LATE_TIMEOUT, .wanted = VIOLATION_NAME},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_FIRST_LOOKUP, VIOLATION_ATTRS, .kernel = LINUX_6_1},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_PAGE_WAIT, VIOLATION_NAME, .kernel = LINUX_6_1},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_TIMEOUT, VIOLATION_NAME, .kernel = LINUX_6_1},
@@ -57,8 +52,6 @@ static const struct mount_options searches[] = {
      .kernel = LINUX_6_1},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_UNMOVED_TIMEOUT, VIOLATION_NAME, .kernel = LINUX_6_1},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_RENAME, VIOLATION_NAME, .kernel = LINUX_6_1},
-    {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_EARLY_END, VIOLATION_NAME, .kernel = LINUX_6_18,
-     .has_nested_mount = true},
     {1, WORKLOAD_TIMED_NAMES, SETTING_ROOT, BUG_OLD_NAME, VIOLATION_NAME, .kernel = LINUX_6_1},
     {1, WORKLOAD_APPEND, SETTING_EMBEDDED, BUG_NO_BARRIER, .wanted = VIOLATION_DATA},
     {1, WORKLOAD_REMOTE, SETTING_USER, BUG_HANDLES_ONLY, .wanted = VIOLATION_DATA},
@@ -151,13 +144,6 @@ static void read_ahead_survives_kills_and_upgrades(void **state)
 {
     (void)state;
     expect_coherence((struct mount_options){rng_seed(), WORKLOAD_DOWNLOADS, SETTING_USER, .has_restarts = true});
-}
-
-static void one_epoch_ends_every_wait_for_a_locked_directory(void **state)
-{
-    (void)state;
-    expect_coherence(
-        (struct mount_options){200465, WORKLOAD_NAMES, SETTING_USER, .has_restarts = true, .has_notify = true});
 }
 
 static void successor_accepts_the_retry_of_a_rename(void **state)
@@ -255,15 +241,6 @@ static void short_timeouts_keep_no_stale_name(void **state)
                                                     .has_restarts = restarts, .kernel = kernel});
 }
 
-static void end_of_epochs_keeps_no_stale_name(void **state)
-{
-    (void)state;
-    static const enum mount_workload workloads[] = {WORKLOAD_TIMED_NAMES, WORKLOAD_MIXED, WORKLOAD_OUTAGES};
-    for (size_t i = 0; i < sizeof workloads / sizeof *workloads; i++)
-        expect_coherence((struct mount_options){rng_seed(), workloads[i], SETTING_USER, .has_restarts = true,
-                                                .kernel = LINUX_6_18, .has_nested_mount = true});
-}
-
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -305,14 +282,12 @@ int main(void)
         cmocka_unit_test(lost_reply_to_a_rename_leaks_no_inode),
         cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
         cmocka_unit_test(short_timeouts_keep_no_stale_name),
-        cmocka_unit_test(end_of_epochs_keeps_no_stale_name),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(workloads_survive_kills_and_upgrades),
         cmocka_unit_test(read_ahead_survives_kills_and_upgrades),
         cmocka_unit_test(mount_survives_a_kill_at_every_step),
         cmocka_unit_test(crash_loses_no_queued_invalidation),
-        cmocka_unit_test(one_epoch_ends_every_wait_for_a_locked_directory),
         cmocka_unit_test(successor_accepts_the_retry_of_a_rename),
         cmocka_unit_test(upgrade_fails_no_page_fault),
         cmocka_unit_test(killed_worker_zeroes_no_write),

@@ -27,7 +27,6 @@ static void pending_recalls_delay_a_renewal_but_not_an_earlier_end(void **state)
     assert_true(cache_lease_is_valid(&lease, 1999));
     cache_lease_renew(&lease, 1500, true);
     assert_false(cache_lease_is_valid(&lease, 1500));
-    assert_true(cache_lease_timeouts_end_ms(&lease) > 2000);
 }
 
 static void late_renewal_releases_only_the_calls_before_its_end(void **state)

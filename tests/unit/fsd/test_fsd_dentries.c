@@ -120,92 +120,11 @@ static void only_the_most_recent_negative_dentries_are_recorded(void **state)
     dentries_close(&dentries);
 }
 
-static void count_visit(void *user, uint64_t dir, struct bytes name)
-{
-    (void)name;
-    ((size_t *)user)[dir]++;
-}
-
-static void retained_negative_dentries_are_limited_and_do_not_age_out(void **state)
-{
-    (void)state;
-    size_t visits[3] = {0};
-    struct dentries dentries;
-    dentries_init(&dentries, 7);
-    for (size_t name = 0; name < DENTRIES_RETAINED_MAX; name++) {
-        dentries_set(&dentries, 1, name_of(name), 0);
-        assert_true(dentries_retain(&dentries, 1, name_of(name)));
-    }
-    dentries_set(&dentries, 1, name_of(0), 0);
-    for (size_t name = 0; name <= DENTRIES_NEGATIVE_MAX; name++)
-        dentries_set(&dentries, 2, name_of(name), 0);
-    assert_int_equal(dentries_visit_children(&dentries, 1, count_visit, visits), DENTRIES_RETAINED_MAX);
-    assert_false(dentries_retain(&dentries, 2, name_of(1)));
-
-    dentries_set(&dentries, 1, name_of(0), 9);
-    assert_true(dentries_retain(&dentries, 2, name_of(1)));
-    assert_false(dentries_retain(&dentries, 2, name_of(2)));
-    dentries_forget(&dentries, 1);
-    assert_true(dentries_retain(&dentries, 2, name_of(2)));
-    dentries_close(&dentries);
-}
-
-static void only_the_last_removed_name_of_a_directory_does_not_age_out(void **state)
-{
-    (void)state;
-    struct dentries dentries;
-    dentries_init(&dentries, 7);
-    for (size_t name = 0; name < 2; name++) {
-        dentries_set(&dentries, 1, name_of(name), 0);
-        dentries_mark_removed(&dentries, 1, name_of(name));
-    }
-    dentries_set(&dentries, 1, name_of(1), 0); /* a lookup of the removed name */
-    for (size_t name = 0; name < DENTRIES_NEGATIVE_MAX; name++)
-        dentries_set(&dentries, 2, name_of(name), 0);
-    assert_int_equal(dentries_visit_children(&dentries, 1, NULL, NULL), 1);
-    assert_true(bytes_equal(dentries_last_removed(&dentries, 1), name_of(1)));
-    dentries_forget(&dentries, 1);
-    assert_int_equal(dentries.count, DENTRIES_NEGATIVE_MAX);
-    dentries_close(&dentries);
-}
-
-static void scan_misses_no_dentry_while_the_table_grows_or_empties(void **state)
-{
-    (void)state;
-    enum { STABLE_DIRS = 100, CHANGING_DIR = STABLE_DIRS + 1, CHANGING_NAMES = 5000, FIRST_ID = 1000 };
-    for (int grows = 0; grows <= 1; grows++) {
-        size_t visits[CHANGING_DIR + 1] = {0};
-        struct dentries dentries;
-        dentries_init(&dentries, 7);
-        for (uint64_t dir = 1; dir <= STABLE_DIRS; dir++)
-            dentries_set(&dentries, dir, name_of(0), 0);
-        for (size_t name = 0; !grows && name < CHANGING_NAMES; name++)
-            dentries_set(&dentries, CHANGING_DIR, name_of(name), FIRST_ID + name);
-
-        dentries_start_scan(&dentries);
-        assert_true(dentries_scan(&dentries, dentries.count / 3, count_visit, visits));
-        for (size_t name = 0; name < CHANGING_NAMES; name++) {
-            if (grows)
-                dentries_set(&dentries, CHANGING_DIR, name_of(name), FIRST_ID + name);
-            else
-                dentries_forget(&dentries, FIRST_ID + name);
-        }
-        assert_false(dentries_scan(&dentries, SIZE_MAX, count_visit, visits));
-
-        for (uint64_t dir = 1; dir <= STABLE_DIRS; dir++)
-            assert_true(visits[dir] > 0);
-        dentries_close(&dentries);
-    }
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(agrees_with_a_naive_model_under_random_operations),
         cmocka_unit_test(only_the_most_recent_negative_dentries_are_recorded),
-        cmocka_unit_test(retained_negative_dentries_are_limited_and_do_not_age_out),
-        cmocka_unit_test(only_the_last_removed_name_of_a_directory_does_not_age_out),
-        cmocka_unit_test(scan_misses_no_dentry_while_the_table_grows_or_empties),
     };
     return cmocka_run_group_tests_name("fsd dentries", tests, NULL, NULL);
 }

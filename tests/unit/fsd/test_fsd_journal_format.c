@@ -82,7 +82,7 @@ static void version_1_is_restored(void **state)
     assert_true(attr_barrier_state(fs.barrier, OTHER_ID)->has_late_completer);
     assert_int_equal(attr_barrier_state(fs.barrier, OTHER_ID)->completer, 77);
     assert_int_equal(dentries_find(&fs.dentries, ROOT_ID, bytes_of("f")), ID);
-    assert_int_equal(fs.dentries.retained_count, 1);
+    assert_int_equal(fs.dentries.negative_count, 1);
     assert_true(open_files_is_direct(&fs.open_files, 7));
     assert_int_equal(fs.open_files.last_fh, 8);
     assert_true(locks_has(&release.held.locks, ID) && held_locks_has_lost(&release.held, ID, OWNER));

@@ -185,7 +185,7 @@ static void epoch_is_incremented_if_the_inode_is_never_created(void **state)
 {
     (void)state;
     assert_int_equal(count_epochs_after_last_retry(), 1);
-    notifier.no_epochs = true;
+    notifier.has_timed_names = true;
     assert_int_equal(count_epochs_after_last_retry(), 0);
     assert_int_equal(notifier.epochs, 1);
 }

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-enum { THREAD = 100, DIR_ID = 7, ALL = SENT_REVALIDATION | SENT_TIMEOUT | SENT_PAGE | SENT_LISTING_END };
+enum { THREAD = 100, DIR_ID = 7, ALL = SENT_TIMED_NAME | SENT_SHORT_READ | SENT_PAGE | SENT_LISTING_END };
 
 /* What /proc shows of every thread. */
 static struct thread {
@@ -114,16 +114,16 @@ static void state_of_the_thread_decides_which_replies_are_applied(void **state)
         {{.state = 'Z'}, ALL},
         {{.state = 'T'}, ALL},
         {{.state = 't'}, ALL},
-        {{.state = -ENOENT}, 0}, /* hidden */
+        {{.state = -ENOENT}, SENT_TIMED_NAME | SENT_SHORT_READ}, /* hidden since the reply */
         {{'S', .call = PROC_SYSCALL_OTHER}, ALL},
         {{'S', .call = PROC_SYSCALL_RUNNING}, 0},                 /* preempted while it woke up */
         {{'S', .call = PROC_SYSCALL_GETDENTS}, ALL & ~SENT_PAGE}, /* perhaps in a page fault */
-        {{'S', .call = PROC_SYSCALL_UNKNOWN}, SENT_TIMEOUT | SENT_LISTING_END},
+        {{'S', .call = PROC_SYSCALL_UNKNOWN}, ALL & ~SENT_PAGE},
         {{'S', .call = PROC_SYSCALL_COMPAT}, ALL & ~SENT_PAGE},
-        {{'D', .call = PROC_SYSCALL_OTHER}, SENT_LISTING_END},
+        {{'D', .call = PROC_SYSCALL_OTHER}, ALL & ~SENT_PAGE},
         {{'D', .call = PROC_SYSCALL_RUNNING}, 0},
         {{'R', .ticks_per_read = 0}, 0},
-        {{'R', .ticks_per_read = 1}, SENT_TIMEOUT | SENT_LISTING_END},
+        {{'R', .ticks_per_read = 1}, ALL & ~SENT_PAGE},
     };
     (void)state;
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
@@ -164,9 +164,9 @@ static void result_of_a_check_does_not_apply_to_a_later_reply(void **state)
 {
     (void)state;
     is_in_exec = true;
-    add_kinds(SENT_REVALIDATION);
+    add_kinds(SENT_TIMED_NAME);
     sent_replies_poll(&replies, ALL, DIR_ID);
-    add_kinds(SENT_REVALIDATION);
+    add_kinds(SENT_TIMED_NAME);
     uv_sem_post(&exec_end);
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_int_equal(count_pending(DIR_ID), 1);
@@ -176,14 +176,14 @@ static void poll_during_a_blocked_check_is_served_after_it(void **state)
 {
     (void)state;
     is_in_exec = true;
-    add_kinds(SENT_REVALIDATION);
+    add_kinds(SENT_TIMED_NAME);
     sent_replies_poll(&replies, ALL, DIR_ID);
     add_kinds(SENT_PAGE);
     sent_replies_poll(&replies, SENT_PAGE, DIR_ID);
     assert_int_equal(applied, 0);
     uv_sem_post(&exec_end);
     uv_run(&loop, UV_RUN_DEFAULT);
-    assert_int_equal(applied, SENT_REVALIDATION | SENT_PAGE);
+    assert_int_equal(applied, SENT_TIMED_NAME | SENT_PAGE);
 }
 
 static void check_may_outlast_the_table(void **state)
@@ -209,7 +209,7 @@ static void replies_of_exited_threads_do_not_accumulate(void **state)
 static void repeated_polls_in_one_iteration_read_each_status_once(void **state)
 {
     (void)state;
-    add_kinds(SENT_REVALIDATION);
+    add_kinds(SENT_TIMED_NAME);
     status_reads = 0;
     for (int polls = 0; polls < 100; polls++)
         sent_replies_poll(&replies, ALL, DIR_ID);

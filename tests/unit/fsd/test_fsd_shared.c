@@ -68,7 +68,7 @@ static void write_reply_is_not_cached(void **state)
 {
     (void)state;
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
-    store.backend.shared = fs.lease.is_held = fs.uses_epochs = fs.caches_entries = true;
+    store.backend.shared = fs.lease.is_held = true;
     fs.lease.session_end_ms = INT64_MAX;
     cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
     meta_cache_set_enabled(&fs.meta_cache, true);
@@ -79,7 +79,7 @@ static void write_reply_is_not_cached(void **state)
     store.replies[0] = store.replies[1] = file;
     send_message(FUSE_MKNOD, 1, &(struct fuse_mknod_in){.mode = S_IFREG}, sizeof(struct fuse_mknod_in), "file");
     const struct fuse_entry_out *entry = reply_body();
-    assert_true(entry->entry_valid > 1000000);
+    assert_int_equal(entry->entry_valid + entry->entry_valid_nsec, 0);
     assert_int_equal(entry->attr_valid + entry->attr_valid_nsec, 0);
     send_message(FUSE_SETATTR, 8, &(struct fuse_setattr_in){.valid = FATTR_MODE}, sizeof(struct fuse_setattr_in), NULL);
     const struct fuse_attr_out *attr = reply_body();
@@ -88,22 +88,6 @@ static void write_reply_is_not_cached(void **state)
     send_message(FUSE_GETATTR, 8, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
     assert_true(attr->attr_valid > 1000000);
     assert_int_equal(store.count, 2);
-}
-
-static void create_that_truncates_does_not_cache_the_name(void **state)
-{
-    (void)state;
-    struct fuse_create_in create = {.flags = O_WRONLY | O_TRUNC};
-    struct kv_reply file = attr_of(8, S_IFREG | 0600);
-    store.backend.shared = fs.lease.is_held = fs.uses_epochs = fs.caches_entries = file.attr.leased = true;
-    fs.lease.session_end_ms = INT64_MAX;
-    cache_lease_renew(&fs.lease, INT64_MAX / 2, false);
-    file.attr.uid = 1000;
-    store.replies[0] = store.replies[1] = file;
-    store.replies[0].attr.size = 1;
-    send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
-    assert_int_equal(store.requests[1].op, KV_OP_SETATTR);
-    assert_int_equal(((const struct fuse_entry_out *)reply_body())->entry_valid, 0);
 }
 
 static void post_op_attributes_save_requests(void **state)
@@ -268,7 +252,6 @@ int main(void)
         TEST(lock_on_a_replica_is_rejected_locally),
         TEST(stats_report_the_replication_lag),
         TEST(write_reply_is_not_cached),
-        TEST(create_that_truncates_does_not_cache_the_name),
         TEST(post_op_attributes_save_requests),
         TEST(getattr_of_a_recalled_open_file_waits_for_the_barrier),
         TEST(refresh_of_a_leased_file_keeps_the_value_of_a_new_size),

@@ -19,7 +19,7 @@ static void restart(void)
 static void resume_with_notifier(void)
 {
     notifier = (struct notifier){
-        .mutex = PTHREAD_MUTEX_INITIALIZER, .work = PTHREAD_COND_INITIALIZER, .no_epochs = true, .started = true};
+        .mutex = PTHREAD_MUTEX_INITIALIZER, .work = PTHREAD_COND_INITIALIZER, .conn = fs.conn, .started = true};
     fs.notifier = &notifier;
     takeover_resume(&fs);
 }
@@ -254,22 +254,6 @@ static bool successor_drops_name(uint32_t opcode, const void *body, size_t len)
     return notifier.queue.len && memmem(notifier.queue.data, notifier.queue.len, "victim", strlen("victim"));
 }
 
-static void successor_knows_the_last_removed_name(void **state)
-{
-    static struct recalls recalls = {.notifier = &notifier};
-    (void)state;
-    fs.recalls = &recalls;
-    request(FUSE_UNLINK, ROOT_ID, "victim", sizeof "victim");
-    fs.recalls = NULL;
-    restart();
-    assert_true(bytes_equal(dentries_last_removed(&fs.dentries, ROOT_ID), bytes_of("victim")));
-    fs.recalls = &recalls;
-    recorder_compact_step(&fs);
-    fs.recalls = NULL;
-    restart();
-    assert_true(bytes_equal(dentries_last_removed(&fs.dentries, ROOT_ID), bytes_of("victim")));
-}
-
 static void interrupted_unlink_drops_its_dentry(void **state)
 {
     (void)state;
@@ -290,26 +274,6 @@ static void interrupted_unlink_keeps_other_dentries(void **state)
 {
     (void)state;
     assert_false(successor_drops_name(FUSE_UNLINK, "f", 2));
-}
-
-static void rename_before_the_first_lease_requests_the_changed_inodes(void **state)
-{
-    const struct {
-        struct fuse_rename_in in;
-        char names[8];
-    } body = {{FUSE_ROOT_ID}, "f\0g"};
-    static struct recalls recalls;
-    (void)state;
-    crash();
-    assert_int_equal(restore(false), 0);
-    resume_with_notifier();
-    recalls_init(&recalls, &loop, &fs, &notifier, NULL, NULL);
-    fs.recalls = &recalls;
-    fs.uses_epochs = fs.caches_entries = store.defer_replies = true;
-    request(FUSE_RENAME, ROOT_ID, &body, sizeof body);
-    assert_true(store.requests[0].op == KV_OP_RENAME && store.requests[0].options & KV_OPT_LEASE);
-    deliver(&(struct kv_reply){.error = -EACCES});
-    recalls_close(&recalls);
 }
 
 static void request_fails_after_three_faults(void **state)
@@ -622,20 +586,6 @@ static void upgrade_waits_for_the_sync_of_the_recovery_file(void **state)
 
 /* --- expiry --- */
 
-static void stalled_revalidation_in_the_root_is_inherited(void **state)
-{
-    (void)state;
-    look_up(ID);
-    journal_append(&journal, (struct journal_record){RECORD_NAME, .ino = FUSE_ROOT_ID, .value = ID}, bytes_of("f"));
-    records_append(&journal, RECORD_REVALIDATION, ino_of_id(ID), (uint64_t)getpid());
-    restart();
-    assert_true(late_timeouts_has_stalled(&fs, ROOT_ID));
-    lookup_counts_clear_flag(&fs.inodes, ROOT_ID, LOOKUP_LONG_NAMES);
-    sent_replies_on_request(&fs.sent_replies, getpid(), FUSE_GETATTR);
-    assert_false(late_timeouts_has_stalled(&fs, ROOT_ID));
-    assert_true(lookup_counts_has_flag(&fs.inodes, ROOT_ID, LOOKUP_LONG_NAMES));
-}
-
 static void keeper_expires_a_large_cache_once_for_each_lease(void **state)
 {
     enum { INODES = 10000 };
@@ -667,11 +617,9 @@ int main(void)
         TEST(read_of_inherited_file_fetches_its_size_first),
         TEST(owner_is_inherited_until_replies_differ),
         TEST(pending_write_fails_without_a_request),
-        TEST(successor_knows_the_last_removed_name),
         TEST(interrupted_unlink_drops_its_dentry),
         TEST(interrupted_rename_drops_the_dentry_of_its_target),
         TEST(interrupted_unlink_keeps_other_dentries),
-        TEST(rename_before_the_first_lease_requests_the_changed_inodes),
         TEST(request_fails_after_three_faults),
         TEST(open_is_direct_until_the_age_of_the_file_is_known),
         TEST(signal_does_not_abort_a_call_while_the_successor_connects),
@@ -688,7 +636,6 @@ int main(void)
         TEST(inherited_grant_that_is_unlocked_waits_interruptibly),
         TEST(interrupted_lock_succeeds_if_its_grant_is_inherited),
         TEST(upgrade_waits_for_the_sync_of_the_recovery_file),
-        TEST(stalled_revalidation_in_the_root_is_inherited),
         TEST(keeper_expires_a_large_cache_once_for_each_lease),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

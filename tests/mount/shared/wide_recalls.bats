@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A FUSE epoch unmounts nested mounts, so it must be rare, also if kvfs cannot read the stacks of its callers.
+# The server recalls whole directories and trees. kvfs cannot read the stacks of its callers here.
 
 load ../../lib/common
 load ../../lib/mounts
@@ -13,17 +13,20 @@ setup() {
         KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_kvfs "$KV_STORE" "$T/$name"
     done
     stat "$T"/{a,b}/dir
-    grep -x 'cache.timeout: leased' "$T/a/.kvfs/stats" || skip "the kernel caches no names"
 }
 
-@test "the expiry of a tree causes an epoch, which is counted" {
+@test "the expiry of a tree leaves a nested mount elsewhere alone" {
     kv set dir/sub/file x
-    cat "$T/a/dir/sub/file"
+    kv mkdir volume
+    mount_unseen_tmpfs "$T/a/volume"
+    cat "$T"/a/dir/sub/{file,file}
     kv expire dir 1ms
-    wait_until grep -x 'cache.epochs: 1' "$T/a/.kvfs/stats"
+    wait_until test ! -e "$T/a/dir/sub/file"
+    stat "$T/a/volume"
+    has_unseen_tmpfs
 }
 
-@test "one request that creates thousands of names is visible at once, without an epoch" {
+@test "one request that creates thousands of names is visible at once" {
     is_long
     [ ! -e "$T/a/dir/last" ]
     [ ! -e "$T/b/dir/last" ]
@@ -37,5 +40,4 @@ server.sendall(b"*%d\r\n" % (len(pairs) + 1) + "".join(f"${len(w)}\r\n{w}\r\n" f
 assert server.recv(100) == b"+OK\r\n"' "$T/s.sock"
     [ -e "$T/a/dir/last" ]
     [ -n "$(find "$T/a/dir" -name last)" ]
-    grep -x 'cache.epochs: 0' "$T/a/.kvfs/stats"
 }
