@@ -1,7 +1,7 @@
 /* Tests how a monitor treats members that were rolled back, and the minimum of the in-sync set. */
 #include "tests/unit/ha/monitor_fixture.h"
 
-enum fault { CUT_OFF, REFUSED, B_SHUT_DOWN, B_FAILED_EARLIER };
+enum fault { CUT_OFF, REFUSED, A_REFUSED, B_SHUT_DOWN, B_FAILED_EARLIER };
 
 /* This sentinel reaches neither the register nor A and B. Then B replies again, and the register is back. */
 static void lose_majority(enum fault fault, uint64_t process, uint64_t incarnation)
@@ -17,8 +17,10 @@ static void lose_majority(enum fault fault, uint64_t process, uint64_t incarnati
     }
     advance(MONITOR_TIMEOUT_MS);
     monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
-    for (int i = A; i <= B && fault != REFUSED; i++)
-        monitor_on_node_timeout(&f.monitor, f.membership.addresses[i]);
+    if (fault != REFUSED && fault != A_REFUSED)
+        monitor_on_node_timeout(&f.monitor, f.membership.addresses[A]);
+    if (fault != REFUSED)
+        monitor_on_node_timeout(&f.monitor, f.membership.addresses[B]);
     step();
     monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
     f.nodes[B].process = process;
@@ -67,6 +69,13 @@ static void a_crash_a_partition_or_a_power_failure_alone_is_no_rollback(void **s
     lose_majority(CUT_OFF, 7, 1);
     assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
     lose_majority(CUT_OFF, 8, 2);
+    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
+}
+
+static void a_restart_of_the_only_member_that_timed_out_is_no_rollback(void **state)
+{
+    (void)state;
+    lose_majority(A_REFUSED, 8, 1);
     assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
 }
 
@@ -210,6 +219,7 @@ int main(void)
         cmocka_unit_test_setup(only_a_reason_that_waits_for_a_daemon_is_attributed_to_it, set_up),
         TEST(a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies),
         TEST(a_crash_a_partition_or_a_power_failure_alone_is_no_rollback),
+        TEST(a_restart_of_the_only_member_that_timed_out_is_no_rollback),
         TEST(a_shutdown_or_an_earlier_failure_is_no_rollback),
         TEST(a_primary_at_the_minimum_is_not_to_be_replaced_by_a_promotion),
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),

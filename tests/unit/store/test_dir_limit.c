@@ -81,6 +81,20 @@ static void full_limit_rejects_every_write_but_no_delete(void **state)
     DO(SET, new);
 }
 
+static void rename_gets_credit_for_the_file_that_it_replaces(void **state)
+{
+    (void)state;
+    open_limited(EVICT_NONE);
+    put_files("a", 0, FITS);
+    put_files("out", 0, 4);
+    DO(RENAME, key("out/0"), .target = key("a/0"));
+    DO(RENAME, key("a/1"), .target = key("out/1"), .options = KV_OPT_EXCHANGE);
+    assert_string_equal(redis("RENAME out/2 a/2"), "+OK");
+    DO(APPEND, key("out/3"), .value = ZEROS(1));
+    assert_int_equal(RUN(RENAME, key("out/3"), .target = key("a/3")), -EDQUOT);
+    assert_int_equal(usage("a"), MAX);
+}
+
 static void each_limit_is_logged_once_a_minute(void **state)
 {
     (void)state;
@@ -513,6 +527,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         LIMIT_TEST(usage_counts_names_data_and_xattrs),
         LIMIT_TEST(full_limit_rejects_every_write_but_no_delete),
+        LIMIT_TEST(rename_gets_credit_for_the_file_that_it_replaces),
         LIMIT_TEST(each_limit_is_logged_once_a_minute),
         cmocka_unit_test(writes_evict_only_inside_their_limits),
         LIMIT_TEST(mset_makes_room_in_many_limits),
