@@ -24,6 +24,7 @@
  * If the log has no space for a release, the inode stays until the next start, which finds it without a holder.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
@@ -377,6 +378,7 @@ int exec_KEEP(struct exec *exec)
     bool is_resent =
         request->ticket ? request->ticket <= session->lease_client.inuse.last_replied : record_partial_keep(exec);
     for (size_t i = 0; i < request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         const struct kv_ref *ref = &request->inodes[i];
         if (is_resent && radix_find(&session->held, ref->id))
             continue;
@@ -397,6 +399,7 @@ int exec_RELEASE(struct exec *exec)
 {
     struct radix *held = &exec->session->held;
     for (size_t i = 0; i < exec->request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         const struct kv_ref *ref = &exec->request->inodes[i];
         if (ref->kind == KV_REF_ID)
             end_reservation(exec, exec->session, ref->id);

@@ -3,6 +3,7 @@
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
@@ -191,6 +192,7 @@ int exec_INUSE(struct exec *exec)
     set_awaited(open, report, false);
     clear_ids(open, report);
     for (size_t i = 0; i < request->inode_count && open->total < OPEN_INODES_TOTAL_MAX; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         uint64_t id = id_of(exec, &request->inodes[i]);
         int rc = id && may_report(exec, id) ? add_id(store, report, id) : 0;
         if (rc < 0)

@@ -267,8 +267,10 @@ int exec_lookup(struct exec *exec, const struct kv_ref *ref, bool follow, struct
 
 static int find_inode(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
-    if (ref->kind == KV_REF_ID)
+    if (ref->kind == KV_REF_ID) {
+        liveness_report(LIVENESS_ITEM_BYTES); /* as exec_lookup does */
         return find_id(exec, ref->id, ret_inode);
+    }
     struct lookup_result lookup;
     bool follow = kv_op_info(exec->request->op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     int rc = exec_lookup(exec, ref, follow, &lookup);

@@ -405,6 +405,7 @@ static int check_watch(struct exec *exec)
     if (request->options & KV_OPT_MAP || request->inode_count == 0)
         return reject_partial_view(exec);
     for (size_t i = 0; i < request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         unsigned slot = slot_map_key_slot(ownership_of(exec)->map, request->inodes[i].name);
         const struct spread_dir *dir = spread_of_ref(exec->store, &request->inodes[i]);
         if (is_root(&request->inodes[i]) || (dir && !slot_ownership_part(ownership_of(exec), dir).is_whole))

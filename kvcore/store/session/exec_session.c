@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
@@ -557,6 +558,7 @@ int exec_CLAIM(struct exec *exec)
     if (!session->resumable || !session->resumable->awaiting_reclaim)
         return 0; /* a resent claim, or a session that has lost nothing */
     for (size_t i = 0; i < request->inode_count; i++) {
+        liveness_report(LIVENESS_ITEM_BYTES);
         const struct kv_ref *ref = &request->inodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_is_visible(exec, inode);

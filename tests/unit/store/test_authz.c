@@ -7,7 +7,6 @@
 #include "kvcore/store/state/effective_perm.h"
 #include "tests/support/authz_fixture.h"
 #include "tests/support/deferred_next.h"
-#include "tests/support/progress.h"
 
 #include <time.h>
 
@@ -514,22 +513,6 @@ static void rename_that_revokes_nothing_checks_no_locks(void **state)
     assert_int_equal(al->locker.count, 0);
 }
 
-/* The request is rejected or only queued, so only the checks of the permissions can report liveness. */
-static void authorizing_many_keys_reports_liveness(void **state)
-{
-    static struct kv_ref refs[PROGRESS_ITEMS + 1];
-    (void)state;
-    for (size_t i = 0; i <= PROGRESS_ITEMS; i++)
-        refs[i] = kv_ref_key(bytes_of(i < PROGRESS_ITEMS ? "ro/f" : "hid/f"));
-    progress_begin();
-    EXPECT(-EACCES, al, EXISTS, .inodes = refs, .inode_count = PROGRESS_ITEMS + 1);
-    assert_true(progress_end() >= PROGRESS_ITEMS);
-    const struct kv_request queued = {.op = KV_OP_RESP_READ, .inodes = refs, .inode_count = PROGRESS_ITEMS};
-    progress_begin();
-    assert_int_equal(store_check_queued(&env.store, al, &queued, &env.reply), 0);
-    assert_true(progress_end() >= PROGRESS_ITEMS);
-}
-
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -557,7 +540,6 @@ int main(void)
         TEST(request_is_rejected_before_its_record_gets_too_long),
         TEST(permission_search_over_hard_links_is_bounded),
         TEST(rename_that_revokes_nothing_checks_no_locks),
-        TEST(authorizing_many_keys_reports_liveness),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

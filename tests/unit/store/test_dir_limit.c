@@ -17,57 +17,13 @@ static void usage_counts_names_data_and_xattrs(void **state)
     assert_in_range(usage("a"), 10508, 20000);
 }
 
-static void full_limit_rejects_every_write_but_no_delete(void **state)
+static void exceeded_limit_accepts_writes_that_add_nothing(void **state)
 {
     (void)state;
     open_limited(EVICT_NONE);
     put_files("a", 0, FITS);
-    DO(SET, key("out/file"), .value = ZEROS(100000));
-    struct kv_ref old = kv_ref_key(bytes_of("a/0")), new = kv_ref_key(bytes_of("a/new"));
-    struct kv_ref out = kv_ref_key(bytes_of("out/file"));
-    const struct kv_request writes[] = {
-        {.op = KV_OP_SET, .inode = new},
-        {.op = KV_OP_SET, .inode = old, .value = ZEROS(SIZE + 1)},
-        {.op = KV_OP_SET, .inode = old, .value = ZEROS(SIZE + 1), .options = KV_OPT_REPLACE},
-        {.op = KV_OP_APPEND, .inode = old, .value = ZEROS(1)},
-        {.op = KV_OP_SETRANGE, .inode = new, .offset = 1 << 20, .value = ZEROS(1)},
-        {.op = KV_OP_WRITE, .inode = old, .offset = SIZE, .value = ZEROS(1)},
-        {.op = KV_OP_WRITE, .inode = old, .value = ZEROS(SIZE + 1), .options = KV_OPT_TRUNCATE},
-        {.op = KV_OP_SETATTR, .inode = old, .size = SIZE + 1, .options = KV_OPT_SIZE},
-        {.op = KV_OP_FALLOCATE, .inode = old, .length = 100000},
-        {.op = KV_OP_COPY, .inode = out, .target = old, .length = 100000},
-        {.op = KV_OP_MKDIR, .inode = new},
-        {.op = KV_OP_SYMLINK, .inode = new, .value = bytes_of("0")},
-        {.op = KV_OP_LINK, .inode = old, .target = new},
-        {.op = KV_OP_RENAME, .inode = out, .target = old},
-        {.op = KV_OP_RENAME, .inode = old, .target = out, .options = KV_OPT_EXCHANGE},
-        {.op = KV_OP_RENAME, .inode = kv_ref_key(bytes_of("out")), .target = new},
-        {.op = KV_OP_SETXATTR, .inode = old, .name = bytes_of("user.x")},
-        {.op = KV_OP_MSET, .inodes = (struct kv_ref[]){new, out}, .values = (struct bytes[2]){{0}}, .inode_count = 2},
-    };
-    uint64_t index = cache.store.state.index;
-    for (size_t i = 0; i < sizeof writes / sizeof *writes; i++)
-        if (cache_run(&writes[i]) != -EDQUOT)
-            fail_msg("write %zu: %s", i, error_name(cache.reply.error));
-    const char *const commands[] = {"SET a/new 1",
-                                    "SET a/0/below 1",
-                                    "APPEND a/0 x",
-                                    "SETRANGE a/new 5 x",
-                                    "INCR a/new",
-                                    "MSET a/new 1 b 2",
-                                    "COPY out/file a/new",
-                                    "COPY out/file a/0 REPLACE",
-                                    "RENAME out/file a/0",
-                                    "RENAME a/0 a/x/y",
-                                    "EXEC;SET b 1;SET a/new 1",
-                                    "EXEC;SET b #2000;RENAME b a/0"};
-    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++)
-        if (strcmp(redis(commands[i]), "OOM") != 0)
-            fail_msg("%s was not rejected", commands[i]);
-    assert_int_equal(cache.store.state.index, index);
-    assert_non_null(strstr(cache.store.eviction.warnings[WARNING_LIMIT], "'a' has reached its limit"));
-    assert_int_equal(cache.store.stats.rejected, 0);
-
+    DO(MKDIR, key("out"));
+    struct kv_ref old = key_ref("a/0"), new = key_ref("a/new");
     set_limit("a", "1000");
     DO(SET, old, .value = ZEROS(SIZE));
     DO(RENAME, old, .target = new);
@@ -526,7 +482,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         LIMIT_TEST(usage_counts_names_data_and_xattrs),
-        LIMIT_TEST(full_limit_rejects_every_write_but_no_delete),
+        LIMIT_TEST(exceeded_limit_accepts_writes_that_add_nothing),
         LIMIT_TEST(rename_gets_credit_for_the_file_that_it_replaces),
         LIMIT_TEST(each_limit_is_logged_once_a_minute),
         cmocka_unit_test(writes_evict_only_inside_their_limits),

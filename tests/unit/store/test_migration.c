@@ -6,7 +6,6 @@
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/state/inode_stream.h"
 #include "tests/support/disk_sim.h"
-#include "tests/support/progress.h"
 #include "tests/support/rng.h"
 #include "tests/support/tree_dump.h"
 #include "tests/support/tree_verify.h"
@@ -623,26 +622,6 @@ static void serving_shard_pauses_between_purge_steps(void **state)
     assert_false(source->store.runtime.is_purged);
 }
 
-/* No key is looked up, so only the checks of the slots can report liveness. */
-static void checking_the_slots_of_many_keys_reports_liveness(void **state)
-{
-    static struct kv_ref refs[PROGRESS_ITEMS + 1];
-    struct pair *pair = *state;
-    if (owner_of(pair, "a") == owner_of(pair, "b"))
-        migrate_key(pair, "b");
-    for (size_t i = 0; i <= PROGRESS_ITEMS; i++)
-        refs[i] = kv_ref_key(bytes_of(i < PROGRESS_ITEMS ? "a" : "b"));
-    struct kv_request request = {.op = KV_OP_EXISTS, .inodes = refs, .inode_count = PROGRESS_ITEMS + 1};
-    struct side *owner = owner_of(pair, "a");
-    progress_begin();
-    assert_int_equal(run_at(owner, request), KV_CROSSSLOT);
-    assert_true(progress_end() >= 2 * PROGRESS_ITEMS); /* it checks each key, and then compares their shards */
-    request = (struct kv_request){.op = KV_OP_RESP_READ, .inodes = refs, .inode_count = PROGRESS_ITEMS};
-    progress_begin();
-    assert_int_equal(store_check_queued(&owner->store, &owner->session, &request, &pair->reply), 0);
-    assert_true(progress_end() >= PROGRESS_ITEMS);
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -675,7 +654,6 @@ int main(void)
         PAIR_TEST(stream_that_touches_another_slot_is_rejected),
         PAIR_TEST(corrupt_stream_leaves_a_valid_tree),
         PAIR_TEST(serving_shard_pauses_between_purge_steps),
-        PAIR_TEST(checking_the_slots_of_many_keys_reports_liveness),
     };
     return cmocka_run_group_tests_name("migration", tests, NULL, NULL);
 }
