@@ -32,12 +32,20 @@ static bool may_rename_be_orphaned(void)
     return false;
 }
 
+static void count_orphaned_renames(void)
+{
+    for (unsigned number = 1; cluster.shards[number]; number++)
+        if (cluster.shards[number]->primary && has_orphaned_intent(&cluster.shards[number]->primary->store.state))
+            races_count(RACE_ORPHANED_RENAME);
+}
+
 /* A cross-shard rename continues when its session is lost, and so may take effect after UNCERTAIN was reported. */
 void calls_add(struct call call)
 {
     if (call.outcome == CALL_UNCERTAIN && may_cross_shards(&call) && may_rename_be_orphaned()) {
         call.ended_ms = STILL_RUNNING;
         cluster.has_running_rename = true;
+        count_orphaned_renames();
     }
     CHECK(buf_append(&cluster.calls, &call, sizeof call) == 0);
 }

@@ -183,6 +183,7 @@ void sim_end(void)
                           &cluster.seen_ids, &cluster.static_files, &cluster.victims,   &cluster.lease_timers};
     for (size_t i = 0; i < sizeof bufs / sizeof *bufs; i++)
         buf_close(bufs[i]);
+    id_shard_map_clear(&cluster.tmpfiles);
     slot_map_free(cluster.map);
     decoder_free(cluster.decoder);
 }

@@ -6,6 +6,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
+#include "kvcore/client/route/id_shard_map.h"
 #include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/session/watches.h"
@@ -78,6 +79,7 @@ struct primary {
     struct message_queue replies, parked;
     LIST_HEAD(, sim_conn) conns;
     uint32_t last_msets[SIM_USERS]; /* the checksum of the last `mset` that was executed for each user */
+    uint64_t resumed_hello_index;   /* the newest record that starts a session which a client has resumed */
     bool is_deposed, is_dead, is_committing, is_migrator_due;
     bool is_shrinking; /* the store may be above a new memory limit */
     bool is_full;      /* the current request has failed to free memory */
@@ -202,6 +204,7 @@ extern struct cluster_sim {
     int64_t incomplete_ms;   /* when a shard last rejected the rename of an incomplete directory */
     bool has_running_rename; /* see calls_end_renames */
     uint64_t last_number;
+    struct id_shard_map tmpfiles; /* the shard that has created each file from `tmpfile` */
 } cluster;
 
 /* --- cluster_events.c --- */
@@ -314,6 +317,13 @@ bool bugs_change_map(struct slot_map *next, const struct spread_step *step);
 /* Returns whether the bug removes the inode's protection from eviction. */
 bool bugs_allow_eviction(const struct store *store, const struct inode *inode);
 int bugs_free_memory(struct store *store, struct memory_need *need, __typeof__(eviction_free_memory) *real);
+
+/* --- cluster_races.c --- */
+
+void races_count(enum cluster_race race);
+void races_record_tmpfile(uint64_t id, uint32_t shard);
+/* Returns whether a file from `tmpfile` has reached another shard, and has lost its name there. */
+bool races_is_unlinked_at_other_shard(uint64_t id);
 
 /* --- cluster_memory.c --- */
 

@@ -270,6 +270,7 @@ void __wrap_entries_after_add(struct exec *exec, struct inode *dir, struct inode
         if (!victim->was_incomplete || victim->successors[0] || &victim->primary->store != exec->store ||
             strcmp(victim->key, key_of(inode)) != 0)
             continue;
+        races_count(RACE_INHERITED_LOSS);
         size_t count = 0;
         for (const struct inode *above = inode; above && count < ANCESTORS_MAX; above = inode_dir_parent(above))
             victim->successors[count++] = above->id;

@@ -38,6 +38,8 @@ struct open_files_user {
     struct program programs[PROGRAMS];
 };
 
+static uint64_t id_of(const struct program *program) { return program->file ? program->file->inode->id : 0; }
+
 /* --- injected bugs --- */
 
 static void hold(struct fs *fs, uint64_t id)
@@ -66,11 +68,22 @@ static void on_restart(void *user)
 
 static void on_disconnect(void *user) { callbacks_of(user)->on_disconnect(callbacks_of(user)->user); }
 
+static bool is_linking(const struct actor *user, uint64_t id)
+{
+    for (const struct program *program = user->files->programs; program < user->files->programs + PROGRAMS; program++)
+        if (program->is_temporary && program->op == KV_OP_LINK && id_of(program) == id)
+            return true;
+    return false;
+}
+
 static void on_inuse_query(void *user, const struct kv_inuse_query *query)
 {
-    for (size_t i = 0; i < query->count; i++)
+    for (size_t i = 0; i < query->count; i++) {
         cluster_trace("user %u gets query %" PRIu64 " about %" PRIx64, ((struct actor *)user)->number, query->number,
                       query->ids[i]);
+        if (is_linking(user, query->ids[i]) && races_is_unlinked_at_other_shard(query->ids[i]))
+            races_count(RACE_QUERY_DURING_LINK);
+    }
     callbacks_of(user)->on_unlinked(callbacks_of(user)->user, query);
 }
 
@@ -92,8 +105,6 @@ static void on_lease(void *subject, bool held)
 static void on_next_step(void *subject, uint64_t number, struct bytes bytes);
 
 static struct kv_ref ref_of(unsigned name) { return kv_ref_name(cluster.dirs[0].id, bytes_of(sim_tops[name])); }
-
-static uint64_t id_of(const struct program *program) { return program->file ? program->file->inode->id : 0; }
 
 static bool may_return_inode(const struct program *program)
 {

@@ -20,6 +20,9 @@ int __wrap_hello_encode(struct buf *out, const struct hello *hello)
 struct link_session __wrap_hello_session(const struct hello *hello, const struct hello_reply *reply,
                                          const struct link_session *previous)
 {
+    bool has_other_id = previous->id && reply->session.id != previous->id;
+    if (reply->session.resumed && has_other_id)
+        races_count(RACE_LOST_HELLO_REPLY);
     return __real_hello_session(hello, reply,
                                 cluster.bug == CLUSTER_IGNORES_SESSION_ID ? &(struct link_session){0} : previous);
 }
@@ -59,9 +62,12 @@ static bool only_overwrites(enum kv_op op)
 void __wrap_pending_session_lost(struct pending_table *table)
 {
     struct pending_request *pending;
-    TAILQ_FOREACH(pending, &table->waiting, queue)
+    TAILQ_FOREACH(pending, &table->waiting, queue) {
+        if (pending->was_tried && (pending->op == KV_OP_MSET || pending->op == KV_OP_SETATTR))
+            races_count(RACE_UNCERTAIN_OVERWRITE);
         if (cluster.bug == CLUSTER_RESENDS_OVERWRITES && only_overwrites(pending->op))
             pending->was_tried = false;
+    }
     if (cluster.bug != CLUSTER_RESENDS_IN_NEW_SESSION)
         __real_pending_session_lost(table);
 }

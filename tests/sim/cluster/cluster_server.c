@@ -122,12 +122,17 @@ void primary_disconnect(struct sim_conn *conn)
 /* A client may fail a write with KV_UNCERTAIN only if the shard had a reason to lose the session. */
 static void track_session(struct sim_conn *conn)
 {
-    const struct primary *primary = conn->primary;
+    struct primary *primary = conn->primary;
     struct actor *user = sim_user_of(conn);
     struct sim_session *tracked = &primary->shard->sessions[user->number];
     bool is_new = conn->session->started_ms == cluster.now_ms;
+    if (!is_new && conn->session->resumable->hello_index > primary->resumed_hello_index)
+        primary->resumed_hello_index = conn->session->resumable->hello_index;
     /* A deposed primary still has a session that its successor has discarded, but not the replies of the next one. */
-    tracked->may_be_lost |= primary->is_deposed && conn->session->id == tracked->discarded_id;
+    bool is_discarded = primary->is_deposed && conn->session->id == tracked->discarded_id;
+    if (is_discarded && !tracked->may_be_lost)
+        races_count(RACE_RESUME_AT_DEPOSED);
+    tracked->may_be_lost |= is_discarded;
     bool was_lost = tracked->may_be_lost;
     user->lost_sessions += was_lost;
     tracked->may_be_lost &= primary->is_deposed;
@@ -263,6 +268,8 @@ static void execute(struct sim_conn *conn, uint64_t was_parked, struct bytes fra
     trace_request(conn, &message.request, &reply, &outcome);
     if (message.request.op == KV_OP_MSET && !reply.error && !outcome.replayed.len)
         check_mset_runs_once(conn, &message.request);
+    if (message.request.op == KV_OP_TMPFILE && !reply.error && !outcome.replayed.len)
+        races_record_tmpfile(reply.attr.id, primary->shard->number);
     if (cluster.loses_replies && message.request.op == KV_OP_INCR)
         faults_lose_reply(conn, 8);
     if (cluster.bug == (message.request.op == KV_OP_CARRY ? CLUSTER_PEER_REPLIES_EARLY : CLUSTER_REPLIES_EARLY))

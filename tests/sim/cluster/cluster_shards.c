@@ -262,6 +262,8 @@ void sim_shard_fail_over(struct sim_shard *shard)
     cluster_trace("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number,
                   committed, kept, end);
     commit(primary, kept);
+    if (primary->resumed_hello_index > kept)
+        races_count(RACE_LOST_SESSION_START);
     if (!primary->log.len && sim_below(4) == 0)
         checks_replay(shard);
     if (cluster.bug == CLUSTER_LOSES_RECORD)

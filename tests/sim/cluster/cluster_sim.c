@@ -120,4 +120,5 @@ void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cl
         users_check_calls();
     sim_end();
     *ret_result = cluster.result;
+    ret_result->has_limits = cluster.has_limits;
 }

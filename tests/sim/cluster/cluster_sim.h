@@ -102,6 +102,31 @@ struct cluster_bug_info {
     uint64_t seed;
 };
 
+/* Rare races in which a run has once failed. test_cluster_sim.c has seeds that reach each of them;
+ * `simulate_cluster --races` prints new seeds. */
+#define CLUSTER_RACE_LIST(X)                                                                                           \
+    X(LOST_HELLO_REPLY, "a session is lost, and so is the reply to the `hello` that starts a new one")                 \
+    X(UNCERTAIN_OVERWRITE, "an `mset` or `setattr` is in flight when its session is lost")                             \
+    X(ORPHANED_RENAME, "a cross-shard rename outlasts its session")                                                    \
+    X(LOST_SESSION_START, "a client resumes a session whose start a failover then loses")                              \
+    X(QUERY_DURING_LINK, "another shard queries a file from `tmpfile` before its link has returned")                   \
+    X(CLOSE_DURING_RECLAIM, "a mount closes an unlinked file while its reclaim is interrupted")                        \
+    X(CLOSE_BEFORE_KEEP, "a mount closes a file while its `keep` waits for a new primary")                             \
+    X(RECLAIM_AFTER_LINK, "a mount reclaims a file that its link has just moved to the restarted shard")               \
+    X(RESUME_AT_DEPOSED, "a client resumes a discarded session at a deposed primary")                                  \
+    X(INHERITED_LOSS, "a new directory has the key of an incomplete one that was evicted")
+
+enum cluster_race {
+#define X(symbol, text) RACE_##symbol,
+    CLUSTER_RACE_LIST(X)
+#undef X
+        CLUSTER_RACES
+};
+
+struct cluster_race_info {
+    const char *symbol, *text;
+};
+
 #define CLUSTER_COUNT_LIST(X)                                                                                          \
     X(virtual_ms, "ms of virtual time")                                                                                \
     X(calls, "calls checked")                                                                                          \
@@ -145,12 +170,15 @@ struct cluster_counts {
 struct cluster_result {
     char violation[300]; /* "" if there is none */
     struct cluster_counts counts;
+    unsigned races[CLUSTER_RACES]; /* how often the run has reached each race */
+    bool has_limits;               /* the shards had memory limits, so the run depends on the allocator */
 };
 
 /* Runs one simulation. With `traces`, prints its history. */
 void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cluster_result *ret_result);
 
 const struct cluster_bug_info *cluster_bug_info(enum cluster_bug bug);
+const struct cluster_race_info *cluster_race_info(enum cluster_race race);
 
 /* The costs of a cluster without faults. Bytes are heap bytes. */
 struct cluster_costs {

@@ -3,6 +3,7 @@
  *    simulate_cluster [SEEDS [FIRST_SEED]]       prints each violation with its seed; exits with 1 if there was any
  *    simulate_cluster --seconds N [FIRST_SEED]   the same, for as many seeds as fit in that time
  *    simulate_cluster --open-files ARGUMENT...   either of those, with only the seeds that unlink open files
+ *    simulate_cluster --races ARGUMENT...        any of those; also prints each seed that reaches a rare race
  *    simulate_cluster --seed SEED [BUG]          prints the history of one run, optionally with an injected bug
  *    simulate_cluster --bugs [SEEDS [BUG]]       prints how often each bug is detected, and a seed for CLUSTER_BUG_LIST
  *    simulate_cluster --costs                    prints messages and memory for 3 to 300 shards
@@ -33,7 +34,7 @@ struct sums {
 
 static struct sums *sums;
 static time_t deadline; /* no run starts after it; 0 for none */
-static bool only_open_files;
+static bool only_open_files, prints_races;
 
 static void record_violation(uint64_t seed, enum cluster_bug bug, const char *violation)
 {
@@ -42,6 +43,14 @@ static void record_violation(uint64_t seed, enum cluster_bug bug, const char *vi
         sums->first_seed = seed;
     if (!bug)
         printf("seed %" PRIu64 ": %s\n", seed, violation);
+}
+
+static void print_races(uint64_t seed, const struct cluster_result *result)
+{
+    for (enum cluster_race race = 0; race < CLUSTER_RACES; race++)
+        if (result->races[race])
+            printf("seed %" PRIu64 " reaches %s%s\n", seed, cluster_race_info(race)->symbol,
+                   result->has_limits ? ", with memory limits" : "");
 }
 
 static void run_one(uint64_t seed, enum cluster_bug bug)
@@ -58,6 +67,8 @@ static void run_one(uint64_t seed, enum cluster_bug bug)
 #undef X
         if (result.violation[0])
             record_violation(seed, bug, result.violation);
+        if (prints_races)
+            print_races(seed, &result);
         exit(0);
     }
     if (child < 0 || waitpid(child, &status, 0) < 0 || (status && !bug))
@@ -132,6 +143,9 @@ static enum cluster_bug bug_named(const char *symbol)
 int main(int argc, char **argv)
 {
     struct cluster_result result;
+    prints_races = argc > 1 && strcmp(argv[1], "--races") == 0;
+    argc -= prints_races;
+    argv += prints_races;
     only_open_files = argc > 1 && strcmp(argv[1], "--open-files") == 0;
     argc -= only_open_files;
     argv += only_open_files;

@@ -3,13 +3,14 @@
 #include "tests/sim/cluster/cluster_sim.h"
 #include "tests/support/rng.h"
 
+#include <dlfcn.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
 
 #include <cmocka.h>
 
-enum { CORRECT_SEEDS = 40, BUG_SEEDS = 1000, SPREAD_BUG_SEEDS = 40, RESEND_BUG_SEEDS = 20 };
+enum { CORRECT_SEEDS = 40, BUG_SEEDS = 1000, SPREAD_BUG_SEEDS = 40, RESEND_BUG_SEEDS = 20, RACE_SEEDS_MAX = 4 };
 
 static void a_cluster_behaves_as_one_store(void **state)
 {
@@ -35,26 +36,48 @@ static void a_cluster_behaves_as_one_store(void **state)
                 sums.denied > CORRECT_SEEDS && sums.spread > CORRECT_SEEDS);
 }
 
+/* A build with sanitizers has another allocator, so its shards reach their memory limits at other times. */
+static bool uses_jemalloc(void) { return dlsym(RTLD_DEFAULT, "mallctl") != NULL; }
+
+/* Fails the test at a violation. Returns false if the seed must be replaced. */
+static bool run_race(enum cluster_race race, unsigned long long seed)
+{
+    struct cluster_result result;
+    cluster_sim_run(seed, CLUSTER_NO_BUG, false, &result);
+    if (result.violation[0])
+        fail_msg("simulate_cluster --seed %llu: %s", seed, result.violation);
+    if (result.races[race])
+        return true;
+    if (result.has_limits && !uses_jemalloc())
+        return true;
+    print_error("the seed %llu no longer reaches %s\n", seed, cluster_race_info(race)->symbol);
+    return false;
+}
+
 static void seeds_of_rare_races_pass(void **state)
 {
-    static const uint64_t seeds[] = {
-        25,        73,        105, /* a session is lost, and so is the reply to the `hello` that starts a new one */
-        64,        410518594,      /* an `mset` or `setattr` is in flight when its session is lost */
-        744282198, 744282705, 744283556, 744284141, /* a cross-shard rename outlasts its session */
-        900000462, 900000623, 161245852,            /* a client resumes a session whose start a failover then loses */
-        4498,      4542, /* another shard queries a file from `tmpfile` before its link has returned */
-        9201543,         /* a mount closes an unlinked file while its reclaim is interrupted */
-        9304866,         /* a mount closes a file while its `keep` waits for a new primary */
-        9605598,         /* a mount reclaims a file that its link has just moved to the restarted shard */
-        5002345,         /* a client resumes a discarded session at a deposed primary */
-        6001382,         /* a new directory has the key of an incomplete one that was evicted */
+    static const uint64_t seeds[CLUSTER_RACES][RACE_SEEDS_MAX] = {
+        [RACE_LOST_HELLO_REPLY] = {25, 41},
+        [RACE_UNCERTAIN_OVERWRITE] = {88, 123},
+        [RACE_ORPHANED_RENAME] = {268, 305, 320, 404},
+        [RACE_LOST_SESSION_START] = {23, 394, 456},
+        [RACE_QUERY_DURING_LINK] = {3178, 4619},
+        [RACE_CLOSE_DURING_RECLAIM] = {9201543},
+        [RACE_CLOSE_BEFORE_KEEP] = {9304866},
+        [RACE_RECLAIM_AFTER_LINK] = {9605598},
+        [RACE_RESUME_AT_DEPOSED] = {5002345},
+        [RACE_INHERITED_LOSS] = {6001382},
     };
+    bool reaches_all = true;
     (void)state;
-    for (size_t i = 0; i < sizeof seeds / sizeof *seeds; i++) {
-        struct cluster_result result = {0};
-        cluster_sim_run(seeds[i], CLUSTER_NO_BUG, false, &result);
-        assert_string_equal(result.violation, "");
+    for (enum cluster_race race = 0; race < CLUSTER_RACES; race++) {
+        if (!seeds[race][0])
+            fail_msg("%s has no seed", cluster_race_info(race)->symbol);
+        for (size_t i = 0; i < RACE_SEEDS_MAX && seeds[race][i]; i++)
+            reaches_all &= run_race(race, seeds[race][i]);
     }
+    if (!reaches_all)
+        fail_msg("find new seeds with `simulate_cluster --races`; see docs/dev/testing.md");
 }
 
 /* A change to the code may invalidate a bug's seed, so later seeds are tried too. They are chosen to keep the part of
