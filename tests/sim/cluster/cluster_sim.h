@@ -46,24 +46,24 @@ enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster
 /* Injected bugs. Each breaks one guarantee that the real code relies on. The number is a seed that detects the bug;
  * `simulate_cluster --bugs` prints new seeds. */
 #define CLUSTER_BUG_LIST(X)                                                                                            \
-    X(REPLIES_EARLY, 52, "a client gets its reply before the record is committed")                                     \
-    X(PEER_REPLIES_EARLY, 713, "another shard gets its reply before the record is committed")                          \
-    X(ALWAYS_SAFE, 89, "the migrator treats a freeze or an intent as committed immediately")                           \
-    X(LOSES_RECORD, 115, "a new primary lacks committed records")                                                      \
-    X(SWAPS_ANY_VERSION, 99, "the register accepts a swap that expects an older version")                              \
+    X(REPLIES_EARLY, 84, "a client gets its reply before the record is committed")                                     \
+    X(PEER_REPLIES_EARLY, 745, "another shard gets its reply before the record is committed")                          \
+    X(ALWAYS_SAFE, 281, "the migrator treats a freeze or an intent as committed immediately")                          \
+    X(LOSES_RECORD, 147, "a new primary lacks committed records")                                                      \
+    X(SWAPS_ANY_VERSION, 115, "the register accepts a swap that expects an older version")                             \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
     X(RESENDS_WITH_NEW_ID, 9, "a write without a reply is resent under a new id")                                      \
     X(RESENDS_IN_NEW_SESSION, 25, "a write is resent although the session was not resumed")                            \
     X(RESENDS_OVERWRITES, 24, "`mset`, `setattr`, `write` and `copy` are resent in a new session")                     \
     X(IGNORES_SESSION_ID, 25, "a new session under the old key is mistaken for the old one")                           \
     X(NEVER_RESENDS, 17, "a write without a reply is neither resent nor failed")                                       \
-    X(REUSES_RESENT_ID, 17, "the next request gets the id of a resent one")                                            \
-    X(FORGETS_SESSION, 33, "a client that reconnects does not resume its session")                                     \
-    X(NO_LOCK_RECLAIM, 165, "a mount does not reclaim its lock at a new primary")                                      \
+    X(REUSES_RESENT_ID, 113, "the next request gets the id of a resent one")                                           \
+    X(FORGETS_SESSION, 113, "a client that reconnects does not resume its session")                                    \
+    X(NO_LOCK_RECLAIM, 245, "a mount does not reclaim its lock at a new primary")                                      \
     X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
     X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
     X(RENAME_OMITS_USER, 69, "the target of a cross-shard rename does not receive the user")                           \
-    X(TREE_OMITS_LOCKS, 1244, "a directory reaches another shard without the locks in it")                             \
+    X(TREE_OMITS_LOCKS, 1260, "a directory reaches another shard without the locks in it")                             \
     X(TREE_OMITS_FILES, 128, "a directory reaches another shard without its contents")                                 \
     X(SPREADS_UNGATHERED, 6, "a directory is spread over a range that other shards own")                               \
     X(UNDOES_UNGATHERED, 82, "a spread directory leaves the map while other shards have its names")                    \
@@ -71,22 +71,22 @@ enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster
     X(PURGES_BY_ROOT_NAME, 2, "the purge judges a spread directory's contents by the slot of its name")                \
     X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
     X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
-    X(HOME_OMITS_ATTRS, 290, "the name of a spread directory migrates without its attributes")                         \
-    X(EVICTS_IMPORTED, 586, "a target evicts files of the slots that it is importing")                                 \
-    X(EVICTS_FROZEN, 1487, "a source evicts files of frozen slots")                                                    \
-    X(EVICTS_RENAMED, 2322, "a source evicts a file that it is renaming to another shard")                             \
+    X(HOME_OMITS_ATTRS, 322, "the name of a spread directory migrates without its attributes")                         \
+    X(EVICTS_IMPORTED, 631, "a target evicts files of the slots that it is importing")                                 \
+    X(EVICTS_FROZEN, 2090, "a source evicts files of frozen slots")                                                    \
+    X(EVICTS_RENAMED, 2592, "a source evicts a file that it is renaming to another shard")                             \
     X(EVICTS_LOCKED, 513, "a locked file is evicted")                                                                  \
-    X(IGNORES_POLICY, 83, "a shard evicts any file under noeviction and volatile-ttl")                                 \
-    X(STREAM_OMITS_EVICTION, 630, "a migration does not forward the source's evictions")                               \
-    X(EVICTS_WITHOUT_RECALL, 327, "an eviction recalls no lease")                                                      \
-    X(TARGET_NEVER_EVICTS, 126, "a full cache rejects an import instead of evicting")                                  \
-    X(TARGET_NEVER_YIELDS, 2325, "a full cache rejects an import after one slice of evictions")                        \
+    X(IGNORES_POLICY, 92, "a shard evicts any file under noeviction and volatile-ttl")                                 \
+    X(STREAM_OMITS_EVICTION, 720, "a migration does not forward the source's evictions")                               \
+    X(EVICTS_WITHOUT_RECALL, 651, "an eviction recalls no lease")                                                      \
+    X(TARGET_NEVER_EVICTS, 135, "a full cache rejects an import instead of evicting")                                  \
+    X(TARGET_NEVER_YIELDS, 2406, "a full cache rejects an import after one slice of evictions")                        \
     X(TARGET_IGNORES_LIMIT, 3, "a full target accepts an import")                                                      \
     X(FULL_TARGET_LOSES_FILE, 46, "a source removes a file that a full target has rejected")                           \
     X(FULL_TARGET_BLOCKS, 46, "a rename that a full target has rejected never ends")                                   \
     X(FORGETS_USER, 17, "a new primary gives a user all permissions")                                                  \
-    X(NO_INODE_RECLAIM, 10, "a mount does not reclaim its unlinked files at a new primary")                            \
-    X(RELEASES_SECOND_HOLD, 791, "a mount releases the second hold of a file that is still open")                      \
+    X(NO_INODE_RECLAIM, 43, "a mount does not reclaim its unlinked files at a new primary")                            \
+    X(RELEASES_SECOND_HOLD, 901, "a mount releases the second hold of a file that is still open")                      \
     X(RELEASES_ONE_HOLD, 10, "a mount releases only one hold of a closed file")
 
 enum cluster_bug {
