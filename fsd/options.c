@@ -349,6 +349,8 @@ static int default_store(struct parse *parse, char *ret_path, size_t path_bytes)
         len = snprintf(ret_path, path_bytes, "%s/kvfs", data);
     else if (home && home[0] == '/')
         len = snprintf(ret_path, path_bytes, "%s/.local/share/kvfs", home);
+    else if (parse->options->successor_fd) /* the mount hides HOME; inherited_restore supplies the directory */
+        len = snprintf(ret_path, path_bytes, "/");
     else
         return errmsg_set(
             parse->errmsg, -EINVAL,

@@ -2,6 +2,7 @@
 
 #include "fsd/host/mountinfo.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/string_list.h"
 
 #include <dirent.h>
 #include <fcntl.h>
@@ -17,12 +18,26 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Resolves one component at a time and stops at the mount point, because realpath(3) would enter the mount. */
-bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_rest)
+/* Returns whether the canonical `path` is one of the listed directories, or is below one. */
+static bool is_within(struct bytes dirs, const char *path)
+{
+    for (const char *dir = NULL; (dir = string_list_next(dirs, dir));) {
+        size_t len = strlen(dir);
+        if (len == 0 || strncmp(path, dir, len) != 0)
+            continue;
+        if (path[len] == '\0' || path[len] == '/')
+            return true;
+    }
+    return false;
+}
+
+/* Resolves one component at a time and stops at a mount point, because realpath(3) would enter the mount. Reads no
+ * symlink within the directories `skipped`. */
+static bool leads_through(struct bytes mountpoints, struct bytes skipped, const char *path, char *ret_rest)
 {
     enum { FOLLOWED_LINKS_MAX = 40 }; /* as in path_resolution(7) */
     char resolved[PATH_MAX] = "", remaining[PATH_MAX], target[PATH_MAX];
-    for (int links = 0; mountpoint && *path && links <= FOLLOWED_LINKS_MAX;) {
+    for (int links = 0; *path && links <= FOLLOWED_LINKS_MAX;) {
         const char *name = path + strspn(path, "/");
         size_t name_len = strcspn(name, "/"), len = strlen(resolved);
         path = name + name_len;
@@ -35,11 +50,13 @@ bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_res
         int added = snprintf(resolved + len, PATH_MAX - len, "/%.*s", (int)name_len, name);
         if (len + (size_t)added >= PATH_MAX)
             return true;
-        if (strcmp(resolved, mountpoint) == 0) {
+        if (is_within(mountpoints, resolved)) {
             if (ret_rest)
                 snprintf(ret_rest, PATH_MAX, "%s", path);
             return true;
         }
+        if (is_within(skipped, resolved))
+            continue;
         ssize_t target_len = readlink(resolved, target, sizeof target);
         if (target_len <= 0)
             continue;
@@ -51,6 +68,32 @@ bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_res
         links++;
     }
     return false;
+}
+
+bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_rest)
+{
+    if (!mountpoint)
+        return false;
+    const struct bytes list = {.data = mountpoint, .len = strlen(mountpoint) + 1};
+    return leads_through(list, (struct bytes){0}, path, ret_rest);
+}
+
+int mountpoint_set_init(struct mountpoint_set *set, const char *mountpoint, const char *device)
+{
+    *set = (struct mountpoint_set){0};
+    int rc = buf_append(&set->paths, mountpoint, strlen(mountpoint) + 1); /* in case /proc is not mounted */
+    return rc < 0 ? rc : mountinfo_list_fuse(device, &set->paths, &set->other_paths);
+}
+
+bool mountpoint_set_contains(const struct mountpoint_set *set, const char *path)
+{
+    return leads_through(buf_bytes(&set->paths), buf_bytes(&set->other_paths), path, NULL);
+}
+
+void mountpoint_set_close(struct mountpoint_set *set)
+{
+    buf_close(&set->paths);
+    buf_close(&set->other_paths);
 }
 
 void mountpoint_open(const char *path, const char *name)

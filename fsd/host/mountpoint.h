@@ -2,6 +2,7 @@
 #ifndef KV_FSD_HOST_MOUNTPOINT_H
 #define KV_FSD_HOST_MOUNTPOINT_H
 
+#include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
 
 #include <stdbool.h>
@@ -20,6 +21,18 @@ bool mountpoint_detach_dead(const char *path);
  * mount. Stores the remainder of the path in `ret_rest`, which is NULL or has PATH_MAX bytes. A path that is too long
  * to check counts as inside, and leaves `ret_rest` unchanged. */
 bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_rest);
+
+/* The current mount points of one FUSE file system, including its bind mounts. Both members are string lists. */
+struct mountpoint_set {
+    struct buf paths;
+    struct buf other_paths; /* of all other FUSE file systems */
+};
+
+/* `mountpoint` is where `device` was mounted first. Returns 0 or -ENOMEM; close the set in either case. */
+int mountpoint_set_init(struct mountpoint_set *set, const char *mountpoint, const char *device);
+/* Like mountpoint_contains. Ignores the symlinks on other FUSE file systems, which may have no daemon either. */
+bool mountpoint_set_contains(const struct mountpoint_set *set, const char *path);
+void mountpoint_set_close(struct mountpoint_set *set);
 
 /* Opens and closes the file `name` below the mount point. Ignores errors. */
 void mountpoint_open(const char *path, const char *name);

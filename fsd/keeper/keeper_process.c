@@ -1,6 +1,7 @@
 #include "fsd/keeper/keeper_process.h"
 
 #include "fsd/host/mountpoint.h"
+#include "fsd/keeper/keeper_environment.h"
 #include "fsd/keeper/keeper_mount.h"
 #include "fsd/keeper/slots.h"
 #include "kvcore/base/log.h"
@@ -151,10 +152,16 @@ void keeper_process_exec(const struct keeper_process *process, int fd, const str
     inherit_tls_backups(mount);
     if (failed_starts >= DUMPED_STARTS_MAX)
         disable_core_dumps();
+    struct mountpoint_set mounts;
+    const char *mountpoint = keeper_message_field(mount, "mountpoint");
+    if (mountpoint_set_init(&mounts, mountpoint, keeper_message_field(mount, "device")) < 0)
+        _exit(1);
+    keeper_environment_filter(environ, &mounts);
     /* The first failure may be that of an upgrade, after which the old program returns. */
     if (!process->is_upgrade && (failed_starts == 0 || failed_starts % 2))
         fexecve(process->executable, argv, environ);
-    bool is_inside = mountpoint_contains(keeper_message_field(mount, "mountpoint"), process->path, NULL);
+    bool is_inside = mountpoint_set_contains(&mounts, process->path);
+    mountpoint_set_close(&mounts);
     if (!is_inside)
         execv(process->path, argv);
     struct errmsg errmsg;

@@ -1,4 +1,4 @@
-/* An LD_PRELOAD library with which SIGUSR2 starts a thread that looks up $BLOCKED_THREAD_PATH. Once the daemon has read
+/* An LD_PRELOAD library with which SIGUSR2 starts a thread that looks up $KV_BLOCKED_PATH. Once the daemon has read
  * that request, the thread cannot exit without the reply, like a notification that waits for a page.
  *
  * SIGUSR1 starts a thread that crashes in the way that $BLOCKED_THREAD_CRASH names: overflow, abort, or unhandled,
@@ -41,7 +41,7 @@ static void on_signal(int number)
     if (number == SIGUSR1)
         pthread_create(&thread, NULL, crash, getenv("BLOCKED_THREAD_CRASH"));
     else
-        pthread_create(&thread, NULL, look_up, getenv("BLOCKED_THREAD_PATH"));
+        pthread_create(&thread, NULL, look_up, getenv("KV_BLOCKED_PATH"));
 }
 
 static void __attribute__((constructor)) install(void)

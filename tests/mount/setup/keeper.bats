@@ -685,7 +685,7 @@ has_blocked_thread() { grep -qs 'fuse\|request_wait' "/proc/$DAEMON"/task/*/wcha
 block_thread() {
     needs_root "to abort the connection"
     build_preload blocked_thread
-    BLOCKED_THREAD_PATH=$M/missing LD_PRELOAD=$T/blocked_thread.so "$@"
+    KV_BLOCKED_PATH=$M/missing LD_PRELOAD=$T/blocked_thread.so "$@"
     mkdir "$T/bound"
     mount --bind "$M" "$T/bound"
     block_next_thread
@@ -792,7 +792,7 @@ abort_under_old_keeper() {
     kill -KILL "$DAEMON"
     ends_with 137 "$DAEMON"
     kill -CONT "$SERVER_PID"
-    BLOCKED_THREAD_PATH=$M/absent LD_PRELOAD=$T/blocked_thread.so start_mount -o "keeper=$T/k.sock"
+    KV_BLOCKED_PATH=$M/absent LD_PRELOAD=$T/blocked_thread.so start_mount -o "keeper=$T/k.sock"
     block_next_thread
     kill -ABRT "$DAEMON"
     ends_with 134 "$DAEMON"

@@ -1,0 +1,112 @@
+#!/usr/bin/env bats
+# A successor's environment must not lead into its own mount; see fsd/keeper/keeper_environment.h.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/restart
+
+setup() {
+    setup_kvfs
+    needs_mount
+    skip_in sidecar "the tests start kvfs themselves"
+    M=$T/mnt
+    start_server
+    kv set file value
+}
+
+# mount_with NAME=VALUE...: mounts the default store at $M.
+mount_with() {
+    mkdir -p "$M"
+    env "$@" kvfs -o nonempty "$M" >>"$T/kvfs.log" 2>&1 </dev/null 3>&-
+}
+
+# daemon_has NAME=VALUE...
+daemon_has() {
+    local variable
+    tr '\0' '\n' <"/proc/$(daemon_of "$M")/environ" >"$T/environment"
+    for variable; do is "$variable" grep "^${variable%%=*}=" "$T/environment"; done
+}
+
+# restarts_with NAME=VALUE...: asserts that the mount works after a crash and after an upgrade, with these variables.
+restarts_with() {
+    local restart
+    for restart in kill_daemon upgrade_daemon; do
+        $restart "$M"
+        timeout -s KILL 20 stat --file-system "$M" >/dev/null
+        is value cat "$M/file"
+        daemon_has "$@"
+    done
+}
+
+@test "a library path loses only the directories in the mount" {
+    mount_with "LD_LIBRARY_PATH=$M/lib:$T/a::$M;${M}2:$M old:$M/../lib:$M/last"
+    restarts_with "LD_LIBRARY_PATH=$T/a::${M}2:$M old"
+}
+
+@test "a library outside the mount is still loaded" {
+    [ -z "${SAN:-}" ] || skip "a sanitizer's runtime must be the first library"
+    mkdir "$T/lib"
+    gcc -shared -x c -o "$T/lib/libextra.so" - <<<'int extra;'
+    mount_with "LD_LIBRARY_PATH=$M:$T/lib" "LD_PRELOAD=$M/a.so libextra.so $M/b.so" "LD_AUDIT=$M/audit.so" \
+        GLIBC_TUNABLES=glibc.rtld.optional_static_tls=65536 # with LD_AUDIT, jemalloc needs that
+    cp "$T/lib/libextra.so" "$M"
+    restarts_with LD_PRELOAD=libextra.so LD_AUDIT=
+    grep -F "$T/lib/libextra.so" "/proc/$(daemon_of "$M")/maps"
+}
+
+@test "every variable loses its paths in the mount, but those of kvfs" {
+    local names=(HOME TMPDIR TZDIR LOCPATH GCONV_PATH OPENSSL_CONF SSL_CERT_FILE GNUTLS_SYSTEM_PRIORITY_FILE)
+    mount_with "${names[@]/%/=$M/path}" "TZ=:$M/zone" "KV_ADDRESS_CACHE=$M/addresses" 'OTHER=:a b;c:'
+    restarts_with "${names[@]/%/=}" TZ= "KV_ADDRESS_CACHE=$M/addresses" 'OTHER=:a b;c:'
+}
+
+@test "a list that is longer than any path keeps its other directories" {
+    local list
+    list=$(seq -s : -f "$T/directory-%g" 300)
+    mount_with "LOCPATH=$list:$M"
+    restarts_with "LOCPATH=$list"
+}
+
+@test "relative paths start at the root, also if kvfs was started in the mount point" {
+    mkdir "$M"
+    (cd "$M" && mount_with "LD_LIBRARY_PATH=.:${M#/}/lib:..$M:")
+    restarts_with LD_LIBRARY_PATH=.:
+}
+
+@test "a symlink into the mount counts, even if it is newer than the mount" {
+    ln -s loop "$T/loop"
+    mount_with "LD_LIBRARY_PATH=$T/link/lib" "LOCPATH=$T/loop"
+    ln -s mnt/software "$T/link"
+    restarts_with LD_LIBRARY_PATH= "LOCPATH=$T/loop"
+}
+
+@test "a bind mount of a directory in the mount counts" {
+    needs_root "to make a bind mount"
+    mount_with "LD_LIBRARY_PATH=$T/bound/lib"
+    mkdir "$M/software" "$T/bound"
+    mount --bind "$M/software" "$T/bound"
+    restarts_with LD_LIBRARY_PATH=
+}
+
+@test "a mount point may contain a space and a colon" {
+    M="$T/a b:c"
+    mount_with "TZ=$M/zone"
+    restarts_with TZ=
+}
+
+@test "a path into another mount that does not reply delays no restart" {
+    mount_kvfs "$KV_STORE" "$T/other"
+    mount_with "SOFTWARE=$T/other/bin"
+    kill -STOP "$(daemon_of "$T/other")"
+    restarts_with "SOFTWARE=$T/other/bin"
+    kill -CONT "$(daemon_of "$T/other")"
+}
+
+@test "the default store is upgraded although the mount hides HOME" {
+    unset KV_STORE
+    mount_with "HOME=$M"
+    echo value >"$M/file"
+    upgrade_daemon "$M"
+    is value cat "$M/file"
+    daemon_has HOME=
+}
