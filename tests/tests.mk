@@ -216,8 +216,7 @@ check-containers: $(PROGRAMS)
 
 check-members:
 	@KV_TEST_JOBS=1 $(MAKE) --no-print-directory LONG=yes \
-		TESTS='$(strip tests/cluster/saved_members.bats tests/cli/setup_repairs.bats \
-		tests/docs/members.bats tests/docs/clients.bats tests/docs/guides.bats tests/released/upgrade_setup.bats)' check
+		TESTS='$(addprefix tests/,$(shell sed -n 's/\.bats last$$/.bats/p' tests/long-files))' check
 
 # The timeout allows for the builds of the releases.
 check-releases:

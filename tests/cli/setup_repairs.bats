@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv setup after an interruption, a removal or a loss. Runs only in make check-members.
+# kv setup after an interruption, a removal or a loss.
 
 load ../lib/common
 load ../lib/expect

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Saved settings and users in a store with sentinels. Runs only in make check-members.
+# Saved settings and users in a store with sentinels.
 
 load ../lib/common
 load ../lib/expect

@@ -91,6 +91,18 @@ SAMPLE
     grep '^  build/tests/test_slow: ' last.out
 }
 
+@test "a file that is marked as last runs after the others, and counts in the total" {
+    write_sample <<<'TEST "one" { echo last >>order && false; }'
+    mv tests/sample.bats tests/members.bats
+    write_sample <<<'TEST "one" { echo other >>order; }'
+    echo 'members.bats last' >tests/long-files
+    exits 0 '^1 passed, 0 failed$' "${CLEAN[@]}" tests/run
+    rm order
+    exits 1 '^  tests/members.bats: one' "${CLEAN[@]}" LONG=yes KV_TEST_JOBS=1 tests/run
+    is '1 passed, 1 failed' tail -n 1 last.out
+    is $'other\nlast' cat order
+}
+
 @test "a failure outside the tests repeats the whole file" {
     write_sample <<<$'setup_file() { false; }\nTEST "one" { true; }'
     exits 1 '^ +make check SAN=address OPTIONS=ro,soft TESTS=tests/sample.bats$' \
