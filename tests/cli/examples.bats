@@ -109,7 +109,6 @@ daemon_help() {
 
 @test "the examples for replicas work" {
     is_long
-    tolerate_stalls
     NODE_ARGUMENTS+=(--min-in-sync 2)
     start_node host1
     start_node host2
@@ -129,7 +128,6 @@ daemon_help() {
 @test "the examples for clusters and sentinels work" {
     is_long
     local name
-    tolerate_stalls
     for name in host{1..4}; do start_node "$name"; done
     KV_STORE=kv://$(address_of host1)
     export KV_STORE

@@ -13,6 +13,7 @@ setup() {
     start_network
     mkdir sbin
     ln -s /run/build/bin/kvfs sbin/mount.kvfs
+    cp "$KV_TOP/tests/lib/timeout-options" sbin
     cat >sbin/systemctl <<'END'
 #!/bin/sh
 echo "$*" >>/etc/systemctl.log
@@ -31,7 +32,7 @@ start-kvproxy | restart-kvproxy)
 esac
 case $1 in
 restart)
-    kvcored --config /etc/kvfs/kvcored.conf $KVCORED_OPTIONS >/etc/kvcored.log 2>&1 3>&- &
+    kvcored --config /etc/kvfs/kvcored.conf $(timeout-options kvcored) >/etc/kvcored.log 2>&1 3>&- &
     echo $! >/etc/kvcored.pid ;;
 start) [ "$2" = kvcored ] || mount "$2" ;;
 reload) kill -USR1 "$(cat /etc/kvcored.pid)" ;;
@@ -69,7 +70,7 @@ start_host() {
         touch /etc/up; exec sleep infinity' sh "$1" "$HOST_BUILD" 3>&- &
     HOST_PIDS+=($!)
     printf '#!/bin/sh\nexec nsenter --net --mount --target %s env -u KV_CONFIG -u XDG_CONFIG_HOME %s "$@"\n' $! \
-        'HOME=/run PATH=/run/build/bin:/sbin:/usr/bin:/bin' >"network/on-$1"
+        'HOME=/run KV_ADDRESS_CACHE=/run/address-cache PATH=/run/build/bin:/sbin:/usr/bin:/bin' >"network/on-$1"
     chmod +x "network/on-$1"
     wait_until test -e "$1/up"
 }

@@ -346,7 +346,7 @@ find_primary() { primary=$(on-x kv cluster status --json | jq -r '.shards[0].pri
 @test "five Redis libraries stay exact at the address of --redis when the primary is killed" {
     needs_libraries
     # The workers load the machine, which must not take the replicas out of sync.
-    export KVCORED_OPTIONS='--replica-timeout 5s --primary-lease 1s' WAIT_S=60
+    export KV_TEST_PRIMARY_LEASE=1s WAIT_S=60
     kv setup init a,b:7401,c:7402
     for host in a b c; do start_server_host $host; done
     start_host x

@@ -102,7 +102,6 @@ interrupt() {
 }
 
 @test "a shard fails over automatically, and a restarted node restarts its sentinel" {
-    tolerate_stalls
     echo secret >"$T/password"
     export KV_PASSWORD=secret
     start_cluster 2 1 --password-file "$T/password"
@@ -375,7 +374,6 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 
 @test "kv failover finds the shard of a member, and chooses none by itself" {
     is_long
-    tolerate_stalls
     CLUSTER_OPTIONS=--empty start_cluster 2 1
     exits 2 'lists several shards' kv failover
     wait_until exits 0 'members of shard 2' on n2b replicas
@@ -488,7 +486,6 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 
 @test "after a failover, a migration does not wait for a key-value client that left without closing its session" {
     is_long
-    tolerate_stalls
     start_cluster 2 1 --lease 60s
     kv set "$(key_of 1)" value
     /usr/bin/python3 -c 'import sys, raw_client

@@ -43,7 +43,7 @@ count() { kv ls "$1" | wc -l; }
 }
 
 @test "a promoted replica evicts the oldest files, and honours the eviction policies" {
-    tolerate_stalls
+    tolerate_stalls 20s
     start_cluster 1 1 "${CACHE[@]}"
     kv set config/app value
     kv policy --evict never config

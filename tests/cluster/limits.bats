@@ -18,7 +18,6 @@ teardown() { teardown_nodes; }
 leave_session_open() { hold "$1" '["hello", {"session": 0}]' '["incr", "counter", 1]'; }
 
 @test "a limit and its entries survive a full sync and a failover" {
-    tolerate_stalls
     start_node a --maxmemory-policy allkeys-lru
     KV_STORE=kv://$(address_of a)
     export KV_STORE

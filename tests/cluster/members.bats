@@ -112,7 +112,7 @@ form_store() {
     echo secret >"$T/password"
     # On a busy machine, the default timeouts break connections, and the new handshakes add to the load.
     NODE_ARGUMENTS=(--password-file "$T/password" --tls-cert-file "$T/cert.pem" --tls-key-file "$T/key.pem"
-        --tls-ca-cert-file "$T/cert.pem" --tls-auth-clients no --replica-timeout 5s --primary-lease 1s)
+        --tls-ca-cert-file "$T/cert.pem" --tls-auth-clients no --primary-lease 1s)
     export KV_STORE=kvs://$MEMBERS KV_PASSWORD=secret KV_TLS_CA_CERT_FILE=$T/cert.pem
     form_store
     kv info replication | grep -E 'min_in_sync\W+2'
@@ -194,7 +194,7 @@ is_removed() { [[ $(kv -s "$T/$1" ready 2>&1) == *'was removed from its store'* 
 
 @test "the sentinels follow the members through growth, forget, removal and renaming" {
     is_long
-    NODE_ARGUMENTS=(--replica-timeout 5s) # the primary and the in-sync set must not change on a busy machine
+    NODE_ARGUMENTS=(--primary-lease 5s) # the primary and the in-sync set must not change on a busy machine
     form_store
     MEMBERS=$(list_of a b c d e)
     export KV_STORE=kv://$MEMBERS

@@ -103,7 +103,6 @@ start_three() { start_node a && start_node b && start_node c; }
 
 @test "a lock holder is disconnected if the primary stops replying" {
     is_long
-    tolerate_stalls
     start_node a --lease 2s
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -196,7 +195,6 @@ await_probes() {
 
 @test "the holder of a deleted file is disconnected if its session was killed or has expired, or data may be lost" {
     is_long
-    tolerate_stalls
     start_node_and_proxy
     # The proxy is stopped, so that it cannot notice the deletion before the fault.
     delete_before() {
@@ -241,7 +239,6 @@ await_probes() {
 counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
 
 @test "each write is applied once across a switchover and a primary crash" {
-    tolerate_stalls
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b

@@ -220,6 +220,7 @@ class Harness:
 
     def __init__(self, mounts, lease_s, link=False, replicas=0, has_sentinels=False):
         self.workdir = tempfile.mkdtemp(prefix="kvfs-coherence.")
+        os.environ["KV_ADDRESS_CACHE"] = f"{self.workdir}/address-cache"
         self.log = open(f"{self.workdir}/log", "w+", encoding="utf-8")
         self.wanted, self.lease_s = mounts, lease_s
         self.mounts, self.nodes, self.namespace, self.wants_link, self.replicas = [], [], None, link, replicas

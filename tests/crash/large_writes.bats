@@ -7,7 +7,7 @@ load ../lib/shard
 
 setup() {
     setup_nodes
-    tolerate_stalls
+    tolerate_stalls 20s
     random_file "$T/source" 2500000
 }
 

@@ -7,6 +7,7 @@ load store_hosts
 # follow_tutorial [SPARE_HOST...]
 follow_tutorial() {
     local host
+    tolerate_stalls 5s 10s # no guide waits for a failover
     start_store "$@"
     follow tutorial.md '4. Mount the store'
     # The guides need Debian's Python, for its modules.

@@ -49,6 +49,7 @@ start_host() {
     mkdir -p "$T/$host"/{home,layers,etc/kvfs}
     mkfifo "$T/$host/input"
     env -u KV_PASSWORD HOME="$T/$host/home" T="$T" KV_TOP="$KV_TOP" KV_BIN="$KV_BIN" HOST_DIR="$T/$host" \
+        KV_ADDRESS_CACHE=/run/address-cache \
         unshare --net --mount --pid --kill-child --mount-proc bash <"$T/$host/input" >"$T/$host/log" 2>&1 3>&- &
     HOST_PID[$host]=$!
     exec {fd}>"$T/$host/input"

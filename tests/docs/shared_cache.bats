@@ -11,7 +11,7 @@ as_user() {
     local host=client id=${USER_ID[$1]}
     [ "$1" != server ] || host=server
     run_on $host "setpriv --reuid $id --regid $id --clear-groups env -i -C /mnt/$1 HOME=/mnt/$1 KV_CONFIG= \
-        PATH=/mnt/bin:/usr/bin:/bin bash -c $(printf %q "set -e; umask 022; $2")"
+        KV_ADDRESS_CACHE=/run/address-cache PATH=/mnt/bin:/usr/bin:/bin bash -c $(printf %q "set -e; umask 022; $2")"
 }
 
 # compile NAME RESULT COUNTER: compiles a program that returns RESULT, and expects ccache to report COUNTER.

@@ -59,8 +59,7 @@ prepare_store_host() {
     printf '#!/bin/bash\n%s\nsimulate_ssh "$@"\n' "$(declare -f simulate_ssh wait_until)" >/run/bin/ssh
     chmod +x /run/bin/ssh
     unset KV_CONFIG KV_ADDRESS_CACHE
-    # A busy machine must not take the replicas out of sync, because writes would then fail.
-    export KVCORED_OPTIONS='--replica-timeout 5s --primary-lease 1s'
+    export KV_TEST_PRIMARY_LEASE=1s
 }
 
 # Stand-in for `ssh [-oOPTION] root@HOST COMMAND...`, which passes the command to that host's shell.

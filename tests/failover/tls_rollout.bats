@@ -29,8 +29,9 @@ start_node() {
     local options=("${@:2}")
     [ "$1" = a ] || options+=(replica-of=a)
     [ -z "${NODES[$1]:-}" ] || { kill "${NODES[$1]}" && wait "${NODES[$1]}"; }
+    set_timeout_options
     start_at "$1" kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" --password-file "$T/password" \
-        "${options[@]/#/--}" >>"$T/$1.log" 2>&1
+        "${TIMEOUT_OPTIONS[@]}" "${options[@]/#/--}" >>"$T/$1.log" 2>&1
     NODES[$1]=$STARTED_PID
 }
 

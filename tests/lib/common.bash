@@ -19,6 +19,8 @@
 . "${BASH_SOURCE[0]%/*}/cleanup.bash"
 # shellcheck source=tests/lib/environment.bash
 . "${BASH_SOURCE[0]%/*}/environment.bash"
+# shellcheck source=tests/lib/timeouts.bash
+. "${BASH_SOURCE[0]%/*}/timeouts.bash"
 
 export KV_BIN=${KV_BIN:-$KV_TOP/build/bin}
 
@@ -53,6 +55,8 @@ setup_kvfs() {
     trace_only_failures
     T=$BATS_TEST_TMPDIR
     export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH GIT_CONFIG_GLOBAL=$T/.gitconfig
+    export KV_ADDRESS_CACHE=$T/address-cache
+    tolerate_stalls
     # Ignore any store that setup_file has started.
     unset KV_STORE SERVER_PID KV_USER KV_TLS_CA_CERT_FILE KV_TLS_CERT_FILE KV_TLS_KEY_FILE
 }
@@ -87,11 +91,15 @@ wait_until() {
     done
 }
 
+# is_cache_worker PID: succeeds for the child in which a daemon saves its address cache. Only that process has a single
+# thread and blocks all real-time signals.
+is_cache_worker() { grep -qszE 'Threads:\s1\s.*SigBlk:\sfffffff' "/proc/$1/status"; }
+
 # kvfs_processes_of DIR: prints the pid and the parent of each kvfs that has DIR as an argument.
 kvfs_processes_of() {
     local pid
     for pid in $(processes_of "$T"); do
-        if grep -qszxF -- "$1" "/proc/$pid/cmdline"; then
+        if grep -qszxF -- "$1" "/proc/$pid/cmdline" && ! is_cache_worker "$pid"; then
             sed -nE 's/ \((mount\.)?kvfs\) . ([0-9]+) .*/ \2/p' "/proc/$pid/stat" 2>/dev/null || true
         fi
     done
@@ -124,6 +132,9 @@ all_threads_ended() { process_ended "$1" && ! grep -qsE '^Threads:\s([2-9]|..)' 
 
 # waits_for_mount PID: succeeds if the process is blocked in a FUSE request.
 waits_for_mount() { grep -q 'fuse\|request_wait' "/proc/$1/wchan"; }
+
+# Server options for a test that counts a mount's reads. A lease that ends in a stall costs further requests.
+LONG_LEASES=(--lease 5m --cache-lease 5m)
 
 # start_server [ARGUMENT...]: starts a node on $T/s.sock and waits until it is ready. Sets SERVER_PID and KV_STORE.
 start_server() {

@@ -34,4 +34,6 @@ unset CPPFLAGS CFLAGS LDFLAGS
 unset KV_STORE KV_USER KV_PASSWORD KV_SENTINEL_PASSWORD "${!KV_TLS_@}" REDISCLI_AUTH "${!ETCD_@}" "${!ETCDCTL_@}"
 unset KVFS_COPIES CREDENTIALS_DIRECTORY XDG_DATA_HOME
 unset XDG_CONFIG_HOME NOTIFY_SOCKET "${!CCACHE_@}"
+
+# Empty values disable the host's files. setup_kvfs gives each test its own address cache.
 export KV_CONFIG='' KV_ADDRESS_CACHE=''

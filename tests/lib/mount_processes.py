@@ -2,9 +2,15 @@
 `kvfs -f`, which is the keeper, or a wrapper such as unshare(1)."""
 import contextlib
 import os
+import re
 import select
 import signal
 from pathlib import Path
+
+
+def is_cache_worker(pid: int) -> bool:
+    """Recognizes the child in which a daemon saves its address cache, as common.bash does."""
+    return bool(re.search(r"Threads:\s1\s.*SigBlk:\sfffffff", Path(f"/proc/{pid}/status").read_text(), re.S))
 
 
 def find_all(pid: int, names: tuple[str, ...] = ("kvfs",)) -> list[int]:
@@ -12,7 +18,7 @@ def find_all(pid: int, names: tuple[str, ...] = ("kvfs",)) -> list[int]:
     found = []
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(") ")
-        if name in names and rest[0] not in "ZX":
+        if name in names and rest[0] not in "ZX" and not is_cache_worker(pid):
             found.append(pid)
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
             found += find_all(int(child), names)

@@ -35,7 +35,7 @@ configure_sentinel() {
     local name=$1
     shift
     printf '%s\n' "listen = {$(address_of "$name")}" "dir = \"$T/$name\"" "sentinels = {$SENTINELS}" \
-        "monitor cache {" "nodes = {$(address_of a)}" "$@" "}" >"$T/$name.conf"
+        "monitor cache {" "nodes = {$(address_of a)}" "$(down_after_line)" "$@" "}" >"$T/$name.conf"
 }
 
 # start_sentinel NAME...: starts the sentinels and waits until they are ready.

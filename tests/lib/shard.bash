@@ -27,18 +27,20 @@ setup_nodes() {
     PATH=$T/bin:$PATH
 }
 
-# tolerate_stalls: nodes that start from now on keep a replica in sync although a busy machine does not run it for a
-# while. A replica that exits is still removed at once, and the short lease keeps promotions fast.
-tolerate_stalls() { NODE_ARGUMENTS=(--replica-timeout 20s --primary-lease 300ms); }
+# If the sentinels exit during a switchover, the primary waits for them in proportion to its replica-timeout.
+may_wait_for_sentinels() {
+    [[ -n ${KV_TEST_REPLICA_TIMEOUT:-} || ${NODE_ARGUMENTS[*]:-} == *--replica-timeout* ]] || return 1
+    grep -qs 'watch this shard' "$T/$1.log"
+}
 
 teardown_nodes() {
     local name status=0
-    # If the sentinels exit during a switchover, the primary waits for them in proportion to its replica-timeout.
-    if [[ ${NODE_ARGUMENTS[*]:-} == *--replica-timeout* ]] && grep -qs 'watch this shard' "$T"/*.log; then
-        for name in "${!NODE_PID[@]}"; do kill_node "$name" || status=1; done
-    fi
     # Signal all nodes together, because a primary that switches over on shutdown waits for its successor.
     for name in "${!NODE_PID[@]}"; do kill -CONT "${NODE_PID[$name]}" && kill -TERM "${NODE_PID[$name]}"; done 2>/dev/null
+    for name in "${!NODE_PID[@]}"; do
+        may_wait_for_sentinels "$name" || continue
+        WAIT_S=2 wait_until process_ended "${NODE_PID[$name]}" >/dev/null || kill_node "$name" || status=1
+    done
     for name in "${!NODE_PID[@]}"; do end_node TERM "$name" || status=1; done
     for name in "${!NODE_PORT[@]}"; do
         echo "the log of $name:"
@@ -72,8 +74,9 @@ launch_node() {
     shift
     # Discard the previous run's output, so that its ready line is not mistaken for the new one.
     : >"$T/$name.out"
-    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:$port" "${new[@]}" "${NODE_ARGUMENTS[@]}" "$@" \
-        >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
+    set_timeout_options
+    "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:$port" "${new[@]}" "${TIMEOUT_OPTIONS[@]}" \
+        "${NODE_ARGUMENTS[@]}" "$@" >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
     NODE_PID[$name]=$!
 }
 

@@ -16,7 +16,7 @@ teardown() { teardown_shared; }
 # start_shared_mount [ARGUMENT...]: mounts the file's shared store; the arguments go to kvfs.
 start_shared_mount() {
     local T=$BATS_FILE_TMPDIR
-    export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH
+    export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH KV_ADDRESS_CACHE=$T/address-cache
     # If mounting is impossible, record the reason, because each test has to skip itself.
     export NOT_SHARED=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)}
     [ -z "$NOT_SHARED" ] || return 0

@@ -82,6 +82,7 @@ info_holds() { info_is "$1" "$2" true; }
 
 @test "a primary reports its replicas, and nodes and sentinels count switchovers and failovers" {
     is_long
+    use_product_timeouts
     start_monitored_shard
     wait_until info_is s1 '.sentinel | [.ready, .peers, .peers_up, .shards, .shards_down]' '[1,3,3,1,0]'
     on a failover "$(address_of b)"

@@ -113,6 +113,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
 
 @test "top shows a replica that lags because it is stopped" {
     is_long
+    use_product_timeouts
     start_store
     start_node b "${ACCESS[@]}" --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -131,6 +132,7 @@ status_has() { wait_until last_status_has "$1" || { tail -n 1 "$T/statuses" && r
 @test "top shows a replica that lags because its disk is slow" {
     is_long
     strace -o /dev/null true || skip "strace cannot trace here"
+    use_product_timeouts
     start_store --replica-timeout 30s
     start_node b "${ACCESS[@]}" --replica-timeout 30s --replica-of "$(address_of a)"
     wait_until in_sync a b

@@ -160,7 +160,7 @@ collectors_are() { [ "$(on a clients | grep -c status-page)" = "$1" ]; }
     done
     for name in a b c; do
         start_node $name "${HTTP[@]}" --members "${members#,}" --sentinel-port "$(reserve_ports 127.0.0.1)" \
-            --priority 0 --replica-timeout 3s
+            --priority 0 --replica-timeout 3s --primary-lease 3s
     done
     export KV_STORE=kv://${members#,}
     WAIT_S=60 wait_until status_is '[.shards[].members[].in_sync, .sentinels[].up] | length == 6 and all' "$(page_of a)"

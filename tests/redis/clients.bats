@@ -29,7 +29,7 @@ start_one_node() {
 
 start_with_sentinels() {
     setup_sentinel_addresses
-    tolerate_stalls
+    tolerate_stalls 20s
     # On a busy machine, the default could report a healthy replica as down.
     start_monitored_shard 'down-after = 10s'
     export KV_STORE=$SENTINEL_STORE

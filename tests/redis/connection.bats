@@ -53,6 +53,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/connection.py" "$1
 
 @test "writes to a replicated store are pipelined, and a replica serves only reads" {
     is_long
+    use_product_timeouts
     start_node a --replica-timeout 1m
     start_node b --replica-of "$(address_of a)" --replica-timeout 1m
     wait_until in_sync a b

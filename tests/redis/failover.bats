@@ -9,6 +9,7 @@ load ../lib/proxy
 
 setup() {
     setup_sentinels
+    use_product_timeouts
     declare -gA WRITER_PID=()
 }
 

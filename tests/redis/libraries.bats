@@ -26,8 +26,8 @@ lacks_records() {
 @test "locks, counters and a rate limiter of five libraries stay exact through a failover" {
     is_long
     needs_libraries
-    tolerate_stalls
-    start_monitored_shard 'down-after = 2s'
+    tolerate_stalls 20s
+    start_monitored_shard
     start_proxy p "$SENTINEL_STORE"
     start_libraries proxy "$(address_of p)"
     start_libraries sentinel "$SENTINELS"

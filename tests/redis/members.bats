@@ -24,7 +24,7 @@ has_three_members_and_sentinels() {
 # With these settings, node a remains the primary although a busy machine does not run it for a while.
 form_store() {
     local name members=
-    NODE_ARGUMENTS=(--priority 0 --replica-timeout 5s)
+    NODE_ARGUMENTS=(--priority 0 --primary-lease 5s)
     for name in a b c; do
         NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
         members+=,127.0.0.1:${NODE_PORT[$name]}

@@ -49,8 +49,8 @@ check() { timeout 300 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/removal.py" "$2" "
 @test "removing a million keys causes no failover" {
     is_long
     # With the sanitizers, even the MSETs that create the keys take longer than the default down-after.
-    [ -z "${SAN:-}" ] || tolerate_stalls
-    start_monitored_shard ${SAN:+'down-after = 10s'}
+    if [ -n "${SAN:-}" ]; then tolerate_stalls 20s 10s; else use_product_timeouts; fi
+    start_monitored_shard
     check a million
     is_primary a
 }

@@ -216,6 +216,7 @@ check() { timeout 120 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/script_checks.py" 
 # The primary's lease outlasts the pauses of a busy machine. The scripts together take longer than that lease.
 @test "endless scripts cause no failover" {
     is_long
+    use_product_timeouts
     NODE_ARGUMENTS=(--replica-timeout 2500ms)
     start_monitored_shard
     start_proxy p --timeout 3m "$SENTINEL_STORE"

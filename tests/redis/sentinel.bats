@@ -124,7 +124,8 @@ EOF
     start_node b "${access[@]}"
     printf '%s\n' "listen = {$(address_of s1)}" "dir = \"$T/s1\"" "sentinels = {$(address_of s1)}" \
         "password-file = \"$T/password\"" "users-file = \"$T/users\"" "tls-cert-file = \"$T/$SENTINEL_HOST.pem\"" \
-        "tls-ca-cert-file = \"$T/ca.crt\"" 'tls-auth-clients = no' "monitor cache { nodes = {$(address_of b)} }" >"$T/s1.conf"
+        "tls-ca-cert-file = \"$T/ca.crt\"" 'tls-auth-clients = no' \
+        "monitor cache { nodes = {$(address_of b)} $(down_after_line) }" >"$T/s1.conf"
     start_node a "${access[@]}" --replica-of "$(address_of b)" --sentinel "$T/s1.conf"
     use_redis_at "$(address_of s1)"
     tls=(--tls --cacert "$T/ca.crt")

@@ -474,7 +474,7 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     use_release 5eb34997
     local cache=(--maxmemory-policy allkeys-lru) dir
     KV_BIN=$NEW_BIN PATH=$NEW_BIN:$PATH
-    tolerate_stalls
+    tolerate_stalls 20s
     start_node a "${cache[@]}"
     KV_STORE=kv://$(address_of a)
     export KV_STORE
@@ -535,7 +535,7 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
     [ -z "$SAN" ] || skip "a sanitizer has an allocator of its own"
     use_release b4058765
     local batch=100 node keys
-    tolerate_stalls
+    tolerate_stalls 20s
     start_node a --maxmemory 1M
     # With a name of 5 bytes and a value of 85, the inode of b4058765 fills a size class.
     while printf "%s $(printf '%085d' 0)\n" "dir/$batch"{00..99} | xargs on a mset; do
@@ -560,7 +560,7 @@ start_old_replica() { KV_BIN=$OLD_BIN start_node n1b --replica-of "$(address_of 
 
 @test "a replica of b4058765 follows a script's undeclared keys, and a key that becomes a file again" {
     use_release b4058765
-    tolerate_stalls
+    tolerate_stalls 20s
     start_node a
     use_redis_at "$(address_of a)"
     is OK rcli mset one 1 one/lock v two 2 two/lock v

@@ -11,6 +11,7 @@ load ../lib/slow_disk
 setup() {
     is_long
     setup_sentinels
+    use_product_timeouts
     make_slow_disk
     printf '#!/bin/sh\nexec kv -s "%s" --timeout 60s "$@"\n' "$SENTINEL_STORE" >"$T/bin/store"
     chmod +x "$T/bin/store"

@@ -11,8 +11,6 @@ load ../lib/cluster
 setup() {
     setup_nodes
     is_long
-    tolerate_stalls
-    export KV_ADDRESS_CACHE=$T/addresses
 }
 
 start_pair() {

@@ -24,8 +24,9 @@ teardown() {
 
 start_named() {
     : >"$T/$1.out"
+    set_timeout_options
     kvcored --dir "$T/$1" --listen "0.0.0.0:${NODE_PORT[$1]}" --tls-cert-file "$T/$1.test.pem" \
-        --tls-ca-cert-file "$T/ca.crt" "${@:2}" >"$T/$1.out" 2>>"$T/$1.log" </dev/null 3>&- &
+        --tls-ca-cert-file "$T/ca.crt" "${TIMEOUT_OPTIONS[@]}" "${@:2}" >"$T/$1.out" 2>>"$T/$1.log" </dev/null 3>&- &
     NODE_PID[$1]=$!
     wait_until node_is_ready "$1"
 }

@@ -55,7 +55,6 @@ is_refused_as_clone() {
 }
 
 @test "a clone of a primary or a replica exits without affecting the shard" {
-    tolerate_stalls
     start_pair
     on a set key value
     for original in a b; do
@@ -135,6 +134,7 @@ is_refused_as_clone() {
 
 @test "an old image of an in-sync replica is not elected" {
     is_long
+    use_product_timeouts
     start_pair
     start_sentinels
     wait_until shard_is_healthy 2 s1 s2 s3

@@ -31,8 +31,9 @@ start_daemon() {
 
 # start_dual NAME ARGUMENT...: starts a node on [::]. A restarted node keeps its port.
 start_dual() {
+    set_timeout_options
     start_daemon "$1" kvcored --dir "$1" --listen "[::]:${NODE_PORT[$1]:-0}" --password-file password \
-        "${NODE_ARGUMENTS[@]}" "${@:2}"
+        "${TIMEOUT_OPTIONS[@]}" "${NODE_ARGUMENTS[@]}" "${@:2}"
 }
 
 serves_both_families() { kv -s "kv://127.0.0.1:$1" ping && kv -s "kv://[::1]:$1" ping; }
@@ -68,7 +69,6 @@ use_tls() {
 }
 
 @test "members on [::] that connect by IPv4 replicate and switch over with TLS" {
-    tolerate_stalls
     use_tls
     start_dual a "${TLS[@]}"
     start_dual b "${TLS[@]}" --replica-of "$(address_of a)"

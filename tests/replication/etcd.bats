@@ -69,7 +69,7 @@ etcd_has_watch() { [ "$(curl -s --noproxy '*' "$ETCD/metrics" | sed -n 's/^etcd_
     start_node a
     start_node b --replica-of "$(address_of a)"
     start_etcd_sentinel 'etcd-user = kvfs' "etcd-password-file = \"$T/password\"" \
-        "monitor cache { nodes = {$(address_of a)} }"
+        "monitor cache { nodes = {$(address_of a)} $(down_after_line) }"
     wait_until shard_is_healthy 2 s1
     enable_auth
     kv -s "kv://$SENTINELS" sentinel add "$(address_of s2)"

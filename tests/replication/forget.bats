@@ -5,10 +5,7 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 
-setup() {
-    setup_nodes
-    tolerate_stalls
-}
+setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
@@ -42,7 +39,7 @@ start_with_quorum_of_two() {
 
 @test "a primary that has lost its quorum accepts other members and settings only after promote --force" {
     is_long
-    NODE_ARGUMENTS=()
+    use_product_timeouts
     start_with_quorum_of_two
     kill_node b
     kill_node c

@@ -36,6 +36,7 @@ teardown() {
 
 @test "min-in-sync can be raised, and lowered while a member is down" {
     is_long
+    use_product_timeouts
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b

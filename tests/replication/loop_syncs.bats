@@ -22,7 +22,7 @@ start() { with_disk "$1" start_node "$@"; }
 
 # start_pair [ARGUMENT...]: the arguments are for the primary.
 start_pair() {
-    tolerate_stalls
+    tolerate_stalls 20s
     start a "$@"
     on a set key 1
     start b --replica-of "$(address_of a)"

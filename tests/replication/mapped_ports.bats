@@ -39,7 +39,8 @@ start_forwarder() {
 # start_container NUMBER [ARGUMENT...]: starts the node nNUMBER.
 start_container() {
     : >"$T/n$1.out"
-    kvcored --dir "$T/n$1" --listen "127.0.1.$1" --announce "127.0.0.1:800$1" "${@:2}" \
+    set_timeout_options
+    kvcored --dir "$T/n$1" --listen "127.0.1.$1" --announce "127.0.0.1:800$1" "${TIMEOUT_OPTIONS[@]}" "${@:2}" \
         >"$T/n$1.out" 2>>"$T/n$1.log" </dev/null 3>&- &
     NODE_PID[n$1]=$! NODE_PORT[n$1]=800$1
     echo "127.0.0.1:800$1" >"$T/n$1.address"

@@ -18,7 +18,6 @@ choose_ports() {
 }
 
 @test "failover, replicaof and forget accept a host name for a member that is listed by IP address" {
-    tolerate_stalls
     start_node a
     exits 4 'is this node itself' on a replicaof "$(name_of a)"
     start_node b --replica-of "$(name_of a)"
@@ -49,7 +48,6 @@ choose_ports() {
 }
 
 @test "a replica is listed by its listening address, not by its source address" {
-    tolerate_stalls
     start_node a
     kvcored --dir "$T/b" --listen 127.0.0.2:0 --replica-of "$(address_of a)" >"$T/b.out" 2>"$T/b.log" </dev/null 3>&- &
     NODE_PID[b]=$!

@@ -28,7 +28,8 @@ node() {
     local name=$1
     shift
     rm -f "$T/s.sock"
-    start_server --listen "${AT[$name]:-127.0.0.1:$(reserve_ports 127.0.0.1)}" --dir "$T/$name" "$@"
+    set_timeout_options
+    start_server --listen "${AT[$name]:-127.0.0.1:$(reserve_ports 127.0.0.1)}" --dir "$T/$name" "${TIMEOUT_OPTIONS[@]}" "$@"
     AT[$name]=$(tcp_address)
     AT[$name]=${AT[$name]#kv://}
     PID[$name]=$SERVER_PID
@@ -92,6 +93,7 @@ pair() {
 }
 
 @test "a switchover fails without waiting for its timeout if the replica is unresponsive" {
+    use_product_timeouts
     pair
     kill -STOP "${PID[second]}"
     exits 4 'has not caught up yet, or does not reply' kv -s "kv://${AT[first]}" --timeout 600s failover
@@ -151,6 +153,7 @@ forgets() { at "$1" replicas --json | jq -en --arg address "$2" 'input | all(.ad
 }
 
 @test "a restarted old primary does not undo the writes of the promoted replica" {
+    use_product_timeouts
     pair
     node third --replica-of "${AT[first]}"
     wait_until in_sync first 3
@@ -167,6 +170,7 @@ forgets() { at "$1" replicas --json | jq -en --arg address "$2" 'input | all(.ad
 }
 
 @test "a replica switches from a stalled primary to the promoted one" {
+    use_product_timeouts
     pair
     node third --replica-of "${AT[first]}"
     wait_until in_sync first 3

@@ -44,6 +44,7 @@ not_ready() {
 
 @test "members are ready only while they have each other" {
     is_long
+    use_product_timeouts
     start_node a --min-in-sync 2 "${HTTP[@]}"
     start_node b --replica-of "$(address_of a)" "${HTTP[@]}"
     wait_until ready b

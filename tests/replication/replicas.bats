@@ -5,10 +5,7 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 
-setup() {
-    setup_nodes
-    tolerate_stalls
-}
+setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
@@ -106,7 +103,7 @@ outpaces_periodic_sync() {
 }
 
 @test "a paused replica delays writes only briefly" {
-    NODE_ARGUMENTS=()
+    use_product_timeouts
     start_shard a b
     kill -STOP "${NODE_PID[b]}"
     is 2 on a incr counter 2
@@ -119,7 +116,7 @@ outpaces_periodic_sync() {
 is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 
 @test "an unresponsive replica leaves the in-sync set, even without a write since the first snapshot" {
-    NODE_ARGUMENTS=()
+    use_product_timeouts
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -138,7 +135,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 
 @test "kv suggests the next step when the primary is unresponsive or dead" {
     is_long
-    NODE_ARGUMENTS=()
+    use_product_timeouts
     start_shard a b
     kill -STOP "${NODE_PID[a]}"
     exits 3 'restart it, or .* promote' on b --timeout 1s get key
@@ -194,7 +191,7 @@ raw_client.RawClient(sys.argv[1]).call("set", "key", "value")' "kv://$(address_o
 
 @test "with min-in-sync 2 a primary serves no writes or reads until its replica returns" {
     is_long
-    NODE_ARGUMENTS=()
+    use_product_timeouts
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b

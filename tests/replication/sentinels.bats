@@ -10,6 +10,7 @@ load ../lib/tracer
 # `store COMMAND...` runs kv with the addresses of all nodes.
 setup() {
     setup_sentinels
+    use_product_timeouts
     printf '#!/bin/sh\nexec kv -s "kv://$(cat "%s"/[abc].address | paste -sd,)" --timeout 20s "$@"\n' "$T" >"$T/bin/store"
     chmod +x "$T/bin/store"
 }

@@ -8,7 +8,10 @@ load ../lib/shard
 load ../lib/sentinel
 load ../lib/cluster
 
-setup() { setup_sentinels; }
+setup() {
+    setup_sentinels
+    use_product_timeouts
+}
 
 teardown() { teardown_sentinels; }
 

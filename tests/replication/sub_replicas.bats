@@ -5,10 +5,7 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 
-setup() {
-    setup_nodes
-    tolerate_stalls
-}
+setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 

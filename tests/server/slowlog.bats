@@ -120,6 +120,7 @@ stop_caching_mount() {
 
 @test "a write waits for the disk, or for a stopped replica" {
     is_long
+    use_product_timeouts
     start_a --slowlog-threshold 0 --slowlog-max-len 4096 --replica-timeout 60s
     kv --durability synced set on/disk x
     logged '.key == "on/disk" and .disk_us > 0 and .replica_us == 0'
@@ -134,6 +135,7 @@ stop_caching_mount() {
 
 @test "a primary without its lease still lists its clients" {
     is_long
+    use_product_timeouts
     start_a --replica-timeout 60s
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b

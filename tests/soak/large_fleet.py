@@ -404,6 +404,7 @@ class Fleet:
 
 def soak(options, results):
     with tempfile.TemporaryDirectory(prefix="kvfs-fleet.") as workdir, contextlib.ExitStack() as cleanup:
+        os.environ["KV_ADDRESS_CACHE"] = f"{workdir}/address-cache"
         store = Store(Path(workdir), options.logs, cleanup)
         store.fill(options.real_mounts + 1)  # the last counter is for the trial power
         fleet = Fleet(store, options, results)

@@ -191,7 +191,6 @@ resumes_on_release() {
 }
 
 @test "a successor finds a member that the address does not list" {
-    tolerate_stalls
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b

@@ -30,6 +30,7 @@ find_primary() {
 
 @test "git, sqlite3 and a compiler produce correct results through five consecutive failovers" {
     local name signal
+    use_product_timeouts
     start_monitored_shard
     mount_kvfs "$SENTINEL_STORE" "$M"
     for name in commit insert compile; do start_worker $name; done

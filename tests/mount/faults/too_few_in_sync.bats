@@ -6,7 +6,10 @@ load ../../lib/expect
 load ../../lib/shard
 load ../../lib/sentinel
 
-setup() { setup_sentinels; }
+setup() {
+    setup_sentinels
+    use_product_timeouts
+}
 
 teardown() {
     cd / && umount_all

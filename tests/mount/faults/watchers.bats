@@ -70,7 +70,6 @@ resume() { kill -CONT "$PAUSED" && PAUSED=; }
 
 @test "watchers follow the changes across failovers" {
     local primary=a replica=b
-    tolerate_stalls
     NODE_ARGUMENTS+=("${SHORT_LEASE[@]}")
     start_node a
     start_node b --replica-of "$(address_of a)"

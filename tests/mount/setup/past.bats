@@ -119,7 +119,6 @@ history_starts_later() { [ "$(persistence_field a history_index)" -gt 0 ]; }
 @test "primaries and replicas show their part of a spread directory, and no partial migration" {
     is_long
     needs_mount
-    tolerate_stalls
     CLUSTER_OPTIONS=--empty start_cluster 2 1
     random_file "$T/value" 20000 # the migration needs more than one batch
     for name in {10..29}; do kv set "dir/$name" <"$T/value"; done

@@ -89,6 +89,7 @@ are_coherent() {
 }
 
 @test "a mount through a proxy follows a switchover and the failover of a stopped primary" {
+    use_product_timeouts
     start_node a --lease 2s
     start_node b --lease 2s --replica-of "$(address_of a)"
     wait_until in_sync a b

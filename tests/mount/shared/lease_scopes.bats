@@ -91,6 +91,7 @@ write_outside_scope() {
 }
 
 @test "an idle mount switches from a stopped primary to the new primary immediately" {
+    use_product_timeouts
     start_shard --lease 600s --cache-lease 600s # lease renewals are too rare to detect the unresponsive primary
     kill -STOP "${NODE_PID[a]}"
     promote
