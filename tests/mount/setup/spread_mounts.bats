@@ -98,11 +98,11 @@ child_of() { key_of "$2" "$1/c"; }
 }
 
 @test "a spread directory costs the same requests as an ordinary one" {
-    start_cluster 3
-    start_proxy p "$KV_STORE"
+    start_cluster 3 0 "${LONG_LEASES[@]}"
     kv mkdir plain spread plain-keys spread-keys
     kv cluster spread -q spread
     kv cluster spread -q spread-keys
+    start_proxy p "$KV_STORE" # with an older slot map, it would be redirected
     mount_kvfs "$KV_STORE" "$M"
     run_case costs "$M" "kv://$(address_of p)" "kv://$(address_of n1a)" "kv://$(address_of n2a)" "kv://$(address_of n3a)"
 }

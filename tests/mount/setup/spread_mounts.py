@@ -92,25 +92,23 @@ def costs(mount, proxy, *addresses):
             os.stat(f"{mount}/{name}")
             os.stat(f"{mount}/{directory}")
             os.unlink(f"{mount}/{name}")
-        # A new name in the mount's directory would cost the mount a stat in the next attempt.
+        # A new name in the mount's directory would cost the mount a stat in the next pass.
         for name in (f"{directory}-keys/{prefix}{i}" for i in range(30)):
             client.call("set", name, "value")
             client.call("get", name)
 
-    def cost(directory, attempt):
+    def cost(directory, prefix):
         os.listdir(f"{mount}/{directory}")
         before = requests()
-        work(directory, f"f{attempt}-")
+        work(directory, prefix)
         return requests() - before
 
-    # The first attempt fills the caches and updates the proxy's slot map. A stall can end a lease in any attempt.
-    deadline = time.monotonic() + 30
-    for attempt in itertools.count():
-        plain, spread = cost("plain", attempt), cost("spread", attempt)
-        print(plain, spread)
-        if plain == spread and spread["create"] == spread["get"] == spread["set"] == 30 and not spread["stat"]:
-            return
-        assert time.monotonic() < deadline, "the costs differ"
+    for directory in "plain", "spread":
+        cost(directory, "warm")  # fills the mount's caches
+        counts = cost(directory, "new")
+        assert all(counts[op] == 30 for op in ("create", "unlink", "get", "set")), (directory, counts)
+        # The simulators have the exact counts. Here, a request for each file would be a fault.
+        assert sum(counts[op] for op in ("stat", "write", "read", "getxattr")) < 10, (directory, counts)
 
 
 def races(key, *proxies):

@@ -13,7 +13,7 @@ has_more_stats() { (($(requests stat) > $1)); }
 # check_metadata_changes OPTIONS [open]: only a change of the data makes a mount with these options read again.
 check_metadata_changes() {
     local change before
-    start_server
+    start_server "${LONG_LEASES[@]}"
     mount_kvfs "$KV_STORE" "$T/a"
     mount_kvfs "$KV_STORE" "$T/b" -o "$1"
     cd "$T"

@@ -21,17 +21,15 @@ load ../../lib/expect
     [ "$status" -eq 0 ]
 }
 
-@test "a reader gets a chain of only entries with one request, under leases" {
-    local M=$T/mnt before
+# tests/sim/mount/mount_costs.c checks that the chain takes one request.
+@test "a reader gets a chain of only entries under leases" {
+    local M=$T/mnt
     start_server
     kv mset top/first 1 top/a/x/y/file old top/b/x/y/file old top/c/x/y/file old
     mount_kvfs "$KV_STORE" "$M"
-    requests() { kv info calls | awk -F: '/^(stat|read|getxattr):/ { sum += $2 } END { print sum }'; }
     read -r -N1 <"$M/top/first"
-    before=$(requests)
     read -r -N3 <"$M/top/a/x/y/file"
     [ "$REPLY" = old ]
-    [ "$(requests)" -eq $((before + 1)) ]
     [ -d "$M/top/b" ]
     [ -d "$M/top/c" ]
     kv set top/b/x/y/file new

@@ -19,7 +19,7 @@ set_files() {
 }
 
 @test "reading 500 small files takes few requests: just written, cold, and again" {
-    start_server
+    start_server "${LONG_LEASES[@]}"
     mount_kvfs "$KV_STORE" "$T/writer"
     mount_kvfs "$KV_STORE" "$T/reader"
     mount_kvfs "$KV_STORE" "$T/old"
@@ -27,7 +27,7 @@ set_files() {
 }
 
 @test "ls -l, find and stat fetch no values above 4 KiB, but a reader gets them with its lookups" {
-    start_server
+    start_server "${LONG_LEASES[@]}"
     M=$T/mnt
     set_files dir 40 5000
     for dir in a b c; do set_files $dir 2 5000; done
@@ -43,7 +43,7 @@ set_files() {
 }
 
 @test "cache-size bounds the cached values, and O_DIRECT and locked reads bypass them" {
-    start_server
+    start_server "${LONG_LEASES[@]}"
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M" -o cache-size=4k
     for i in {1..10}; do printf %01000d "$i" >"$M/$i"; done
@@ -66,7 +66,7 @@ has_reported() { [ "$(requests exists)" -ge 1 ]; }
 
 @test "a file that is read ahead counts as used only if a program reads it" {
     is_long
-    start_server --maxmemory 8M --maxmemory-policy allkeys-lru
+    start_server "${LONG_LEASES[@]}" --maxmemory 8M --maxmemory-policy allkeys-lru
     M=$T/mnt
     set_files dir 30 20000
     for i in {1..6}; do set_files "before$i" 25 20000; done
@@ -87,7 +87,7 @@ has_reported() { [ "$(requests exists)" -ge 1 ]; }
 
 @test "20,000 files are read in sorted order with few requests, and again with none" {
     is_long
-    start_server
+    start_server "${LONG_LEASES[@]}"
     M=$T/mnt
     seq -f 'dir/%g' 20000 | sed p | xargs -n 2000 kv mset >/dev/null
     mount_kvfs "$KV_STORE" "$M"

@@ -8,7 +8,7 @@ requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
 
 @test "create, write, rename and unlink each cost one request" {
     local operation lookups=10
-    start_server
+    start_server "${LONG_LEASES[@]}"
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
     mkdir "$M/dir"

@@ -246,6 +246,8 @@ static void run_to_end(struct bytes key, bool undoes)
     sim_await(operator_is_done, "a shard does not get the map of `kv cluster spread`");
 }
 
+void commands_spread(struct bytes key) { run_to_end(key, false); }
+
 void commands_run_last(void)
 {
     if (sim_below(2)) {

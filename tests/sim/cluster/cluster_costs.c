@@ -34,18 +34,23 @@ static struct kv_ref key_of(unsigned number, char name[16])
     return kv_ref_key(bytes_make(name, (size_t)snprintf(name, 16, "key%u", number)));
 }
 
-static void call_sync(enum kv_op op, unsigned number, unsigned other)
+static void submit_and_wait(const struct kv_request *request)
 {
-    char names[2][16];
     struct actor *user = cluster.users;
-    const struct kv_request request = {
-        .op = op, .inode = key_of(number, names[0]), .target = key_of(other, names[1]), .value = bytes_of("value")};
     user->is_busy = true;
     user->pending = (struct kv_call){.on_reply = on_reply};
-    CHECK(!backend_submit(client_backend(user->client), &request, &user->pending));
+    CHECK(!backend_submit(client_backend(user->client), request, &user->pending));
     for (int64_t end_ms = cluster.now_ms + SIM_LEASE_MS; user->is_busy; sim_run(1))
         CHECK(cluster.now_ms < end_ms && !sim_has_failed());
     CHECK(last_error == 0);
+}
+
+static void call_sync(enum kv_op op, unsigned number, unsigned other)
+{
+    char names[2][16];
+    const struct kv_request request = {
+        .op = op, .inode = key_of(number, names[0]), .target = key_of(other, names[1]), .value = bytes_of("value")};
+    submit_and_wait(&request);
 }
 
 static unsigned slot_of(unsigned number)
@@ -114,4 +119,40 @@ void cluster_sim_measure(unsigned shards, struct cluster_costs *ret_costs)
     sim_end();
     costs.client_bytes = router_bytes;
     *ret_costs = costs;
+}
+
+static void use_keys(unsigned first, unsigned count)
+{
+    static const enum kv_op ops[] = {KV_OP_SET, KV_OP_GET, KV_OP_STAT, KV_OP_UNLINK};
+    char key[32];
+    for (unsigned number = first; number < first + count; number++) {
+        snprintf(key, sizeof key, "dir/%u", number);
+        for (size_t i = 0; i < sizeof ops / sizeof *ops; i++)
+            submit_and_wait(&(struct kv_request){.op = ops[i], .inode = kv_ref_key(bytes_of(key))});
+    }
+}
+
+uint64_t cluster_sim_count_messages(unsigned keys, bool is_spread)
+{
+    enum { SHARDS = 3 };
+    sim_begin(1, CLUSTER_NO_BUG, false);
+    cluster.is_measuring = true;
+    for (unsigned number = 1; number <= SHARDS; number++)
+        sim_shard_new(number);
+    operator_bootstrap(SHARDS);
+    sim_run(SIM_LEASE_MS);
+    user_open(cluster.users, 0, false);
+    submit_and_wait(&(struct kv_request){.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("dir/first"))});
+    if (is_spread)
+        commands_spread(bytes_of("dir"));
+    CHECK(cluster.map->spreads.count == is_spread);
+    sim_run(SIM_LEASE_MS);
+    use_keys(0, keys); /* the client connects to each shard, and gets the new map */
+
+    uint64_t before = cluster.result.counts.messages;
+    use_keys(keys, keys);
+    uint64_t count = cluster.result.counts.messages - before;
+    CHECK(!sim_has_failed());
+    sim_end();
+    return count;
 }

@@ -307,6 +307,8 @@ void commands_start_one(void);
 bool commands_are_idle(void);
 /* Spreads one more directory or undoes all, and reports a violation unless that succeeds. */
 void commands_run_last(void);
+/* Spreads this directory, and reports a violation unless that succeeds. */
+void commands_spread(struct bytes key);
 
 /* --- cluster_bugs.c --- */
 

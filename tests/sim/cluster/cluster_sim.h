@@ -193,4 +193,8 @@ struct cluster_costs {
 
 void cluster_sim_measure(unsigned shards, struct cluster_costs *ret_costs);
 
+/* Returns the messages, including replies, with which a client sets, gets, stats and unlinks `keys` new keys in one
+ * directory of a cluster of three shards. */
+uint64_t cluster_sim_count_messages(unsigned keys, bool is_spread);
+
 #endif

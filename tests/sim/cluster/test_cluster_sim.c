@@ -131,12 +131,23 @@ static void messages_do_not_grow_with_the_cluster(void **state)
     assert_true(large.idle_messages < 1.5 * small.idle_messages);
 }
 
+static void spread_directory_costs_no_further_message(void **state)
+{
+    enum { KEYS = 30, CALLS = 4 * KEYS };
+    (void)state;
+    assert_int_equal(cluster_sim_count_messages(KEYS, false), 2 * CALLS);
+    assert_int_equal(cluster_sim_count_messages(KEYS, true), 2 * CALLS);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_cluster_behaves_as_one_store),          cmocka_unit_test(seeds_of_rare_races_pass),
-        cmocka_unit_test(bugs_in_the_resending_code_are_detected), cmocka_unit_test(every_injected_bug_is_detected),
+        cmocka_unit_test(a_cluster_behaves_as_one_store),
+        cmocka_unit_test(seeds_of_rare_races_pass),
+        cmocka_unit_test(bugs_in_the_resending_code_are_detected),
+        cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(messages_do_not_grow_with_the_cluster),
+        cmocka_unit_test(spread_directory_costs_no_further_message),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

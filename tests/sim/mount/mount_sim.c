@@ -1,6 +1,7 @@
 #include "tests/sim/mount/mount_sim.h"
 
 #include "tests/sim/mount/mount_cache_lease.h"
+#include "tests/sim/mount/mount_costs.h"
 #include "tests/sim/mount/mount_lazy_times.h"
 #include "tests/sim/mount/mount_power.h"
 #include "tests/sim/mount/mount_prefetch.h"
@@ -60,6 +61,8 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         takeover_run();
     else if (options->workload == WORKLOAD_PREFETCH)
         prefetch_run();
+    else if (options->workload == WORKLOAD_COSTS)
+        costs_run();
     else if (options->workload == WORKLOAD_TIMED_NAMES)
         timed_names_run();
     else

@@ -42,7 +42,8 @@
     X(NOTIFY, "notify")           /* see mount_notify.h */                                                             \
     X(PREFETCH, "prefetch")       /* see mount_prefetch.h; always has a server */                                      \
     X(TIMED_NAMES, "timed-names") /* see mount_timed_names.h; always has a server */                                   \
-    X(DOWNLOADS, "downloads")     /* sequential reads of a file of many blocks, so that the mounts read ahead */
+    X(DOWNLOADS, "downloads")     /* sequential reads of a file of many blocks, so that the mounts read ahead */       \
+    X(COSTS, "costs")             /* see mount_costs.h; always has a server */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
 #define MOUNT_SETTING_LIST(X)                                                                                          \
