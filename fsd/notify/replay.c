@@ -1,6 +1,8 @@
 #include "fsd/notify/replay.h"
 
+#include "fsd/coherence/deferred_requests.h"
 #include "fsd/keeper/journal.h"
+#include "fsd/request/call.h"
 #include "fsd/state/subdir.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
@@ -10,6 +12,7 @@
 #include "kvcore/os/random.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 static void on_timer(uv_timer_t *timer);
 
@@ -72,9 +75,9 @@ static void start_due_scan(struct replay *replay)
     scan->is_attrib_due = scan->is_verify_due = false;
 }
 
-static bool is_covered(const struct replay_scan *scan, struct bytes path)
+static bool is_covered(struct bytes dirs, struct bytes path)
 {
-    for (const char *dir = NULL; (dir = string_list_next(buf_bytes(&scan->paths), dir));)
+    for (const char *dir = NULL; (dir = string_list_next(dirs, dir));)
         if (subdir_strip(bytes_of(dir), &(struct bytes){path.data, path.len}))
             return true;
     return false;
@@ -93,7 +96,7 @@ static void continue_scan(struct replay *replay)
     if (!fs_kernel_has_inode(replay->fs, id))
         return;
     struct bytes path = replay_names_find_path(replay->fs, id, text);
-    if (!path.data || is_covered(scan, path))
+    if (!path.data || is_covered(buf_bytes(&scan->paths), path))
         replay_queue_add(&replay->background,
                          (struct replay_target){path.data ? scan->kind : REPLAY_SELF, .id = id, .path = path});
 }
@@ -152,6 +155,8 @@ static const char *describe_failure(int error)
 
 static void finish_step(struct replay *replay, struct replay_step *step, int error)
 {
+    if (step->target.is_dir)
+        deferred_requests_wake(replay->fs, DEFERRED_REPLAY_WAIT);
     if (replay_queue_finish(replay->origin, step, classify(&step->target, error)))
         return;
     replay->failures++;
@@ -215,7 +220,7 @@ static void on_worked(uv_work_t *work, int status)
     (void)status;
     replay->step = NULL;
     if (!replay->is_running) {
-        hash_set_free(&replay->gate.mounted);
+        replay_gate_close(&replay->gate);
         free(step);
         return;
     }
@@ -299,6 +304,7 @@ static void on_timer(uv_timer_t *timer)
 static void on_event(struct change_feed *feed, const struct event *event, bool is_own)
 {
     struct replay *replay = container_of(feed, struct replay, feed);
+    replay->received_ns = MAX(replay->received_ns, (int64_t)event->time_ns);
     replay_queue_add_event(&replay->queue, event, is_own);
 }
 
@@ -306,7 +312,24 @@ static void on_feed_reply(struct change_feed *feed, bool has_gap)
 {
     struct replay *replay = container_of(feed, struct replay, feed);
     replay->scan.is_attrib_due |= has_gap;
+    if (has_gap) /* no event of an earlier change follows */
+        replay->received_ns = fs_store_time_ns(replay->fs, ROOT_ID);
+    deferred_requests_wake(replay->fs, DEFERRED_REPLAY_WAIT);
     schedule(replay, 0);
+}
+
+bool replay_expects_dir_event(const struct replay *replay, uint64_t id, int64_t changed_ns)
+{
+    const struct replay_step *current = replay->step ? replay->step : replay->searcher;
+    if (current && replay_target_may_add_dir(&current->target, id))
+        return true;
+    if (replay_queue_may_add_dir(&replay->queue, id))
+        return true;
+    if (changed_ns <= replay->received_ns)
+        return false;
+    replay_path_text text;
+    struct bytes path = replay_names_find_path(replay->fs, id, text);
+    return path.data && is_covered(replay->feed.prefixes, path);
 }
 
 void replay_on_unlinked(struct fs *fs, uint64_t id)
@@ -385,8 +408,9 @@ void replay_close(struct fs *fs)
     replay_queue_clear(&replay->background);
     change_feed_close(&replay->feed);
     own_writes_close(&replay->own_writes);
+    new_dirs_close(&fs->new_dirs);
     if (!replay->step) /* otherwise the worker may be using it */
-        hash_set_free(&replay->gate.mounted);
+        replay_gate_close(&replay->gate);
     buf_close(&replay->scan.ids);
     buf_close(&replay->scan.paths);
     buf_close(&replay->scan.due_paths);

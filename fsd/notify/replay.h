@@ -51,6 +51,7 @@ struct replay {
     struct fs *fs;
     bool is_running, is_paused;
     bool awaits_notifier;
+    int64_t received_ns;          /* the feed has reached this time, on the store's clock */
     struct replay_queue *origin;  /* of the step that runs or searches */
     struct replay_step *searcher; /* the step that waits for the path of `gate.worker.lost_dir`, or NULL */
     struct kv_call search;
@@ -70,6 +71,9 @@ void replay_pause(struct fs *fs, bool is_paused);
 void replay_stop(struct fs *fs);
 /* Call this after the backend has been closed. */
 void replay_close(struct fs *fs);
+
+/* Returns whether the event of a directory's name may be still to come. `changed_ns` is that directory's ctime. */
+bool replay_expects_dir_event(const struct replay *replay, uint64_t id, int64_t changed_ns);
 
 /* Call this when another client has removed the last link of an inode that the kernel has. */
 void replay_on_unlinked(struct fs *fs, uint64_t id);

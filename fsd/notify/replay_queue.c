@@ -84,6 +84,15 @@ void replay_queue_add_first(struct replay_queue *queue, struct replay_target tar
     insert(queue, TAILQ_FIRST(&queue->steps), target);
 }
 
+bool replay_queue_may_add_dir(const struct replay_queue *queue, uint64_t id)
+{
+    const struct replay_step *step;
+    TAILQ_FOREACH(step, &queue->steps, link)
+        if (replay_target_may_add_dir(&step->target, id))
+            return true;
+    return false;
+}
+
 struct replay_step *replay_queue_take(struct replay_queue *queue)
 {
     struct replay_step *step = TAILQ_FIRST(&queue->steps);

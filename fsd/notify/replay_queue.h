@@ -66,6 +66,14 @@ static inline bool replay_target_adds(const struct replay_target *target, enum r
     return target->kind == (name == REPLAY_FIRST_NAME ? REPLAY_CREATE : REPLAY_MOVE);
 }
 
+/* Returns whether the step may give this directory a name. The events of an older node have no ids. */
+static inline bool replay_target_may_add_dir(const struct replay_target *target, uint64_t id)
+{
+    if (target->kind != REPLAY_CREATE && target->kind != REPLAY_MOVE)
+        return false;
+    return target->id ? target->id == id : target->is_dir;
+}
+
 struct replay_step {
     struct replay_target target; /* both paths are in `text`, and end with a null byte */
     uint64_t hash;               /* 0 if the step merges with no other */
@@ -94,6 +102,9 @@ void replay_queue_add(struct replay_queue *queue, struct replay_target target);
 void replay_queue_add_first(struct replay_queue *queue, struct replay_target target);
 /* `is_own` means that the kernel has raised the event itself. */
 void replay_queue_add_event(struct replay_queue *queue, const struct event *event, bool is_own);
+
+/* Returns whether replay_target_may_add_dir holds for a step that waits. */
+bool replay_queue_may_add_dir(const struct replay_queue *queue, uint64_t id);
 
 /* Removes the first step, or returns NULL. Pass it to replay_queue_finish. */
 struct replay_step *replay_queue_take(struct replay_queue *queue);

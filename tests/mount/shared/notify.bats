@@ -97,6 +97,14 @@ watch_config() {
     popd
 }
 
+@test "getcwd works in a new directory, which still raises its event" {
+    watch_config
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/enter_new_dirs.py" "$M/config" \
+        "$([ -d "$KV_STORE" ] && echo "$KV_STORE/kvfs.sock" || echo "$T/s.sock")" 100
+    drain_events config
+    is 100 grep -c '^CREATE,ISDIR' "$T/events"
+}
+
 @test "a directory that is in use raises the events of its rename, and keeps its dentry" {
     watch_config
     mkdir "$M/config/old"

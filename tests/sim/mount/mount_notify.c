@@ -5,6 +5,7 @@
 #include "fsd/host/mountinfo.h"
 #include "fsd/host/signals.h"
 #include "fsd/notify/replay.h"
+#include "fsd/notify/replay_wait.h"
 #include "fsd/state/control_inodes.h"
 #include "tests/sim/mount/mount_history.h"
 #include "tests/sim/mount/mount_run.h"
@@ -56,6 +57,7 @@ WRAP(event_calls_create);
 WRAP(event_calls_delete);
 WRAP(event_calls_move);
 WRAP(mountinfo_visit_nested);
+WRAP(open_scan_cwds);
 WRAP(signals_check_fatal);
 WRAP(signals_is_killed);
 WRAP(signals_is_exiting);
@@ -110,8 +112,6 @@ int __wrap_event_calls_close_write(int fd)
 int __wrap_event_calls_create(int dir_fd, const char *name, bool is_dir)
 {
     struct vfs_inode *dir = system_find_descriptor(dir_fd)->inode;
-    if (is_dir) /* kvfs(8) says that the event of a new directory drops its dentry for a moment */
-        mount_run.tolerated |= 1u << VIOLATION_DETACHED;
     fiber_yield("replay");
     return record_event(FIBER_SYSCALL(vfs_mknod_at(dir, name, is_dir)), "IN_CREATE", dir, name);
 }
@@ -137,6 +137,18 @@ void __wrap_mountinfo_visit_nested(const char *device, mountinfo_dir_visitor *on
     (void)device, (void)on_directory, (void)user;
 }
 
+void __wrap_open_scan_cwds(const char *device, struct open_scan *ret_scan)
+{
+    const struct vfs_inode *dir;
+    (void)device;
+    *ret_scan = (struct open_scan){0};
+    LIST_FOREACH(dir, &fiber_self()->host->vfs.inodes, link) {
+        const struct kv_ref ref = kv_ref_id(dir->attr.ino);
+        if (dir->is_entered)
+            CHECK(buf_append(&ret_scan->refs, &ref, sizeof ref) == 0);
+    }
+}
+
 int __wrap_signals_check_fatal(pid_t thread, bool include_handled)
 {
     (void)include_handled;
@@ -152,6 +164,12 @@ bool __wrap_signals_is_exiting(pid_t thread) { return __wrap_signals_is_killed(t
 
 WRAP(kernel_reply_entry);
 WRAP(replay_names_locate);
+WRAP(replay_wait_defer);
+
+bool __wrap_replay_wait_defer(struct kernel_request *req, const struct fuse_in_header *message)
+{
+    return !run_has_bug(BUG_EARLY_CHDIR) && __real_replay_wait_defer(req, message);
+}
 
 int __wrap_kernel_reply_entry(struct kernel_request *req, const struct kernel_entry *entry)
 {

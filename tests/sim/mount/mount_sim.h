@@ -157,10 +157,11 @@
     X(LATE_INODE, "late-inode")                 /* a successor connects while the kernel is still creating an inode */ \
     X(LOST_HOLD, "lost-hold")                   /* `hello` starts no in-use query for the holds of cached replies */   \
     X(CACHED_PLACEHOLDER, "cached-placeholder") /* the dentry of a replayed name has a timeout */                      \
-    X(OLD_WORKER, "old-worker") /* a successor executes the calls that its predecessor was replaying */                \
-    X(LOST_STEP, "lost-step")   /* a file that the kernel does not have raises no event */                             \
-    X(LATE_READ, "late-read")   /* a write does not wait for a reader that has its last page locked */                 \
-    X(SHORT_READ, "short-read") /* a READ does not wait for the kernel's size */
+    X(OLD_WORKER, "old-worker")   /* a successor executes the calls that its predecessor was replaying */              \
+    X(LOST_STEP, "lost-step")     /* a file that the kernel does not have raises no event */                           \
+    X(EARLY_CHDIR, "early-chdir") /* a program enters a new directory before its event */                              \
+    X(LATE_READ, "late-read")     /* a write does not wait for a reader that has its last page locked */               \
+    X(SHORT_READ, "short-read")   /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,
 enum mount_workload { MOUNT_WORKLOAD_LIST(X) MOUNT_WORKLOADS };

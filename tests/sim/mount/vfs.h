@@ -76,6 +76,7 @@ struct vfs_inode {
     struct fiber_lock dirop_lock; /* serializes lookups and listings, without FUSE_PARALLEL_DIROPS */
     uint64_t dir_version;         /* i_version */
     bool wants_readdirplus;
+    bool is_entered; /* a program has searched it, and so may have it as its working directory */
     struct vfs_dir_cache cache;
     LIST_ENTRY(vfs_inode) link;
 };
@@ -112,7 +113,7 @@ struct vfs {
     LIST_HEAD(, vfs_dentry) dentries; /* the hashed ones */
     TAILQ_HEAD(, vfs_request) unread, unreplied;
     const void *reader;    /* fiber_wake gets this when there is a request */
-    bool has_detached_dir; /* the dentry of a directory has failed its revalidation */
+    bool has_detached_dir; /* the dentry of an entered directory has failed its revalidation */
     bool has_changed;      /* set when the caches gain contents */
 };
 

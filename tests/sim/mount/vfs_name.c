@@ -8,7 +8,6 @@
 #include <sys/param.h>
 
 enum {
-    PLACEHOLDER_NODEID_MAX = 1023, /* the directories of replayed names may lose their dentries */
     STALL_POLL_US = 10000,
     STALL_US_MAX = 60000000, /* a first lookup holds a lock for which the rest of the run may wait */
 };
@@ -227,8 +226,7 @@ static int revalidate(struct vfs_dentry *dentry, unsigned flags)
     }
     if (entry.nodeid)
         vfs_forget(vfs, entry.nodeid, 1);
-    vfs->has_detached_dir |=
-        dentry->inode && S_ISDIR(dentry->inode->attr.mode) && dentry->inode->nodeid > PLACEHOLDER_NODEID_MAX;
+    vfs->has_detached_dir |= dentry->inode && dentry->inode->is_entered;
     unhash_dentry(dentry);
     return 0;
 }
@@ -296,6 +294,7 @@ static int walk(struct vfs *vfs, const char *path, unsigned flags, struct path_e
             vfs_put_inode(ret_end->dir);
             ret_end->dir = vfs_get_inode(dentry->inode);
             rc = vfs_access(ret_end->dir, S_IXUSR);
+            ret_end->dir->is_entered |= rc == 0 && fiber_self()->is_program;
         }
         vfs_put_dentry(dentry);
     }

@@ -1,0 +1,24 @@
+/* Keeps programs out of a new directory until its event has been raised.
+ *
+ * The event of a directory's new name drops its dentry for a moment (replay_gate.h), and getcwd(3) fails below a
+ * dropped dentry. A program can find the name before the event arrives. Its lookup cannot wait, because it holds the
+ * lock that the event needs. But the program sends a getattr without a lock before it enters the directory
+ * (fuse_permission), and that waits:
+ *
+ *   first lookup ──> the feed reaches the directory's ctime ──> the steps for its name have run ──> getattr continues
+ *
+ * The wait has a limit (new_dirs.h), because events may be far behind. An event can also come later than expected, from
+ * a slower shard. IN_CREATE then checks the working directories in /proc instead, and becomes IN_ATTRIB if it would
+ * disturb one.
+ */
+#ifndef KV_FSD_NOTIFY_REPLAY_WAIT_H
+#define KV_FSD_NOTIFY_REPLAY_WAIT_H
+
+#include "fsd/fuse/kernel_conn.h"
+
+enum { REPLAY_WAIT_POLL_MS = 10 };
+
+/* Returns true if the request is deferred (deferred_requests.h). */
+bool replay_wait_defer(struct kernel_request *req, const struct fuse_in_header *message);
+
+#endif
