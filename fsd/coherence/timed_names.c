@@ -13,6 +13,9 @@
 enum { VALID_MS = TIMED_NAMES_MS + 20 };
 enum { ANY_DIR = SENT_REPLIES_ANY_ID, ANY_SLOT = TIMED_NAMES_SLOTS };
 
+/* In place of the number of a notification, if only the timeout can end a name's validity. */
+#define NO_SEQ UINT64_MAX
+
 struct timed_slots {
     int64_t end_ms[TIMED_NAMES_SLOTS];       /* when the last timeout that has started there ends */
     uint32_t stale_round[TIMED_NAMES_SLOTS]; /* timed_names.round + 1 while a name there is stale */
@@ -187,7 +190,7 @@ static void expire_again_later(struct fs *fs, const struct kv_invalidation *chan
     struct fs_dentry dentry = {change->id, .name_len = (uint8_t)MIN(change->name.len, NAME_BYTES_MAX)};
     memcpy(dentry.name, change->name.data, dentry.name_len);
     if (buf_append(&fs->timed_names->unexpired, &dentry, sizeof dentry) < 0)
-        fs->timed_names->stale.seq = TIMED_NAMES_NO_SEQ;
+        fs->timed_names->stale.seq = NO_SEQ;
 }
 
 static void repeat_expiries(struct fs *fs)
@@ -199,7 +202,7 @@ static void repeat_expiries(struct fs *fs)
         if (next_reply(fs, range_of(last->dir, name_of(last)), &(size_t){0}))
             return;
         bool is_queued = notifier_expire_entry(fs->notifier, last->dir, name_of(last));
-        names->stale.seq = MAX(names->stale.seq, is_queued ? fs->notifier->queued_entries : TIMED_NAMES_NO_SEQ);
+        names->stale.seq = MAX(names->stale.seq, is_queued ? fs->notifier->queued_entries : NO_SEQ);
         names->unexpired.len -= sizeof *last;
     }
 }
@@ -220,7 +223,7 @@ bool timed_names_has_stale(struct fs *fs)
     return false;
 }
 
-void timed_names_on_recall(struct fs *fs, const struct kv_invalidation *change, uint64_t seq)
+void timed_names_on_recall(struct fs *fs, const struct kv_invalidation *change, enum name_recall method)
 {
     if (!fs->timed_names->is_enabled)
         return;
@@ -229,9 +232,10 @@ void timed_names_on_recall(struct fs *fs, const struct kv_invalidation *change, 
         name_backoff_on_recall(&slots->backoff, change->id, hash_name(change->id, change->name),
                                fs->meta_cache.locking_writes, clock_now_ms());
     const struct name_range name = range_of(change->id, change->name);
+    uint64_t seq = method == NAME_TIMES_OUT ? NO_SEQ : fs->notifier->queued_entries + 1;
     if (!mark_stale(fs, name, seq))
         return;
-    if (change->kind == KV_INVAL_PERMS && seq != TIMED_NAMES_NO_SEQ && next_reply(fs, name, &(size_t){0}))
+    if (method == NAME_EXPIRED && next_reply(fs, name, &(size_t){0}))
         expire_again_later(fs, change);
     /* The lookup of a directory's new name moves its dentry, even after the drop (d_splice_alias). */
     uint64_t id = dentries_find(&fs->dentries, change->id, change->name);
@@ -241,12 +245,12 @@ void timed_names_on_recall(struct fs *fs, const struct kv_invalidation *change, 
 
 void timed_names_on_dir_recall(struct fs *fs, uint64_t dir)
 {
-    (void)mark_stale(fs, (struct name_range){dir, ANY_SLOT}, TIMED_NAMES_NO_SEQ);
+    (void)mark_stale(fs, (struct name_range){dir, ANY_SLOT}, NO_SEQ);
 }
 
 void timed_names_on_leases_ended(struct fs *fs)
 {
-    fs->timed_names->stale.blocks_dirs |= mark_stale(fs, all_names, TIMED_NAMES_NO_SEQ);
+    fs->timed_names->stale.blocks_dirs |= mark_stale(fs, all_names, NO_SEQ);
 }
 
 bool timed_names_blocks_dirs(struct fs *fs) { return fs->timed_names->stale.blocks_dirs && timed_names_has_stale(fs); }

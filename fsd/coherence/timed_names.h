@@ -34,8 +34,8 @@ enum {
     TIMED_NAMES_SLOTS = 1 << 14,
 };
 
-/* In place of the number of a notification, if only the timeout can end a name's validity. */
-#define TIMED_NAMES_NO_SEQ UINT64_MAX
+/* What ends the validity of a recalled name. The last two are notifications. */
+enum name_recall { NAME_TIMES_OUT, NAME_EXPIRED, NAME_DROPPED };
 
 struct fs;
 struct fs_call;
@@ -69,8 +69,8 @@ void timed_names_on_applied(struct fs *fs, const struct sent_reply *reply);
 /* Returns whether the kernel may use the name without a lookup. */
 bool timed_names_is_valid(struct fs *fs, uint64_t dir, struct bytes name);
 
-/* Makes a valid name stale, until notification `seq` is sent at the latest. */
-void timed_names_on_recall(struct fs *fs, const struct kv_invalidation *change, uint64_t seq);
+/* Makes a valid name stale. Its notification must be the next that the caller queues. */
+void timed_names_on_recall(struct fs *fs, const struct kv_invalidation *change, enum name_recall method);
 /* Makes the valid names in a directory stale, or all valid names if `dir` is 0. */
 void timed_names_on_dir_recall(struct fs *fs, uint64_t dir);
 /* Returns whether a recall must not be acknowledged yet. Poll it: no event reports the end of a timeout. */

@@ -8,8 +8,8 @@
  * The writer's reply waits for on_done. The lookup may need a lock whose holder waits for that writer, so the wait is
  * limited. After any failure, such as a server without `dirkey`, the dentry moves when a program looks up the new name.
  *
- * A dentry that has timed out is not invalidated (timed_names.h), so getcwd(2) would show the old path instead. The mount
- * cannot tell whether such a directory is in use, and follows it in any case. Rejected: invalidating it to find out,
+ * The mount of a server lets the old name expire instead of dropping it, so getcwd(2) shows the old path meanwhile. It
+ * cannot tell whether such a directory is in use, and follows it in any case. Rejected: dropping the name to find out,
  * which would unmount the nested mounts of containers.
  */
 #ifndef KV_FSD_LEASES_DIR_FOLLOWER_H

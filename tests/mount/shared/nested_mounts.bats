@@ -225,3 +225,10 @@ change_name_in_locked_dir() {
     NESTED=$M/app/moved/volume
     expect_nested
 }
+
+@test "so does a container's nested mount, just after a use of its path" {
+    mount_nested unused
+    stat "$NESTED" "$NESTED"
+    kv mv app/data app/moved
+    UNSEEN_DIR=$M/app/moved/volume expect_nested
+}

@@ -124,7 +124,6 @@ watch_config() {
     mkdir -p "$M/config/old/volume"
     mount -t tmpfs tmpfs "$M/config/old/volume" || skip "cannot mount a tmpfs here"
     forget_events config
-    sleep 0.3 # until the kernel's timeout for the name has ended, which nothing shows
     kv mv config/old config/new
     kv set config/file 1
     await_events 'ATTRIB,ISDIR config' 'CREATE config/file'
