@@ -14,6 +14,8 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
+enum { ROUNDING_MS = 2 }; /* of a time that is converted between two clocks */
+
 static void on_timer(uv_timer_t *timer);
 
 static void schedule(struct replay *replay, uint64_t delay_ms)
@@ -312,8 +314,8 @@ static void on_feed_reply(struct change_feed *feed, bool has_gap)
 {
     struct replay *replay = container_of(feed, struct replay, feed);
     replay->scan.is_attrib_due |= has_gap;
-    if (has_gap) /* no event of an earlier change follows */
-        replay->received_ns = fs_store_time_ns(replay->fs, ROOT_ID);
+    if (has_gap)
+        replay->feed_start_ms = clock_now_ms();
     deferred_requests_wake(replay->fs, DEFERRED_REPLAY_WAIT);
     schedule(replay, 0);
 }
@@ -326,6 +328,9 @@ bool replay_expects_dir_event(const struct replay *replay, uint64_t id, int64_t 
     if (replay_queue_may_add_dir(&replay->queue, id))
         return true;
     if (changed_ns <= replay->received_ns)
+        return false;
+    int64_t changed_ms = clock_now_ms() - fs_age_ms(replay->fs, id, changed_ns);
+    if (changed_ms <= replay->feed_start_ms + ROUNDING_MS) /* this daemon may never get that event */
         return false;
     replay_path_text text;
     struct bytes path = replay_names_find_path(replay->fs, id, text);
@@ -377,6 +382,7 @@ void replay_start(struct fs *fs, uv_loop_t *loop)
     struct replay *replay = fs->replay;
     replay->fs = fs;
     replay->is_running = true;
+    replay->feed_start_ms = clock_now_ms();
     replay->gate.old_thread = fs->journal ? (int)fs->journal->header->replay_thread : 0;
     CHECK(uv_timer_init(loop, &replay->timer) == 0);
     if (replay->gate.old_thread)

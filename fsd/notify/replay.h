@@ -51,6 +51,7 @@ struct replay {
     struct fs *fs;
     bool is_running, is_paused;
     bool awaits_notifier;
+    int64_t feed_start_ms;        /* of this daemon or after the last gap, on clock_now_ms */
     int64_t received_ns;          /* the feed has reached this time, on the store's clock */
     struct replay_queue *origin;  /* of the step that runs or searches */
     struct replay_step *searcher; /* the step that waits for the path of `gate.worker.lost_dir`, or NULL */

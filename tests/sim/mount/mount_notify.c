@@ -26,6 +26,15 @@ bool notify_is_enabled(void)
     return workload == WORKLOAD_NOTIFY || (mount_run.options.has_notify && is_random);
 }
 
+void notify_enter_new_dir(struct host *host)
+{
+    struct vfs_file *dir;
+    const char *path = run_format("%s/.", past_paths[past_dir_of(0)]);
+    while (vfs_open(&host->vfs, path, O_PATH, &dir) < 0)
+        fiber_sleep(1);
+    vfs_close(dir);
+}
+
 /* A watch keeps the inode, but not its dentry. */
 void notify_add_watches(struct host *host)
 {

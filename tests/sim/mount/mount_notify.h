@@ -18,4 +18,9 @@ void notify_remove_watches(const struct host *host);
 /* Waits until the mount has raised its events, and checks them. Call this while no client writes. */
 void notify_check_mount(const struct host *host);
 
+enum { NOTIFY_START_US = 10000 }; /* by then the mounts follow the store's changes */
+
+/* Enters the first directory as soon as it exists, which races with its event. */
+void notify_enter_new_dir(struct host *host);
+
 #endif

@@ -112,6 +112,8 @@ static void populate(struct actor *actor) { calls_populate(&actor->program); }
 
 static void close_files(struct actor *actor) { calls_close_files(&actor->program); }
 
+static void enter_new_dir(struct actor *actor) { notify_enter_new_dir(actor->program.host); }
+
 static void add_watches(struct actor *actor) { notify_add_watches(actor->program.host); }
 
 static enum call choose_call(unsigned calls)
@@ -333,7 +335,12 @@ void programs_run(void)
     bool lists = workload->mount_calls & BIT(LIST);
     fiber_init(on_step);
     start_hosts(workload, mount_run.options.setting);
+    if (notify_is_enabled())
+        fiber_sleep(NOTIFY_START_US);
     start_task(&sim.actors[0], populate);
+    for (struct actor *actor = sim.actors + 1; actor < sim.actors + sim.count; actor++)
+        if (actor->program.host->device && notify_is_enabled())
+            start_task(actor, enter_new_dir);
     await_tasks();
     for (struct actor *actor = sim.actors; actor < sim.actors + sim.count; actor++)
         if (actor->is_first && actor->program.host->device && mount_run.options.workload == WORKLOAD_NOTIFY)
