@@ -112,7 +112,6 @@
     X(UNTIMED_DIR, "untimed-dir")               /* the attributes of a directory outlast the cache lease */            \
     X(UNTIMED_FILE, "untimed-file")             /* likewise those of an open file */                                   \
     X(UNTIMED_OPEN, "untimed-open")             /* likewise those from before the open */                              \
-    X(NO_LEASE_WAIT, "no-lease-wait")           /* a getattr does not wait for the cache lease */                      \
     X(SUSPENDED_CACHE, "suspended-cache")       /* the mount's cache is used without the cache lease */                \
     X(ROOT_LISTING, "root-listing")             /* the root keeps its listing during an outage */                      \
     X(FIRST_LOOKUP, "first-lookup")             /* a first lookup gets a short timeout, like a revalidation */         \

@@ -25,6 +25,7 @@ static struct {
     struct host *mount, *writer;
     struct vfs_inode *dir;             /* "d" */
     enum kv_invalidation_kind widened; /* replaces KV_INVAL_ENTRY, unless it is KV_INVAL_ATTR */
+    bool has_cache_lease;
 } sim;
 
 struct kv_recall timed_names_widen_recall(const struct kv_recall *recall)
@@ -305,6 +306,19 @@ static void change_name_without_lease(bool restarts)
     expect_missing(reader.path);
 }
 
+/* The writer stops waiting when the cache lease ends, so no ping may renew that lease before the name has timed out. */
+static void change_name_beyond_cache_lease(void)
+{
+    struct task reader = {.path = "d/overdue"};
+    fiber_sleep(SETTLE_US);
+    stall_revalidation(&reader);
+    lock_dir();
+    rename_key(reader.path, "old");
+    finish_task(&reader);
+    expect_invalid(reader.path);
+    unlock_dir();
+}
+
 /* --- renames --- */
 
 /* The thread is hidden, so its own lookup gives the new name no timeout. */
@@ -387,6 +401,8 @@ static void run_scripts(void *user)
     replace_name_during_rename();
     undo_rename_beside_stalled_thread();
     change_name_without_lease(restarts_are_enabled());
+    if (sim.has_cache_lease)
+        change_name_beyond_cache_lease();
     run_exit();
 }
 
@@ -398,6 +414,7 @@ void timed_names_run(void)
     fiber_init(on_step);
     struct host *server = host_start_server(disk_sim_new(mount_run.options.seed));
     sim.mount = host_start_mount('A', server, is_privileged, false);
+    sim.has_cache_lease = server->has_cache_lease && sim.mount->has_cache_lease;
     sim.writer = host_start_client('K', server);
     fiber_start(sim.mount, "A0", run_scripts, NULL)->is_program = true;
     fiber_sleep(DEADLOCK_US);
