@@ -573,12 +573,14 @@ bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes na
     if (!dir || !dir->is_complete)
         return false;
     uint64_t hash = meta_cache_entry_key(cache, id, name);
+    if (hash_set_has(dir->names, hash))
+        return false;
     struct meta_cache_negative *negative = negative_at(cache, hash);
     uint32_t lookups = negative->hash == hash ? negative->lookups : 0;
     const struct cached_entry *entry = lru_table_find(&cache->entries, hash);
     if (lookups == META_CACHE_ABSENT_LOOKUPS)
         negative->collisions = META_CACHE_ABSENT_COLLISIONS;
-    if (hash_set_has(dir->names, hash) || lookups == META_CACHE_ABSENT_LOOKUPS || (entry && !entry->id))
+    if (lookups == META_CACHE_ABSENT_LOOKUPS || (entry && !entry->id))
         return false;
     /* Names that share a counter take turns. If each replaced the other at once, neither would reach the limit. */
     if (lookups || !negative->hash || ++negative->collisions > META_CACHE_ABSENT_COLLISIONS)
