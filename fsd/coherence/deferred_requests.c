@@ -1,7 +1,5 @@
 #include "fsd/coherence/deferred_requests.h"
 
-#include "fsd/coherence/attr_barrier.h"
-#include "fsd/host/proc.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/check.h"
@@ -90,13 +88,4 @@ bool deferred_requests_has_passed(struct kernel_request *req, enum deferred_stag
 {
     const struct deferred_request *resumed = fs_of(req)->deferred->resumed;
     return resumed && resumed->req == req && resumed->stage >= stage;
-}
-
-bool deferred_requests_holds_dir_lock(struct deferred_request *deferred)
-{
-    if (deferred->is_path_walk || fs_of(deferred->req)->barrier->doubts_thread_ids)
-        return false;
-    enum proc_stack_call call = proc_stack_classify(deferred->req->caller.pid);
-    deferred->is_path_walk = call == PROC_STACK_PATH_WALK;
-    return call == PROC_STACK_LOCKED_DIR;
 }

@@ -4,7 +4,6 @@
 #include "fsd/coherence/timed_names.h"
 #include "fsd/host/proc.h"
 #include "fsd/keeper/records.h"
-#include "fsd/state/fs.h"
 #include "kvcore/base/buf_array.h"
 
 #include <sys/param.h>
@@ -151,15 +150,12 @@ static bool record_restart(struct inherited_names *names, pid_t thread)
     return buf_append(&names->restarted, &thread, sizeof thread) == 0;
 }
 
-enum inherited_names_action inherited_names_admit(struct fs *fs, struct deferred_request *getattr)
+enum inherited_names_action inherited_names_admit(struct fs *fs, pid_t thread)
 {
     struct inherited_names *names = fs->inherited_names;
-    pid_t thread = getattr->req->caller.pid;
-    if (names->stuck.elapsed_ms < INHERITED_NAMES_STUCK_MS)
-        return INHERITED_NAMES_WAIT;
-    if (deferred_requests_holds_dir_lock(getattr))
+    if (!names->is_pending)
         return INHERITED_NAMES_CONTINUE;
-    if (getattr->is_path_walk)
+    if (names->stuck.elapsed_ms < INHERITED_NAMES_STUCK_MS || fs_is_worker(fs, thread))
         return INHERITED_NAMES_WAIT;
     if (fs->barrier->doubts_thread_ids) /* /proc may show another thread under this id */
         return INHERITED_NAMES_WAIT;

@@ -9,12 +9,8 @@
  * waits (lease_wait.h), and so does every path walk.
  *
  * An expiry takes the directory's lock. A call that was in flight may hold that lock, and then sends a getattr too
- * (may_create in fs/namei.c). /proc shows how to end that deadlock:
- *
- *   the caller                               its getattr
- *   holds a lock, according to its stack     continues, because the call began before the takeover
- *   lists a directory                        continues, because a listing uses no cached name
- *   may be changing a name                   gets ESTALE once, so the call unlocks and starts again (retry_estale)
+ * (may_create in fs/namei.c). The caller's system call shows how to end that deadlock. A listing uses no cached name,
+ * and continues. A call that may change a name gets ESTALE once, so it unlocks and starts again (retry_estale).
  *
  * If the expiries still make no progress, a FUSE epoch invalidates all names, as in those releases. That unmounts
  * nested mounts.
@@ -22,7 +18,8 @@
 #ifndef KV_FSD_COHERENCE_INHERITED_NAMES_H
 #define KV_FSD_COHERENCE_INHERITED_NAMES_H
 
-#include "fsd/coherence/deferred_requests.h"
+#include "fsd/coherence/deadlock_timer.h"
+#include "fsd/state/fs.h"
 
 enum {
     INHERITED_NAMES_POLL_MS = 5,
@@ -32,8 +29,6 @@ enum {
     INHERITED_NAMES_DEADLOCK_MS = 1000, /* likewise for the epoch; neither counts the waits for the store */
     INHERITED_NAMES_OUTAGE_MS = 60000,  /* likewise, including those waits */
 };
-
-struct fs_dentry;
 
 /* A zeroed struct has no names. Times are on clock_now_ms. */
 struct inherited_names {
@@ -59,8 +54,8 @@ void inherited_names_start(struct fs *fs, uv_loop_t *loop);
 /* The loop must run once more afterwards. */
 void inherited_names_close(struct fs *fs);
 
-/* Decides about a directory's getattr while `is_pending` is set. */
-enum inherited_names_action inherited_names_admit(struct fs *fs, struct deferred_request *getattr);
+/* Decides about the thread's getattr of a directory. */
+enum inherited_names_action inherited_names_admit(struct fs *fs, pid_t thread);
 /* Call this before the kernel moves a dentry to this name, because the dentry keeps its timeout. */
 void inherited_names_on_rename(struct fs *fs, const struct fs_dentry *to);
 

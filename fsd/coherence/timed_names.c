@@ -255,7 +255,7 @@ void timed_names_on_leases_ended(struct fs *fs)
 
 bool timed_names_blocks_dirs(struct fs *fs) { return fs->timed_names->stale.blocks_dirs && timed_names_has_stale(fs); }
 
-/* --- renames --- */
+/* --- this mount's own changes --- */
 
 /* The recall of the new name may overtake the reply, so the timeout moves now. The old name gets no further one for
  * this inode, because the mount cannot see when the kernel moves the dentry. */
@@ -288,6 +288,14 @@ bool timed_names_delays_rename(const struct fs_call *call)
     const struct timed_names *names = call->fs->timed_names;
     return timed_names_has_stale(call->fs) && (may_be_stale(names, &call->dentry) ||
                                                (call->flags & RENAME_EXCHANGE && may_be_stale(names, &call->target)));
+}
+
+void timed_names_on_lost_race(struct fs *fs, const struct fs_dentry *dentry)
+{
+    if (!timed_names_has_stale(fs) || !may_be_stale(fs->timed_names, dentry))
+        return;
+    fs->timed_names->stale.blocks_dirs = true;
+    kernel_notify_attrs(fs->conn, ino_of_id(dentry->dir));
 }
 
 /* --- restarts --- */

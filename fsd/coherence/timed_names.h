@@ -39,6 +39,7 @@ enum name_recall { NAME_TIMES_OUT, NAME_EXPIRED, NAME_DROPPED };
 
 struct fs;
 struct fs_call;
+struct fs_dentry;
 struct kv_invalidation;
 
 /* A zeroed struct grants no timeouts. Times are on clock_now_ms. */
@@ -53,7 +54,7 @@ struct timed_names {
         uint64_t seq;       /* the notification after which no name is stale; 0 if none is */
         int64_t end_ms;     /* when the last of their timeouts that has started ends */
         bool has_whole_dir; /* their slots are not all marked */
-        bool blocks_dirs;   /* no writer waits for an acknowledgement */
+        bool blocks_dirs;   /* delaying the acknowledgement does not suffice */
     } stale;
     struct buf unexpired; /* an array of struct fs_dentry: stale names whose expiry a pending reply may undo */
     uint32_t round;       /* counts how often `stale` has been cleared */
@@ -85,6 +86,10 @@ bool timed_names_blocks_dirs(struct fs *fs);
 void timed_names_on_rename(const struct fs_call *call);
 /* Returns whether the reply to a successful rename must wait, because the kernel would move a stale dentry. */
 bool timed_names_delays_rename(const struct fs_call *call);
+
+/* Call this before failing a call because another client has created this name first. The recall of the missing name is
+ * waiting for that call's lock, so the next call could get ENOENT. Path walks therefore wait for that recall. */
+void timed_names_on_lost_race(struct fs *fs, const struct fs_dentry *dentry);
 
 /* Stops or resumes granting timeouts, for an upgrade. */
 void timed_names_pause(struct fs *fs, bool is_paused);

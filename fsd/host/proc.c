@@ -110,24 +110,7 @@ enum proc_syscall_kind proc_syscall_classify(int thread)
     if (sscanf(text, "%ld %*x %*x %*x %*x %*x %*x %lx", &number, &stack) != 2)
         return text[0] == 'r' ? PROC_SYSCALL_RUNNING : PROC_SYSCALL_UNKNOWN;
     /* The system calls of a 32-bit program on a 64-bit kernel have different numbers. */
-    return sizeof(long) > 4 && stack <= UINT32_MAX ? PROC_SYSCALL_COMPAT : kind_of(number);
-}
-
-enum proc_stack_call proc_stack_classify(pid_t thread)
-{
-    static const char *const locked[] = {" vfs_unlink",     " vfs_rmdir",   " vfs_rename",    " vfs_mkdir",
-                                         " vfs_mknod",      " vfs_symlink", " vfs_link",      " vfs_create",
-                                         " lookup_open",    " iterate_dir", " notify_change", " vfs_setxattr",
-                                         " vfs_removexattr"};
-    char stack[4096];
-    if (proc_read(stack, sizeof stack, "/proc/%d/stack", (int)thread) < 0)
-        return PROC_STACK_UNREADABLE;
-    if (strstr(stack, " link_path_walk"))
-        return PROC_STACK_PATH_WALK;
-    for (size_t i = 0; i < sizeof locked / sizeof *locked; i++)
-        if (strstr(stack, locked[i]))
-            return PROC_STACK_LOCKED_DIR;
-    return PROC_STACK_UNKNOWN;
+    return sizeof(long) > 4 && stack <= UINT32_MAX ? PROC_SYSCALL_UNKNOWN : kind_of(number);
 }
 
 /* Reads a descriptor's entry in /proc/PID/fdinfo. The entry has no inode number before Linux 5.14. */

@@ -1,9 +1,9 @@
 /* Reads the small files in /proc, and finds out from them what another thread is doing.
  *
  * A thread's system call and descriptors require ptrace access. Root has that access, and other users have it for their
- * own processes, unless Yama or seccomp forbids it. A stack also needs CAP_SYS_ADMIN in the initial user namespace.
+ * own processes, unless Yama or seccomp forbids it.
  *
- * Reading a thread's state, system call or stack may wait for its execve(2) (sent_replies.h), unlike proc_status.h.
+ * Reading a thread's state or system call may wait for its execve(2) (sent_replies.h), unlike proc_status.h.
  */
 #ifndef KV_FSD_HOST_PROC_H
 #define KV_FSD_HOST_PROC_H
@@ -17,16 +17,8 @@ enum proc_syscall_kind {
     PROC_SYSCALL_MOUNT,
     PROC_SYSCALL_GETDENTS,
     PROC_SYSCALL_NAME_CHANGE, /* may add or remove a name; the kernel repeats it once after ESTALE */
-    PROC_SYSCALL_COMPAT,      /* any call of a 32-bit program */
     PROC_SYSCALL_OTHER,
-    PROC_SYSCALL_UNKNOWN, /* the thread is not visible in /proc, or its system call may not be read */
-};
-
-enum proc_stack_call {
-    PROC_STACK_UNKNOWN, /* any other stack, because the names of kernel functions may change */
-    PROC_STACK_UNREADABLE,
-    PROC_STACK_PATH_WALK,
-    PROC_STACK_LOCKED_DIR, /* the thread has resolved its paths, and holds a directory's lock */
+    PROC_SYSCALL_UNKNOWN, /* the thread is hidden, may not be inspected, or runs a 32-bit program */
 };
 
 /* Reads the start of the file whose path `format` gives, and appends a NUL. Returns the length. On failure returns -1,
@@ -42,8 +34,6 @@ char proc_stat_read(int thread, uint64_t *ret_ticks);
 bool proc_stat_is_signaled(int thread);
 /* Identifies the system call in which the thread is blocked. Does not wait for the thread to block. */
 enum proc_syscall_kind proc_syscall_classify(int thread);
-/* Determines why the thread has sent a getattr for a directory. */
-enum proc_stack_call proc_stack_classify(pid_t thread);
 /* Returns the number of the thread's writable descriptors of files with the inode number `id`, on any file system.
  * Descriptors that cannot be inspected are not counted. */
 size_t proc_fd_count_writers(uint32_t thread, uint64_t id);

@@ -1,6 +1,7 @@
 #include "fsd/notify/replay_wait.h"
 
 #include "fsd/coherence/deferred_requests.h"
+#include "fsd/host/proc.h"
 #include "fsd/notify/replay.h"
 
 static bool must_wait(struct fs *fs, uint64_t id)
@@ -17,7 +18,8 @@ static bool must_wait(struct fs *fs, uint64_t id)
 /* A rename checks the permissions of the directory that it moves, under the lock that the event needs. */
 static void on_due(struct fs *fs, struct deferred_request *getattr)
 {
-    if (must_wait(fs, id_of_ino(getattr->header.nodeid)) && !deferred_requests_holds_dir_lock(getattr))
+    bool may_hold_lock = proc_syscall_classify(getattr->req->caller.pid) == PROC_SYSCALL_NAME_CHANGE;
+    if (must_wait(fs, id_of_ino(getattr->header.nodeid)) && !may_hold_lock)
         deferred_requests_add(getattr, REPLAY_WAIT_POLL_MS, on_due);
     else
         deferred_requests_resume(fs, getattr);

@@ -162,7 +162,7 @@ replace_daemon_beside_locked_dir() {
 }
 
 @test "a call that holds a directory's lock completes, and the nested mount stays" {
-    grep -q . /proc/self/stack || skip "kvfs cannot read kernel stacks"
+    grep -q . /proc/self/syscall || skip "kvfs cannot read system calls"
     replace_daemon_beside_locked_dir
     expect_nested_mount
 }

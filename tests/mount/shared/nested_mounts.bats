@@ -54,7 +54,7 @@ mount_hidden() {
     wait_until grep -qs '^cache.timeout: leased' "$2/.kvfs/stats"
 }
 
-mount_nested_without_stacks() { KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_nested "$1"; }
+mount_nested_without_ptrace() { KV_MOUNT_PREFIX=$ONLY_SYS_ADMIN mount_nested "$1"; }
 
 start_call() {
     "$@" 3>&- &
@@ -112,8 +112,8 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     [ "$(cat "$M"/app/data/{first,second})" = 21 ]
 }
 
-@test "without stacks, calls that wait for a directory's lock during a rename" {
-    mount_nested_without_stacks rename
+@test "without ptrace access, calls that wait for a directory's lock during a rename" {
+    mount_nested_without_ptrace rename
     start_call rename "$M/app/data/first" "$M/app/data/fourth"
     wait_until has_value app/data/fourth 1
     start_blocked unlink "$M/app/data/second"
@@ -124,8 +124,8 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     [ "$(cd "$M/app" && echo * data/*)" = 'data moved data/fourth data/made data/volume' ]
 }
 
-@test "without stacks, a call that locks the root across a reconnect" {
-    mount_nested_without_stacks made
+@test "without ptrace access, a call that locks the root across a reconnect" {
+    mount_nested_without_ptrace made
     start_call mkdir "$M/made"
     wait_until waits_for_mount $!
     start_blocked unlink "$M/top"
@@ -134,8 +134,8 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     [ "$(cd "$M" && echo *)" = 'app made other' ]
 }
 
-@test "without stacks, a call that locks a directory across a restart of the daemon" {
-    mount_nested_without_stacks made
+@test "without ptrace access, a call that locks a directory across a restart of the daemon" {
+    mount_nested_without_ptrace made
     start_call mkdir "$M/app/data/made"
     wait_until waits_for_mount $!
     kill_daemon "$M"
@@ -143,8 +143,8 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     expect_nested
 }
 
-@test "without stacks, the names of such a directory have leases again" {
-    mount_nested_without_stacks made
+@test "without ptrace access, the names of such a directory have leases again" {
+    mount_nested_without_ptrace made
     start_call mkdir "$M/app/data/made"
     wait_until waits_for_mount $!
     break_connections
@@ -154,9 +154,9 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
     [ "$(cat "$M/app/data/second")" = 1 ]
 }
 
-@test "without stacks, many calls that wait for the lock of a directory in which a name has changed" {
+@test "without ptrace access, many calls that wait for the lock of a directory in which a name has changed" {
     local number
-    CACHE_LEASE=5s mount_nested_without_stacks made
+    CACHE_LEASE=5s mount_nested_without_ptrace made
     start_call mkdir "$M/app/data/made"
     wait_until waits_for_mount $!
     for number in {1..16}; do start_blocked mkdir "$M/app/data/queued$number"; done
@@ -193,8 +193,8 @@ change_name_in_locked_dir() {
     [ "$(cd "$M/app/data" && echo *)" = 'fourth made second third volume' ]
 }
 
-@test "without stacks, a name that has changed in a locked directory is not used" {
-    CACHE_LEASE=1s mount_nested_without_stacks made
+@test "without ptrace access, a name that has changed in a locked directory is not used" {
+    CACHE_LEASE=1s mount_nested_without_ptrace made
     change_name_in_locked_dir
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The server recalls whole directories and trees. kvfs cannot read the stacks of its callers here.
+# The server recalls whole directories and trees. kvfs cannot inspect its callers here.
 
 load ../../lib/common
 load ../../lib/mounts

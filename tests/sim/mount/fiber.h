@@ -23,7 +23,6 @@ struct fiber {
     bool is_daemon;    /* a thread of kvfs */
     bool is_in_kernel; /* such a thread is in a system call on its mount */
     bool is_killed;
-    bool is_in_path_walk;
     bool is_listing; /* it has not applied a READDIR reply yet, so its CPU time does not advance */
     bool is_reading; /* likewise for the reply to a READ */
     bool is_hidden;  /* its requests have no thread id, as from another PID namespace */

@@ -22,15 +22,6 @@ static uint32_t openers[DESCRIPTORS_MAX]; /* thread ids */
 
 static struct vfs *own_vfs(void) { return &fiber_self()->host->vfs; }
 
-WRAP(proc_stack_classify);
-
-enum proc_stack_call __wrap_proc_stack_classify(pid_t thread)
-{
-    if (!thread || !fiber_self()->host->is_privileged)
-        return PROC_STACK_UNREADABLE;
-    return fiber_find((uint32_t)thread)->is_in_path_walk ? PROC_STACK_PATH_WALK : PROC_STACK_LOCKED_DIR;
-}
-
 WRAP(proc_syscall_classify);
 
 enum proc_syscall_kind __wrap_proc_syscall_classify(int thread)

@@ -281,7 +281,6 @@ static int look_up_positive(struct path_end end, unsigned flags, struct vfs_dent
 static int walk(struct vfs *vfs, const char *path, unsigned flags, struct path_end *ret_end)
 {
     *ret_end = (struct path_end){vfs_get_inode(vfs->root), path};
-    fiber_self()->is_in_path_walk = true;
     int rc = vfs_access(vfs->root, S_IXUSR);
     for (const char *slash; rc == 0 && (slash = strchr(ret_end->name, '/')); ret_end->name = slash + 1) {
         struct vfs_dentry *dentry;
@@ -298,7 +297,6 @@ static int walk(struct vfs *vfs, const char *path, unsigned flags, struct path_e
         }
         vfs_put_dentry(dentry);
     }
-    fiber_self()->is_in_path_walk = false;
     return rc;
 }
 

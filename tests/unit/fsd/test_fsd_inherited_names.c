@@ -110,12 +110,10 @@ static void journal_keeps_the_names_until_they_are_expired(void **state)
     assert_true(uv_is_active((uv_handle_t *)&fs.recorder->timer));
 }
 
-/* The thread 0 has no stack in /proc. */
 static enum inherited_names_action admit(enum proc_syscall_kind call)
 {
-    struct kernel_request req = {.conn = &conn};
     caller_syscall = call;
-    return inherited_names_admit(&fs, &(struct deferred_request){.req = &req});
+    return inherited_names_admit(&fs, getpid());
 }
 
 static void system_call_decides_while_the_expiry_is_stuck(void **state)

@@ -119,7 +119,6 @@ static void state_of_the_thread_decides_which_replies_are_applied(void **state)
         {{'S', .call = PROC_SYSCALL_RUNNING}, 0},                 /* preempted while it woke up */
         {{'S', .call = PROC_SYSCALL_GETDENTS}, ALL & ~SENT_PAGE}, /* perhaps in a page fault */
         {{'S', .call = PROC_SYSCALL_UNKNOWN}, ALL & ~SENT_PAGE},
-        {{'S', .call = PROC_SYSCALL_COMPAT}, ALL & ~SENT_PAGE},
         {{'D', .call = PROC_SYSCALL_OTHER}, ALL & ~SENT_PAGE},
         {{'D', .call = PROC_SYSCALL_RUNNING}, 0},
         {{'R', .ticks_per_read = 0}, 0},
