@@ -58,7 +58,7 @@ struct options {
     bool nonempty;
     bool allow_other;
     bool from_replica;         /* read from a replica; implies a read-only mount */
-    bool submounts;            /* other file systems may be mounted inside this mount */
+    bool submounts;            /* see struct fs */
     bool writeback;            /* buffer writes and attribute changes */
     bool lazy_dir_times;       /* the times and link count of a busy directory may lag */
     bool longlease;            /* decline the short cache lease */

@@ -21,7 +21,7 @@
 enum {
     NOTIFIER_BYTES_MAX = 64 << 20, /* the queue's size; further notifications are dropped and an error is logged */
     NOTIFIER_RETRY_US = 200,       /* the delay before missed notifications are retried */
-    NOTIFIER_RETRIES_MAX = 5000,   /* after that, a new FUSE epoch invalidates all dentries without blocking */
+    NOTIFIER_RETRIES_MAX = 5000,   /* after that, an embedded store needs a FUSE epoch */
     NOTIFIER_EPOCH_LOG_MS = 10000, /* the minimum interval between log lines about epochs */
 };
 

@@ -76,6 +76,19 @@ static const char *find_epoch_cause(const struct inherited_names *names)
     return NULL;
 }
 
+/* A thread may sleep on a locked page before it applies its reply (fuse_change_attributes), which timed_names.h takes
+ * for evidence. Such a page belongs to a request that was waiting for the new connection. */
+static bool may_start(struct fs *fs)
+{
+    struct inherited_names *names = fs->inherited_names;
+    if (find_epoch_cause(names))
+        return true;
+    deadlock_timer_tick(&names->settled, fs, INHERITED_NAMES_POLL_MS);
+    if (names->settled.elapsed_ms < INHERITED_NAMES_SETTLE_MS)
+        return false;
+    return clock_now_ms() >= names->start_ms && !timed_names_has_stale(fs);
+}
+
 static void finish(struct fs *fs)
 {
     fs->journal->header->flags &= ~(uint32_t)JOURNAL_HAS_LONG_NAMES;
@@ -88,11 +101,9 @@ static void on_timer(uv_timer_t *timer)
     struct inherited_names *names = fs->inherited_names;
     if (!fs->client) /* the mount is stopping */
         return;
-    uint64_t sent_seq = notifier_sent_seq(fs->notifier);
-    if (clock_now_ms() < names->start_ms || timed_names_has_stale(fs)) {
-        record_progress(names, sent_seq);
+    if (!names->next && !may_start(fs))
         return;
-    }
+    uint64_t sent_seq = notifier_sent_seq(fs->notifier);
     if (sent_seq != names->sent_seq)
         record_progress(names, sent_seq);
     else

@@ -1,5 +1,6 @@
 #include "fsd/notify/overlays.h"
 
+#include "fsd/coherence/inherited_names.h"
 #include "fsd/host/proc.h"
 #include "fsd/keeper/records.h"
 #include "kvcore/base/buf_array.h"
@@ -25,21 +26,22 @@ void overlays_close(struct fs *fs)
 bool overlays_is_detected(const struct fs *fs)
 {
     uint32_t flags = fs->journal ? fs->journal->header->flags : 0;
-    if (flags & JOURNAL_EPOCHS_ENDED && !(flags & JOURNAL_LACKS_OVERLAY)) /* by 0.3.0 or 0.4.0 */
-        return true;
-    return fs->overlays->is_detected || flags & JOURNAL_HAS_OVERLAY;
+    bool is_recorded = flags & JOURNAL_EPOCHS_ENDED && !(flags & JOURNAL_LACKS_OVERLAY);
+    return fs->overlays->is_detected || is_recorded;
 }
 
-/* Returns false if the reply must wait, because the caller has not blocked yet. */
+/* Returns false if the reply must wait. */
 static bool try_reply(struct fs *fs, const struct deferred_statfs *statfs)
 {
     enum proc_syscall_kind call = proc_syscall_classify(statfs->req->caller.pid);
     if (call == PROC_SYSCALL_RUNNING && clock_now_ms() < statfs->deadline_ms)
         return false;
     if (call == PROC_SYSCALL_MOUNT) {
+        if (fs->inherited_names->is_pending) /* the flag below also means that those have ended */
+            return false;
         fs->overlays->is_detected = true;
         if (fs->journal)
-            fs->journal->header->flags |= JOURNAL_HAS_OVERLAY;
+            fs->journal->header->flags = (fs->journal->header->flags | JOURNAL_EPOCHS_ENDED) & ~JOURNAL_LACKS_OVERLAY;
     }
     kernel_reply_statfs(statfs->req, &statfs->stat);
     return true;

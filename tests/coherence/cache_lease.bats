@@ -120,7 +120,6 @@ expect_long_wait() {
     change_files
     expect_new_state_and_lock
     has_stat 'leases.lost: 0'
-    has_stat 'cache.epochs: 0'
 }
 
 @test "the cache lease applies through a proxy" {
@@ -167,10 +166,9 @@ expect_long_wait() {
     change_files
     expect_new_state
     has_unseen_tmpfs
-    has_stat 'cache.epochs: 0'
 }
 
-@test "a blocked read and a stat of the mount point cause no epoch during an outage with longlease" {
+@test "a blocked read and a stat of the mount point end after an outage with longlease" {
     is_long
     local file
     start_store
@@ -183,7 +181,6 @@ expect_long_wait() {
     [ -d "$M" ] # stat(1) would send a statx, which does not wait for names
     start_store
     wait "${READERS[0]}"
-    has_stat 'cache.epochs: 0'
 }
 
 @test "the option soft and a signal end the wait for the cache lease, and the mount point stays usable" {

@@ -43,6 +43,7 @@ mount_release() {
     install_kvfs "$KV_BIN"
     mount_unseen_tmpfs "$DATA/volume"
     cache_names
+    if printf '6.16\n%s\n' "$(uname -r)" | sort -CV; then grep -x 'cache.timeout: leased' "$M/.kvfs/stats"; fi
 }
 
 cache_names() {

@@ -100,7 +100,7 @@ remove_tree() {
     expect_held 0
 }
 
-@test "without cached names, files that the mount itself created, linked, renamed or exchanged are freed" {
+@test "files that the mount itself created, linked, renamed or exchanged are freed" {
     start_server
     two_mounts
     cache_tree
@@ -128,7 +128,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, left, AT_FDCWD, right, RENAME_EXC
     expect_held 0
 }
 
-@test "without cached names, expired files and directories are freed" {
+@test "expired files and directories are freed" {
     start_server
     two_mounts
     cache_tree
@@ -139,7 +139,7 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, left, AT_FDCWD, right, RENAME_EXC
     wait_until empty
 }
 
-@test "without cached names, an open file and a working directory stay until their last use, and no longer" {
+@test "an open file and a working directory stay until their last use, and no longer" {
     start_server
     two_mounts
     mkdir "$A/dir"

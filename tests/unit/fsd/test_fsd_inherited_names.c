@@ -86,6 +86,20 @@ static void expiry_waits_for_a_stalled_revalidation(void **state)
     loop_until(&loop, notifier.queued_entries == 1);
 }
 
+static void expiry_waits_for_a_read_that_locks_a_page(void **state)
+{
+    (void)state;
+    const struct fuse_read_in read = {.size = 4096};
+    take_over(JOURNAL_HAS_LONG_NAMES);
+    store.defer_replies = true;
+    request(FUSE_READ, ID, &read, sizeof read);
+    int64_t end_ms = clock_now_ms() + 3 * TIMED_NAMES_MS;
+    loop_until(&loop, clock_now_ms() > end_ms);
+    assert_int_equal(notifier.queued_entries, 0);
+    deliver(&(struct kv_reply){.error = -EIO});
+    loop_until(&loop, notifier.queued_entries == 1);
+}
+
 static void name_that_a_rename_moves_is_expired_again(void **state)
 {
     (void)state;
@@ -149,6 +163,7 @@ int main(void)
         TEST(each_recorded_name_is_expired_once),
         TEST(names_that_the_old_daemon_has_expired_need_nothing),
         TEST(expiry_waits_for_a_stalled_revalidation),
+        TEST(expiry_waits_for_a_read_that_locks_a_page),
         TEST(name_that_a_rename_moves_is_expired_again),
         TEST(journal_keeps_the_names_until_they_are_expired),
         TEST(system_call_decides_while_the_expiry_is_stuck),
