@@ -14,7 +14,6 @@ struct new_dir {
     uint64_t id;
     int64_t changed_ns; /* its ctime, which is the time of its last event */
     int64_t end_ms;     /* when programs stop waiting */
-    bool may_be_in_use; /* programs could enter it before this record */
 };
 
 /* All fields are private. A zeroed struct is empty. */

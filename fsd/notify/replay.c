@@ -157,7 +157,7 @@ static const char *describe_failure(int error)
 
 static void finish_step(struct replay *replay, struct replay_step *step, int error)
 {
-    if (step->target.is_dir)
+    if (new_dirs_find(&replay->fs->new_dirs, step->target.id, clock_now_ms()))
         deferred_requests_wake(replay->fs, DEFERRED_REPLAY_WAIT);
     if (replay_queue_finish(replay->origin, step, classify(&step->target, error)))
         return;

@@ -39,13 +39,9 @@ static bool block_new_dir(struct fs *fs, const struct replay_target *target)
     if (!target->id) /* the event of an older node */
         return true;
     int64_t now_ms = clock_now_ms();
-    const struct new_dir *blocked = new_dirs_find(&fs->new_dirs, target->id, now_ms);
-    bool may_be_in_use = blocked ? blocked->may_be_in_use : fs_kernel_has_inode(fs, target->id);
-    const struct new_dir dir = {target->id, .end_ms = now_ms + NEW_DIRS_WAIT_MS, .may_be_in_use = may_be_in_use};
-    new_dirs_add(&fs->new_dirs, dir, now_ms);
-    if (may_be_in_use)
-        kernel_notify_attrs(fs->conn, ino_of_id(target->id));
-    return may_be_in_use;
+    if (!new_dirs_find(&fs->new_dirs, target->id, now_ms))
+        new_dirs_add(&fs->new_dirs, (struct new_dir){target->id, .end_ms = now_ms + NEW_DIRS_WAIT_MS}, now_ms);
+    return kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0;
 }
 
 void replay_gate_close(struct replay_gate *gate)

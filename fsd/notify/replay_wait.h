@@ -8,7 +8,7 @@
  *   first lookup ──> the feed reaches the directory's ctime ──> the steps for its name have run ──> getattr continues
  *
  * The wait has a limit (new_dirs.h), because events may be far behind. An event can also come later than expected, from
- * a slower shard. IN_CREATE then checks the working directories in /proc instead, and becomes IN_ATTRIB if it would
+ * a slower shard. So IN_CREATE also checks the working directories in /proc, and becomes IN_ATTRIB if it would
  * disturb one.
  */
 #ifndef KV_FSD_NOTIFY_REPLAY_WAIT_H

@@ -100,9 +100,10 @@ watch_config() {
 @test "getcwd works in a new directory, which still raises its event" {
     watch_config
     /usr/bin/python3 "$BATS_TEST_DIRNAME/enter_new_dirs.py" "$M/config" \
-        "$([ -d "$KV_STORE" ] && echo "$KV_STORE/kvfs.sock" || echo "$T/s.sock")" 100
+        "$([ -d "$KV_STORE" ] && echo "$KV_STORE/kvfs.sock" || echo "$T/s.sock")" 100 >"$T/rounds"
     drain_events config
-    is 100 grep -c '^CREATE,ISDIR' "$T/events"
+    [ "$(wc -l <"$T/rounds")" -ge 50 ]
+    fails grep -vxFf <(events | sed -n 's|^CREATE,ISDIR config/||p') "$T/rounds"
 }
 
 @test "a directory that is in use raises the events of its rename, and keeps its dentry" {

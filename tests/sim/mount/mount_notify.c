@@ -6,6 +6,7 @@
 #include "fsd/host/signals.h"
 #include "fsd/notify/replay.h"
 #include "fsd/notify/replay_wait.h"
+#include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "tests/sim/mount/mount_history.h"
 #include "tests/sim/mount/mount_run.h"
@@ -153,7 +154,7 @@ void __wrap_open_scan_cwds(const char *device, struct open_scan *ret_scan)
     *ret_scan = (struct open_scan){0};
     LIST_FOREACH(dir, &fiber_self()->host->vfs.inodes, link) {
         const struct kv_ref ref = kv_ref_id(dir->attr.ino);
-        if (dir->is_entered)
+        if (dir->is_entered && !run_has_bug(BUG_UNSEEN_CWD))
             CHECK(buf_append(&ret_scan->refs, &ref, sizeof ref) == 0);
     }
 }
@@ -174,6 +175,13 @@ bool __wrap_signals_is_exiting(pid_t thread) { return __wrap_signals_is_killed(t
 WRAP(kernel_reply_entry);
 WRAP(replay_names_locate);
 WRAP(replay_wait_defer);
+WRAP(fs_age_ms);
+
+/* In one run of four, each event counts as late, so that no program waits for it. */
+int64_t __wrap_fs_age_ms(const struct fs *fs, uint64_t id, int64_t time_ns)
+{
+    return mount_run.options.seed / MOUNT_SETTINGS % 4 == 1 ? INT32_MAX : __real_fs_age_ms(fs, id, time_ns);
+}
 
 bool __wrap_replay_wait_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
