@@ -82,7 +82,7 @@ int mountpoint_set_init(struct mountpoint_set *set, const char *mountpoint, cons
 {
     *set = (struct mountpoint_set){0};
     int rc = buf_append(&set->paths, mountpoint, strlen(mountpoint) + 1); /* in case /proc is not mounted */
-    return rc < 0 ? rc : mountinfo_list_fuse(device, &set->paths, &set->other_paths);
+    return rc < 0 ? rc : mountinfo_list_blocking(device, &set->paths, &set->other_paths);
 }
 
 bool mountpoint_set_contains(const struct mountpoint_set *set, const char *path)

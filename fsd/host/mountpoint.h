@@ -25,12 +25,12 @@ bool mountpoint_contains(const char *mountpoint, const char *path, char *ret_res
 /* The current mount points of one FUSE file system, including its bind mounts. Both members are string lists. */
 struct mountpoint_set {
     struct buf paths;
-    struct buf other_paths; /* of all other FUSE file systems */
+    struct buf other_paths; /* of the other file systems that may block */
 };
 
 /* `mountpoint` is where `device` was mounted first. Returns 0 or -ENOMEM; close the set in either case. */
 int mountpoint_set_init(struct mountpoint_set *set, const char *mountpoint, const char *device);
-/* Like mountpoint_contains. Ignores the symlinks on other FUSE file systems, which may have no daemon either. */
+/* Like mountpoint_contains. Ignores the symlinks below `other_paths`. */
 bool mountpoint_set_contains(const struct mountpoint_set *set, const char *path);
 void mountpoint_set_close(struct mountpoint_set *set);
 

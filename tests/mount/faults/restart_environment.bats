@@ -102,6 +102,18 @@ restarts_with() {
     kill -CONT "$(daemon_of "$T/other")"
 }
 
+@test "a path into an overlay of the mount delays no restart" {
+    local status=0
+    needs_root "to mount an overlay"
+    mount_with "SOFTWARE=$T/merged/bin"
+    mkdir "$T"/{merged,lower}
+    mount -t overlay overlay -o "lowerdir=$M:$T/lower" "$T/merged" || skip "cannot mount an overlay here"
+    kill_daemon "$M"
+    timeout -s KILL 20 stat --file-system "$M" || status=$?
+    umount -cl "$T/merged"
+    [ $status -eq 0 ]
+}
+
 @test "the default store is upgraded although the mount hides HOME" {
     unset KV_STORE
     mount_with "HOME=$M"

@@ -348,9 +348,8 @@ expect_exit_on() {
 
 @test "a directory that another mount has moved can be renamed while its old dentry is cached" {
     two_mounts
-    mount_kvfs "$KV_STORE" "$T/c" # gets no recall of the old name
-    /usr/bin/python3 - "$A" "$T/c" <<'PYTHON'
-import itertools, os, sys
+    /usr/bin/python3 - "$A" "$B" <<'PYTHON'
+import itertools, os, subprocess, sys
 cases = itertools.product((".", "e"), (False, True), ("absolute", "relative", "descriptors"))
 for case, (parent, replaces, form) in enumerate(cases):
     there, here = (f"{mount}/{case}/" for mount in sys.argv[1:])
@@ -359,6 +358,7 @@ for case, (parent, replaces, form) in enumerate(cases):
         os.stat(here + name)
     os.chdir(here)
     source, target = (os.open(name, os.O_RDONLY) for name in ("d", parent))
+    subprocess.run(["kvfs", "--restart", sys.argv[2]], check=True, cwd="/")  # no recall then reports the move
     os.rename(there + "old", there + "d/new")
     if form == "descriptors":
         os.rename("new", "last", src_dir_fd=source, dst_dir_fd=target)
