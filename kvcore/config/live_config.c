@@ -86,9 +86,6 @@ static int assign(struct config_change *change, struct bytes line, struct errmsg
                           name);
     if (flags & SETTING_READS_FILE && setting_names_pipe(value))
         return errmsg_set(errmsg, -EINVAL, "%s: '%s' is not a regular file", name, value);
-    struct live_config_extension *extension = change->live->extension;
-    if (extension && extension->check_effect(extension, bytes_of(name), errmsg) < 0)
-        return -EINVAL;
     change->proposed[i].running = change->running[i].config;
     change->is_assigned[i] = true;
     return setting_set(&change->proposed[i], value, errmsg);

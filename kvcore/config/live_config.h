@@ -19,8 +19,6 @@ struct live_config_extension {
     const char *(*source_of)(struct live_config_extension *extension, size_t index);
     /* Called at the end of each reload. A rejected one must leave no trace of what `load` has read. */
     void (*on_reloaded)(struct live_config_extension *extension, bool is_accepted);
-    /* Returns -EINVAL if the setting has no effect in the node's present store. */
-    int (*check_effect)(struct live_config_extension *extension, struct bytes name, struct errmsg *errmsg);
 };
 
 struct live_config {

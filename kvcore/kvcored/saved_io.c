@@ -338,6 +338,17 @@ static void on_value(void *user, const struct kv_reply *reply)
         fill_register(io, &stored);
 }
 
+/* That is no error: `kv cluster` may add this node later, and a store's settings must restore onto a single server. */
+static void warn_of_unused_down_after(struct saved_io *io)
+{
+    bool has_effect = cluster_of(io) || awaits_map(io);
+    bool is_unused = !has_effect && config_of(io)->down_after_ms != DOWN_AFTER_MS_DEFAULT;
+    if (is_unused && !io->has_warned_of_down_after)
+        log_warning("down-after has no effect until this node is in a cluster or a store with members; other "
+                    "sentinels take it from the monitor section of kvsentinel.conf");
+    io->has_warned_of_down_after = is_unused;
+}
+
 static void on_tick(uv_timer_t *timer)
 {
     struct saved_io *io = timer->data;
@@ -347,6 +358,7 @@ static void on_tick(uv_timer_t *timer)
     if (!is_running(io))
         return;
     discard_foreign_copy(io);
+    warn_of_unused_down_after(io);
     if (find_register(io, name)) {
         if (!io->is_calling &&
             (clock_now_ms() >= io->due_ms || strcmp(io->call_name, name) != 0 ||
@@ -395,37 +407,12 @@ static int check_user(const struct saved_entry *entry, struct errmsg *errmsg)
     return rc < 0 ? errmsg_set(errmsg, rc, "invalid user%s", strchr(cause.text, ':')) : 0;
 }
 
-/* In a cluster, any node may come to run a sentinel. A node that is still loading does not know its store. */
-static int check_effect(struct live_config_extension *extension, struct bytes name, struct errmsg *errmsg)
-{
-    const struct saved_io *io = (struct saved_io *)extension;
-    if (!bytes_equal(name, bytes_of("down-after")) || !is_running(io))
-        return 0;
-    if (cluster_of(io) || awaits_map(io))
-        return 0;
-    return errmsg_set(errmsg, -EINVAL,
-                      "down-after has no effect until this node is in a cluster or a store with members; other "
-                      "sentinels take it from the monitor section of kvsentinel.conf");
-}
-
-/* The configuration may have the setting in advance, for a node that `kv cluster` will add. */
-static void warn_of_unused_down_after(struct saved_io *io)
-{
-    struct errmsg errmsg;
-    if (config_of(io)->down_after_ms == DOWN_AFTER_MS_DEFAULT)
-        return;
-    if (check_effect(&io->extension, bytes_of("down-after"), &errmsg) < 0)
-        log_warning("%s", errmsg.text);
-}
-
 static int check_changes(struct saved_io *io, struct bytes changes, struct errmsg *errmsg)
 {
     int rc = 0;
     for (struct saved_entry entry; rc == 0 && saved_state_next(&changes, &entry);)
         if (saved_entry_is(&entry, "user"))
             rc = check_user(&entry, errmsg);
-        else if (saved_entry_is(&entry, "set") && check_effect(&io->extension, entry.name, errmsg) < 0)
-            rc = -EINVAL;
         else if (saved_entry_is(&entry, "set") ||
                  (saved_entry_is(&entry, "-set") && !saved_state_find(buf_bytes(&io->text), "set", entry.name, NULL)))
             rc = saved_settings_check(&io->settings, &entry, errmsg);
@@ -507,7 +494,6 @@ static void on_reloaded(struct live_config_extension *extension, bool is_accepte
     struct saved_io *io = (struct saved_io *)extension;
     if (is_accepted) {
         io->accepted_base = io->settings.base;
-        warn_of_unused_down_after(io);
     } else {
         io->settings.base = io->accepted_base;
         saved_settings_combine(&io->settings, buf_bytes(&io->text));
@@ -524,7 +510,7 @@ void saved_io_reload(struct saved_io *io, struct config *loaded)
 void saved_io_init(struct saved_io *io, struct live_config *live)
 {
     struct config *config = live->config;
-    io->extension = (struct live_config_extension){execute, source_of, on_reloaded, check_effect};
+    io->extension = (struct live_config_extension){execute, source_of, on_reloaded};
     io->accepted_base = *config;
     io->live = live;
     memcpy(io->dir, config->dir, sizeof io->dir);
@@ -554,7 +540,6 @@ void saved_io_start(struct saved_io *io, struct replication *replication, const 
     uv_timer_start(&io->timer, on_tick, 0, TICK_MS);
     if (is_running(io))
         discard_foreign_copy(io); /* before the first request */
-    warn_of_unused_down_after(io);
 }
 
 void saved_io_stop(struct saved_io *io)

@@ -36,7 +36,7 @@ struct saved_io {
     uv_timer_t timer;
     unsigned joins;           /* the last value of replication->joins */
     uint64_t leaving_cluster; /* the cluster whose values the node keeps as its own, or 0 */
-    bool has_warned_of_replicas;
+    bool has_warned_of_replicas, has_warned_of_down_after;
     /* Reading the register: */
     bool is_calling;
     int64_t due_ms;

@@ -16,7 +16,7 @@ static const struct shared_setting {
     {.name = "redis-allow-scripts", .is_cluster_wide = true},
     {.name = "primary-lease", .default_from = "replica-timeout"},
     {.name = "replica-timeout"},
-    {.name = "down-after"},
+    {.name = "down-after", .is_cluster_wide = true},
     {.name = "min-in-sync"},
     {.name = "lease"},
     {.name = "save"},

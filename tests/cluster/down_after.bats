@@ -5,6 +5,7 @@ load ../lib/common
 load ../lib/expect
 load ../lib/shard
 load ../lib/cluster
+load ../released/release
 
 setup() {
     local name
@@ -122,25 +123,21 @@ find_primary() {
     fails grep 'has no effect' "$T"/[abc].log
 }
 
-@test "down-after needs a unit, and a node that is in a cluster" {
+@test "down-after needs a unit, and causes a warning outside a cluster" {
     exits 2 'down-after.*unit' kvcored --check-config --down-after 500
     exits 2 'from 200ms to 1h' kvcored --check-config --down-after 199ms
-    start_node a --sentinel-port "${SENTINEL_PORT[a]}" --down-after 3s
-    wait_until grep 'warning: down-after has no effect' "$T/a.log"
-    exits 4 'down-after has no effect.*kvsentinel.conf' on a config set down-after 5s
-    exits 4 'down-after has no effect' on a config set --save down-after 5s
-    kv cluster create --quiet "$(address_of a)"
-    on a config set down-after 5s
+    start_node a
+    on a config set --save down-after 5s
+    wait_until grep 'warning: down-after has no effect.*kvsentinel.conf' "$T/a.log"
 }
 
 @test "a member of 93b7c9a9 prevents saving down-after, and ignores a value that is already saved" {
     is_long
-    local old
-    old=$("$KV_TOP/tests/released/programs" 93b7c9a9 3>&-) || { [ $? -eq 77 ] && skip "$old"; }
+    find_release 93b7c9a9
     start_store
     kv config set --save down-after 3s
     stop_node c
-    KV_BIN=$old start_member c
+    KV_BIN=$OLD_BIN start_member c
     wait_until is_healthy
     exits 4 down-after kv config set --save down-after 5s
     kv config set --save maxmemory 48mb
