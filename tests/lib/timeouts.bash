@@ -7,7 +7,7 @@
 # tolerate_stalls [REPLICA_TIMEOUT [DOWN_AFTER]]: applies to the nodes and sentinels that start from now on.
 #
 # A replica that exits is still removed at once, and the short lease keeps promotions fast. A new primary may wait
-# replica-timeout for an absent member. The sum of both defaults is therefore below the 15 s for which kv waits.
+# replica-timeout for an absent member. The sum of both defaults must stay below the 15 s for which kv waits.
 tolerate_stalls() { export KV_TEST_REPLICA_TIMEOUT=${1:-5s} KV_TEST_DOWN_AFTER=${2:-2s}; }
 
 use_product_timeouts() { unset KV_TEST_REPLICA_TIMEOUT KV_TEST_DOWN_AFTER; }

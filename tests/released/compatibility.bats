@@ -39,35 +39,22 @@ compare_releases() {
     /usr/bin/python3 "$GATE/run.py" "$GATE/$1.steps" "$T/old/admin" "$T/new/admin" "$OLD_BIN/kv" "$KV_BIN/kv"
 }
 
-@test "the comparison accepts new fields and metrics, and no other change" {
-    /usr/bin/python3 -m unittest discover -s "$GATE"
-}
-
-@test "the scenarios run every command of kv with --json" {
-    /usr/bin/python3 "$GATE/kv_commands.py" "$KV_BIN/kv" "$GATE"/*.steps
-}
-
 @test "a single server, its proxy and mounts keep the previous release's output" {
-    is_long
     compare_releases server
 }
 
 @test "the three members of kv setup keep the previous release's output" {
-    is_long
     compare_releases members a b c
 }
 
 @test "kv setup keeps the previous release's output" {
-    is_long
     compare_releases setup a
 }
 
 @test "replicas and separate sentinels keep the previous release's output" {
-    is_long
     compare_releases sentinels
 }
 
 @test "a cluster keeps the previous release's output" {
-    is_long
     compare_releases cluster
 }

@@ -10,6 +10,7 @@ setup() { setup_nodes; }
 teardown() { teardown_nodes; }
 
 @test "a sub-replica replicates from the replica that it names, and no write waits for it" {
+    tolerate_stalls 20s # such a wait would outlast the timeout of kv
     start_node a
     on a set key 1
     start_node b --replica-of "$(address_of a)"

@@ -58,6 +58,7 @@ def run_step(host, step, timeout_s):
         result = host.run(step.text)
         if step.status != 0 or result.status not in FAILOVER_STATUSES:
             break
+        print(f"repeating after exit status {result.status}: {step.text}")
     return result
 
 

@@ -23,7 +23,7 @@ def field_of(parent, name):
 
 
 def string_form(text):
-    return f'"{text}"' if re.fullmatch(r"[A-Za-z][A-Za-z_-]*", text) else "string"
+    return f'"{text}"' if re.fullmatch(r"[A-Za-z][A-Za-z_+-]*", text) else "string"
 
 
 def text_form(text):

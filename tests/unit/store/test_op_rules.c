@@ -113,6 +113,8 @@ static bool permission_check_reports(enum kv_op op, enum kv_ref_kind kind)
     int rc = authz_check(&exec);
     size_t items = progress_end();
     env_close(&env);
+    if (op == KV_OP_EXISTS)
+        assert_int_equal(rc, -EACCES);
     return rc == 0 || items >= PROGRESS_ITEMS;
 }
 
@@ -140,6 +142,8 @@ static bool slot_check_reports(enum kv_op op, enum kv_ref_kind kind)
     if (pair->reply.error == KV_CROSSSLOT) /* a second pass has compared the shards of all keys but the first */
         least_items += PROGRESS_ITEMS - LIVENESS_STEP_BYTES / LIVENESS_ITEM_BYTES;
     pair_teardown(&state);
+    if (op == KV_OP_EXISTS)
+        assert_false(passes);
     return passes || items >= least_items;
 }
 
