@@ -6,7 +6,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/log.h"
-#include "kvcore/os/clock.h"
 
 #include <inttypes.h>
 #include <unistd.h>
@@ -177,10 +176,6 @@ void notifier_begin_epoch(struct notifier *notifier, const char *cause)
     if (kernel_notify_epoch(notifier->conn) < 0)
         return;
     notifier->epochs++;
-    int64_t now_ms = clock_now_ms();
-    if (now_ms < notifier->next_epoch_log_ms)
-        return;
-    notifier->next_epoch_log_ms = now_ms + NOTIFIER_EPOCH_LOG_MS;
     log_warning("invalidated all cached names because %s (%" PRIu64 " so far). That unmounts any file system inside "
                 "this mount; mount it again if there was one",
                 cause, notifier->epochs);

@@ -22,7 +22,6 @@ enum {
     NOTIFIER_BYTES_MAX = 64 << 20, /* the queue's size; further notifications are dropped and an error is logged */
     NOTIFIER_RETRY_US = 200,       /* the delay before missed notifications are retried */
     NOTIFIER_RETRIES_MAX = 5000,   /* after that, an embedded store needs a FUSE epoch */
-    NOTIFIER_EPOCH_LOG_MS = 10000, /* the minimum interval between log lines about epochs */
 };
 
 struct kernel_conn;
@@ -39,7 +38,6 @@ struct notifier {
     unsigned retries;     /* how often the missed notifications have been retried */
     bool has_timed_names; /* every dentry times out by itself, so the last retry needs no epoch */
     uint64_t epochs;      /* how often the FUSE epoch was incremented */
-    int64_t next_epoch_log_ms;
     bool started;
     bool ended; /* the thread is about to return */
     atomic_bool stopping;

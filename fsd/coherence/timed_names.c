@@ -37,8 +37,6 @@ static struct name_range range_of(uint64_t dir, struct bytes name)
     return (struct name_range){dir, hash_name(dir, name) % TIMED_NAMES_SLOTS};
 }
 
-static struct bytes name_of(const struct fs_dentry *dentry) { return bytes_make(dentry->name, dentry->name_len); }
-
 /* Returns NULL if the mount grants no timeouts, or memory runs out. */
 static struct timed_slots *get_slots(struct timed_names *names)
 {
@@ -118,7 +116,7 @@ double timed_names_grant(const struct fs_call *call, uint64_t id, double limit_s
         timed_names_has_stale(fs))
         return 0;
     int64_t now_ms = clock_now_ms();
-    uint64_t hash = hash_name(dir, name_of(&call->dentry));
+    uint64_t hash = hash_name(dir, fs_dentry_name(&call->dentry));
     const struct name_range name = {dir, hash % TIMED_NAMES_SLOTS};
     if (name_backoff_has(&names->slots->backoff, dir, hash, now_ms) ||
         (id && lookup_counts_old_name(&fs->inodes, id) == tag_of(name)))
@@ -199,9 +197,9 @@ static void repeat_expiries(struct fs *fs)
     while (names->unexpired.len) {
         const struct fs_dentry *last =
             (const struct fs_dentry *)(void *)(names->unexpired.data + names->unexpired.len) - 1;
-        if (next_reply(fs, range_of(last->dir, name_of(last)), &(size_t){0}))
+        if (next_reply(fs, range_of(last->dir, fs_dentry_name(last)), &(size_t){0}))
             return;
-        bool is_queued = notifier_expire_entry(fs->notifier, last->dir, name_of(last));
+        bool is_queued = notifier_expire_entry(fs->notifier, last->dir, fs_dentry_name(last));
         names->stale.seq = MAX(names->stale.seq, is_queued ? fs->notifier->queued_entries : NO_SEQ);
         names->unexpired.len -= sizeof *last;
     }
@@ -261,8 +259,8 @@ bool timed_names_blocks_dirs(struct fs *fs) { return fs->timed_names->stale.bloc
  * this inode, because the mount cannot see when the kernel moves the dentry. */
 static void move_timeout(struct fs *fs, const struct fs_dentry *from, const struct fs_dentry *to)
 {
-    const struct name_range old = range_of(from->dir, name_of(from));
-    extend(fs->timed_names, range_of(to->dir, name_of(to)), end_ms_of(fs->timed_names, old));
+    const struct name_range old = range_of(from->dir, fs_dentry_name(from));
+    extend(fs->timed_names, range_of(to->dir, fs_dentry_name(to)), end_ms_of(fs->timed_names, old));
     widen_replies(fs, old);
     lookup_counts_set_old_name(&fs->inodes, from->id, tag_of(old));
 }
@@ -279,7 +277,7 @@ void timed_names_on_rename(const struct fs_call *call)
 static bool may_be_stale(const struct timed_names *names, const struct fs_dentry *dentry)
 {
     return names->stale.has_whole_dir ||
-           names->slots->stale_round[range_of(dentry->dir, name_of(dentry)).slot] == names->round + 1;
+           names->slots->stale_round[range_of(dentry->dir, fs_dentry_name(dentry)).slot] == names->round + 1;
 }
 
 /* The old name's notification waits for the lock that the rename holds, and would then miss the dentry. */

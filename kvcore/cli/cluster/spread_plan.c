@@ -68,11 +68,6 @@ static int list_pins(const struct slot_map *map, struct spread_step *step)
     return 0;
 }
 
-int spread_plan_next(const struct slot_map *map, struct bytes key, struct spread_step *ret_step)
-{
-    return spread_plan_next_at(map, key, -1, ret_step);
-}
-
 int spread_plan_next_at(const struct slot_map *map, struct bytes key, int first, struct spread_step *ret_step)
 {
     const struct spread_dir *dir = spread_by_key(&map->spreads, key);

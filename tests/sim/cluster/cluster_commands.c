@@ -165,7 +165,7 @@ static void take_step(struct command *command)
     if (command->undoes)
         spread_plan_next_undo(cluster.map, bytes_of(command->key), step);
     else
-        CHECK(spread_plan_next(cluster.map, bytes_of(command->key), step) == 0);
+        CHECK(spread_plan_next_at(cluster.map, bytes_of(command->key), -1, step) == 0);
     bugs_change_step(step, command->undoes);
     if ((step->kind == SPREAD_DECLARE || step->kind == SPREAD_REMOVE) && sim_fault_occurs(8))
         faults_fail_over_soon(cluster.shards[step->shard]);

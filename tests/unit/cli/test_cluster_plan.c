@@ -226,7 +226,7 @@ static bool take_step(const char *key, bool undoes)
     if (undoes)
         spread_plan_next_undo(map, bytes_of(key), &step);
     else
-        assert_int_equal(spread_plan_next(map, bytes_of(key), &step), 0);
+        assert_int_equal(spread_plan_next_at(map, bytes_of(key), -1, &step), 0);
     switch (step.kind) {
     case SPREAD_GATHER:
         plan_move(map, &groups, &step.slots, step.shard, &plan);
@@ -294,12 +294,12 @@ static void every_directory_gets_its_own_even_range_until_the_map_is_full(void *
     for (unsigned i = 0; i < SPREAD_DIRS_MAX; i++) {
         snprintf(key, sizeof key, "d%u", i);
         if (i == SPREAD_DIRS_MAX - 1)
-            assert_int_equal(spread_plan_next(map, bytes_of("two/entries"), &step), -ENOSPC);
+            assert_int_equal(spread_plan_next_at(map, bytes_of("two/entries"), -1, &step), -ENOSPC);
         run_command(key, false);
     }
     assert_ranges_even();
-    assert_int_equal(spread_plan_next(map, bytes_of("another"), &step), -ENOSPC);
-    assert_int_equal(spread_plan_next(map, bytes_of("d0"), &step), 0);
+    assert_int_equal(spread_plan_next_at(map, bytes_of("another"), -1, &step), -ENOSPC);
+    assert_int_equal(spread_plan_next_at(map, bytes_of("d0"), -1, &step), 0);
 }
 
 static void undo_keeps_only_the_ancestors_that_are_needed(void **state)
