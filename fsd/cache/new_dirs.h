@@ -6,8 +6,8 @@
 #include "kvcore/base/buf.h"
 
 enum {
-    NEW_DIRS_MAX = 4096,     /* a further directory is not recorded */
-    NEW_DIRS_WAIT_MS = 1000, /* counted from the directory's change, so the waits in a new tree do not add up */
+    NEW_DIRS_MAX = 4096,      /* a further directory is not recorded */
+    NEW_DIRS_WAIT_MS = 30000, /* counted from the directory's change, so the waits in a new tree do not add up */
 };
 
 struct new_dir {

@@ -70,7 +70,7 @@ static const char *find_epoch_cause(const struct inherited_names *names)
     if (names->is_incomplete)
         return "the previous daemon had too many to record";
     if (names->stuck.elapsed_ms >= INHERITED_NAMES_DEADLOCK_MS)
-        return "a program has kept a directory locked during the upgrade";
+        return "a program that kvfs cannot inspect has kept a directory locked during the upgrade";
     if (clock_now_ms() - names->progress_ms >= INHERITED_NAMES_OUTAGE_MS)
         return "an outage has kept a directory locked during the upgrade";
     return NULL;

@@ -150,22 +150,6 @@ void open_scan_run(const char *device, struct bytes subdir, const struct buf *wr
     *ret_scan = finish(&scanner);
 }
 
-void open_scan_cwds(const char *device, struct open_scan *ret_scan)
-{
-    struct scanner scanner = {.device = device};
-    DIR *processes = sscanf(device, "%u:%u", &scanner.major, &scanner.minor) == 2 ? opendir("/proc") : NULL;
-    if (processes) {
-        for (const struct dirent *entry; (entry = readdir(processes));) {
-            char link[32];
-            snprintf(link, sizeof link, "%.20s/cwd", entry->d_name);
-            if (atoi(entry->d_name) > 0)
-                scan_link(&scanner, dirfd(processes), link);
-        }
-        closedir(processes);
-    }
-    *ret_scan = finish(&scanner);
-}
-
 void open_scan_close(struct open_scan *scan)
 {
     buf_close(&scan->refs);

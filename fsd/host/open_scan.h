@@ -32,8 +32,6 @@ struct open_scan {
  * so call this in a worker thread. `writers` is an array of uint64_t ids to include. */
 void open_scan_run(const char *device, struct bytes subdir, const struct buf *writers, const atomic_bool *cancelled,
                    struct open_scan *ret_scan);
-/* Likewise, but finds only the ids of working directories. */
-void open_scan_cwds(const char *device, struct open_scan *ret_scan);
 void open_scan_close(struct open_scan *scan);
 
 #endif

@@ -68,6 +68,9 @@ static enum proc_syscall_kind kind_of(long number)
     case SYS_mount:
     case SYS_fsconfig:
         return PROC_SYSCALL_MOUNT;
+    case SYS_chdir:
+    case SYS_fchdir:
+        return PROC_SYSCALL_CHDIR;
 #ifdef SYS_getdents
     case SYS_getdents:
 #endif

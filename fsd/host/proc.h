@@ -15,6 +15,7 @@
 enum proc_syscall_kind {
     PROC_SYSCALL_RUNNING, /* the thread has not blocked yet, so /proc shows no system call */
     PROC_SYSCALL_MOUNT,
+    PROC_SYSCALL_CHDIR,
     PROC_SYSCALL_GETDENTS,
     PROC_SYSCALL_NAME_CHANGE, /* may add or remove a name; the kernel repeats it once after ESTALE */
     PROC_SYSCALL_OTHER,

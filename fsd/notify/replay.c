@@ -157,7 +157,8 @@ static const char *describe_failure(int error)
 
 static void finish_step(struct replay *replay, struct replay_step *step, int error)
 {
-    if (new_dirs_find(&replay->fs->new_dirs, step->target.id, clock_now_ms()))
+    replay->progress_ms = clock_now_ms();
+    if (step->target.is_dir && new_dirs_find(&replay->fs->new_dirs, step->target.id, replay->progress_ms))
         deferred_requests_wake(replay->fs, DEFERRED_REPLAY_WAIT);
     if (replay_queue_finish(replay->origin, step, classify(&step->target, error)))
         return;
@@ -222,7 +223,7 @@ static void on_worked(uv_work_t *work, int status)
     (void)status;
     replay->step = NULL;
     if (!replay->is_running) {
-        replay_gate_close(&replay->gate);
+        hash_set_free(&replay->gate.mounted);
         free(step);
         return;
     }
@@ -307,6 +308,9 @@ static void on_event(struct change_feed *feed, const struct event *event, bool i
 {
     struct replay *replay = container_of(feed, struct replay, feed);
     replay->received_ns = MAX(replay->received_ns, (int64_t)event->time_ns);
+    const uint64_t ids[] = {event->id, event->parent, event->to_parent};
+    for (size_t i = 0; i < sizeof ids / sizeof *ids; i++)
+        replay->inode_received_ns[ids[i] % REPLAY_INODE_SLOTS] = (int64_t)event->time_ns;
     replay_queue_add_event(&replay->queue, event, is_own);
 }
 
@@ -327,10 +331,12 @@ bool replay_expects_dir_event(const struct replay *replay, uint64_t id, int64_t 
         return true;
     if (replay_queue_may_add_dir(&replay->queue, id))
         return true;
-    if (changed_ns <= replay->received_ns)
+    if (changed_ns <= replay->inode_received_ns[id % REPLAY_INODE_SLOTS])
         return false;
-    int64_t changed_ms = clock_now_ms() - fs_age_ms(replay->fs, id, changed_ns);
-    if (changed_ms <= replay->feed_start_ms + ROUNDING_MS) /* this daemon may never get that event */
+    int64_t age_ms = fs_age_ms(replay->fs, id, changed_ns);
+    if (changed_ns <= replay->received_ns && age_ms > REPLAY_SHARD_LAG_MS) /* the change has had no event */
+        return false;
+    if (clock_now_ms() - age_ms <= replay->feed_start_ms + ROUNDING_MS) /* this daemon may never get that event */
         return false;
     replay_path_text text;
     struct bytes path = replay_names_find_path(replay->fs, id, text);
@@ -416,7 +422,7 @@ void replay_close(struct fs *fs)
     own_writes_close(&replay->own_writes);
     new_dirs_close(&fs->new_dirs);
     if (!replay->step) /* otherwise the worker may be using it */
-        replay_gate_close(&replay->gate);
+        hash_set_free(&replay->gate.mounted);
     buf_close(&replay->scan.ids);
     buf_close(&replay->scan.paths);
     buf_close(&replay->scan.due_paths);

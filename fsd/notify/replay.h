@@ -27,7 +27,9 @@ enum {
     REPLAY_SEARCHES_MAX = 4,
     REPLAY_SCAN_BYTES_MAX = 64 << 10, /* of due_paths; beyond that, a scan covers all prefixes */
     REPLAY_BATCH_STEPS = 1024,        /* steps without the worker in one iteration of the event loop */
-    REPLAY_LOG_MS = 60000,            /* the minimum interval between warnings of one kind */
+    REPLAY_INODE_SLOTS = 1021,
+    REPLAY_SHARD_LAG_MS = 100, /* by which the event of one shard may follow a later one of another */
+    REPLAY_LOG_MS = 60000,     /* the minimum interval between warnings of one kind */
 };
 
 struct replay_scan {
@@ -47,12 +49,14 @@ struct replay {
     struct change_feed feed;
     struct replay_gate gate;
     struct replay_step *step; /* the worker's, or NULL */
+    int64_t progress_ms;      /* when the last step has ended, on clock_now_ms */
     /* The fields below are private. */
     struct fs *fs;
     bool is_running, is_paused;
     bool awaits_notifier;
-    int64_t feed_start_ms;        /* of this daemon or after the last gap, on clock_now_ms */
-    int64_t received_ns;          /* the feed has reached this time, on the store's clock */
+    int64_t feed_start_ms; /* of this daemon or after the last gap, on clock_now_ms */
+    /* The times of the last events, on the store's clock: of all, and by a hash of their inodes and directories. */
+    int64_t received_ns, inode_received_ns[REPLAY_INODE_SLOTS];
     struct replay_queue *origin;  /* of the step that runs or searches */
     struct replay_step *searcher; /* the step that waits for the path of `gate.worker.lost_dir`, or NULL */
     struct kv_call search;

@@ -31,25 +31,6 @@ static int prepare_self(struct fs *fs, struct replay_worker *worker)
     return may_have_alias && kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0;
 }
 
-/* Keeps programs out of the directory that the step creates. Returns whether one may be in there already. */
-static bool block_new_dir(struct fs *fs, const struct replay_target *target)
-{
-    if (target->kind != REPLAY_CREATE || !target->is_dir)
-        return false;
-    if (!target->id) /* the event of an older node */
-        return true;
-    int64_t now_ms = clock_now_ms();
-    if (!new_dirs_find(&fs->new_dirs, target->id, now_ms))
-        new_dirs_add(&fs->new_dirs, (struct new_dir){target->id, .end_ms = now_ms + NEW_DIRS_WAIT_MS}, now_ms);
-    return kernel_notify_attrs(fs->conn, ino_of_id(target->id)) == 0;
-}
-
-void replay_gate_close(struct replay_gate *gate)
-{
-    hash_set_free(&gate->mounted);
-    open_scan_close(&gate->cwds);
-}
-
 int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct replay_target *step)
 {
     struct replay_target *target = &gate->worker.target;
@@ -58,8 +39,7 @@ int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct repl
     gate->worker.journaled_thread = fs->journal ? &fs->journal->header->replay_thread : NULL;
     gate->is_checked[REPLAY_FIRST_NAME] = gate->is_checked[REPLAY_SECOND_NAME] = false;
     gate->modified_id = gate->error = 0;
-    gate->scans_mounts = gate->scans_cwds = false;
-    open_scan_close(&gate->cwds);
+    gate->scans_mounts = false;
     if (target->kind == REPLAY_SELF)
         return prepare_self(fs, &gate->worker);
     if (!replay_names_locate(fs, target, gate->paths))
@@ -75,7 +55,6 @@ int replay_gate_begin(struct replay_gate *gate, struct fs *fs, const struct repl
                          (!target->id || fs_kernel_has_inode(fs, target->id));
     if (gate->scans_mounts)
         gate->next_scan_ms = now_ms + MOUNT_SCAN_MS;
-    gate->scans_cwds = block_new_dir(fs, target);
     gate->dir_count += target->is_dir;
     const struct open_inode *opened = open_files_find_inode(&fs->open_files, target->id);
     gate->worker.may_be_executed = !fs_has_handles(fs) || (opened && opened->exec_count);
@@ -87,8 +66,6 @@ void replay_gate_run(struct replay_gate *gate)
 {
     if (gate->scans_mounts)
         replay_names_scan_mounts(gate->worker.fs, &gate->mounted);
-    if (gate->scans_cwds)
-        open_scan_cwds(gate->worker.fs->device_number, &gate->cwds);
     replay_worker_run(&gate->worker);
 }
 
@@ -223,8 +200,6 @@ static void reply_name(struct replay_gate *gate, struct kernel_request *req, enu
     const struct replay_target *target = &worker->target;
     if (!error && !gate->is_checked[name] &&
         !replay_names_may_drop(worker->fs, target, name, id_of_ino(req->ino), gate->mounted))
-        error = -EBUSY;
-    if (!error && replay_names_has_cwd(worker->fs, target->path, &gate->cwds))
         error = -EBUSY;
     gate->error = error;
     gate->is_checked[name] = !error;

@@ -13,7 +13,8 @@
  * the last event of a name never contradicts the store, even if a local program changes the same name.
  *
  * The kernel drops a dentry whose lookup has another result. For a directory, that would break getcwd(3), so the worker
- * looks it up again at once, and programs enter a new one only afterwards (replay_wait.h). Only the error ENOMEM keeps the dentry.
+ * looks it up again at once, and programs enter a new one only afterwards (replay_wait.h). Only the error ENOMEM keeps
+ * the dentry.
  */
 #ifndef KV_FSD_NOTIFY_REPLAY_GATE_H
 #define KV_FSD_NOTIFY_REPLAY_GATE_H
@@ -30,16 +31,11 @@ struct replay_gate {
     int error;                /* why the gate has rejected the step, which the worker's errno does not show; or 0 */
     bool is_own_thread;       /* an earlier STATFS has shown that the kernel reports the workers by their ids */
     unsigned dir_count;       /* the steps for directories so far */
-    struct hash_set *mounted; /* see replay_names_scan_mounts */
+    struct hash_set *mounted; /* see replay_names_scan_mounts; the owner frees it */
     bool scans_mounts;        /* the worker first updates `mounted` */
     int64_t next_scan_ms;     /* until then, `mounted` counts as current */
-    struct open_scan cwds;    /* the working directories that the step must not disturb */
-    bool scans_cwds;          /* the worker first fills `cwds` */
     int old_thread;           /* the worker of the previous daemon while it may still send requests, or 0 */
 };
-
-/* The worker must not be running. */
-void replay_gate_close(struct replay_gate *gate);
 
 /* Prepares the worker for a step, which must stay valid until replay_gate_end. Returns 1 if the worker must run, 0 if
  * no program can be watching, or the step's error. */

@@ -6,7 +6,6 @@
 #ifndef KV_FSD_NOTIFY_REPLAY_NAMES_H
 #define KV_FSD_NOTIFY_REPLAY_NAMES_H
 
-#include "fsd/host/open_scan.h"
 #include "fsd/notify/replay_queue.h"
 #include "fsd/state/fs.h"
 
@@ -26,8 +25,6 @@ bool replay_names_is_mounted(const struct hash_set *mounted, struct bytes path);
 /* Returns whether a lookup may drop the kernel's dentry of the step's name in the directory `dir`. */
 bool replay_names_may_drop(const struct fs *fs, const struct replay_target *target, enum replay_name name, uint64_t dir,
                            const struct hash_set *mounted);
-/* Returns whether one of the working directories is at or below the path. */
-bool replay_names_has_cwd(const struct fs *fs, struct bytes path, const struct open_scan *cwds);
 
 /* Returns whether the events may not show the name's last change after this step, so that the store must. */
 bool replay_names_needs_check(const struct fs *fs, const struct replay_target *target, enum replay_name name);

@@ -1,10 +1,13 @@
 #include "fsd/notify/replay_wait.h"
 
+#include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/deferred_requests.h"
 #include "fsd/host/proc.h"
 #include "fsd/notify/replay.h"
 
-static bool must_wait(struct fs *fs, uint64_t id)
+#include <sys/param.h>
+
+static bool may_get_event(struct fs *fs, uint64_t id)
 {
     const struct new_dir *dir = new_dirs_find(&fs->new_dirs, id, clock_now_ms());
     if (!dir)
@@ -15,12 +18,26 @@ static bool must_wait(struct fs *fs, uint64_t id)
     return false;
 }
 
-/* A rename checks the permissions of the directory that it moves, under the lock that the event needs. */
+/* Returns when to check the request again, or 0 if it may run. */
+static unsigned choose_delay_ms(struct fs *fs, const struct deferred_request *getattr)
+{
+    if (!may_get_event(fs, id_of_ino(getattr->header.nodeid)))
+        return 0;
+    if (clock_now_ms() - MAX(getattr->since_ms, fs->replay->progress_ms) >= REPLAY_WAIT_IDLE_MS)
+        return 0;
+    if (fs->barrier->doubts_thread_ids)
+        return REPLAY_WAIT_POLL_MS;
+    enum proc_syscall_kind call = proc_syscall_classify(getattr->req->caller.pid);
+    if (call == PROC_SYSCALL_RUNNING) /* the caller is about to block */
+        return 1;
+    return call == PROC_SYSCALL_CHDIR || call == PROC_SYSCALL_UNKNOWN ? REPLAY_WAIT_POLL_MS : 0;
+}
+
 static void on_due(struct fs *fs, struct deferred_request *getattr)
 {
-    bool may_hold_lock = proc_syscall_classify(getattr->req->caller.pid) == PROC_SYSCALL_NAME_CHANGE;
-    if (must_wait(fs, id_of_ino(getattr->header.nodeid)) && !may_hold_lock)
-        deferred_requests_add(getattr, REPLAY_WAIT_POLL_MS, on_due);
+    unsigned delay_ms = choose_delay_ms(fs, getattr);
+    if (delay_ms)
+        deferred_requests_add(getattr, delay_ms, on_due);
     else
         deferred_requests_resume(fs, getattr);
 }
@@ -34,9 +51,9 @@ bool replay_wait_defer(struct kernel_request *req, const struct fuse_in_header *
         return false;
     if (fs_is_worker(fs, req->caller.pid)) /* the event may be waiting for this worker */
         return false;
-    if (!must_wait(fs, id_of_ino(req->ino)))
-        return false;
     struct deferred_request getattr = deferred_requests_copy(DEFERRED_REPLAY_WAIT, req, message);
-    deferred_requests_add(&getattr, REPLAY_WAIT_POLL_MS, on_due);
-    return true;
+    unsigned delay_ms = choose_delay_ms(fs, &getattr);
+    if (delay_ms)
+        deferred_requests_add(&getattr, delay_ms, on_due);
+    return delay_ms > 0;
 }

@@ -7,16 +7,19 @@
  *
  *   first lookup ──> the feed reaches the directory's ctime ──> the steps for its name have run ──> getattr continues
  *
- * The wait has a limit (new_dirs.h), because events may be far behind. An event can also come later than expected, from
- * a slower shard. So IN_CREATE also checks the working directories in /proc, and becomes IN_ATTRIB if it would
- * disturb one.
+ * Only chdir(2) waits, and each call that /proc does not show. The wait has limits, here and in new_dirs.h.
+ *
+ * Rejected: omitting the event of a directory that is in use. A recursive watcher would never watch that directory.
  */
 #ifndef KV_FSD_NOTIFY_REPLAY_WAIT_H
 #define KV_FSD_NOTIFY_REPLAY_WAIT_H
 
 #include "fsd/fuse/kernel_conn.h"
 
-enum { REPLAY_WAIT_POLL_MS = 10 };
+enum {
+    REPLAY_WAIT_POLL_MS = 10,
+    REPLAY_WAIT_IDLE_MS = 1000, /* without a finished step: no event may come, or the caller may hold a lock */
+};
 
 /* Returns true if the request is deferred (deferred_requests.h). */
 bool replay_wait_defer(struct kernel_request *req, const struct fuse_in_header *message);

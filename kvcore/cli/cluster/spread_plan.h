@@ -32,7 +32,8 @@ struct spread_step {
 };
 
 /* Decides how to continue spreading a directory. `key` is valid and not the root, and the step borrows it. Returns
- * -ENOSPC if the map has no room for the directory and its ancestors. A new range starts at the slot `first`, unless that is negative. */
+ * -ENOSPC if the map has no room for the directory and its ancestors. A new range starts at the slot `first`,
+ * unless that is negative. */
 int spread_plan_next_at(const struct slot_map *map, struct bytes key, int first, struct spread_step *ret_step);
 /* The same for --undo. */
 void spread_plan_next_undo(const struct slot_map *map, struct bytes key, struct spread_step *ret_step);

@@ -100,10 +100,19 @@ watch_config() {
 @test "getcwd works in a new directory, which still raises its event" {
     watch_config
     /usr/bin/python3 "$BATS_TEST_DIRNAME/enter_new_dirs.py" "$M/config" \
-        "$([ -d "$KV_STORE" ] && echo "$KV_STORE/kvfs.sock" || echo "$T/s.sock")" 100 >"$T/rounds"
+        "$([ -d "$KV_STORE" ] && echo "$KV_STORE/kvfs.sock" || echo "$T/s.sock")" 100
     drain_events config
-    [ "$(wc -l <"$T/rounds")" -ge 50 ]
-    fails grep -vxFf <(events | sed -n 's|^CREATE,ISDIR config/||p') "$T/rounds"
+    is 100 grep -c '^CREATE,ISDIR' "$T/events"
+}
+
+@test "a program enters a new directory only after a backlog of events" {
+    is_long
+    watch_config
+    seq -f 'config/file%.0f x' 1000 | xargs kv mset
+    kv mkdir config/job
+    env -C "$M/config/job" mkdir "$M/config/entered"
+    await_events 'CREATE,ISDIR config/entered'
+    is $'CREATE,ISDIR config/job\nCREATE,ISDIR config/entered' grep CREATE,ISDIR <(events)
 }
 
 @test "a directory that is in use raises the events of its rename, and keeps its dentry" {

@@ -28,12 +28,13 @@ struct fiber {
     bool is_hidden;  /* its requests have no thread id, as from another PID namespace */
     void (*on_readdir_reply)(uint64_t offset); /* if set, runs before the fiber applies that reply */
     uint64_t stalled_us;                       /* the time that stalls_lookup has taken from its CPU time */
-    bool stalls_write;                         /* while set, the fiber does not apply the reply to a write */
-    bool stalls_request;                       /* likewise, but it does not send the request of a write */
-    bool stalls_read;                          /* likewise for the reply to a READ; the fiber uses no readahead */
-    bool stalls_copy;   /* likewise, but the fiber has applied that reply, and does not copy from the page */
-    bool stalls_rename; /* likewise for the reply to a rename */
-    bool stalls_lookup; /* while set, the fiber does not apply the reply to the lookup of a file or of "later" */
+    bool is_in_chdir;
+    bool stalls_write;   /* while set, the fiber does not apply the reply to a write */
+    bool stalls_request; /* likewise, but it does not send the request of a write */
+    bool stalls_read;    /* likewise for the reply to a READ; the fiber uses no readahead */
+    bool stalls_copy;    /* likewise, but the fiber has applied that reply, and does not copy from the page */
+    bool stalls_rename;  /* likewise for the reply to a rename */
+    bool stalls_lookup;  /* while set, the fiber does not apply the reply to the lookup of a file or of "later" */
 };
 
 /* A read-write lock. As in the kernel, a waiting writer blocks new readers. */

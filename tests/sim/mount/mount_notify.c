@@ -6,7 +6,6 @@
 #include "fsd/host/signals.h"
 #include "fsd/notify/replay.h"
 #include "fsd/notify/replay_wait.h"
-#include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "tests/sim/mount/mount_history.h"
 #include "tests/sim/mount/mount_run.h"
@@ -31,8 +30,10 @@ void notify_enter_new_dir(struct host *host)
 {
     struct vfs_file *dir;
     const char *path = run_format("%s/.", past_paths[past_dir_of(0)]);
+    fiber_self()->is_in_chdir = true;
     while (vfs_open(&host->vfs, path, O_PATH, &dir) < 0)
         fiber_sleep(1);
+    fiber_self()->is_in_chdir = false;
     vfs_close(dir);
 }
 
@@ -67,7 +68,6 @@ WRAP(event_calls_create);
 WRAP(event_calls_delete);
 WRAP(event_calls_move);
 WRAP(mountinfo_visit_nested);
-WRAP(open_scan_cwds);
 WRAP(signals_check_fatal);
 WRAP(signals_is_killed);
 WRAP(signals_is_exiting);
@@ -147,18 +147,6 @@ void __wrap_mountinfo_visit_nested(const char *device, mountinfo_dir_visitor *on
     (void)device, (void)on_directory, (void)user;
 }
 
-void __wrap_open_scan_cwds(const char *device, struct open_scan *ret_scan)
-{
-    const struct vfs_inode *dir;
-    (void)device;
-    *ret_scan = (struct open_scan){0};
-    LIST_FOREACH(dir, &fiber_self()->host->vfs.inodes, link) {
-        const struct kv_ref ref = kv_ref_id(dir->attr.ino);
-        if (dir->is_entered && !run_has_bug(BUG_UNSEEN_CWD))
-            CHECK(buf_append(&ret_scan->refs, &ref, sizeof ref) == 0);
-    }
-}
-
 int __wrap_signals_check_fatal(pid_t thread, bool include_handled)
 {
     (void)include_handled;
@@ -175,13 +163,6 @@ bool __wrap_signals_is_exiting(pid_t thread) { return __wrap_signals_is_killed(t
 WRAP(kernel_reply_entry);
 WRAP(replay_names_locate);
 WRAP(replay_wait_defer);
-WRAP(fs_age_ms);
-
-/* In one run of four, each event counts as late, so that no program waits for it. */
-int64_t __wrap_fs_age_ms(const struct fs *fs, uint64_t id, int64_t time_ns)
-{
-    return mount_run.options.seed / MOUNT_SETTINGS % 4 == 1 ? INT32_MAX : __real_fs_age_ms(fs, id, time_ns);
-}
 
 bool __wrap_replay_wait_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {

@@ -159,7 +159,6 @@
     X(OLD_WORKER, "old-worker")   /* a successor executes the calls that its predecessor was replaying */              \
     X(LOST_STEP, "lost-step")     /* a file that the kernel does not have raises no event */                           \
     X(EARLY_CHDIR, "early-chdir") /* a program enters a new directory before its event */                              \
-    X(UNSEEN_CWD, "unseen-cwd")   /* a late event drops the dentry of a working directory */                           \
     X(LATE_READ, "late-read")     /* a write does not wait for a reader that has its last page locked */               \
     X(SHORT_READ, "short-read")   /* a READ does not wait for the kernel's size */
 

@@ -26,7 +26,11 @@ WRAP(proc_syscall_classify);
 
 enum proc_syscall_kind __wrap_proc_syscall_classify(int thread)
 {
-    return thread && fiber_find((uint32_t)thread)->is_listing ? PROC_SYSCALL_GETDENTS : PROC_SYSCALL_OTHER;
+    if (!thread)
+        return PROC_SYSCALL_UNKNOWN;
+    if (fiber_find((uint32_t)thread)->is_in_chdir)
+        return PROC_SYSCALL_CHDIR;
+    return fiber_find((uint32_t)thread)->is_listing ? PROC_SYSCALL_GETDENTS : PROC_SYSCALL_OTHER;
 }
 
 WRAP(proc_stat_read);

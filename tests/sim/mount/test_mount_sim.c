@@ -86,7 +86,6 @@ static const struct mount_options searches[] = {
     {45, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_OLD_WORKER, VIOLATION_REPLAYED, .has_restarts = true},
     {1, WORKLOAD_NOTIFY, SETTING_ROOT, BUG_LOST_STEP, .wanted = VIOLATION_MISSED},
     {1, WORKLOAD_REMOTE, SETTING_ROOT, BUG_EARLY_CHDIR, VIOLATION_DETACHED, .has_notify = true},
-    {1, WORKLOAD_REMOTE, SETTING_ROOT, BUG_UNSEEN_CWD, VIOLATION_DETACHED, .has_notify = true},
 };
 
 _Static_assert(sizeof searches / sizeof *searches == MOUNT_BUGS - 1, "each bug has a search");
