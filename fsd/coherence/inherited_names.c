@@ -70,22 +70,27 @@ static const char *find_epoch_cause(const struct inherited_names *names)
     if (names->is_incomplete)
         return "the previous daemon had too many to record";
     if (names->stuck.elapsed_ms >= INHERITED_NAMES_DEADLOCK_MS)
-        return "a program that kvfs cannot inspect has kept a directory locked during the upgrade";
+        return "a call that kvfs cannot restart has kept a directory locked during the upgrade";
     if (clock_now_ms() - names->progress_ms >= INHERITED_NAMES_OUTAGE_MS)
-        return "an outage has kept a directory locked during the upgrade";
+        return "a call has blocked the upgrade for a minute";
     return NULL;
 }
 
 /* A thread may sleep on a locked page before it applies its reply (fuse_change_attributes), which timed_names.h takes
- * for evidence. Such a page belongs to a request that was waiting for the new connection. */
+ * for evidence. Such a page belongs to a READ or WRITE that has arrived by the first poll. */
 static bool may_start(struct fs *fs)
 {
     struct inherited_names *names = fs->inherited_names;
+    const struct kernel_request *req;
     if (find_epoch_cause(names))
         return true;
-    deadlock_timer_tick(&names->settled, fs, INHERITED_NAMES_POLL_MS);
-    if (names->settled.elapsed_ms < INHERITED_NAMES_SETTLE_MS)
-        return false;
+    if (!names->first_new_unique)
+        names->first_new_unique = fs->journal->header->accepted_unique + 1;
+    LIST_FOREACH(req, &fs->conn->pending, link) {
+        bool locks_page = req->opcode == FUSE_READ || req->opcode == FUSE_WRITE;
+        if (locks_page && req->unique < names->first_new_unique)
+            names->start_ms = MAX(names->start_ms, clock_now_ms() + TIMED_NAMES_MS);
+    }
     return clock_now_ms() >= names->start_ms && !timed_names_has_stale(fs);
 }
 

@@ -24,9 +24,8 @@
 enum {
     INHERITED_NAMES_POLL_MS = 5,
     INHERITED_NAMES_QUEUED_MAX = 1 << 14,
-    INHERITED_NAMES_SETTLE_MS = 2 * DEADLOCK_TIMER_PERIOD_MS, /* outlasts the requests from before the takeover */
-    INHERITED_NAMES_HIDDEN_MS = 1000,                         /* the time for a hidden thread to apply its reply */
-    INHERITED_NAMES_STUCK_MS = 20,                            /* without progress; a caller may then get ESTALE */
+    INHERITED_NAMES_HIDDEN_MS = 1000,   /* the time for a hidden thread to apply its reply */
+    INHERITED_NAMES_STUCK_MS = 20,      /* without progress; a caller may then get ESTALE */
     INHERITED_NAMES_DEADLOCK_MS = 1000, /* likewise for the epoch; neither counts the waits for the store */
     INHERITED_NAMES_OUTAGE_MS = 60000,  /* likewise, including those waits */
 };
@@ -42,8 +41,9 @@ struct inherited_names {
     uint64_t last_seq;   /* the number of the last expiry that is queued */
     uint64_t sent_seq;   /* the notifier's progress at `progress_ms` */
     int64_t progress_ms;
-    struct deadlock_timer settled, stuck; /* run since the takeover, and since `progress_ms` */
-    struct buf restarted;                 /* the pid_t of each thread that has got ESTALE */
+    struct deadlock_timer stuck;
+    uint64_t first_new_unique; /* the kernel's requests with lower numbers may precede the takeover */
+    struct buf restarted;      /* the pid_t of each thread that has got ESTALE */
     uv_timer_t timer;
 };
 

@@ -98,6 +98,8 @@ static enum proc_syscall_kind kind_of(long number)
     case SYS_linkat:
     case SYS_unlinkat:
     case SYS_renameat2:
+    case SYS_setxattr:
+    case SYS_lsetxattr:
         return PROC_SYSCALL_NAME_CHANGE;
     default:
         return PROC_SYSCALL_OTHER;

@@ -37,7 +37,7 @@ static bool try_reply(struct fs *fs, const struct deferred_statfs *statfs)
     if (call == PROC_SYSCALL_RUNNING && clock_now_ms() < statfs->deadline_ms)
         return false;
     if (call == PROC_SYSCALL_MOUNT) {
-        if (fs->inherited_names->is_pending) /* the flag below also means that those have ended */
+        if (fs->inherited_names->is_pending) /* JOURNAL_EPOCHS_ENDED would make a successor skip them */
             return false;
         fs->overlays->is_detected = true;
         if (fs->journal)

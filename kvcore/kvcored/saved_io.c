@@ -338,7 +338,7 @@ static void on_value(void *user, const struct kv_reply *reply)
         fill_register(io, &stored);
 }
 
-/* That is no error: `kv cluster` may add this node later, and a store's settings must restore onto a single server. */
+/* An unused down-after is no error, because a store's settings must restore onto a single server. */
 static void warn_of_unused_down_after(struct saved_io *io)
 {
     bool has_effect = cluster_of(io) || awaits_map(io);
