@@ -6,14 +6,14 @@
 #include "kvcore/base/buf.h"
 
 enum {
-    NEW_DIRS_MAX = 4096,      /* a further directory is not recorded */
-    NEW_DIRS_WAIT_MS = 30000, /* counted from the directory's change, so the waits in a new tree do not add up */
+    NEW_DIRS_MAX = 4096,      /* a further directory replaces the oldest */
+    NEW_DIRS_WAIT_MS = 30000, /* a record lasts this long after the directory's change */
 };
 
 struct new_dir {
     uint64_t id;
     int64_t changed_ns; /* its ctime, which is the time of its last event */
-    int64_t end_ms;     /* when programs stop waiting */
+    int64_t changed_ms; /* the same time, on this host's clock */
 };
 
 /* All fields are private. A zeroed struct is empty. */

@@ -2,7 +2,6 @@
 
 #include "fsd/coherence/deferred_requests.h"
 #include "fsd/keeper/journal.h"
-#include "fsd/request/call.h"
 #include "fsd/state/subdir.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
@@ -310,7 +309,7 @@ static void on_event(struct change_feed *feed, const struct event *event, bool i
     replay->received_ns = MAX(replay->received_ns, (int64_t)event->time_ns);
     const uint64_t ids[] = {event->id, event->parent, event->to_parent};
     for (size_t i = 0; i < sizeof ids / sizeof *ids; i++)
-        replay->inode_received_ns[ids[i] % REPLAY_INODE_SLOTS] = (int64_t)event->time_ns;
+        replay->received[ids[i] % REPLAY_INODE_SLOTS] = (struct replay_received){ids[i], (int64_t)event->time_ns};
     replay_queue_add_event(&replay->queue, event, is_own);
 }
 
@@ -324,19 +323,21 @@ static void on_feed_reply(struct change_feed *feed, bool has_gap)
     schedule(replay, 0);
 }
 
-bool replay_expects_dir_event(const struct replay *replay, uint64_t id, int64_t changed_ns)
+bool replay_expects_dir_event(const struct replay *replay, const struct new_dir *dir)
 {
+    uint64_t id = dir->id;
     const struct replay_step *current = replay->step ? replay->step : replay->searcher;
     if (current && replay_target_may_add_dir(&current->target, id))
         return true;
     if (replay_queue_may_add_dir(&replay->queue, id))
         return true;
-    if (changed_ns <= replay->inode_received_ns[id % REPLAY_INODE_SLOTS])
+    const struct replay_received *last = &replay->received[id % REPLAY_INODE_SLOTS];
+    if (last->id == id && dir->changed_ns <= last->time_ns)
         return false;
-    int64_t age_ms = fs_age_ms(replay->fs, id, changed_ns);
-    if (changed_ns <= replay->received_ns && age_ms > REPLAY_SHARD_LAG_MS) /* the change has had no event */
+    bool may_be_overtaken = clock_now_ms() - dir->changed_ms <= REPLAY_SHARD_LAG_MS;
+    if (dir->changed_ns <= replay->received_ns && !may_be_overtaken) /* the feed has passed the change */
         return false;
-    if (clock_now_ms() - age_ms <= replay->feed_start_ms + ROUNDING_MS) /* this daemon may never get that event */
+    if (dir->changed_ms <= replay->feed_start_ms + ROUNDING_MS) /* this daemon may never get that event */
         return false;
     replay_path_text text;
     struct bytes path = replay_names_find_path(replay->fs, id, text);

@@ -55,8 +55,11 @@ struct replay {
     bool is_running, is_paused;
     bool awaits_notifier;
     int64_t feed_start_ms; /* of this daemon or after the last gap, on clock_now_ms */
-    /* The times of the last events, on the store's clock: of all, and by a hash of their inodes and directories. */
-    int64_t received_ns, inode_received_ns[REPLAY_INODE_SLOTS];
+    int64_t received_ns;   /* the time of the latest event, on the store's clock */
+    struct replay_received {
+        uint64_t id; /* of an event's inode or directory */
+        int64_t time_ns;
+    } received[REPLAY_INODE_SLOTS];
     struct replay_queue *origin;  /* of the step that runs or searches */
     struct replay_step *searcher; /* the step that waits for the path of `gate.worker.lost_dir`, or NULL */
     struct kv_call search;
@@ -77,8 +80,8 @@ void replay_stop(struct fs *fs);
 /* Call this after the backend has been closed. */
 void replay_close(struct fs *fs);
 
-/* Returns whether the event of a directory's name may be still to come. `changed_ns` is that directory's ctime. */
-bool replay_expects_dir_event(const struct replay *replay, uint64_t id, int64_t changed_ns);
+/* Returns whether the event of a directory's name may be still to come. */
+bool replay_expects_dir_event(const struct replay *replay, const struct new_dir *dir);
 
 /* Call this when another client has removed the last link of an inode that the kernel has. */
 void replay_on_unlinked(struct fs *fs, uint64_t id);

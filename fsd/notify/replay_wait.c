@@ -7,30 +7,29 @@
 
 #include <sys/param.h>
 
-static bool may_get_event(struct fs *fs, uint64_t id)
-{
-    const struct new_dir *dir = new_dirs_find(&fs->new_dirs, id, clock_now_ms());
-    if (!dir)
-        return false;
-    if (replay_expects_dir_event(fs->replay, id, dir->changed_ns))
-        return true;
-    new_dirs_remove(&fs->new_dirs, id);
-    return false;
-}
-
 /* Returns when to check the request again, or 0 if it may run. */
 static unsigned choose_delay_ms(struct fs *fs, const struct deferred_request *getattr)
 {
-    if (!may_get_event(fs, id_of_ino(getattr->header.nodeid)))
+    int64_t now_ms = clock_now_ms();
+    const struct new_dir *dir = new_dirs_find(&fs->new_dirs, id_of_ino(getattr->header.nodeid), now_ms);
+    if (!dir)
         return 0;
-    if (clock_now_ms() - MAX(getattr->since_ms, fs->replay->progress_ms) >= REPLAY_WAIT_IDLE_MS)
+    bool is_idle = now_ms - MAX(dir->changed_ms, fs->replay->progress_ms) >= REPLAY_WAIT_IDLE_MS;
+    if (is_idle || !replay_expects_dir_event(fs->replay, dir)) {
+        new_dirs_remove(&fs->new_dirs, dir->id);
         return 0;
-    if (fs->barrier->doubts_thread_ids)
-        return REPLAY_WAIT_POLL_MS;
-    enum proc_syscall_kind call = proc_syscall_classify(getattr->req->caller.pid);
-    if (call == PROC_SYSCALL_RUNNING) /* the caller is about to block */
+    }
+    pid_t thread = getattr->req->caller.pid;
+    switch (fs->barrier->doubts_thread_ids ? PROC_SYSCALL_UNKNOWN : proc_syscall_classify(thread)) {
+    case PROC_SYSCALL_RUNNING: /* the caller is about to block */
         return 1;
-    return call == PROC_SYSCALL_CHDIR || call == PROC_SYSCALL_UNKNOWN ? REPLAY_WAIT_POLL_MS : 0;
+    case PROC_SYSCALL_CHDIR:
+        return REPLAY_WAIT_POLL_MS;
+    case PROC_SYSCALL_UNKNOWN:
+        return now_ms - dir->changed_ms < REPLAY_WAIT_UNKNOWN_MS ? REPLAY_WAIT_POLL_MS : 0;
+    default:
+        return 0;
+    }
 }
 
 static void on_due(struct fs *fs, struct deferred_request *getattr)
@@ -46,6 +45,8 @@ bool replay_wait_defer(struct kernel_request *req, const struct fuse_in_header *
 {
     struct fs *fs = fs_of(req);
     if (req->opcode != FUSE_GETATTR || !fs->own_writes)
+        return false;
+    if (!lookup_counts_has_flag(&fs->inodes, id_of_ino(req->ino), LOOKUP_DIRECTORY))
         return false;
     if (deferred_requests_has_passed(req, DEFERRED_REPLAY_WAIT))
         return false;

@@ -7,7 +7,8 @@
  *
  *   first lookup ──> the feed reaches the directory's ctime ──> the steps for its name have run ──> getattr continues
  *
- * Only chdir(2) waits, and each call that /proc does not show. The wait has limits, here and in new_dirs.h.
+ * A chdir(2) waits for up to NEW_DIRS_WAIT_MS. A call that /proc does not show waits briefly, and others not at all.
+ * The limits count from the directory's change, so the waits in a new tree do not add up.
  *
  * Rejected: omitting the event of a directory that is in use. A recursive watcher would never watch that directory.
  */
@@ -18,7 +19,8 @@
 
 enum {
     REPLAY_WAIT_POLL_MS = 10,
-    REPLAY_WAIT_IDLE_MS = 1000, /* without a finished step: no event may come, or the caller may hold a lock */
+    REPLAY_WAIT_UNKNOWN_MS = 1000,
+    REPLAY_WAIT_IDLE_MS = 3000, /* the wait also ends if no step finishes for this long */
 };
 
 /* Returns true if the request is deferred (deferred_requests.h). */
