@@ -77,14 +77,14 @@ static const char *find_epoch_cause(const struct inherited_names *names)
 }
 
 /* A thread may sleep on a locked page before it applies its reply (fuse_change_attributes), which timed_names.h takes
- * for evidence. Such a page belongs to a READ or WRITE that has arrived by the first poll. */
+ * for evidence. Such a page belongs to a READ or WRITE that has arrived by then. */
 static bool may_start(struct fs *fs)
 {
     struct inherited_names *names = fs->inherited_names;
     const struct kernel_request *req;
     if (find_epoch_cause(names))
         return true;
-    if (!names->first_new_unique)
+    if (!names->first_new_unique || timed_names_has_stale(fs))
         names->first_new_unique = fs->journal->header->accepted_unique + 1;
     LIST_FOREACH(req, &fs->conn->pending, link) {
         bool locks_page = req->opcode == FUSE_READ || req->opcode == FUSE_WRITE;
