@@ -185,12 +185,14 @@ check_dead_mount() {
     local maker=$!
     wait_until replies_waiting 1
     kv --timeout 90 mv dir/removed dir/moved 3>&- &
-    local mover=$! status=0
-    wait_until grep -q '^recalls.stuck: [1-9]' "$FAST/.kvfs/stats"
-    timeout 2 stat "$FAST/dir/removed" || status=$?
+    local mover=$! walker
+    wait_until replies_waiting 2
+    while [ -d "$FAST/dir/removed" ]; do :; done 3>&- &
+    walker=$!
+    wait_until grep -q '^State:.D' "/proc/$walker/status" # for the directory's lock
     resume_mounts
     wait "$maker"
     wait "$mover"
+    wait_until process_ended "$walker"
     has_unseen_tmpfs
-    is 124 echo "$status"
 }
