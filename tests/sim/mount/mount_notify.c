@@ -29,7 +29,8 @@ bool notify_is_enabled(void)
 void notify_enter_new_dir(struct host *host)
 {
     struct vfs_file *dir;
-    const char *path = run_format("%s/.", past_paths[past_dir_of(0)]);
+    char path[VFS_NAME_BYTES];
+    snprintf(path, sizeof path, "%s/.", past_paths[past_dir_of(0)]);
     fiber_self()->is_in_chdir = true;
     while (vfs_open(&host->vfs, path, O_PATH, &dir) < 0)
         fiber_sleep(1);
