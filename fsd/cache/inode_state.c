@@ -171,6 +171,9 @@ static unsigned on_kept(struct inode_state *state, uint32_t thread)
 static unsigned on_written(struct inode_state *state, const struct inode_event *event)
 {
     bool is_newest = event->attr && event->attr->version >= state->version;
+    /* The reply to a write-back does not reach the kernel, and a buffered append may end later than it assumed. */
+    if (!event->end && is_newest && event->attr->size > state->bytes)
+        state->size = PART_STALE;
     if (!event->end)
         return is_newest ? compare_attr(state, event) : 0;
     state->has_direct_write = false;

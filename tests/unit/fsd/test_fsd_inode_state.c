@@ -99,6 +99,20 @@ static void own_changes_under_a_lease_need_no_repair(void **state)
     assert_stale(0);
 }
 
+static void size_is_stale_if_a_buffered_append_ends_later_in_the_store(void **state)
+{
+    (void)state;
+    for (uint64_t stored_end = 12; stored_end <= 13; stored_end++) {
+        start(S_IFREG);
+        STEP(INODE_WRITTEN, .thread = WRITER, .end = 12);
+        STEP(INODE_REPAIRED, .parts = ATTRS | INODE_REPLY);
+        attr.version++;
+        attr.size = stored_end;
+        STEP(INODE_WRITTEN, .attr = &attr, .is_leased = true);
+        assert_stale(stored_end == 12 ? 0 : INODE_SIZE);
+    }
+}
+
 static void overtaken_reply_is_stale_until_it_has_been_applied(void **state)
 {
     (void)state;
@@ -315,6 +329,7 @@ int main(void)
         cmocka_unit_test(pages_survive_a_lost_lease_only_with_the_same_version),
         cmocka_unit_test(notifier_covers_only_the_pages_from_before_its_drop),
         cmocka_unit_test(own_changes_under_a_lease_need_no_repair),
+        cmocka_unit_test(size_is_stale_if_a_buffered_append_ends_later_in_the_store),
         cmocka_unit_test(overtaken_reply_is_stale_until_it_has_been_applied),
         cmocka_unit_test(delayed_reply_does_not_replace_newer_attributes),
         cmocka_unit_test(read_waits_if_it_shows_another_end),
