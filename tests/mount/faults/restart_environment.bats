@@ -55,7 +55,7 @@ restarts_with() {
 }
 
 @test "every variable loses its paths in the mount, but those of kvfs" {
-    local names=(HOME TMPDIR TZDIR LOCPATH GCONV_PATH OPENSSL_CONF SSL_CERT_FILE GNUTLS_SYSTEM_PRIORITY_FILE)
+    local names=(HOME TMPDIR TZDIR NLSPATH GCONV_PATH OPENSSL_CONF SSL_CERT_FILE GNUTLS_SYSTEM_PRIORITY_FILE)
     mount_with "${names[@]/%/=$M/path}" "TZ=:$M/zone" "KV_ADDRESS_CACHE=$M/addresses" 'OTHER=:a b;c:'
     restarts_with "${names[@]/%/=}" TZ= "KV_ADDRESS_CACHE=$M/addresses" 'OTHER=:a b;c:'
 }
@@ -63,8 +63,8 @@ restarts_with() {
 @test "a list that is longer than any path keeps its other directories" {
     local list
     list=$(seq -s : -f "$T/directory-%g" 300)
-    mount_with "LOCPATH=$list:$M"
-    restarts_with "LOCPATH=$list"
+    mount_with "NLSPATH=$list:$M"
+    restarts_with "NLSPATH=$list"
 }
 
 @test "relative paths start at the root, also if kvfs was started in the mount point" {
@@ -75,9 +75,9 @@ restarts_with() {
 
 @test "a symlink into the mount counts, even if it is newer than the mount" {
     ln -s loop "$T/loop"
-    mount_with "LD_LIBRARY_PATH=$T/link/lib" "LOCPATH=$T/loop"
+    mount_with "LD_LIBRARY_PATH=$T/link/lib" "NLSPATH=$T/loop"
     ln -s mnt/software "$T/link"
-    restarts_with LD_LIBRARY_PATH= "LOCPATH=$T/loop"
+    restarts_with LD_LIBRARY_PATH= "NLSPATH=$T/loop"
 }
 
 @test "a bind mount of a directory in the mount counts" {
