@@ -77,15 +77,18 @@ static const char *find_epoch_cause(const struct inherited_names *names)
 }
 
 /* A thread may sleep on a locked page before it applies its reply (fuse_change_attributes), which timed_names.h takes
- * for evidence. Such a page belongs to a READ or WRITE that has arrived by then. */
+ * for evidence. Such a page belongs to a READ or WRITE that arrived before timed_names_has_stale turned false. */
 static bool may_start(struct fs *fs)
 {
     struct inherited_names *names = fs->inherited_names;
     const struct kernel_request *req;
     if (find_epoch_cause(names))
         return true;
-    if (!names->first_new_unique || timed_names_has_stale(fs))
-        names->first_new_unique = fs->journal->header->accepted_unique + 1;
+    if (!names->first_new_unique || timed_names_has_stale(fs)) {
+        names->first_new_unique = 1;
+        LIST_FOREACH(req, &fs->conn->pending, link)
+            names->first_new_unique = MAX(names->first_new_unique, req->unique + 1);
+    }
     LIST_FOREACH(req, &fs->conn->pending, link) {
         bool locks_page = req->opcode == FUSE_READ || req->opcode == FUSE_WRITE;
         if (locks_page && req->unique < names->first_new_unique)

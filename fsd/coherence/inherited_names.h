@@ -42,7 +42,7 @@ struct inherited_names {
     uint64_t sent_seq;   /* the notifier's progress at `progress_ms` */
     int64_t progress_ms;
     struct deadlock_timer stuck;
-    uint64_t first_new_unique; /* the kernel's requests with lower numbers may precede the takeover */
+    uint64_t first_new_unique; /* a request with a lower number may lock a page that an old reply awaits */
     struct buf restarted;      /* the pid_t of each thread that has got ESTALE */
     uv_timer_t timer;
 };

@@ -3,6 +3,7 @@
 
 #include "fsd/host/proc.h"
 #include "fsd/keeper/records.h"
+#include "fsd/keeper/slots.h"
 #include "fsd/leases/recalls.h"
 #include "tests/support/loop_until.h"
 #include "tests/support/takeover_fixture.h"
@@ -93,6 +94,8 @@ static void expiry_waits_for_a_read_that_locks_a_page(void **state)
     take_over(JOURNAL_HAS_LONG_NAMES);
     store.defer_replies = true;
     request(FUSE_READ, ID, &read, sizeof read);
+    /* An interrupt has the number of an older request. */
+    slots_accept(&journal, &(struct fuse_in_header){.opcode = FUSE_INTERRUPT, .unique = 1});
     int64_t end_ms = clock_now_ms() + 3 * TIMED_NAMES_MS;
     loop_until(&loop, clock_now_ms() > end_ms);
     assert_int_equal(notifier.queued_entries, 0);
