@@ -190,6 +190,7 @@ check_dead_mount() {
     while [ -d "$FAST/dir/removed" ]; do :; done 3>&- &
     walker=$!
     wait_until grep -q '^State:.D' "/proc/$walker/status" # for the directory's lock
+    sleep 2 # the length of the fault: a recall that is blocked for so long must not drop all names
     resume_mounts
     wait "$maker"
     wait "$mover"
