@@ -9,7 +9,7 @@
 enum {
     BATCH_BYTES_PER_CLIENT = 50 << 10,
     BATCH_BYTES_MIN = 1 << 20,
-    BATCH_BYTES_MAX = INUSE_PENDING_BYTES_MAX / 4, /* beyond INUSE_PENDING_BYTES_MAX, eviction queries no mount */
+    BATCH_BYTES_MAX = INUSE_PENDING_BYTES_MAX / 4, /* beyond store_unlinked_allowance, eviction queries no mount */
 };
 
 void inuse_queries_init(struct inuse_queries *queries)
@@ -115,10 +115,25 @@ int inuse_queries_record_reply(struct inuse_queries *queries, struct inuse_clien
     return 0;
 }
 
+void inuse_queries_abort_overdue(struct inuse_queries *queries, int64_t now_ms, uint64_t goal_bytes)
+{
+    uint64_t bytes = queries->bytes;
+    struct inuse_batch *batch;
+    STAILQ_FOREACH(batch, &queries->sealed, list) {
+        if (bytes <= goal_bytes || now_ms - batch->since_ms < INUSE_SHORT_TIMEOUT_MS)
+            return;
+        batch->is_aborted = true;
+        bytes -= batch->bytes;
+    }
+}
+
 struct inuse_batch *inuse_queries_next_done(struct inuse_queries *queries, int64_t now_ms, int64_t lease_ms)
 {
     struct inuse_batch *oldest = STAILQ_FIRST(&queries->sealed);
-    if (!oldest || (oldest->replies_left && now_ms - oldest->since_ms < INUSE_TIMEOUT_LEASES * lease_ms))
+    if (!oldest)
+        return NULL;
+    bool has_timed_out = oldest->is_aborted || now_ms - oldest->since_ms >= INUSE_TIMEOUT_LEASES * lease_ms;
+    if (oldest->replies_left && !has_timed_out)
         return NULL;
     STAILQ_REMOVE_HEAD(&queries->sealed, list);
     queries->bytes -= oldest->bytes;

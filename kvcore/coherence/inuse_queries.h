@@ -8,7 +8,8 @@
  *                                                                                                the rest are freed
  *
  * An open file is thus never lost, although the server stores nothing about it. The client that removed the name does
- * not wait for the replies. The wait for a mount's reply times out after INUSE_TIMEOUT_LEASES lease durations.
+ * not wait for the replies. The wait for a mount's reply times out after INUSE_TIMEOUT_LEASES lease durations, or
+ * after INUSE_SHORT_TIMEOUT_MS if a cache needs the memory.
  *
  * Each query goes to every mount, so a batch stays open longer and grows larger if there are many mounts.
  *
@@ -23,7 +24,10 @@
 
 #include <sys/queue.h>
 
-enum { INUSE_TIMEOUT_LEASES = 2 };
+enum {
+    INUSE_TIMEOUT_LEASES = 2,
+    INUSE_SHORT_TIMEOUT_MS = 1000, /* a healthy mount may delay its reply for half of this (inuse_replies.h) */
+};
 
 /* The inodes of one query. */
 struct inuse_batch {
@@ -32,6 +36,7 @@ struct inuse_batch {
     uint64_t bytes;      /* total memory of the inodes */
     size_t replies_left; /* number of clients that have not replied */
     int64_t since_ms;    /* when it was sealed */
+    bool is_aborted;     /* it has timed out early */
     STAILQ_ENTRY(inuse_batch) list;
 };
 
@@ -81,6 +86,10 @@ const struct inuse_batch *inuse_queries_next_pending(const struct inuse_queries 
 
 /* Records the client's reply to all batches up to `number`. Returns -EINVAL if that batch has not been sealed. */
 int inuse_queries_record_reply(struct inuse_queries *queries, struct inuse_client *client, uint64_t number);
+
+/* Times out the oldest batches until the others have at most goal_bytes. Skips those that are younger than
+ * INUSE_SHORT_TIMEOUT_MS. */
+void inuse_queries_abort_overdue(struct inuse_queries *queries, int64_t now_ms, uint64_t goal_bytes);
 
 /* Removes and returns the oldest batch if it has all its replies or has timed out, and otherwise returns NULL. The
  * caller frees it with inuse_batch_free. */

@@ -1,25 +1,18 @@
 #include "kvcore/engine/defragmenter.h"
 
+#include "kvcore/store/exec/allowance.h"
 #include "kvcore/tree/mutate/defrag.h"
 
 #include <sys/param.h>
 #include <uv.h>
 
 enum {
-    TOLERANCE_SHARE = 20, /* of the limit, for fragmentation and again for dirty pages */
-    TOLERANCE_BYTES_MIN = 1 << 20,
     SLICE_NS = 1000000,
     URGENT_SLICE_NS = 10000000,
-    PURGE_BYTES_MIN = 4 << 20, /* the buffers of large requests are reused */
     /* A larger purge would stall clients. A store with a higher tolerance does not free that much before the
      * allocator's background thread returns it. */
     PURGE_BYTES_MAX = 128 << 20,
 };
-
-static uint64_t tolerance_bytes(uint64_t limit_bytes)
-{
-    return MAX(limit_bytes / TOLERANCE_SHARE, TOLERANCE_BYTES_MIN);
-}
 
 void defragmenter_init(struct defragmenter *defragmenter)
 {
@@ -29,7 +22,7 @@ void defragmenter_init(struct defragmenter *defragmenter)
 
 bool defragmenter_track(struct defragmenter *defragmenter, uint64_t bytes, uint64_t limit_bytes)
 {
-    uint64_t tolerance = tolerance_bytes(limit_bytes);
+    uint64_t tolerance = allowance_fragmented_bytes(limit_bytes);
     defragmenter->turnover_bytes += bytes;
     if (defragmenter->turnover_bytes < tolerance / 2 || defragmenter->is_running)
         return false;
@@ -60,9 +53,9 @@ static uint64_t estimate_unmovable(const struct defragmenter *defragmenter, uint
 bool defragmenter_run(struct defragmenter *defragmenter, struct tree *tree, uint64_t limit_bytes)
 {
     struct heap_usage usage = heap_read_usage();
-    uint64_t tolerance = tolerance_bytes(limit_bytes);
+    uint64_t tolerance = allowance_fragmented_bytes(limit_bytes);
     bool is_over = usage.allocated_bytes + usage.fragmented_bytes + usage.dirty_bytes > limit_bytes;
-    if (is_over && usage.dirty_bytes > MAX(tolerance, PURGE_BYTES_MIN) && usage.dirty_bytes <= PURGE_BYTES_MAX)
+    if (is_over && usage.dirty_bytes > allowance_dirty_bytes(limit_bytes) && usage.dirty_bytes <= PURGE_BYTES_MAX)
         heap_purge();
     defragmenter->resident_bytes = heap_resident_bytes();
 

@@ -3,10 +3,11 @@
 #include "kvcore/base/log.h"
 #include "kvcore/engine/heap.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/store/exec/allowance.h"
 
 #include <errno.h>
 
-enum { SHRINK_SLICE_NS = 2000000, SLICE_PAUSE_MS = 1, SHRINK_RETRY_MS = 100, EXCESS_SHARE = 32 };
+enum { SHRINK_SLICE_NS = 2000000, SLICE_PAUSE_MS = 1, SHRINK_RETRY_MS = 100 };
 
 static void read_limits(struct memory *memory, uint64_t used)
 {
@@ -19,11 +20,18 @@ static uint64_t choose_limit(struct memory *memory, uint64_t configured_bytes, u
 {
     memory->is_configured = configured_bytes;
     read_limits(memory, used);
+    uint64_t peak_bytes = allowance_peak_bytes(configured_bytes, configured_bytes);
     if (configured_bytes > memory->budget.limit_bytes)
         log_warning("maxmemory is %llu MiB, but only %llu MiB are available (%s): the system would kill this process "
                     "before the store is full; lower maxmemory, or raise that limit",
                     (unsigned long long)configured_bytes >> 20, (unsigned long long)memory->budget.limit_bytes >> 20,
                     memory->budget.source);
+    else if (configured_bytes && peak_bytes > memory->budget.limit_bytes)
+        log_warning(
+            "with maxmemory %llu MiB, a full store can need %llu MiB after a host has failed, but only %llu MiB "
+            "are available (%s); lower maxmemory, or raise that limit",
+            (unsigned long long)configured_bytes >> 20, (unsigned long long)peak_bytes >> 20,
+            (unsigned long long)memory->budget.limit_bytes >> 20, memory->budget.source);
     return configured_bytes ? configured_bytes : memory->budget.data_bytes;
 }
 
@@ -37,6 +45,7 @@ uint64_t memory_open(struct memory *memory, uint64_t configured_bytes)
 static void update_limit(struct memory *memory)
 {
     read_limits(memory, store_used(memory->store));
+    memory->store->options.system_bytes = memory->budget.limit_bytes;
     if (!memory->is_configured)
         memory->store->options.memory_bytes_max = memory->budget.data_bytes;
 }
@@ -109,7 +118,7 @@ static bool has_outgrown_limit(const struct memory *memory)
     const struct store *store = memory->store;
     uint64_t used = store_used(store), limit = store_limit(store);
     return store->evict.policy != EVICT_NONE && !store->evict.exhausted && store->last_write &&
-           used > memory->last_used && used - used / EXCESS_SHARE > limit;
+           used > memory->last_used && used > limit + allowance_attribute_bytes(store->options.memory_bytes_max);
 }
 
 static void on_timer(uv_timer_t *timer)
@@ -146,6 +155,7 @@ void memory_configure(struct memory *memory, uint64_t configured_bytes, enum evi
 void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store)
 {
     memory->store = store;
+    store->options.system_bytes = memory->budget.limit_bytes;
     defragmenter_init(&memory->defragmenter);
     uv_timer_init(loop, &memory->timer);
     memory->timer.data = memory;

@@ -9,8 +9,7 @@
  * stores and other programs therefore do not count on the same memory. A store keeps the memory that it already uses:
  * other processes can stop its growth, but cannot force it to evict files.
  *
- * The remainder covers the store's other needs: fragmentation (defragmenter.h), a running snapshot,
- * buffers, and the write history.
+ * The remainder covers the store's other needs: its allowances (allowance.h), buffers, and the write history.
  *
  * The limits are reread while the store runs (memory.c), because an administrator may change them, and other programs
  * start and stop. Rejected: an agreement between stores on their shares. It would need a location that all stores in

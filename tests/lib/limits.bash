@@ -24,7 +24,7 @@ set_values() {
     for ((number = 1; number <= $2; number++)); do kv set "$1$number" "$VALUE" >/dev/null || return; done
 }
 
-# A restart or a failover can lose the end of the last client's session. A cache then grows by a quarter instead of
+# A restart or a failover can lose the end of the last client's session. A cache then grows instead of
 # evicting, until that session has timed out.
 awaits_no_session() { env -u KV_USER kv --json info sessions | jq -en 'input | .sessions.expected == 0' >/dev/null; }
 

@@ -4,11 +4,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/writer/snapshots.h"
+#include "kvcore/store/exec/allowance.h"
 
 enum {
-    OVERHEAD_DIVISOR = 16, /* the overhead may reach this fraction of maxmemory, within the next two bounds */
-    OVERHEAD_BYTES_MIN = 16 << 20,
-    OVERHEAD_BYTES_MAX = 256 << 20,
     LOG_INTERVAL_MS = 60000,
     RECHECK_DIVISOR = 8, /* this fraction of the remaining space may be used before the next check */
     ROUNDED_BYTES = 8192,
@@ -19,8 +17,7 @@ enum {
 
 uint64_t snapshots_overhead_max(const struct store *store)
 {
-    uint64_t part = store->options.memory_bytes_max / OVERHEAD_DIVISOR;
-    return part < OVERHEAD_BYTES_MIN ? OVERHEAD_BYTES_MIN : part > OVERHEAD_BYTES_MAX ? OVERHEAD_BYTES_MAX : part;
+    return allowance_snapshot_bytes(store->options.memory_bytes_max);
 }
 
 uint64_t snapshots_bytes_max(const struct snapshots *snapshots)

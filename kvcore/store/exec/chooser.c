@@ -53,7 +53,7 @@ bool chooser_dissolve_blocked(struct chooser *chooser, bool is_exhausted)
 
 /* After a restart or a failover, the directories are presumed open until all mounts have reported. That excludes units
  * and entries, because a dead host would otherwise stop a cache of them from evicting. noeviction needs no such
- * exception, and has no extra quarter in which live mounts could report. */
+ * exception, and has no allowance within which live mounts could report. */
 static bool is_open(const struct store *store, const struct inode *inode)
 {
     const struct inode *unit;

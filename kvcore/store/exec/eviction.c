@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
+#include "kvcore/store/exec/allowance.h"
 #include "kvcore/store/exec/chooser.h"
 #include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
@@ -22,7 +23,7 @@ enum {
     STEPS_PER_LIMIT = 4 * EVICT_STEPS_PER_VICTIM, /* added to a slice, so that a small write to each limit fits in it */
     FRUITLESS_PASSES = 4,
     SMALL_SHARE = 64,
-    GRACE_SHARE = 4, /* while locks are unknown, the store may exceed its limit by 1/GRACE_SHARE before it evicts */
+    GRACE_SHARE = 4, /* while locks are unknown, a directory may exceed its limit by 1/GRACE_SHARE */
     /* 1/BATCH_SHARE of the limit is freed beyond the need, so that not every small write runs twice */
     BATCH_SHARE = 512,
     BATCH_BYTES_MAX = 64 << 10,
@@ -235,7 +236,7 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     struct store *store = chooser->store;
     int rc = 0;
     while (rc == 0 && steps > 0 && used_with_need(chooser) > goal) {
-        if (store_reap(store, REMOVALS_PER_RECORD)) {
+        if (store_reap_for_write(store, REMOVALS_PER_RECORD)) {
             steps -= chooser->need->slice_steps ? lower(steps, REMOVALS_PER_RECORD) : 0;
             continue;
         }
@@ -272,18 +273,18 @@ static int evict_or_yield(struct chooser *chooser, uint64_t goal)
 }
 
 /* Evicts a small batch beyond the need, or less than the need if the search is long and the excess small. While locks
- * are unknown, the extra quarter replaces that excess, because scripts are rejected above it. */
+ * are unknown, allowance_excess_bytes replaces that excess, because scripts are rejected above it. */
 static int evict_for(struct chooser *chooser, uint64_t used_before)
 {
     const struct store *store = chooser->store;
-    uint64_t limit = store_limit(store), batch = limit / BATCH_SHARE;
+    uint64_t max = store->options.memory_bytes_max, limit = store_limit(store), batch = limit / BATCH_SHARE;
     bool is_in_grace = sessions_may_reclaim_any(&store->state.sessions);
-    limit += is_in_grace ? limit / GRACE_SHARE : 0;
+    limit += is_in_grace ? allowance_excess_bytes(max, limit) : 0;
     int rc = evict_until(chooser, limit - (batch < BATCH_BYTES_MAX ? batch : BATCH_BYTES_MAX), REQUEST_STEPS);
     if (used_with_need(chooser) <= limit)
         return 0;
     /* A store above its limit, after a restart with a lower one for instance, shrinks a little with each write. */
-    uint64_t ceiling = limit + (store->evict.last.candidates && !is_in_grace ? limit / SMALL_SHARE : 0);
+    uint64_t ceiling = limit + (store->evict.last.candidates && !is_in_grace ? allowance_search_bytes(max) : 0);
     return rc < 0 ? rc : evict_or_yield(chooser, used_before > ceiling ? used_before : ceiling);
 }
 
@@ -307,7 +308,8 @@ static int free_memory(struct store *store, const struct memory_need *need)
     if (evicts || store->state.tree->emptied.count)
         open_inodes_query(store);
     /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
-    if (evicts && used + need->bytes <= limit + limit / GRACE_SHARE && sessions_may_reclaim_any(&store->state.sessions))
+    uint64_t grace_limit = limit + allowance_excess_bytes(store->options.memory_bytes_max, limit);
+    if (evicts && used + need->bytes <= grace_limit && sessions_may_reclaim_any(&store->state.sessions))
         return 0;
     store->evict.exhausted &= store->locks.held >= eviction->locks_held;
     eviction->locks_held = store->locks.held;
@@ -513,6 +515,7 @@ int eviction_free_memory(struct store *store, struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
     entries_dissolve_large(store);
+    store_release_overdue(store);
     if (need->limit_id)
         return free_below_limits(store, need);
     int rc = free_memory(store, need);

@@ -109,7 +109,8 @@ static int reap_one(struct exec *exec)
 /* Returns whether too many in-use queries are outstanding. Each removed inode adds one (inuse_queries.h). */
 static bool has_query_backlog(const struct store *store)
 {
-    return store->coherence && store->coherence->inuse_queries.bytes >= INUSE_PENDING_BYTES_MAX / 2;
+    uint64_t bytes = store->coherence ? store->coherence->inuse_queries.bytes : 0;
+    return bytes >= INUSE_PENDING_BYTES_MAX / 2 || bytes >= store_unlinked_allowance(store) / 2;
 }
 
 /* A file in a cross-shard rename must keep its name, even in a removed directory. */
@@ -124,13 +125,15 @@ static bool blocks_rename(const struct store *store)
     return false;
 }
 
-size_t store_reap(struct store *store, size_t max)
+static size_t reap(struct store *store, size_t max, bool may_pause)
 {
     if (!store->reaper.detached.count || blocks_rename(store) || !store_has_log_space(store, max * REAP_RECORD_BYTES))
         return 0;
     struct exec exec = exec_begin_internal(store);
     size_t removed = 0;
-    while (removed < max && store->reaper.detached.count && !has_query_backlog(store)) {
+    while (removed < max && store->reaper.detached.count) {
+        if (may_pause && has_query_backlog(store))
+            break;
         int rc = reap_one(&exec);
         if (rc < 0)
             break;
@@ -138,6 +141,13 @@ size_t store_reap(struct store *store, size_t max)
     }
     exec_end(&exec);
     return removed;
+}
+
+size_t store_reap(struct store *store, size_t max) { return reap(store, max, true); }
+
+size_t store_reap_for_write(struct store *store, size_t max)
+{
+    return reap(store, max, store->evict.policy == EVICT_NONE);
 }
 
 /* --- directories left half removed by an earlier run --- */

@@ -255,7 +255,7 @@ static bool may_be_open_elsewhere(const struct exec *exec, const struct effect *
     const struct coherence *coherence = exec->store->coherence;
     if (!coherence || effect->flags & EFFECT_EXCHANGE)
         return false;
-    if (!exec->session && coherence->inuse_queries.bytes >= INUSE_PENDING_BYTES_MAX)
+    if (!exec->session && coherence->inuse_queries.bytes >= store_unlinked_allowance(exec->store))
         return false;
     bool holds_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.inuse.joined;
     return coherence->inuse_queries.client_count > holds_itself;
@@ -348,6 +348,21 @@ void store_release_unused(struct store *store)
         inuse_batch_free(batch);
     }
     exec_end(&exec);
+}
+
+/* Beyond the allowance, removed files would displace cached ones, and victims would be freed without a query. A lost
+ * mount could thus empty the cache, and break open files on healthy mounts. Those have long replied to an overdue
+ * query, and hold their open files themselves. */
+void store_release_overdue(struct store *store)
+{
+    if (!store->coherence || store->evict.policy == EVICT_NONE)
+        return;
+    struct inuse_queries *queries = &store->coherence->inuse_queries;
+    uint64_t goal_bytes = store_unlinked_allowance(store) / 4 * 3; /* leaves room for the next victims */
+    if (queries->bytes <= goal_bytes)
+        return;
+    inuse_queries_abort_overdue(queries, clock_mono_ms(store->options.clock), goal_bytes);
+    store_release_unused(store);
 }
 
 /* A partial keep has no query number, so its message id is recorded. Returns whether that id was recorded already.

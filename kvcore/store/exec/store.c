@@ -1,32 +1,37 @@
 #include "kvcore/store/exec/store.h"
 
+#include "kvcore/store/exec/allowance.h"
+
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
-/* Unlinked inodes are excluded while an in-use query is pending (server) or while they are draining (embedded store). A
- * single victim may be half of a cache. */
+/* Unlinked inodes are excluded while an in-use query is pending (server) or while they are draining (embedded). */
 uint64_t store_used(const struct store *store)
 {
     const struct mem *mem = &store->state.tree->mem;
     uint64_t max = store->options.memory_bytes_max;
-    bool is_large_cache = store->evict.policy != EVICT_NONE && max / 2 > INUSE_PENDING_BYTES_MAX;
-    uint64_t queried = store->coherence ? lower(store->coherence->inuse_queries.bytes,
-                                                is_large_cache ? max / 2 : INUSE_PENDING_BYTES_MAX)
-                                        : 0;
-    uint64_t draining = lower(eviction_draining_bytes(&store->eviction), max);
+    uint64_t queried = store->coherence ? store->coherence->inuse_queries.bytes : 0;
+    if (queried)
+        queried = lower(queried, store_unlinked_allowance(store));
+    uint64_t draining = lower(eviction_draining_bytes(&store->eviction), allowance_draining_bytes(max));
     uint64_t used = mem->used - mem->retained;
     return used - lower(used, queried > draining ? queried : draining);
 }
 
-/* Imported slots cannot be evicted before they open. They may displace three quarters of a cache; beyond that the limit
- * rises, so that a full shard can take over another of its size and keep its own hottest files. */
 uint64_t store_limit(const struct store *store)
 {
-    uint64_t max = store->options.memory_bytes_max, imported = store->runtime.import.bytes, quarter = max / 4;
+    uint64_t max = store->options.memory_bytes_max;
     enum migration_stage stage = store->state.ownership.stage;
-    if (imported <= max - quarter || store->evict.policy == EVICT_NONE ||
-        (stage != STAGE_IMPORTING && stage != STAGE_IMPORTED))
+    bool is_importing = stage == STAGE_IMPORTING || stage == STAGE_IMPORTED;
+    if (!is_importing || store->evict.policy == EVICT_NONE)
         return max;
-    return max + lower(imported - (max - quarter), quarter);
+    return max + allowance_import_bytes(max, store->runtime.import.bytes);
+}
+
+uint64_t store_unlinked_allowance(const struct store *store)
+{
+    if (store->evict.policy == EVICT_NONE)
+        return allowance_unlinked_noeviction_bytes(store->options.system_bytes);
+    return allowance_unlinked_bytes(store->options.memory_bytes_max, store_limit(store));
 }
 
 void store_add_sink(struct store *store, struct store_sink *sink)

@@ -121,6 +121,7 @@ TAILQ_HEAD(lock_requests, lock_request);
 
 struct store_options {
     uint64_t memory_bytes_max;  /* beyond this, writes that need memory fail with ENOSPC */
+    uint64_t system_bytes;      /* the memory of the machine or container; 0 if unknown */
     enum evict_policy eviction; /* selects files to evict before a write fails */
     bool allows_scripts;        /* Redis clients may send EVAL */
     bool allows_flush;          /* Redis clients may send FLUSHALL, and FLUSHDB in database 0 */
@@ -307,12 +308,16 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released);
 
 /* Releases the unlinked inodes that all mounts have reported as unused. */
 void store_release_unused(struct store *store);
+/* Stops waiting for unresponsive mounts if a cache's allowance for unlinked inodes is nearly used up. */
+void store_release_overdue(struct store *store);
 
 /* Returns the memory that counts against memory_bytes_max. This excludes memory that is about to be freed
  * (eviction.h). */
 uint64_t store_used(const struct store *store);
 /* Returns the limit for store_used: memory_bytes_max, plus up to a quarter while a migration fills a cache. */
 uint64_t store_limit(const struct store *store);
+/* Returns how much memory of the inodes in pending in-use queries is excluded from store_used (allowance.h). */
+uint64_t store_unlinked_allowance(const struct store *store);
 
 /* Call this after all parked requests have been executed again. */
 static inline void store_finish_unparking(struct store *store) { store->runtime.rename_results.len = 0; }
@@ -326,6 +331,9 @@ uint64_t store_expires_in_ms(const struct store *store);
 
 /* Frees up to `max` inodes of detached directories, and returns their number. Call this periodically. */
 size_t store_reap(struct store *store, size_t max);
+/* Like store_reap, but a cache does not pause for pending in-use queries. Otherwise evicting a large directory would
+ * free nothing while a mount is lost, and all other files would be evicted too. */
+size_t store_reap_for_write(struct store *store, size_t max);
 static inline bool store_is_reaping(const struct store *store) { return store->reaper.detached.count; }
 
 /* Returns whether the store may expire or evict the inode now. It may not while the inode is frozen or being

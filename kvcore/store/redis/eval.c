@@ -9,13 +9,14 @@
 #include "kvcore/base/log.h"
 #include "kvcore/redis/paths.h"
 #include "kvcore/rpc/any_key.h"
+#include "kvcore/store/exec/allowance.h"
 #include "kvcore/store/redis/sandbox.h"
 #include "kvcore/store/redis/script.h"
 
 #include <stdlib.h>
 #include <sys/param.h>
 
-enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100, EXCESS_SHARE = 4 };
+enum { FIRST_KEY = 3, SMALL_PATHS = 8, QUOTED_KEY_BYTES = 100 };
 
 enum {
     UNDECLARED_BYTES_MAX = 16 << 20, /* of the keys in one command, which the time limit cannot interrupt */
@@ -232,7 +233,8 @@ static int check_key_count(struct redis_call *call)
 static uint64_t limit_for_scripts(const struct exec *exec)
 {
     uint64_t limit = store_limit(exec->store);
-    return redis_script_must_evict(exec) ? MIN(store_used(exec->store), limit + limit / EXCESS_SHARE) : limit;
+    uint64_t excess = allowance_excess_bytes(exec->store->options.memory_bytes_max, limit);
+    return redis_script_must_evict(exec) ? MIN(store_used(exec->store), limit + excess) : limit;
 }
 
 int redis_eval(struct redis_call *call, redis_nested_runner *run)

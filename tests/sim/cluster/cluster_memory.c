@@ -290,13 +290,14 @@ int __wrap_entries_check_rename(struct exec *exec, const struct inode *inode, bo
     return rc;
 }
 
-/* A cache may exceed its limit by a quarter during a migration, and by a quarter of that until its clients have
+/* A cache may exceed its limit by a quarter during a migration, and by a further 1/32 until its clients have
  * reclaimed their locks. Growth counts only up to the size of the message, because the target does not estimate the
  * holes that a write fills, or the tree's tables. */
 static void check_growth(const struct primary *primary, uint64_t used_before, size_t message_bytes)
 {
     const struct store *store = &primary->store;
-    uint64_t max = store->options.memory_bytes_max, limit = store->evict.policy == EVICT_NONE ? max : max / 16 * 25;
+    uint64_t max = store->options.memory_bytes_max,
+             limit = store->evict.policy == EVICT_NONE ? max : max + max / 4 + max / 32;
     uint64_t allowed = (used_before > limit ? used_before : limit) + FRAMING_BYTES;
     if (store_used(store) > allowed && used_before + message_bytes > allowed)
         cluster_violation("an import grows shard %u from %" PRIu64 " to %" PRIu64 " bytes; its limit is %" PRIu64,

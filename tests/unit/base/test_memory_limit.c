@@ -1,5 +1,6 @@
 /* Tests the store's memory budget, using mock /proc and /sys trees. */
 #include "kvcore/engine/memory_limit.h"
+#include "kvcore/store/exec/allowance.h"
 
 #include <ftw.h>
 #include <setjmp.h>
@@ -154,6 +155,31 @@ static void share_is_monotonic_for_small_limits(void **state)
         assert_true(memory_share(bytes) < memory_share(bytes + MB));
 }
 
+static void the_default_maxmemory_and_all_allowances_fit_into_the_limit(void **state)
+{
+    (void)state;
+    for (uint64_t bytes = 128 * MB; bytes <= 4 * MB * MB; bytes += bytes / 16) {
+        uint64_t max = memory_share(bytes);
+        assert_in_range(allowance_peak_bytes(max, max), max, bytes);
+        assert_in_range(allowance_unlinked_noeviction_bytes(bytes), 1,
+                        allowance_unlinked_bytes(max, max) + allowance_excess_bytes(max, max));
+    }
+}
+
+static void the_allowances_also_fit_during_an_import(void **state)
+{
+    (void)state;
+    for (uint64_t bytes = 256 * MB; bytes <= 4 * MB * MB; bytes += bytes / 16) {
+        uint64_t max = memory_share(bytes);
+        for (uint64_t imported = 0; imported < 2 * max; imported += max / 50) {
+            uint64_t raised = max + allowance_import_bytes(max, imported);
+            assert_in_range(allowance_peak_bytes(max, raised), raised, bytes);
+            assert_in_range(allowance_search_bytes(max), 1, allowance_excess_bytes(max, raised));
+            assert_in_range(allowance_attribute_bytes(max), 1, allowance_excess_bytes(max, raised));
+        }
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -163,6 +189,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(other_processes_in_the_cgroup_count_without_page_cache, setup, teardown),
         cmocka_unit_test_setup_teardown(cgroup_v1_limit_is_found_inside_a_container, setup, teardown),
         cmocka_unit_test(share_is_monotonic_for_small_limits),
+        cmocka_unit_test(the_default_maxmemory_and_all_allowances_fit_into_the_limit),
+        cmocka_unit_test(the_allowances_also_fit_during_an_import),
     };
     return cmocka_run_group_tests_name("memory_limit", tests, NULL, NULL);
 }

@@ -318,7 +318,7 @@ static void a_store_of_emptied_directories_accepts_writes_beside_a_dead_mount(vo
     assert_true(has(dir));
 }
 
-static void a_long_search_does_not_exceed_the_extra_quarter(void **state)
+static void a_long_search_does_not_exceed_the_extra_eighth(void **state)
 {
     (void)state;
     evict_set_policy(&env.store.evict, EVICT_LRU);
@@ -332,7 +332,7 @@ static void a_long_search_does_not_exceed_the_extra_quarter(void **state)
     fail_over_beside_dead_mount();
     for (unsigned i = 3000; i < 3200; i++) {
         put_in_dirs(i, i + 1, VALUE, LONG_TTL_MS);
-        assert_in_range(store_used(&env.store), 0, max + max / 4);
+        assert_in_range(store_used(&env.store), 0, max + max / 8);
     }
 }
 
@@ -363,7 +363,7 @@ int main(void)
         cmocka_unit_test(a_dead_mount_does_not_stop_the_eviction_of_units),
         cmocka_unit_test(a_dead_mount_does_not_protect_new_directories),
         TEST(a_store_of_emptied_directories_accepts_writes_beside_a_dead_mount),
-        TEST(a_long_search_does_not_exceed_the_extra_quarter),
+        TEST(a_long_search_does_not_exceed_the_extra_eighth),
         TEST(a_directory_stays_in_use_if_the_new_primarys_clock_is_behind),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
