@@ -165,7 +165,7 @@ static const struct command commands[] = {
      "  --limit SIZE              limit DIR to a size such as 2gb; a write beyond it evicts within DIR, or fails\n"
      "  --evict never             never evict anything below DIR\n"
      "  --evict unit              evict each child of DIR as a whole\n"
-     "  --evict entries           evict each small directory that is filled at once below DIR as a whole\n"
+     "  --evict entries           evict each new directory below DIR as a whole (the default)\n"
      "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n"
      "  --set replace             every set below DIR acts like set --replace, also from Redis clients\n"
      "  --set in-place            a set writes into the existing file (the default)\n\n" DURATION_HELP,

@@ -73,6 +73,9 @@ static void log_warnings(struct store *store)
             log_warning("%s%s", i == WARNING_LIMIT ? "a write was rejected: " : "", store->eviction.warnings[i]);
         store->eviction.warnings[i][0] = '\0';
     }
+    if (store->eviction.notice[0])
+        log_info("%s", store->eviction.notice);
+    store->eviction.notice[0] = '\0';
 }
 
 static bool may_evict(const struct store *store)

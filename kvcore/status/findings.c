@@ -74,6 +74,7 @@ static const struct rule {
     {"snapshot-failed", SCOPE_MEMBER, rule_snapshot_failed, SEVERITY_WARNING, 0, 0},
     {"history-short", SCOPE_MEMBER, rule_history_short, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"cache-too-small", SCOPE_MEMBER, rule_cache_too_small, SEVERITY_WARNING, 0, 0},
+    {"entry-dissolved", SCOPE_MEMBER, rule_entry_dissolved, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"store-full", SCOPE_MEMBER, rule_store_full, SEVERITY_FAULT, 0, 0},
     {"store-full", SCOPE_MEMBER, rule_store_almost_full, SEVERITY_WARNING, 0, 0},
     {"replica-lags", SCOPE_MEMBER, rule_replica_lags, SEVERITY_WARNING, 0, 0},

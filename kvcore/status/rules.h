@@ -33,8 +33,8 @@ rule_condition rule_slot_owners, rule_map_unreadable, rule_map_outdated, rule_sh
 
 /* rules_load.c */
 rule_condition rule_mount_blocks_writers, rule_mount_delayed_writers, rule_mount_idle, rule_lease_table_full,
-    rule_cache_too_small, rule_store_full, rule_store_almost_full, rule_refused_commands, rule_unknown_commands,
-    rule_history_short;
+    rule_cache_too_small, rule_entry_dissolved, rule_store_full, rule_store_almost_full, rule_refused_commands,
+    rule_unknown_commands, rule_history_short;
 
 /* rules_settings.c */
 rule_condition rule_users_differ, rule_limit_below_data, rule_limit_below_primary, rule_limits_unenforced,

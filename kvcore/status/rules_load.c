@@ -214,6 +214,17 @@ void rule_cache_too_small(const struct rule_input *input)
                     imbalance_hint(input->status, member));
 }
 
+void rule_entry_dissolved(const struct rule_input *input)
+{
+    double count = row_number(input->row, "dissolved_entries");
+    if (count > 0)
+        rule_report(input,
+                    "The cache on %s could not keep %.0f %s whole, so a package may lack files.\n"
+                    "Search the node's log for 'was dissolved'. If a directory there is one package, remove it, and "
+                    "raise maxmemory or the limit above it. A tool's whole cache needs no action.",
+                    input->subject, count, count == 1 ? "directory" : "directories");
+}
+
 static double used_percent(const json_t *member)
 {
     return 100 * row_number(member, "used_bytes") / row_number(member, "max_bytes");

@@ -172,6 +172,7 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     describe_configuration(row, info->now, target_current(member->target, QUERY_CONFIG, summary->now_ms)->now);
     row_set_integer(row, "rejected", row_number(info->now, "keyspace.refused"));
     row_set_integer(row, "evicted", row_number(info->now, "keyspace.evicted"));
+    row_set_integer(row, "dissolved_entries", row_number(info->now, "keyspace.dissolved_entries"));
     row_set_real(row, "evicted_missed_ratio", row_number(info->now, "keyspace.evicted_missed_percent") / 100);
     row_set_real(row, "maxmemory_evictions_per_s", sample_rate(info, "keyspace.evicted_by_maxmemory"));
     summary->hides_hits |= hides_hits(info->now);

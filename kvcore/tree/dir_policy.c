@@ -205,16 +205,9 @@ const struct inode *dir_policy_entry(const struct tree *tree, const struct dentr
         return NULL;
     bool is_below_top_level = inode_dir_parent(name->dir) != tree->root; /* spares flat caches the path's lookup */
     const struct inode *entry = is_below_top_level ? dir_path_of(tree, name->dir)->entry : NULL;
-    return entry || !dir_policy_is_entry(tree, dentry_inode(name)) ? entry : dentry_inode(name);
-}
-
-bool dir_policy_makes_entries(const struct tree *tree, const struct inode *dir)
-{
-    struct bytes value;
-    for (dir = tree->has_settings ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = inode_dir_parent(dir))
-        if (get_evict(dir, &value))
-            return bytes_equal(value, bytes_of("entries"));
-    return false;
+    if (!entry && dir_policy_is_entry(tree, dentry_inode(name)))
+        entry = dentry_inode(name);
+    return entry && inode_dir_part(entry)->below.files ? entry : NULL;
 }
 
 const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct inode *dir, int64_t *ret_ms)

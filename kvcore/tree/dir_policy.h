@@ -4,7 +4,7 @@
  * without a dedicated format, and nodes of an earlier version preserve it.
  *
  *   user.kv.evict        "never": nothing in the subtree is evicted. "unit": each child is evicted as a whole.
- *                        "entries": each new directory in the subtree becomes an entry
+ *                        "entries": the default, which can thus be restored below one of the other two
  *   user.kv.default-ttl  a duration (duration.h): the TTL of files that are created or replaced in the subtree
  *   user.kv.set          "replace": setting a key in the subtree gives it a new inode. "in-place": the inode stays
  *   user.kv.limit        a size (size.h): the most that the subtree may be charged (dir_limit.h)
@@ -31,7 +31,7 @@ enum dir_flag {
     DIR_EMPTIED = 2,     /* emptied by expiry or eviction at least once */
     DIR_TRANSIENT = 4,   /* created as a missing parent by a Redis command, and removed when it is empty */
     DIR_PUBLISHED = 8,   /* renamed or made read-only soon after its creation */
-    DIR_NEW_ENTRY = 16,  /* created below user.kv.evict=entries, and not extended since it was filled */
+    DIR_NEW_ENTRY = 16,  /* created by mkdir under LRU or LFU, and not dissolved since */
     DIR_INCOMPLETE = 32, /* lost a file to eviction soon after its creation */
     DIR_ENTRY = DIR_PUBLISHED | DIR_NEW_ENTRY,
 };
@@ -93,10 +93,9 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *i
 enum evict_scope dir_policy_name_scope(const struct tree *tree, const struct dentry *name,
                                        const struct inode **ret_unit);
 
-/* Returns the outermost entry at or above the name, or NULL. The search ends at a directory with a setting. */
+/* Returns the outermost entry at or above the name, or NULL. The search ends at a directory with a setting. An entry
+ * without files does not count, so that an application keeps its empty directories. */
 const struct inode *dir_policy_entry(const struct tree *tree, const struct dentry *name);
-/* Returns whether the nearest user.kv.evict, from `dir` upwards, is "entries". */
-bool dir_policy_makes_entries(const struct tree *tree, const struct inode *dir);
 
 /* Returns the nearest directory, from `dir` upwards, that has user.kv.default-ttl, and stores the TTL in *ret_ms.
  * Returns NULL if there is none. */

@@ -81,7 +81,7 @@ static bool is_excluded_by_policy(const struct evict *evict, const struct inode 
 enum evict_scope evict_scope_by_entry(const struct evict *evict, const struct tree *tree, const struct dentry *name)
 {
     const struct inode *entry = evict->lrulfu.kind == LRULFU_NONE ? NULL : dir_policy_entry(tree, name);
-    if (!entry || is_empty_dir(entry))
+    if (!entry)
         return SCOPE_DEFAULT;
     return entry == dentry_inode(name) ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
 }

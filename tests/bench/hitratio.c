@@ -7,7 +7,7 @@
 
 #include <regex.h>
 
-enum { FILES_DEFAULT = 3000, FILES_MIN = 100, FILES_MAX = 1000000, FAST_FILL_S = 50, SLOW_FILL_S = 3600 };
+enum { FILES_DEFAULT = 3000, FILES_MIN = 100, FILES_MAX = 1000000, FAST_FILL_S = 5, SLOW_FILL_S = 3600 };
 
 static void print_rows(const regex_t *filter, struct cache_load load, unsigned fill_s, bool is_cached)
 {

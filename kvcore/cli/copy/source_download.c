@@ -112,7 +112,7 @@ static int find_xattrs(struct source_download *from, struct copy_item *item)
         inode_codec_get_xattr(&from->encoded_xattrs, &xattr.name, &xattr.value);
         if (bytes_equal(xattr.name, bytes_of(XATTR_DIR_FLAGS)) && xattr.value.len) {
             item->is_transient = xattr.value.data[0] & DIR_TRANSIENT;
-            item->is_entry = xattr.value.data[0] & DIR_PUBLISHED; /* the setting `entries` marks the others again */
+            item->is_entry = xattr.value.data[0] & DIR_PUBLISHED; /* mkdir marks the others again */
         }
         xattr.name = dir_policy_client_name(xattr.name);
         bool is_evict = bytes_equal(xattr.name, bytes_of(XATTR_EVICT));

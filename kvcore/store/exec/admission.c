@@ -52,8 +52,6 @@ int exec_admit(struct exec *exec, uint64_t bytes)
         if (bytes > limit || store_used(exec->store) + reserved > limit - bytes) {
             exec->need.bytes = bytes;
             exec->need.limit_id = 0;
-            if (!has_charges)
-                exec->store->eviction.charges.len = 0;
             return -ENOSPC;
         }
     }

@@ -16,11 +16,8 @@
 #include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/file_counts.h"
 
-/* Returns whether the functions below would record anything. Entries need the charges too (entries.h). */
-static inline bool exec_is_charging(const struct exec *exec)
-{
-    return (exec->tree->limits.count || exec->tree->has_entries) && !exec->is_admitted;
-}
+/* Returns whether the functions below would record anything. */
+static inline bool exec_is_charging(const struct exec *exec) { return exec->tree->limits.count && !exec->is_admitted; }
 
 /* Charges `bytes` to `dir` and its ancestors, except for those that contain `from`. Both may be NULL. */
 void exec_charge(struct exec *exec, const struct inode *dir, const struct inode *from, uint64_t bytes);

@@ -26,27 +26,30 @@ static uint64_t *blocked_id_of(const struct chooser *chooser)
     return chooser->limit ? &chooser->limit->hand.blocked_id : &chooser->store->evict.blocked_id;
 }
 
-/* A lock or a working directory keeps its whole entry. A large entry is remembered, so that it can be dissolved before
- * an open file is evicted or a write fails. Its contents must therefore not count as protected. */
+/* A lock, a working directory or a write keeps its whole entry. The largest such entry is remembered, so that it can be
+ * dissolved before an open file is evicted or a write fails. Its contents must therefore not count as protected. */
 static enum evict_priority record_blocked(struct chooser *chooser, const struct inode *inode,
                                           enum evict_priority priority)
 {
-    const struct inode *entry = entries_find_large(chooser->store, inode);
-    if (entry) {
+    const struct inode *entry = entries_find_dissolvable(chooser->store, inode);
+    if (!entry)
+        return priority;
+    uint64_t bytes = file_counts_bytes(chooser->store->state.tree, entry);
+    if (bytes > chooser->blocked_entry_bytes) {
         *blocked_id_of(chooser) = entry->id;
-        chooser->has_blocked_entry = true;
+        chooser->blocked_entry_bytes = bytes;
     }
     return entry == inode ? EVICT_NOT_NOW : priority;
 }
 
 bool chooser_dissolve_blocked(struct chooser *chooser, bool is_exhausted)
 {
-    bool has_dissolved = entries_dissolve_configured(chooser->store);
+    bool has_dissolved = entries_dissolve_reported(chooser->store);
     if (has_dissolved || !is_exhausted || !*blocked_id_of(chooser))
         return has_dissolved;
-    has_dissolved = entries_dissolve_if_large(chooser->store, *blocked_id_of(chooser));
+    has_dissolved = entries_dissolve_blocked(chooser->store, *blocked_id_of(chooser));
     *blocked_id_of(chooser) = 0;
-    chooser->has_blocked_entry = false;
+    chooser->blocked_entry_bytes = 0;
     chooser->store->evict.exhausted &= !has_dissolved;
     return has_dissolved;
 }
@@ -68,20 +71,30 @@ static bool is_open(const struct store *store, const struct inode *inode)
 static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
 {
     struct chooser *chooser = (struct chooser *)owner;
-    const struct store *store = chooser->store;
+    struct store *store = chooser->store;
     const struct buf *request_ids = &store->eviction.request_ids;
-    if (locks_has(&store->locks, inode->id) || (inode_is_dir(inode) && store_is_pinned(store, inode)))
+    if (inode_is_dir(inode) && store_is_pinned(store, inode)) {
+        if (entries_find_dissolvable(store, inode))
+            store->evict.configured_id = inode->id;
+        return EVICT_LOCKED;
+    }
+    if (inode_is_dir(inode) && entries_is_oversized(store, inode, owner->memory_bytes_max)) {
+        store->eviction.oversized_id = inode->id;
+        return EVICT_NOT_NOW;
+    }
+    if (locks_has(&store->locks, inode->id))
         return record_blocked(chooser, inode, EVICT_LOCKED);
     if (chooser->need && request_ids->len &&
         bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
-        return EVICT_NOT_NOW;
+        return record_blocked(chooser, inode, EVICT_NOT_NOW);
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
     if (!is_open(store, inode))
         return entries_is_spared(&chooser->spared, inode) ? EVICT_LATE : EVICT_NORMAL;
-    if (inode_is_dir(inode))
-        return record_blocked(chooser, inode, EVICT_NOT_NOW);
-    return chooser->has_blocked_entry ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
+    record_blocked(chooser, inode, EVICT_NOT_NOW);
+    if (inode_is_dir(inode) || chooser->blocked_entry_bytes)
+        return EVICT_NOT_NOW;
+    return EVICT_LAST; /* the file may have been closed since the report */
 }
 
 /* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
@@ -114,8 +127,8 @@ static bool probe(struct evict_owner *owner, struct inode *inode)
     struct store *store = chooser->store;
     if (!recall_cached(store, inode))
         return false;
-    if ((chooser->limit || (chooser->need && store->evict.policy == EVICT_LFU)) &&
-        !entries_is_spared_entry(&chooser->spared, inode) && entries_record_probe(store, inode)) {
+    if ((chooser->limit || store->evict.policy == EVICT_LFU) && !entries_is_spared_entry(&chooser->spared, inode) &&
+        entries_record_probe(store, inode)) {
         entries_find_spared(store, chooser->limit, &chooser->spared);
         owner->has_deferred = true;
     }
@@ -135,7 +148,7 @@ void chooser_probe_spared(const struct chooser *chooser, const struct inode *vic
     if (eviction->unprobed_bytes < chooser->owner.memory_bytes_max / EVICT_STEPS_PER_VICTIM)
         return;
     eviction->unprobed_bytes = 0;
-    for (size_t i = 0; i < FILLING_DIRS_MAX && eviction->used_entries[i].id; i++) {
+    for (size_t i = 0; i < RECENT_DIRS_MAX && eviction->used_entries[i].id; i++) {
         struct inode *entry = tree_find(store->state.tree, eviction->used_entries[i].id);
         if (entry && entries_is_spared_entry(&chooser->spared, entry))
             recall_cached(store, entry);

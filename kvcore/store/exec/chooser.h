@@ -14,7 +14,7 @@ struct chooser {
     uint64_t growing_id;            /* the file or unit that the request extends, or 0 */
     uint64_t displaced_bytes;       /* memory evicted for growing_id so far */
     struct dir_limit *limit;        /* the limit below which victims are chosen, or NULL for the whole store */
-    bool has_blocked_entry;         /* a lock or an open directory keeps a large entry */
+    uint64_t blocked_entry_bytes;   /* of the largest dissolvable entry that is in use, or 0 */
     struct spared_files spared;
 };
 

@@ -7,6 +7,7 @@
 #include "kvcore/store/exec/chooser.h"
 #include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
+#include "kvcore/store/exec/victim.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
@@ -28,87 +29,12 @@ enum {
     BATCH_SHARE = 512,
     BATCH_BYTES_MAX = 64 << 10,
     RECOUNT_STEPS_MAX = 1 << 17, /* steps to recount protected memory before a large request is rejected */
-    UNIT_NAMES_MAX = 4096,       /* a larger unit is detached, which makes every mount look up all names again */
-    VICTIM_RECORD_BYTES = 3 * RECORD_NAME_BYTES, /* for each name: its removal, its last key, its directory's flags */
 };
 
 /* Returns whether eviction for this chooser can reach the inode. */
 static bool is_in_scope(const struct chooser *chooser, const struct inode *inode)
 {
     return !chooser->limit || inode_is_within(inode, tree_find(chooser->store->state.tree, chooser->limit->id));
-}
-
-/* --- removing a victim --- */
-
-/* Counts a file's names, or the names below a directory. Stops above UNIT_NAMES_MAX. */
-static uint64_t count_names(const struct inode *victim)
-{
-    uint64_t count = 0;
-    if (!inode_is_dir(victim))
-        return inode_nlink(victim);
-    for (const struct dentry *name = inode_dir_dentry(victim); name && count <= UNIT_NAMES_MAX; count++)
-        name = tree_next_in_subtree(victim, name);
-    return count;
-}
-
-/* Removes a directory and its contents, deepest names first. */
-static int remove_subtree(struct exec *exec, const struct inode *top)
-{
-    const struct inode *dir = top, *end = inode_dir_dentry(top)->dir;
-    int rc = 0;
-    while (rc == 0 && dir != end) {
-        struct dentry *name = dir_next(inode_dir(dir), NULL);
-        bool has_entry = name;
-        if (has_entry && inode_is_dir(dentry_inode(name))) {
-            dir = dentry_inode(name);
-            continue;
-        }
-        name = has_entry ? name : inode_dir_dentry(dir);
-        dir = name->dir;
-        rc = exec_remove_name(exec, name, has_entry ? EFFECT_UNLINK : EFFECT_RMDIR, EFFECT_EVICTED);
-        *(has_entry ? &exec->store->stats.evicted : &exec->store->stats.evicted_dirs) += rc == 0;
-    }
-    return rc;
-}
-
-/* Writes one record for each victim, so that a crash or a failover never leaves a partial unit. Of a file, removes
- * only the link `name`, or all links if that is NULL. */
-static int remove_victim(struct store *store, struct inode *victim, const struct dentry *name)
-{
-    struct inode *parent = (name ? name : inode_first_dentry(victim))->dir;
-    uint64_t names = name && !inode_is_dir(victim) ? 1 : count_names(victim);
-    bool is_dir = inode_is_dir(victim),
-         was_cached = dir_count(inode_dir(parent)) <= names && chooser_is_cached(store, parent);
-    if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
-        return -EDQUOT;
-    if (!store->eviction.current_limit)
-        ghosts_add(&store->ghosts, store->state.tree, victim, names);
-    struct exec exec;
-    exec_init(&exec, store, NULL, NULL, NULL);
-    exec_set_time(&exec);
-    if (is_dir && names == 1)
-        entries_record_lost(&exec, victim);
-    if (!is_dir || names > 1 || !(dir_policy_flags(victim) & (DIR_EMPTIED | DIR_IMPLICIT)))
-        entries_mark_incomplete(&exec, parent);
-    for (const struct dentry *link = name ? NULL : inode_next_dentry(inode_first_dentry(victim)); link;
-         link = inode_next_dentry(link))
-        entries_mark_incomplete(&exec, link->dir);
-    int rc;
-    if (is_dir && names <= UNIT_NAMES_MAX) {
-        rc = remove_subtree(&exec, victim);
-        exec_flag_if_emptied(&exec, parent);
-    } else if (name && !is_dir) {
-        rc = exec_remove_name(&exec, name, EFFECT_UNLINK, EFFECT_EVICTED);
-        store->stats.evicted += rc == 0;
-        exec_flag_if_emptied(&exec, parent);
-    } else {
-        rc = exec_drop(&exec, victim, EFFECT_EVICTED);
-        *(is_dir ? &store->stats.evicted_dirs : &store->stats.evicted) += rc == 0;
-    }
-    exec_end(&exec);
-    if (dir_count(inode_dir(parent)) == 0)
-        evict_record_emptied(&store->evict, parent, was_cached);
-    return rc < 0 ? -ENOSPC : 0;
 }
 
 /* --- requests that cannot fit --- */
@@ -247,7 +173,7 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
             continue;
         if (victim) {
             chooser_probe_spared(chooser, victim);
-            rc = remove_victim(store, victim, NULL);
+            rc = victim_remove(store, victim, NULL);
         } else if (store->evict.exhausted) {
             rc = -ENOSPC;
         }
@@ -342,7 +268,7 @@ static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t *steps)
             return *steps ? -ENOSPC : -EINPROGRESS;
         uint64_t files = file_counts_of(dentry_inode(name)).files;
         store->eviction.current_limit = limit;
-        rc = remove_victim(store, dentry_inode(name), name);
+        rc = victim_remove(store, dentry_inode(name), name);
         store->eviction.current_limit = NULL;
         limit->evicted += rc == 0 ? files : 0;
     }
@@ -514,8 +440,8 @@ struct dir_limit *eviction_tightest_limit(const struct store *store, const struc
 int eviction_free_memory(struct store *store, struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
-    entries_dissolve_large(store);
     store_release_overdue(store);
+    entries_dissolve_reported(store);
     if (need->limit_id)
         return free_below_limits(store, need);
     int rc = free_memory(store, need);
@@ -559,7 +485,7 @@ int eviction_shrink(struct store *store)
         struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser.owner, &steps);
         if (chooser_dissolve_blocked(&chooser, !victim && steps > 0) && !victim)
             continue;
-        if (victim && remove_victim(store, victim, NULL) < 0)
+        if (victim && victim_remove(store, victim, NULL) < 0)
             return -EAGAIN;
         if (!victim && store->evict.exhausted)
             return 0;

@@ -54,21 +54,21 @@ struct limit_charge {
     uint64_t limit_id, bytes;
 };
 
-/* A new directory that has recently gained a descendant, or an entry that was recently used (entries.h). */
-struct filling_dir {
+/* An entry that has recently gained a descendant, or was recently used (entries.h). */
+struct recent_dir {
     uint64_t id;
     int64_t added_ns;
 };
 
-/* An incomplete directory that was evicted after its last file (entries.h). */
+/* A directory that was evicted before it was published (entries.h). */
 struct lost_dir {
     uint32_t key_hash;
     uint32_t until_s; /* the real time at which it could no longer have been published */
 };
 
-enum { FILLING_DIRS_MAX = 16, LOST_DIRS_MAX = 2048 };
+enum { RECENT_DIRS_MAX = 16, LOST_DIRS_MAX = 2048 };
 
-enum eviction_warning { WARNING_LIMIT, WARNING_INCOMPLETE, WARNING_COUNT };
+enum eviction_warning { WARNING_LIMIT, WARNING_INCOMPLETE, WARNING_DISSOLVED, WARNING_COUNT };
 
 struct eviction {
     struct mem mem;
@@ -91,12 +91,17 @@ struct eviction {
     struct buf overdrawn;                /* ids of the limits that a script has exceeded */
     uint64_t shrunk_id;                  /* eviction_shrink_limits continues after this limit */
     /* The directories that are evicted last, the most recent first (entries.h). */
-    struct filling_dir filling[FILLING_DIRS_MAX], used_entries[FILLING_DIRS_MAX], probed_entries[FILLING_DIRS_MAX];
+    struct recent_dir filling[RECENT_DIRS_MAX], used_entries[RECENT_DIRS_MAX], probed_entries[RECENT_DIRS_MAX];
     struct lost_dir lost_dirs[LOST_DIRS_MAX]; /* indexed by the hash; a collision replaces the older one */
     bool has_lost_dirs;
     struct evict_recent recent;
-    char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* messages of failed requests; the engine logs and clears them */
-    int64_t next_incomplete_warning_ms;
+    char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* the engine logs and clears them */
+    char notice[ERROR_TEXT_BYTES];                  /* the same, for a message that needs no action */
+    int64_t next_incomplete_warning_ms, next_notice_ms;
+    struct recent_dir growing[RECENT_DIRS_MAX]; /* entries that kept growing in their first fill */
+    uint64_t oversized_id;                      /* an entry that a clock hand has found too large, or 0 */
+    uint64_t dissolved;                         /* see entries_recently_dissolved */
+    int64_t dissolved_ms;                       /* when that was last incremented */
 };
 
 void eviction_close(struct eviction *eviction);

@@ -66,14 +66,26 @@ static bool only_observes(const struct exec *exec, const struct inode *inode)
     }
 }
 
-/* A mount sends several requests for one write, so under LFU they must not count as several uses. */
+/* Returns whether LFU counts the request towards the inode's frequency. */
+static bool counts_for_lfu(const struct inode *inode, bool by_id, bool writes)
+{
+    if (by_id && writes)
+        return false; /* a mount sends several requests for one write */
+    if (!dir_policy_is_marked_entry(inode))
+        return true;
+    /* An entry is as hot as its hottest file. The creation of each file would otherwise count as a use of it. */
+    return !writes && !inode_dir_part(inode)->below.files;
+}
+
 static void record_use(struct exec *exec, struct inode *inode, bool by_id)
 {
     struct evict *evict = &exec->store->evict;
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
     if (writes) /* if memory runs out here, the inode may be evicted just before the write */
         (void)buf_append(&exec->store->eviction.request_ids, &inode->id, sizeof inode->id);
-    if (!(evict->policy == EVICT_LFU && by_id && writes) && !only_observes(exec, inode))
+    if (evict->policy == EVICT_LFU && !counts_for_lfu(inode, by_id, writes))
+        return;
+    if (!only_observes(exec, inode))
         evict_record_access(evict, exec->tree, inode);
 }
 
@@ -382,7 +394,7 @@ int exec_make_parent(struct exec *exec, struct lookup_result *lookup)
     if (exec->request->op != KV_OP_MKDIR)
         exec_add_dir_flags(exec, dir, DIR_IMPLICIT | (exec->request->op == KV_OP_RESP ? DIR_TRANSIENT : 0));
     else if (lookup->rest.len <= NAME_BYTES_MAX * 2) /* each call walks to the root */
-        entries_after_add(exec, lookup->dir, dir);
+        entries_after_mkdir(exec, dir);
     lookup->dir = dir;
     key_next(&lookup->rest, &lookup->name);
     return exec_check_key(exec, lookup);
@@ -454,8 +466,10 @@ int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, 
     effect.cached_dir = lookup->dir;
     effect.will_expire = exec->sets_expiry || exec->request->options & KV_OPT_TTL;
     rc = create(exec, lookup->dir, &effect, ret_inode);
-    if (rc == 0 && entries_are_used(exec->store))
-        entries_after_add(exec, lookup->dir, *ret_inode);
+    if (rc == 0 && type == S_IFDIR)
+        entries_after_mkdir(exec, *ret_inode);
+    if (rc == 0 && exec->tree->has_entries)
+        entries_after_add(exec, lookup->dir);
     return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
 }
 

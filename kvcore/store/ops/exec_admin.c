@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/utf8.h"
 #include "kvcore/rpc/config_op.h"
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/status.h"
@@ -153,6 +154,8 @@ void store_add_info(struct store *store, struct kv_fields *fields)
                    "Files and directories evicted for maxmemory, and not for a directory's limit.");
     fields_gauge(fields, "keyspace.evicted_missed_percent", ghosts_missed_percent(&store->ghosts),
                  "Share of the keys last evicted for maxmemory that clients have needed again.");
+    fields_gauge(fields, "keyspace.dissolved_entries", entries_recently_dissolved(store),
+                 "Entries that were dissolved so that the cache could continue. 0 again after an hour without one.");
     fields_counter(fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
     add_databases(store, fields);
     add_limits(store, bytes_of(""), fields);

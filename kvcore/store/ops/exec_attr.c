@@ -83,7 +83,7 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
     if (bytes_equal(name, bytes_of(XATTR_TRANSIENT)))
         return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_TRANSIENT ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_ENTRY)))
-        return dir_policy_is_marked_entry(inode) ? reply_number(exec, 1) : -ENODATA;
+        return dir_policy_is_entry(exec->tree, inode) ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_USAGE))) {
         exec_record_read_all(exec);
         file_counts_apply_deferred(exec->tree);
@@ -226,6 +226,8 @@ int exec_SETXATTR(struct exec *exec)
     effect.name = is_evict && bytes_equal(value, bytes_of("entries")) ? bytes_of(XATTR_EVICT_ENTRIES) : request->name;
     effect.value = value;
     rc = exec_apply(exec, &effect);
+    if (rc == 0 && dir_policy_is_setting(request->name))
+        entries_after_setting(exec, tree_find(exec->tree, effect.id));
     return rc == 0 && is_evict ? remove_evict(exec, effect.id, effect.name) : rc;
 }
 
@@ -265,7 +267,7 @@ int exec_REMOVEXATTR(struct exec *exec)
         return rc;
     if (is_virtual(exec->request->name)) {
         if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))
-            return dir_policy_is_marked_entry(inode) ? exec_remove_dir_flags(exec, inode, DIR_ENTRY) : -ENODATA;
+            return dir_policy_is_marked_entry(inode) ? entries_unmark(exec, inode) : -ENODATA;
         if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
             return -EPERM;
         return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;

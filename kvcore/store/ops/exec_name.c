@@ -250,7 +250,7 @@ int exec_LINK(struct exec *exec)
     if (rc < 0)
         return rc;
     exec_clear_creator(exec, effect.ret_inode);
-    entries_after_add(exec, lookup.dir, effect.ret_inode);
+    entries_after_add(exec, lookup.dir);
     exec_inherit_ttl(exec, &effect.ret_inode, NULL);
     exec_reply_attr(exec, effect.ret_inode);
     return 0;
@@ -339,7 +339,7 @@ static int admit_rename(struct exec *exec, const struct lookup_result *from, con
 static void finish_rename(struct exec *exec, struct inode *dir, struct inode *inode)
 {
     (void)exec_make_permanent(exec, inode);
-    entries_after_add(exec, dir, inode);
+    entries_after_add(exec, dir);
     entries_publish(exec, inode);
 }
 

@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
+#include "kvcore/tree/dir_growth.h"
 #include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
@@ -181,6 +182,7 @@ static void free_inode(struct tree *tree, struct inode *inode)
         radix_remove(&tree->emptied, &tree->mem, inode->id);
         dir_policy_unindex_transient(tree, inode);
         dir_limit_remove(tree, inode);
+        dir_growth_stop(tree, inode);
     }
     if (tree->deferred_bytes.count)
         radix_remove(&tree->deferred_bytes, &tree->mem, inode->id);

@@ -41,14 +41,29 @@ stays_whole() {
     mount_kvfs "$KV_STORE" "$T/a" -o writeback
     mount_kvfs "$KV_STORE" "$T/b"
     kv mkdir like_uv like_go like_cargo
-    kv policy --evict entries like_cargo
     for publisher in like_uv like_go like_cargo; do stays_whole "$T/a/$publisher" "$T/b/$publisher" $publisher; done
+}
+
+@test "a Python package that is in use keeps its sources" {
+    start_server "${CACHE[@]}"
+    mount_kvfs "$KV_STORE" "$T/a"
+    mkdir -p "$T/a/envs/app/package"
+    echo 'from . import used' >"$T/a/envs/app/package/__init__.py"
+    echo 'value = 1' | tee "$T/a/envs/app/package"/{used,later}.py
+    export PYTHONPATH=$T/a/envs/app PYTHONDONTWRITEBYTECODE=''
+    for number in {1..40}; do
+        /usr/bin/python3 -S -c 'import package; package.used.value'
+        printf %s "$VALUE" >"$T/a/$number"
+    done
+    fails test -e "$T/a/1"
+    /usr/bin/python3 -S -c 'import package.later'
 }
 
 @test "an embedded store keeps packages whole" {
     mount_kvfs "$T/data" "$T/mnt" -o maxmemory=2mb,maxmemory-policy=allkeys-lru
     mkdir "$T/mnt/cache"
     stays_whole "$T/mnt/cache" "$T/mnt/cache" like_uv
+    stays_whole "$T/mnt/in_place" "$T/mnt/in_place" like_cargo
 }
 
 @test "the first evictions below a limit keep the package that another host reads from its cache" {
@@ -58,7 +73,6 @@ stays_whole() {
     for policy in allkeys-lru allkeys-lfu; do
         kv config set maxmemory-policy $policy
         limit_directory $policy
-        kv policy --evict entries $policy
         for number in {1..14}; do
             like_cargo "$T/a/$policy/$number"
             cat "$T/b/$policy"/{1,$number}/a >/dev/null
@@ -73,7 +87,9 @@ stays_whole() {
     mkdir -p "$T/a/cache/tmp"
     for number in {1..30}; do printf %s "$VALUE" >"$T/a/cache/tmp/$number"; done
     exits 1 'No space left on device' mv "$T/a/cache/tmp" "$T/a/cache/package"
-    wait_until grep cache/tmp "$T/server.log"
+    wait_until grep "new directory 'cache/tmp'" "$T/server.log"
+    grep "entry 'cache/tmp' was dissolved" "$T/server.log"
+    kv --json top -n 1 | jq -e 'any(.findings[]; .kind == "entry-dissolved")'
     rm -r "$T/a/cache/tmp"
     like_uv "$T/a/cache/package"
 }

@@ -36,7 +36,7 @@ struct victim {
 
 WRAPPED(evict_next);
 WRAPPED(eviction_free_memory);
-WRAPPED(entries_after_add);
+WRAPPED(entries_after_mkdir);
 WRAPPED(entries_check_rename);
 
 /* Iterates over all victims of the run, starting with NULL. */
@@ -260,11 +260,10 @@ int __wrap_eviction_free_memory(struct store *store, struct memory_need *need)
 }
 
 /* The next directory with the key of an incomplete victim inherits its loss (entries_record_lost). */
-void __wrap_entries_after_add(struct exec *exec, struct inode *dir, struct inode *inode)
+void __wrap_entries_after_mkdir(struct exec *exec, struct inode *inode)
 {
-    __real_entries_after_add(exec, dir, inode);
-    if (!entries_are_used(exec->store) || !inode_is_dir(inode) || inode_btime_ns(inode) != exec->now_ns ||
-        dir_count(inode_dir(inode)))
+    __real_entries_after_mkdir(exec, inode);
+    if (!entries_are_used(exec->store))
         return;
     for (struct victim *victim = NULL; (victim = next_victim(victim));) {
         if (!victim->was_incomplete || victim->successors[0] || &victim->primary->store != exec->store ||

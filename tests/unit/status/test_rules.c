@@ -98,6 +98,8 @@ static const struct rule_case {
     {rule_cache_too_small, "20% of them", CACHE("'hit_ratio': 0.79"), CACHE("'hit_ratio': 0.8"),
      "cache-too-small: warning warning warning lingers"},
     {rule_cache_too_small, "evicts 0.50 keys/s", CACHE("'hit_ratio': 0"), CACHE("'evicted_missed_ratio': 0.19"), NULL},
+    {rule_entry_dissolved, "could not keep 2 directories whole", PRIMARY("'dissolved_entries': 2"),
+     PRIMARY("'dissolved_entries': 0"), "entry-dissolved: warning - -"},
     {rule_store_full, "evicts nothing", PRIMARY("'rejected_per_s': 0.1"), PRIMARY("'rejected_per_s': 0"),
      "store-full: danger fault danger lingers"},
     {rule_store_full, "is full", REJECTED(990000000, 1000000000), REJECTED(989999999, 1000000000), NULL},

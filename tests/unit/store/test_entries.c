@@ -1,55 +1,16 @@
 /* Tests that LRU and LFU evict a published directory whole, and never let an incomplete one be published. */
 #include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/tree/dir_policy.h"
-#include "tests/support/cache_fixture.h"
+#include "tests/support/entry_fixture.h"
 
-enum { FILES = 20, HOUR_MS = 3600 * 1000 };
+static void dissolve(const char *dir) { DO(REMOVEXATTR, key("%s", dir), .name = bytes_of(XATTR_ENTRY)); }
 
-static const enum evict_policy policies[] = {EVICT_LRU, EVICT_LFU};
-
-#define FOR_EACH_POLICY(state) for (size_t p = 0; p < 2 && (cache_open(policies[p]), true); cache_close(state), p++)
-
-static void unpack(const char *dir, unsigned from, unsigned to)
+/* Unpacks a package into directories that are no entries, as if it had been too large. */
+static void unpack_dissolved(const char *dir, unsigned count)
 {
-    DO(MKDIR, key("%s/sub", dir), .options = KV_OPT_PARENTS);
-    for (unsigned i = from; i < to; i++)
-        DO(SET, key("%s/%s%u", dir, i % 2 ? "sub/" : "", i), .value = ZEROS(VALUE));
-}
-
-static unsigned count_files(const char *dir, unsigned count)
-{
-    unsigned found = 0;
-    for (unsigned i = 0; i < count; i++)
-        found += exists(key("%s/%s%u", dir, i % 2 ? "sub/" : "", i));
-    return found;
-}
-
-static void publish(const char *dir, unsigned count)
-{
-    unpack("c/tmp", 0, count);
-    DO(RENAME, key("c/tmp"), .target = key("%s", dir));
-}
-
-static bool is_entry(const char *dir) { return RUN(GETXATTR, key("%s", dir), .name = bytes_of(XATTR_ENTRY)) == 0; }
-
-/* Turns the store over while one file of the directory is in use, and returns how many of its files remain. */
-static unsigned survivors_beside_hot_file(const char *dir, unsigned count)
-{
-    advance_ms(10000);
-    for (unsigned i = 0; i < 300; i++) {
-        DO(GET, key("%s/0", dir));
-        fill(10);
-    }
-    return count_files(dir, count);
-}
-
-static void expect_whole_until_evicted(const char *dir, unsigned count)
-{
-    advance_ms(10000);
-    for (unsigned left = 20 * CAPACITY; exists(key("%s", dir)); fill(1)) {
-        assert_int_equal(count_files(dir, count), count);
-        assert_true(--left);
-    }
+    unpack(dir, 0, count);
+    dissolve(dir);
+    dissolve(key("%s/sub", dir).name.data);
 }
 
 static void renamed_directory_is_kept_and_evicted_whole(void **state)
@@ -67,7 +28,7 @@ static void read_only_directories_form_one_entry(void **state)
 {
     FOR_EACH_POLICY(state)
     {
-        unpack("c/mod", 0, FILES);
+        unpack_dissolved("c/mod", FILES);
         DO(SETATTR, key("c/mod/sub"), .options = KV_OPT_MODE, .mode = 0555);
         DO(SETATTR, key("c/mod"), .options = KV_OPT_MODE, .mode = 0575);
         assert_false(is_entry("c/mod"));
@@ -83,10 +44,11 @@ static void other_directories_do_not_become_entries(void **state)
     publish("top", 2);
     DO(SET, key("c/implicit/file"), .value = ZEROS(1));
     DO(MKDIR, key("c/empty"));
+    dissolve("c/empty");
     unpack("c/configured", 0, 2);
     assert_int_equal(SETTING(key("c/configured"), XATTR_SET, "replace"), 0);
     const char *const names[] = {"c/implicit", "c/empty", "c/configured", "c/old"};
-    unpack("c/old", 0, 2);
+    unpack_dissolved("c/old", 2);
     for (size_t i = 0; i < 4; i++) {
         advance_ms(i == 3 ? HOUR_MS + 1 : 0);
         DO(RENAME, key("%s", names[i]), .target = key("%s2", names[i]));
@@ -120,7 +82,7 @@ static void incomplete_directory_cannot_be_published(void **state)
 {
     FOR_EACH_POLICY(state)
     {
-        unpack("c/tmp", 0, FILES);
+        unpack_dissolved("c/tmp", FILES);
         advance_ms(10000);
         while (count_files("c/tmp", FILES) == FILES)
             fill(1);
@@ -333,7 +295,6 @@ static void complete_new_entries_do_not_displace_one_in_use(void **state)
     char dir[16];
     cache_open(EVICT_LFU);
     DO(MKDIR, key("c"));
-    assert_int_equal(SETTING(key("c"), XATTR_EVICT, "entries"), 0);
     for (unsigned number = 0; number < PACKAGES; number++, advance_ms(100)) {
         snprintf(dir, sizeof dir, "c/%u", number);
         unpack(dir, 0, PACKAGE_FILES);
@@ -351,7 +312,6 @@ static void lookups_do_not_displace_an_entry_that_is_being_filled(void **state)
     char dir[16];
     cache_open(EVICT_LRU);
     DO(MKDIR, key("c"));
-    assert_int_equal(SETTING(key("c"), XATTR_EVICT, "entries"), 0);
     for (unsigned number = 0; number < COUNT; number++, advance_ms(10000)) {
         snprintf(dir, sizeof dir, "c/%u", number);
         unpack(dir, 0, PACKAGE_FILES);
@@ -395,7 +355,7 @@ static void new_directories_of_single_files_are_not_spared(void **state)
         assert_false(exists(key("c/%u/%u", i % DIRS, i)));
 }
 
-static void large_entry_dissolves_only_when_a_write_into_it_must_evict(void **state)
+static void large_entry_dissolves_only_when_it_takes_most_of_the_cache(void **state)
 {
     (void)state;
     enum { COUNT = CAPACITY / 2 };
@@ -473,30 +433,11 @@ static void lfu_evicts_the_newest_files_last(void **state)
         assert_true(exists(key("new/%u", i)));
 }
 
-static void setting_makes_new_directories_entries(void **state)
-{
-    FOR_EACH_POLICY(state)
-    {
-        DO(MKDIR, key("c"));
-        assert_int_equal(SETTING(key("c"), XATTR_EVICT, "entries"), 0);
-        unpack("c/src/first", 0, FILES);
-        assert_true(is_entry("c/src"));
-        advance_ms(61000);
-        unpack("c/src/second", 0, FILES);
-        assert_false(is_entry("c/src"));
-        assert_int_equal(survivors_beside_hot_file("c/src/second", FILES), FILES);
-        unpack("c/src/cold", 0, FILES);
-        expect_whole_until_evicted("c/src/cold", FILES);
-        unpack("c/large", 0, CAPACITY / 6);
-        assert_false(is_entry("c/large"));
-    }
-}
-
 static void mark_can_be_copied_and_removed(void **state)
 {
     (void)state;
     cache_open(EVICT_LRU);
-    unpack("c/pkg", 0, FILES);
+    unpack_dissolved("c/pkg", FILES);
     assert_int_equal(SETTING(key("c/pkg"), XATTR_ENTRY, "1"), 0);
     assert_int_equal(survivors_beside_hot_file("c/pkg", FILES), FILES);
     DO(REMOVEXATTR, key("c/pkg"), .name = bytes_of(XATTR_ENTRY));
@@ -529,8 +470,6 @@ static void setting_is_stored_where_older_nodes_ignore_it(void **state)
     }
     DO(REMOVEXATTR, key("c"), .name = name);
     assert_int_equal(RUN(REMOVEXATTR, key("c"), .name = name), -ENODATA);
-    unpack("c/pkg", 0, 2);
-    assert_false(is_entry("c/pkg"));
 }
 
 static struct store_holder idle_mount = {
@@ -617,7 +556,7 @@ static void emptied_directory_stays_incomplete_beside_other_packages(void **stat
 
 static void unpack_and_lose_a_file(const char *dir)
 {
-    unpack(dir, 0, FILES);
+    unpack_dissolved(dir, FILES);
     advance_ms(10000);
     while (count_files(dir, FILES) == FILES)
         DO(SET, key("c/%u", cache.filled++), .value = ZEROS(VALUE));
@@ -675,10 +614,9 @@ int main(void)
         cmocka_unit_test_teardown(many_growing_directories_displace_no_other_keys, cache_close),
         cmocka_unit_test(slowly_filled_directory_is_evicted_last),
         cmocka_unit_test_teardown(new_directories_of_single_files_are_not_spared, cache_close),
-        cmocka_unit_test_teardown(large_entry_dissolves_only_when_a_write_into_it_must_evict, cache_close),
+        cmocka_unit_test_teardown(large_entry_dissolves_only_when_it_takes_most_of_the_cache, cache_close),
         cmocka_unit_test_teardown(entry_around_a_setting_dissolves, cache_close),
         cmocka_unit_test_teardown(lfu_evicts_the_newest_files_last, cache_close),
-        cmocka_unit_test(setting_makes_new_directories_entries),
         cmocka_unit_test_teardown(mark_can_be_copied_and_removed, cache_close),
         cmocka_unit_test_teardown(setting_is_stored_where_older_nodes_ignore_it, cache_close),
         cmocka_unit_test(large_entry_in_use_dissolves_before_a_write_fails),

@@ -321,7 +321,7 @@ static void directories_that_programs_rely_on_are_not_evicted(void **state)
         assert_int_equal(SETTING(key("a/ttl"), XATTR_DEFAULT_TTL, "5"), 0);
         assert_int_equal(SETTING(key("a/unit"), XATTR_EVICT, "unit"), 0);
         assert_int_equal(SETTING(key("a/never"), XATTR_EVICT, "never"), 0);
-        advance_ms(1);
+        advance_ms(10000); /* a new directory is evicted last */
         fill(CAPACITY * 20);
         while (RUN(SET, key("fill/%u", cache.filled++), .value = ZEROS(VALUE)) == 0 && policies[i] == EVICT_TTL)
             continue;

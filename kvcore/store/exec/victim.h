@@ -1,0 +1,11 @@
+/* Removes the file, unit or entry that a clock hand has chosen. Internal to eviction. */
+#ifndef KV_STORE_EXEC_VICTIM_H
+#define KV_STORE_EXEC_VICTIM_H
+
+#include "kvcore/store/exec/store.h"
+
+/* Writes one record, so that a crash or a failover never leaves a partial unit. Of a file, removes only the link
+ * `name`, or all links if that is NULL. Returns 0, -EDQUOT (the log has no space) or -ENOSPC. */
+int victim_remove(struct store *store, struct inode *victim, const struct dentry *name);
+
+#endif
