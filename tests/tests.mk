@@ -65,7 +65,7 @@ help::
 	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
 	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
 	@echo '                     then kill, freeze and throttle 20 mounts in turn (SECONDS=300); ON=fleet: only that'
-	@echo '                     then run uv, Go and cargo on a full cache (RUNS=200); ON=packages or ON="go cargo": only that'
+	@echo '                     then run package managers on a full cache (RUNS=200, CASES=); ON=packages or ON="go cargo": only that'
 	@echo '                     ON=large-fleet: instead start 1,000 simulated mounts and fail over; needs root (MOUNTS=)'
 	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
@@ -160,7 +160,7 @@ stress: all
 # ON="joblib keys" runs some programs of the first part, ON=fleet the second part, and ON=packages or ON="go cargo" the
 # third. SECONDS applies to each of the first two parts, and RUNS to the third. ON=large-fleet needs root, so it runs
 # only if it is named.
-SOAK_TOOLS = $(filter uv go go-modcacherw cargo,$(ON))
+SOAK_TOOLS = $(filter uv go go-modcacherw cargo yarn venv conda bazel,$(ON))
 SOAK_PROGRAMS = $(filter-out fleet large-fleet packages $(SOAK_TOOLS),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
@@ -176,7 +176,7 @@ ifneq ($(filter fleet,$(or $(ON),fleet)),)
 endif
 ifneq ($(filter packages $(SOAK_TOOLS),$(or $(ON),packages)),)
 	@$(call run_soak,packages) $(if $(RUNS),--runs '$(RUNS)') --logs '$(BUILD)/soak/packages' \
-		$(if $(SOAK_TOOLS),--programs $(SOAK_TOOLS))
+		$(if $(SOAK_TOOLS),--programs $(SOAK_TOOLS)) $(if $(CASES),--cases $(CASES))
 endif
 
 # ROUNDS is the number of kills of each kind.

@@ -1,7 +1,8 @@
-"""make soak ON=packages: uv, Go and cargo share a full cache between two mounts, and never get a partial package.
+"""make soak ON=packages: package managers share a full cache between two mounts, and never get a partial package.
 
-Each tool runs on a new store under allkeys-lru and under allkeys-lfu. Its cache first has the whole store, and then a
-directory with a limit. Both hosts run the tool at the same time, each for a few Zipf-distributed packages. A case fails if
+Each tool runs on a new store under allkeys-lru and under allkeys-lfu. Its cache is first a top-level directory that has the
+whole store, and then a child of a directory with a limit. No directory has another setting. Both hosts run the tool, each
+for a few Zipf-distributed packages, and at the same time if the tool allows that. A case fails if
   - the tool fails, or its result is wrong (package_managers.py),
   - the cache has a partial package between two runs,
   - the cache has turned over less than ten times in 200 runs, or no package was a hit,
@@ -13,7 +14,6 @@ The turnover is the size of the source files that have disappeared from the cach
 import argparse
 import collections
 import contextlib
-import json
 import random
 import shutil
 import subprocess
@@ -23,7 +23,7 @@ from pathlib import Path
 
 import redis
 
-from package_managers import BINARY, PACKAGE_MANAGERS, PACKAGE_NUMBER, PART_BYTES, PART_NAME, PARTS, ToolError
+from package_managers import PACKAGE_MANAGERS, PACKAGE_NUMBER, PART_BYTES, PART_NAME, PARTS, ToolError
 from programs import COMMAND_TIMEOUT_S, ZIPF_EXPONENT
 from registry import start_registry
 from run import MIB, run_and_report
@@ -40,6 +40,9 @@ NEIGHBORS = [f"sessions/{number}" for number in range(50)]
 Case = collections.namedtuple("Case", "policy has_limit")
 CASES = {"lru": Case("allkeys-lru", False), "lfu": Case("allkeys-lfu", False),
          "lru-limit": Case("allkeys-lru", True), "lfu-limit": Case("allkeys-lfu", True)}
+DEFAULT_PROGRAMS = ["uv", "go", "cargo", "yarn", "venv", "conda", "bazel"]
+INSTALL_ADVICE = ('Install it, or name the other programs, as in make soak ON="go cargo". '
+                  '"Soak test" in docs/dev/testing.md says where to get each.')
 
 
 class Store(Harness):
@@ -59,8 +62,6 @@ class Store(Harness):
         self.client = redis.Redis(host, int(port), password=PASSWORD, decode_responses=True, socket_timeout=COMMAND_TIMEOUT_S)
         self.native_client = connect(self.nodes[0].address, COMMAND_TIMEOUT_S)
         self.run_kv("mkdir", CACHE)
-        if self.tool.POLICY:
-            self.run_kv("policy", *self.tool.POLICY, CACHE)
         if self.case.has_limit:
             self.run_kv("policy", "--limit", str(CACHE_BYTES), CACHE)
             self.client.mset(dict.fromkeys(NEIGHBORS, "user"))
@@ -93,19 +94,26 @@ class Trial:
         return sorted(packages)
 
     def run(self, registry):
-        hosts = [self.store.tool(f"{self.store.workdir}/home-{mount.name}", f"{mount.path}/{CACHE}", registry)
+        cache = f"{CACHE}/tool" if self.store.case.has_limit else CACHE
+        hosts = [self.store.tool(f"{self.store.workdir}/home-{mount.name}", f"{mount.path}/{cache}", registry)
                  for mount in self.store.mounts]
-        with ThreadPoolExecutor(len(hosts)) as pool:
+        with contextlib.ExitStack() as cleanup:
+            for host in hosts:
+                cleanup.callback(host.close)
             for _ in range(self.options.runs // len(hosts)):
                 choices = [self.choose_packages() for _ in hosts]
                 self.hits += len(self.cached.intersection(sum(choices, [])))
-                for future in [pool.submit(host.use, packages) for host, packages in zip(hosts, choices)]:
-                    try:
-                        future.result()
-                    except ToolError as error:
-                        self.failed_runs += 1
-                        self.fail(str(error))
+                self.run_on_each_host(hosts, choices)
                 self.check_cache()
+
+    def run_on_each_host(self, hosts, choices):
+        with ThreadPoolExecutor(len(hosts) if self.store.tool.can_run_in_parallel(*choices) else 1) as pool:
+            for future in [pool.submit(host.use, packages) for host, packages in zip(hosts, choices)]:
+                try:
+                    future.result()
+                except (ToolError, OSError) as error:
+                    self.failed_runs += 1
+                    self.fail(str(error))
 
     def check_cache(self):
         files = set(filter(PART_NAME.search, self.store.cached_files()))
@@ -141,8 +149,7 @@ def print_row(name, *cells):
 def serve_packages(tool):
     """Returns the URL of a new registry."""
     files = {path: file for package in PACKAGES for path, file in tool.publish(package).items()}
-    url = start_registry(files.get)
-    files["/config.json"] = BINARY, json.dumps({"dl": url}).encode()  # for cargo
+    url = start_registry(lambda path: files.get(path) or tool.find_other_file(url, path))
     return url
 
 
@@ -159,24 +166,30 @@ def soak(options, results):
                 trial.finish()
 
 
-def print_versions(programs):
+def check_programs(programs):
     for tool in (PACKAGE_MANAGERS[program] for program in programs):
-        if not shutil.which(tool.PROGRAM):
-            raise SystemExit(f"soak: {tool.PROGRAM} is not in PATH. Install it, or name the other programs, as in "
-                             'make soak ON="go cargo". "Soak test" in docs/dev/testing.md says where to get each.')
-        subprocess.run([tool.PROGRAM, tool.VERSION_ARGUMENT], check=True)
+        for program in (tool.PROGRAM, *tool.OTHER_PROGRAMS):
+            if not shutil.which(program):
+                raise SystemExit(f"soak: {program} is not in PATH. {INSTALL_ADVICE}")
+        done = subprocess.run([tool.PROGRAM, tool.VERSION_ARGUMENT], capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise SystemExit(f"soak: {tool.PROGRAM} does not start: {done.stderr}")
+        version = done.stdout.partition("\n")[0]
+        print(f"{tool.PROGRAM}: {version}")
+        if not version.startswith(tool.VERSION):
+            raise SystemExit(f"soak: the test needs another version of {tool.PROGRAM}. {INSTALL_ADVICE}")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=200, help="of each tool in each case, on both hosts together (200)")
-    parser.add_argument("--programs", nargs="+", choices=PACKAGE_MANAGERS, default=["uv", "go", "cargo"], help="(uv go cargo)")
+    parser.add_argument("--programs", nargs="+", choices=PACKAGE_MANAGERS, default=DEFAULT_PROGRAMS, help="(%(default)s)")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES), help="(all)")
     parser.add_argument("--mount-options", default="lazydirtimes", help="(%(default)s)")
     parser.add_argument("--seed", type=int, default=1, help="of the choice of packages")
     parser.add_argument("--logs", type=Path, required=True, help="directory for events.log and the daemons' logs")
     options = parser.parse_args()
-    print_versions(options.programs)
+    check_programs(options.programs)
     print(f"{len(PACKAGES)} packages in a cache of {CACHE_BYTES // MIB} MiB; seed {options.seed}; logs in {options.logs}")
     return run_and_report(soak, options)
 
