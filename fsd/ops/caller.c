@@ -5,6 +5,8 @@
 #include <endian.h>
 #include <linux/capability.h>
 #include <stdio.h>
+#include <sys/syscall.h>
+#include <unistd.h>
 
 /* Returns false if either map is unreadable. */
 static bool has_our_uid_map(pid_t pid)
@@ -112,6 +114,29 @@ bool caller_is_capable(struct kernel_request *req, unsigned capability)
     struct caller_info caller;
     caller_identify(req, &caller);
     return caller_has_cap(&caller, capability);
+}
+
+/* Much faster than reading /proc, but ignores user namespaces. */
+static bool has_sys_admin(pid_t pid)
+{
+    struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3, .pid = pid};
+    struct __user_cap_data_struct sets[_LINUX_CAPABILITY_U32S_3] = {0};
+    return syscall(SYS_capget, &header, sets) == 0 && sets[0].effective & CAP_TO_MASK(CAP_SYS_ADMIN);
+}
+
+static bool may_change_limits(struct kernel_request *req)
+{
+    if (req->caller.uid != 0)
+        return req->caller.uid == geteuid();
+    if (has_sys_admin(req->caller.pid))
+        return true;
+    return caller_is_capable(req, CAP_SYS_ADMIN); /* the caller may be hidden */
+}
+
+void caller_protect_limits(struct kernel_request *req, struct kv_request *request)
+{
+    if (!may_change_limits(req))
+        request->options |= KV_OPT_KEEP_LIMITS;
 }
 
 static void require_owner(const struct fs *fs, uid_t uid, struct kv_request *request)

@@ -37,6 +37,10 @@ bool caller_in_group(const struct caller_info *caller, gid_t gid);
 /* Combines caller_identify and caller_has_cap. Slow. */
 bool caller_is_capable(struct kernel_request *req, unsigned capability);
 
+/* Makes the store fail the request with EPERM if it would change or end a directory's limit. All local users share the
+ * mount's login, so the store cannot tell them from an administrator. Does nothing for root with CAP_SYS_ADMIN, which
+ * quotactl(2) also requires, or for an ordinary user who has started the mount. */
+void caller_protect_limits(struct kernel_request *req, struct kv_request *request);
 /* Makes the store fail the request with EPERM unless the caller owns the inode. Does nothing for root, or if the mount
  * overrides the owner (-o uid=). */
 void caller_require_owner(struct kernel_request *req, struct kv_request *request);

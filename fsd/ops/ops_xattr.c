@@ -171,13 +171,15 @@ static const struct kv_request *finish_setxattr(struct fs_call *call, const stru
     return NULL;
 }
 
-static void run_setxattr(struct kernel_request *req, const struct kv_request *request)
+static void run_setxattr(struct kernel_request *req, struct kv_request *request)
 {
     struct fs_call *call = fs_call(req, finish_setxattr, request->inode.id);
     if (!call)
         return;
     open_files_set_no_capability(&call->fs->open_files, call->id, false);
     call->flags = request->name.len > strlen("user.kv.") && is_virtual(request->name);
+    if (is_virtual(request->name))
+        caller_protect_limits(req, request);
     fs_submit(call, request);
 }
 

@@ -33,6 +33,9 @@
 #define KV_LOCK_OPTIONS    (KV_OPT_KIND | KV_OPT_OWNER | KV_OPT_OFFSET | KV_OPT_LENGTH)
 #define KV_FENCING_OPTIONS (KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_CHECKED) /* need `fencing` in the reply to hello */
 #define KV_WRITE_OPTIONS   (KV_OPT_DURABILITY | KV_OPT_ROUND)                /* accepted by every write operation */
+/* With this option, a write must not change or end a directory's limit. It shares the bit and the name of `checked`,
+ * because the mask of options is full. */
+#define KV_OPT_KEEP_LIMITS KV_OPT_CHECKED
 
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
@@ -115,9 +118,11 @@
     X(DIRKEY, "dirkey", "n", 0, KV_OP_I, BYTES)                                                                        \
     X(LINK, "link", "nt", KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, ATTR)                                                  \
     X(UNLINK, "unlink", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                \
-    X(RMDIR, "rmdir", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                  \
+    X(RMDIR, "rmdir", "n", KV_OPT_KEEP_LIMITS | KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                             \
     X(RENAME, "rename", "nt",                                                                                          \
-      KV_OPT_HOLD | KV_OPT_NOREPLACE | KV_OPT_EXCHANGE | KV_OPT_KIND | KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, UINT)     \
+      KV_OPT_HOLD | KV_OPT_NOREPLACE | KV_OPT_EXCHANGE | KV_OPT_KIND | KV_OPT_LEASE | KV_OPT_SHARD |                   \
+          KV_OPT_KEEP_LIMITS,                                                                                          \
+      KV_OP_W, UINT)                                                                                                   \
     X(READDIR, "readdir", "nc", KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG | KV_OPT_SHORT | KV_OPT_MAP, KV_OP_I,        \
       ENTRIES)                                                                                                         \
     /* inodes */                                                                                                       \
@@ -144,9 +149,11 @@
     X(LOCKS, "locks", "?n", KV_OPT_LIMIT, KV_OP_I | KV_OP_F, ROWS)                                                     \
     X(GETXATTR, "getxattr", "nx", 0, KV_OP_I, BYTES)                                                                   \
     X(SETXATTR, "setxattr", "nxv",                                                                                     \
-      KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_W, NIL)               \
+      KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_KEEP_LIMITS,        \
+      KV_OP_W, NIL)                                                                                                    \
     X(LISTXATTR, "listxattr", "n", 0, KV_OP_I, ENTRIES)                                                                \
-    X(REMOVEXATTR, "removexattr", "nx", KV_OPT_IF_OWNER | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_W, NIL)                     \
+    X(REMOVEXATTR, "removexattr", "nx", KV_OPT_IF_OWNER | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_KEEP_LIMITS, KV_OP_W,     \
+      NIL)                                                                                                             \
     X(STATFS, "statfs", "", KV_OPT_ID, KV_OP_I, MAP)                                                                   \
     /* cluster */                                                                                                      \
     X(SLOT_MAP, "map", "", 0, KV_OP_I | KV_OP_L, BYTES)                                                                \

@@ -42,6 +42,7 @@ enum {
     PEER_STATFS_ID = 1 << 14,  /* the option `id` of statfs */
     PEER_CLOSES = 1 << 15,     /* the option `long` of watch, and the operation `close` */
     PEER_WATCHED = 1 << 16,    /* at the hello, some client was watching for closes */
+    PEER_LIMITS = 1 << 17,     /* KV_OPT_KEEP_LIMITS */
 };
 
 struct link_session {

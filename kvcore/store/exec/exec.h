@@ -290,6 +290,10 @@ int64_t exec_expires_ns(const struct exec *exec, const struct inode *inode);
 
 /* Validates the value of a setting, and trims the white space around it. Fails with a message. */
 int exec_check_setting(struct exec *exec, const struct inode *inode, struct bytes name, struct bytes *value);
+/* Fails a request with KV_OPT_KEEP_LIMITS that would change or end a limit. Returns -EPERM. */
+int exec_reject_limit_change(struct exec *exec);
+/* Checks that KV_OPT_KEEP_LIMITS allows the request to remove, rename or expire the inode, which may be NULL. */
+int exec_check_keeps_limits(struct exec *exec, const struct inode *inode);
 /* Adds flags (dir_policy.h) to a directory. If there is no memory for them, eviction treats the directory as clutter
  * (evict.h). */
 void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags);

@@ -64,6 +64,20 @@ int exec_check_setting(struct exec *exec, const struct inode *inode, struct byte
                          " takes seconds or a duration such as 30m, from 1ms to 100 years");
 }
 
+int exec_reject_limit_change(struct exec *exec)
+{
+    return kv_reply_fail(exec->reply, -EPERM,
+                         "only an administrator can change a limit, or remove or rename a directory that has or "
+                         "contains one");
+}
+
+int exec_check_keeps_limits(struct exec *exec, const struct inode *inode)
+{
+    if (!(exec->request->options & KV_OPT_KEEP_LIMITS))
+        return 0;
+    return inode && dir_limit_is_in_subtree(inode) ? exec_reject_limit_change(exec) : 0;
+}
+
 /* --- flags --- */
 
 static int set_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)

@@ -34,7 +34,11 @@ int migrate_request_encode(struct buf *out, const struct migrate_request *msg)
     /* An older target ignores these fields, and rejects the rename with -EPROTO because it finds no effects. */
     if (rc == 0 && msg->is_tree)
         rc = peer_codec_put_bytes(out, msg->effects);
-    return rc == 0 && msg->is_tree ? peer_codec_put_bytes(out, msg->old_key) : rc;
+    if (rc == 0 && msg->is_tree)
+        rc = peer_codec_put_bytes(out, msg->old_key);
+    if (rc == 0 && msg->is_tree && msg->keeps_limits)
+        rc = PEER_CODEC_PUT(out, msg->keeps_limits);
+    return rc;
 }
 
 int migrate_request_decode(struct bytes bytes, struct migrate_request *ret_msg)
@@ -66,6 +70,7 @@ int migrate_request_decode(struct bytes bytes, struct migrate_request *ret_msg)
     if (msg.is_tree) {
         msg.effects = decode_bytes(&decode);
         msg.old_key = decode_bytes(&decode);
+        msg.keeps_limits = peer_codec_has_more(&decode) && decode_varint(&decode);
     }
     if (!decode.bad)
         *ret_msg = msg;

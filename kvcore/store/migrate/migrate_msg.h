@@ -40,6 +40,7 @@ struct migrate_request {
     int64_t expires_ns;
     bool is_tree;         /* `effects` create a directory with its contents (rename_tree.h) */
     struct bytes old_key; /* with is_tree: the directory's key at the source; empty if it is too long */
+    bool keeps_limits;    /* with is_tree: the rename has KV_OPT_KEEP_LIMITS */
 };
 
 enum migrate_status {

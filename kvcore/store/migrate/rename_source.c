@@ -58,6 +58,8 @@ static int check_source(struct exec *exec, const struct lookup_result *from)
     if (inode_is_dir(inode) && is_link)
         return -EPERM;
     int rc = exec_check_kind(exec, inode);
+    if (rc == 0)
+        rc = exec_check_keeps_limits(exec, inode);
     if (rc < 0)
         return rc;
     if (store_is_pinned(exec->store, inode))
@@ -123,6 +125,7 @@ int rename_source_start(struct exec *exec, uint32_t to)
                                    .target = request->target,
                                    .is_link = request->op == KV_OP_LINK,
                                    .noreplace = request->op == KV_OP_LINK || request->options & KV_OPT_NOREPLACE,
+                                   .keeps_limits = request->options & KV_OPT_KEEP_LIMITS,
                                    .wants_post_op_attrs = kv_op_has_post_op(request->op, request->options),
                                    .session = exec->session->resumable ? exec->session->id : 0,
                                    .message = exec->session->message};
@@ -198,6 +201,7 @@ int rename_source_pack(const struct store *store, const struct rename_intent *in
     msg->target = intent->target;
     msg->user = bytes_of(intent->user);
     msg->noreplace = intent->noreplace;
+    msg->keeps_limits = intent->keeps_limits;
     msg->expires_ns = inode ? inode_expires_ns(inode) : INT64_MAX;
     msg->effects = bytes_make(bytes->data, effects_len);
     msg->old_key = bytes->len ? bytes_make(bytes->data + effects_len, key_end - effects_len) : msg->effects;

@@ -124,7 +124,13 @@ static int set_virtual(struct exec *exec, struct inode *inode, struct bytes name
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL " takes a number of seconds");
     if (__builtin_mul_overflow(seconds, 1000, &seconds))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL ": the time is out of range");
-    return exec_set_ttl(exec, inode, seconds);
+    int rc = exec_check_keeps_limits(exec, inode);
+    return rc < 0 ? rc : exec_set_ttl(exec, inode, seconds);
+}
+
+static bool is_protected_limit(const struct kv_request *request)
+{
+    return request->options & KV_OPT_KEEP_LIMITS && bytes_equal(request->name, bytes_of(XATTR_LIMIT));
 }
 
 static int check_xattr_name(struct bytes name)
@@ -195,6 +201,8 @@ int exec_SETXATTR(struct exec *exec)
         return rc;
     if (request->value.len > XATTR_VALUE_BYTES_MAX)
         return -E2BIG;
+    if (is_protected_limit(request))
+        return exec_reject_limit_change(exec);
     if (is_virtual(request->name))
         return set_virtual(exec, inode, request->name, request->value);
     if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
@@ -265,6 +273,8 @@ int exec_REMOVEXATTR(struct exec *exec)
         rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
+    if (is_protected_limit(exec->request))
+        return exec_reject_limit_change(exec);
     if (is_virtual(exec->request->name)) {
         if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))
             return dir_policy_is_marked_entry(inode) ? entries_unmark(exec, inode) : -ENODATA;

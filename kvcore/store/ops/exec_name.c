@@ -297,6 +297,9 @@ static int remove_name(struct exec *exec, enum effect_kind kind)
         return -ENOENT;
     if (!lookup.dir)
         return lookup.inode->id == ROOT_ID ? -EBUSY : -EINVAL;
+    rc = exec_check_keeps_limits(exec, lookup.inode);
+    if (rc < 0)
+        return rc;
     struct effect effect = exec_effect(exec, kind);
     effect.dir = lookup.dir->id;
     effect.name = lookup.name;
@@ -375,7 +378,11 @@ int exec_RENAME(struct exec *exec)
         return -EINVAL;
     if (from.inode == to.inode && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
         return reply_held(exec, 0); /* rename(2) does nothing if both names refer to the same inode */
-    rc = admit_rename(exec, &from, &to, effect.flags);
+    rc = exec_check_keeps_limits(exec, from.inode);
+    if (rc == 0 && !(effect.flags & EFFECT_NOREPLACE))
+        rc = exec_check_keeps_limits(exec, to.inode);
+    if (rc == 0)
+        rc = admit_rename(exec, &from, &to, effect.flags);
     if (rc == 0)
         rc = exec_remove_expired(exec, &to);
     if (rc == 0)

@@ -56,6 +56,8 @@ static int check_replaced(struct exec *exec, const struct migrate_request *msg, 
         return msg->is_tree ? -ENOTDIR : -EISDIR;
     if (store_is_pinned(exec->store, old))
         return exec_reject_pinned(exec, old);
+    if (msg->keeps_limits && dir_limit_is_in_subtree(old))
+        return exec_reject_limit_change(exec);
     return msg->is_tree && dir_count(inode_dir(old)) ? exec_check_children_expired(exec, old) : 0;
 }
 

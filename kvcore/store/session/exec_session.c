@@ -452,6 +452,7 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
     if (request->options & (KV_OPT_SESSION | KV_OPT_LEASE | KV_OPT_REPLICA)) {
         fields_number(&fields, "peek_stat", 1);
         fields_number(&fields, "statfs_id", 1);
+        fields_number(&fields, "keep_limits", 1);
     }
     if (result.is_expired || session->expired_locker.count ||
         (session->resumable && session->resumable->awaiting_reclaim))

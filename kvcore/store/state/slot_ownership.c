@@ -17,7 +17,7 @@ enum ownership_record_kind {
     OWNERSHIP_INCOMING,
     OWNERSHIP_PIN
 };
-enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_POST_OP_ATTRS = 4, FLAG_USER = 8 };
+enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_POST_OP_ATTRS = 4, FLAG_USER = 8, FLAG_KEEP_LIMITS = 16 };
 
 static void free_intent(struct rename_intent *intent) { free((void *)(uintptr_t)intent->target.name.data); }
 
@@ -145,7 +145,8 @@ struct bytes slot_ownership_other_key(struct bytes record)
 int slot_ownership_put_intent(struct buf *out, const struct rename_intent *intent)
 {
     unsigned flags = (intent->is_link ? FLAG_LINKS : 0) | (intent->noreplace ? FLAG_NOREPLACE : 0) |
-                     (intent->wants_post_op_attrs ? FLAG_POST_OP_ATTRS : 0) | (intent->user[0] ? FLAG_USER : 0);
+                     (intent->wants_post_op_attrs ? FLAG_POST_OP_ATTRS : 0) | (intent->user[0] ? FLAG_USER : 0) |
+                     (intent->keeps_limits ? FLAG_KEEP_LIMITS : 0);
     int rc = PEER_CODEC_PUT(out, OWNERSHIP_INTENT, intent->number, intent->low_water, intent->id, intent->to, flags,
                             intent->session, intent->message);
     if (rc == 0)
@@ -269,6 +270,7 @@ static int apply_intent(struct slot_ownership *ownership, struct decode *decode)
     uint64_t flags = decode_varint(decode);
     intent.is_link = flags & FLAG_LINKS;
     intent.noreplace = flags & FLAG_NOREPLACE;
+    intent.keeps_limits = flags & FLAG_KEEP_LIMITS;
     intent.wants_post_op_attrs = flags & FLAG_POST_OP_ATTRS;
     intent.session = decode_varint(decode);
     intent.message = decode_varint(decode);

@@ -37,7 +37,7 @@ struct rename_intent {
     uint32_t to;
     struct kv_ref target; /* the new name; struct slot_ownership owns its bytes */
     bool is_link;         /* the request is a `link` of an unlinked file */
-    bool noreplace, wants_post_op_attrs;
+    bool noreplace, keeps_limits, wants_post_op_attrs;
     /* the target checks this user's permission for the new name; "" if no check is needed */
     char user[USER_NAME_BYTES];
     uint64_t session, message; /* identify the request; `session` is 0 unless the session is resumable */

@@ -176,7 +176,8 @@ static void rename_forwards_supported_flags_and_rejects_others(void **state)
     memcpy(body + sizeof rename, "old", 4);
     send_message(FUSE_RENAME2, 8, body, sizeof body, "new");
     assert_int_equal(reply_error(), 0);
-    assert_int_equal(store.requests[0].options, KV_OPT_HOLD | KV_OPT_NOREPLACE);
+    uint64_t limit_option = geteuid() == 1000 ? 0 : KV_OPT_KEEP_LIMITS; /* the caller has the uid 1000 */
+    assert_int_equal(store.requests[0].options, KV_OPT_HOLD | KV_OPT_NOREPLACE | limit_option);
     assert_int_equal(store.requests[0].inode.id, 8);
     assert_int_equal(store.requests[0].target.id, 9);
     rename.flags = RENAME_WHITEOUT;

@@ -85,6 +85,26 @@ static void only_an_empty_directory_is_replaced(void **state)
     assert_int_equal(pair->sides[1].store.state.tree->inode_count, 6);
 }
 
+static void keep_limits_applies_on_both_shards(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request rename = on_keys(KV_OP_RENAME, "m/t", "far/d");
+    rename.options = KV_OPT_KEEP_LIMITS;
+    put(pair, "far/file", "x");
+    assert_int_equal(run_routed(pair, on_key(KV_OP_MKDIR, "far/d")), 0);
+    for (int side = 0; side < 2; side++) {
+        struct kv_request limit = on_key(KV_OP_SETXATTR, side ? "far/d" : "m/t");
+        limit.name = bytes_of(XATTR_LIMIT);
+        limit.value = bytes_of("1mb");
+        assert_int_equal(run_routed(pair, limit), 0);
+        assert_int_equal(run_routed(pair, rename), -EPERM);
+        limit.op = KV_OP_REMOVEXATTR;
+        assert_int_equal(run_routed(pair, limit), 0);
+    }
+    assert_int_equal(run_routed(pair, rename), 0);
+    expect_contents(pair, "far/d/a", "first");
+}
+
 static void only_a_small_directory_moves(void **state)
 {
     struct pair *pair = *state;
@@ -358,6 +378,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TREE_TEST(inodes_keep_their_ids_times_links_and_locks),
         TREE_TEST(only_an_empty_directory_is_replaced),
+        TREE_TEST(keep_limits_applies_on_both_shards),
         TREE_TEST(only_a_small_directory_moves),
         TREE_TEST(exdev_names_what_holds_the_directory_back),
         TREE_TEST(contents_keep_their_times_to_live),
