@@ -319,6 +319,8 @@ static const struct command commands[] = {
      "  --skip-host-check    apply, rotate, server: accept a HOST that does not resolve to this host\n"
      "  --redis              client: also start kvproxy, for this host's Redis clients with the password\n"
      "  --private            client: like --root-only, but every user can create files in a new store (recommended)\n"
+     "  -o, --options LIST   client: add mount options, such as writeback; an installed mount needs no standard input\n"
+     "  --unset LIST         client: remove mount options\n"
      "  --as NAME            client, reset: a further store, with its files in /etc/kvfs-NAME\n"
      "  --limit SIZE         team: limit the directory to a size such as 2gb\n"
      "  --server             reset: only the server; keep this host's mounts\n"

@@ -102,6 +102,9 @@ _kv_setup() {
     case "$prev: ${*:1:$#-1} " in
     --ssh-user:*) compgen -u -- "$cur" ;;
     --cache:* | --days:* | --name:* | --as:* | --limit:*) ;;
+    -o:* | --options:* | --unset:*)
+        compgen -P "${cur%"${cur##*,}"}" -W 'hard lazydirtimes nolock notify ro rw soft timeo writeback' -- "${cur##*,}"
+        ;;
     --group:*) compgen -g -- "$cur" ;;
     --dir:* | *" client "*) compgen -d -- "$cur" ;;
     *" init "* | *" apply "* | *" add "* | *" remove "*) compgen -A hostname -- "$cur" ;;

@@ -475,6 +475,13 @@ completed() {
     [ "$(completed 'kv ' | xargs)" = "$(awk '/^ / { print $1 }' "$T/help" | xargs)" ]
 }
 
+@test "bash completes the mount options of kv setup client" {
+    source "$KV_TOP/scripts/completion/kv.bash"
+    compopt() { :; }
+    [ "$(completed 'kv setup client --un')" = --unset ]
+    [ "$(completed 'kv setup client -o soft,wr')" = soft,writeback ]
+}
+
 @test "bash completion handles keys with special characters" {
     source "$KV_TOP/scripts/completion/kv.bash"
     compopt() { :; } # the real compopt works only under readline

@@ -152,7 +152,7 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
 @test "the client of a cache is told about writeback, but does not get it" {
     kv setup init --cache 64mb a
     start_server_host a
-    installs 0 'add the option writeback in /etc/fstab' a client setup client /run/kv
+    installs 0 'with -o writeback' a client setup client /run/kv
     grep ' kvfs .*,lazydirtimes ' a/fstab
     fails grep writeback a/fstab
 }

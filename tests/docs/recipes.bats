@@ -2,6 +2,7 @@
 # Runs the commands of docs/recipes.md as they are written there, and compares their output.
 
 load ../lib/common
+load ../lib/expect
 load hosts
 
 declare -gA HOST_OF_PROMPT=([a]=server [b]=client)
@@ -23,9 +24,32 @@ follow_recipe() {
     done <<<"$headings"
 }
 
-@test "a second host gets a hit from the build cache" {
+# as_builder HOST SCRIPT: runs the script as that host's user, with the recipe's variables.
+as_builder() {
+    run_on "$1" "setpriv --reuid kv-$1 --regid ${USER_ID[$1]} --init-groups env -i -C /mnt/$1 HOME=/mnt/$1 \
+        PATH=/usr/bin:/bin \$(env | grep ^CCACHE_REMOTE) sh -ec $(printf %q "$2")"
+}
+
+# shares_result WRITER READER NAME [PREPARATION]
+shares_result() {
+    local compile="echo 'int $3;' >$3.c; ccache --zero-stats; ccache cc -c $3.c; ccache --print-stats"
+    as_builder "$1" "${4:-umask 022}; $compile | grep -x 'cache_miss.1'"
+    as_builder "$2" "$compile | grep -x 'direct_cache_hit.1'"
+}
+
+@test "a second host and a second user get hits from the build cache, and can clear it" {
     command -v ccache >/dev/null || skip "ccache is not installed"
     follow_recipe 'Share a build cache'
+    declare -gA USER_ID=([server]=52000 [client]=52001)
+    add_users
+    fails as_builder client 'touch /mnt/kv/cache/ccache/file'
+    for host in server client; do run_on $host "usermod -aG builders kv-$host"; done
+    shares_result server client first
+    as_builder client 'rm -r /mnt/kv/cache/ccache'
+    shares_result client server second
+    shares_result server client third 'umask 077; export CCACHE_UMASK=002'
+    as_builder server 'rm -r /mnt/kv/cache/ccache'
+    run_on server 'kv policy cache | grep 500'
 }
 
 @test "sessions get a time to live and expire" {
@@ -77,4 +101,5 @@ follow_recipe() {
         'Run a job queue'; do
         follow recipes.md "$heading"
     done
+    run_on client 'mkdir /mnt/kv/own && setfattr -n user.kv.limit -v 1mb /mnt/kv/own && rmdir /mnt/kv/own'
 }

@@ -17,7 +17,7 @@ static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
                                         {"root-only", no_argument, NULL, 'r'},
                                         {"private", no_argument, NULL, 'p'},
                                         {"as", required_argument, NULL, 'A'},
-                                        {"server", no_argument, NULL, 'o'},
+                                        {"server", no_argument, NULL, 'S'},
                                         {"delete-data", no_argument, NULL, 'X'},
                                         {"no-start", no_argument, NULL, 'n'},
                                         {"skip-host-check", no_argument, NULL, 's'},
@@ -28,6 +28,8 @@ static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
                                         {"name", required_argument, NULL, 'N'},
                                         {"ssh-user", required_argument, NULL, 'U'},
                                         {"limit", required_argument, NULL, 'l'},
+                                        {"options", required_argument, NULL, 'o'},
+                                        {"unset", required_argument, NULL, 'u'},
                                         ARGS_COMMON};
 
 /* Elsewhere, --ca remains an abbreviation of --cache. */
@@ -52,9 +54,9 @@ static const struct subcommand {
     {"renew", 0, "DdN", setup_renew},
     {"rotate", 0, "DdCFsU", setup_rotate},
     {"server", 0, "ns", setup_install_server},
-    {"client", 1, "grpARn", setup_install_client},
+    {"client", 1, "grpARnou", setup_install_client},
     {"team", 1, "Dl", setup_team},
-    {"reset", 0, "DAoX", setup_reset},
+    {"reset", 0, "DASX", setup_reset},
 };
 
 static bool takes_servers(const struct subcommand *subcommand)
@@ -127,11 +129,15 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     struct args args;
     const char *given['z' + 1] = {0};
     const struct option *table = argc > 1 && strcmp(argv[1], "rotate") == 0 ? rotate_options : options;
-    args_begin(&args, setup->cli, argc, argv, "", table);
+    args_begin(&args, setup->cli, argc, argv, table == options ? "o:" : "", table);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         given[option] = optarg ? optarg : "yes";
         if (option == 'N')
             add_names(setup, &args, list_normalize(optarg));
+        if (option == 'o')
+            setup->options = setup_format(setup, "%s,%s", setup->options, optarg);
+        if (option == 'u')
+            setup->unset = setup_format(setup, "%s,%s", setup->unset, optarg);
     }
     const struct subcommand *subcommand = find_subcommand(&args);
     if (takes_servers(subcommand))
@@ -150,7 +156,7 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
         args_fail(&args, "--group conflicts with --%s", given['r'] ? "root-only" : "private");
     if (given['A'] && given['R'])
         args_fail(&args, "--as conflicts with --redis, because a host has only one service kvproxy");
-    if (subcommand->run == setup_reset && !!given['D'] + !!given['A'] + (given['o'] || given['X']) > 1)
+    if (subcommand->run == setup_reset && !!given['D'] + !!given['A'] + (given['S'] || given['X']) > 1)
         args_fail(&args, "reset accepts no other option with --dir or --as");
     if (given['A'])
         check_name(&args, given['A']);
@@ -169,7 +175,7 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
     setup->name = given['A'];
     setup->limit = given['l'];
     setup->has_dir = given['D'];
-    setup->server_only = given['o'];
+    setup->server_only = given['S'];
     setup->delete_data = given['X'];
     setup->redis = given['R'];
     setup->no_start = given['n'];
@@ -180,6 +186,8 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
 static int check_args(struct setup *setup, const struct subcommand *subcommand)
 {
     const char *entries[MEMBERS_MAX + 1];
+    if (setup_has_options(setup))
+        return setup_check_option_names(setup);
     if (!takes_servers(subcommand) || !setup->operand)
         return 0;
     int rc = setup_split_servers(setup, setup->operand, entries);
@@ -188,11 +196,11 @@ static int check_args(struct setup *setup, const struct subcommand *subcommand)
 
 int run_setup(struct cli *cli, int argc, char **argv)
 {
-    struct setup setup = {.cli = cli};
-    const struct subcommand *subcommand = parse_args(&setup, argc, argv);
+    struct setup setup = {.cli = cli, .options = "", .unset = ""};
     setup.strings = json_array();
     setup.report = json_array();
     CHECK(setup.strings && setup.report);
+    const struct subcommand *subcommand = parse_args(&setup, argc, argv);
     /* The services copy everything below SETUP_CONFIG_DIR, so another store's password must not be there. */
     setup.config_dir = setup.name ? setup_format(&setup, SETUP_CONFIG_DIR "-%s", setup.name) : SETUP_CONFIG_DIR;
     umask(022); /* the service and ordinary users must be able to enter new directories */

@@ -82,7 +82,7 @@ int setup_split_all_servers(struct setup *setup, const struct bundle *bundle, co
 
 bool setup_list_has(const char *list, const char *entry)
 {
-    for (const char *at = list; (at = strstr(at, entry)); at++)
+    for (const char *at = list; *at && (at = strstr(at, entry)); at++)
         if ((at == list || at[-1] == ',') && setup_list_extends(at, entry))
             return true;
     return false;

@@ -15,6 +15,7 @@
 #include <grp.h>
 #include <mntent.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #define FSTAB SETUP_FSTAB
 
@@ -127,6 +128,11 @@ static bool is_same_dir(const char *dir, const char *listed)
     return strncmp(dir, listed, len) == 0 && !listed[len + strspn(listed + len, "/")];
 }
 
+bool setup_is_mount_point(const struct setup *setup, const char *dir, const char *listed)
+{
+    return is_same_dir(dir, listed) || is_same_dir(setup->operand, listed);
+}
+
 static bool has_same_access(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
 {
     const char *access =
@@ -155,7 +161,7 @@ static int search_table(struct setup *setup, struct client_mount *mount, const c
         return is_fstab && errno == ENOENT ? 0 : setup_fail_errno(setup, "read", path);
     int rc = 0;
     for (const struct mntent *entry; rc == 0 && (entry = getmntent(table));) {
-        bool is_here = is_same_dir(mount->dir, entry->mnt_dir) || is_same_dir(setup->operand, entry->mnt_dir);
+        bool is_here = setup_is_mount_point(setup, mount->dir, entry->mnt_dir);
         bool is_same = is_same_store(setup, mount, entry, is_fstab);
         *ret_found |= is_here && is_same;
         if (is_here && is_same)
@@ -192,8 +198,7 @@ static int prepare_mount_point(struct setup *setup, struct client_mount *mount)
     return 0;
 }
 
-/* Escapes a field as fstab(5) requires. */
-static const char *escape_field(struct setup *setup, const char *text)
+const char *setup_escape_field(struct setup *setup, const char *text)
 {
     const char *field = "";
     for (; *text; text++)
@@ -201,9 +206,21 @@ static const char *escape_field(struct setup *setup, const char *text)
     return field;
 }
 
+const char *setup_unescape_field(struct setup *setup, const char *field)
+{
+    const char *text = "";
+    while (*field) {
+        bool is_escape = fnmatch("\\\\[0-3][0-7][0-7]*", field, 0) == 0;
+        int byte = is_escape ? (field[1] - '0') * 64 + (field[2] - '0') * 8 + (field[3] - '0') : *field;
+        text = setup_format(setup, "%s%c", text, byte);
+        field += is_escape ? 4 : 1;
+    }
+    return text;
+}
+
 const char *setup_format_mount_record(struct setup *setup, const char *dir)
 {
-    return setup_format(setup, "# kv setup reset removes the mount at %s from fstab.", escape_field(setup, dir));
+    return setup_format(setup, "# kv setup reset removes the mount at %s from fstab.", setup_escape_field(setup, dir));
 }
 
 static int append_to_fstab(struct setup *setup, const struct client_mount *mount, const char *options)
@@ -212,7 +229,7 @@ static int append_to_fstab(struct setup *setup, const struct client_mount *mount
     if (!file)
         return -EINVAL;
     const char *line =
-        setup_format(setup, "%s %s kvfs %s 0 0\n", mount->store, escape_field(setup, mount->dir), options);
+        setup_format(setup, "%s %s kvfs %s 0 0\n", mount->store, setup_escape_field(setup, mount->dir), options);
     file->text = setup_append_line(setup, file->text ? file->text : "", line);
     return setup_commit(setup);
 }
@@ -224,7 +241,9 @@ static int add_fstab_entry(struct setup *setup, const struct client_mount *mount
     const char *options =
         setup_format(setup, "_netdev,%s,tls-ca-cert-file=%s%s%s", mount->password_option,
                      setup_config_path(setup, "ca.pem"), mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
-    int rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
+    options = setup_merge_options(setup, options);
+    int rc =
+        SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", setup_unescape_field(setup, options), mount->store, mount->dir);
     if (rc == 0)
         rc = SETUP_RUN(setup, "umount", "--lazy", mount->dir);
     return rc < 0 ? rc : append_to_fstab(setup, mount, options);
@@ -232,12 +251,12 @@ static int add_fstab_entry(struct setup *setup, const struct client_mount *mount
 
 /* A daemon that mount(8) starts belongs to the login session, which systemd stops at shutdown without waiting for the
  * services that use the mount. */
-static int start_mount(struct setup *setup, const struct client_mount *mount)
+int setup_start_mount(struct setup *setup, const char *dir)
 {
     if (!setup_has_systemd())
-        return SETUP_RUN(setup, "mount", mount->dir);
+        return SETUP_RUN(setup, "mount", dir);
     int rc = SETUP_RUN(setup, "systemctl", "daemon-reload");
-    return rc < 0 ? rc : SETUP_RUN(setup, "systemctl", "start", mount->dir);
+    return rc < 0 ? rc : SETUP_RUN(setup, "systemctl", "start", dir);
 }
 
 static int mount_store(struct setup *setup, const struct client_mount *mount)
@@ -252,6 +271,8 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
                           "then repeat this command",
                           setup->errmsg.text);
     cli_disconnect(setup->cli);
+    if (mount->is_in_fstab && setup_has_options(setup))
+        return setup_change_options(setup);
     const char *store = mount->is_in_fstab ? mount->fstab_store : mount->store;
     if (strcmp(store, mount->store) != 0)
         setup_report(setup,
@@ -263,15 +284,14 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
     else
         rc = add_fstab_entry(setup, mount);
     if (rc == 0 && !mount->is_mounted)
-        rc = start_mount(setup, mount);
+        rc = setup_start_mount(setup, mount->dir);
     if (rc < 0)
         return rc;
     setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted",
                  mount->is_mounted ? mount->mounted_store : store, mount->dir);
-    if (setup->bundle.cache && !mount->is_in_fstab)
-        setup_report(setup,
-                     "To write large files faster, add the option writeback in " FSTAB ", and mount again. Other "
-                     "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
+    if (setup->bundle.cache && !mount->is_in_fstab && !setup_list_has(setup->options, "writeback"))
+        setup_report(setup, "To write large files faster, repeat this command with -o writeback. Other "
+                            "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
     return 0;
 }
 
@@ -296,18 +316,38 @@ static int open_root_to_users(struct setup *setup, const struct client_mount *mo
             setup,
             "The store is in use, so %s keeps its mode. To let every user create files there, run: chmod 1777 %s",
             mount->dir, mount->dir);
-    else if (fchmod(dirfd(dir), 01777) < 0)
-        rc = setup_fail_errno(setup, "change the mode of", mount->dir);
-    else
+    else if (fchmod(dirfd(dir), 01777) == 0)
         setup_report(setup, "Every user can now create files in %s. Only root can use kv.", mount->dir);
+    else if (errno == EROFS)
+        setup_report(setup, "The mount is read-only, so %s keeps its mode.", mount->dir);
+    else
+        rc = setup_fail_errno(setup, "change the mode of", mount->dir);
     closedir(dir);
     return rc;
+}
+
+static int change_only_options(struct setup *setup)
+{
+    if (setup->root_only || setup->group || setup->name || setup->redis)
+        return errmsg_set(&setup->errmsg, -EINVAL,
+                          "without the file kvfs-setup/client as standard input, give only -o and --unset");
+    if (access(setup->config_dir, F_OK) == 0 && setup_lock(setup, setup->config_dir) < 0)
+        return -EBUSY;
+    int rc = setup_check_options(setup, NULL);
+    return rc < 0 ? rc : setup_change_options(setup);
 }
 
 int setup_install_client(struct setup *setup)
 {
     struct client_mount mount = {0};
-    if (setup_receive_bundle(setup, false) < 0 || choose_access(setup, &mount) < 0 || check_first_user(setup) < 0 ||
+    if (setup_receive_bundle(setup, false) < 0)
+        return -EINVAL;
+    if (!setup->bundle.servers)
+        return change_only_options(setup);
+    if (setup_has_options(setup) &&
+        setup_check_options(setup, setup_format(setup, "kvs://%s", setup->bundle.servers)) < 0)
+        return -EINVAL;
+    if (choose_access(setup, &mount) < 0 || check_first_user(setup) < 0 ||
         (setup->redis && setup_check_proxy(setup) < 0))
         return -EINVAL;
     /* The user is part of the address, because user= in fstab has a meaning for mount(8). */

@@ -66,8 +66,7 @@ static int remove_config(struct setup *setup, const char *pattern)
     return remove_files(setup, setup_config_path(setup, ""), pattern);
 }
 
-/* Returns the type of the topmost mount at `dir`, "" if there is none, or NULL with a message. */
-static const char *find_mount_type(struct setup *setup, const char *dir)
+const char *setup_find_mount_type(struct setup *setup, const char *dir)
 {
     const char *type = "";
     FILE *table = setmntent("/proc/self/mounts", "re");
@@ -98,9 +97,9 @@ static const char *parse_own_line(struct setup *setup, const char *line)
 }
 
 /* Is not lazy, because a detached mount would keep running without its password file. */
-static int unmount(struct setup *setup, const char *dir)
+int setup_unmount(struct setup *setup, const char *dir)
 {
-    const char *type = find_mount_type(setup, dir);
+    const char *type = setup_find_mount_type(setup, dir);
     if (!type || !*type)
         return type ? 0 : -EIO;
     if (strcmp(type, "fuse.kvfs") != 0)
@@ -131,7 +130,7 @@ static int remove_mounts(struct setup *setup, const char *config)
                          dir);
             dir = NULL;
         }
-        if (dir && unmount(setup, dir) < 0)
+        if (dir && setup_unmount(setup, dir) < 0)
             return -EBUSY;
         if (dir) /* the user may have edited it */
             setup_report(setup, "removing from " SETUP_FSTAB ": %.*s", (int)strcspn(line, "\n"), line);
@@ -185,7 +184,7 @@ static const char *find_data_dir(struct setup *setup, const char *config)
 static int delete_data(struct setup *setup, const char *dir)
 {
     for (const char *const *name = (const char *const[]){"sentinel", "sentinel.gone", NULL}; *name; name++) {
-        const char *path = setup_format(setup, "%s/%s", dir, *name), *type = find_mount_type(setup, path);
+        const char *path = setup_format(setup, "%s/%s", dir, *name), *type = setup_find_mount_type(setup, path);
         if (type && *type)
             return errmsg_set(&setup->errmsg, -EBUSY, "%s is a mount point; unmount it and repeat the command", path);
         if (!type || remove_files(setup, path, SENTINEL_FILES) < 0)
