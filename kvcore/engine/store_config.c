@@ -1,7 +1,9 @@
 #include "kvcore/engine/store_config.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/log.h"
+#include "kvcore/config/save_defaults.h"
 #include "kvcore/text/duration.h"
 
 #include <errno.h>
@@ -52,10 +54,11 @@ static const struct setting rows[] = {
      .placeholder = "LEVEL", .help = "the level that a write must reach before its reply is sent"},
     {"persistence", SETTING_ENUM, FIELD(persistence), .choices = persistence_names,
      .help = "what the data directory contains"},
-    {"save", SETTING_CUSTOM, FIELD(snapshots), .parse = parse_save, .format = format_save,
-     .initial_text = SNAPSHOT_RULES_DEFAULT, .placeholder = "RULES", .flags = SETTING_LIVE,
+    {"save", SETTING_CUSTOM, FIELD(snapshots), .parse = parse_save, .format = format_save, .placeholder = "RULES",
+     .flags = SETTING_LIVE,
      .help = "pairs of SECONDS and WRITES: take a snapshot once both are reached; "
-             "\"\": only when the log is long and larger than the data"},
+             "\"\": only when the log is long and larger than the data "
+             "(default: " SAVE_DEFAULT_WITH_LOG "; if persistence is snapshots: " SAVE_DEFAULT_WITHOUT_LOG ")"},
     {"keep-snapshots", SETTING_NUMBER, FIELD(snapshots.keep), .min = 1, .max = SNAPSHOTS_KEPT_MAX,
      .initial = SNAPSHOTS_KEEP_DEFAULT, .flags = SETTING_LIVE, .help = "number of snapshots to keep"},
     {"keep-history", SETTING_CUSTOM, FIELD(snapshots.history_ms), .parse = parse_history, .format = format_history,
@@ -75,11 +78,21 @@ static const struct setting rows[] = {
     {0},
 };
 
+void store_config_set_default_save(struct store_config *config, enum persistence persistence)
+{
+    const char *rules = persistence == PERSISTENCE_SNAPSHOTS ? SAVE_DEFAULT_WITHOUT_LOG : SAVE_DEFAULT_WITH_LOG;
+    if (!config->snapshots.has_explicit_rules)
+        CHECK(snapshot_rules_parse(&config->snapshots, rules, NULL) == 0);
+}
+
 static void on_set(void *user, const struct setting *setting)
 {
     struct store_config *config = user;
     config->is_persistence_given |= setting->offset == offsetof(struct store_config, persistence);
     config->is_durability_given |= setting->offset == offsetof(struct store_config, durability);
+    config->snapshots.has_explicit_rules |= setting->parse == parse_save;
+    if (setting->offset == offsetof(struct store_config, persistence))
+        store_config_set_default_save(config, config->persistence);
 }
 
 const struct setting_table store_config_table = {rows, on_set};
@@ -88,6 +101,7 @@ void store_config_init(struct store_config *config)
 {
     *config = (struct store_config){0};
     settings_set_defaults(&store_config_table, config);
+    store_config_set_default_save(config, config->persistence);
 }
 
 void store_config_finalize(struct store_config *config)

@@ -42,6 +42,9 @@ extern const struct setting_table store_config_table;
 /* Sets the defaults. */
 void store_config_init(struct store_config *config);
 
+/* Gives `save` its default for this persistence mode. Keeps explicit rules. */
+void store_config_set_default_save(struct store_config *config, enum persistence persistence);
+
 /* Derives the snapshot policy from the persistence mode. Call it after all settings have been applied. */
 void store_config_finalize(struct store_config *config);
 

@@ -502,6 +502,8 @@ static void on_reloaded(struct live_config_extension *extension, bool is_accepte
 
 void saved_io_reload(struct saved_io *io, struct config *loaded)
 {
+    const struct config *running = io->live->config;
+    store_config_set_default_save(&loaded->store, running->store.persistence); /* a new persistence needs a restart */
     io->settings.base = *loaded;
     saved_settings_combine(&io->settings, buf_bytes(&io->text));
     *loaded = io->settings.expected;

@@ -74,5 +74,6 @@ const char *saved_settings_source(struct saved_settings *settings, struct config
         return "command-line";
     if (settings->is_saved[index])
         return "saved";
+    store_config_set_default_save(&settings->defaults.store, running->store.persistence);
     return is_equal(running, &settings->defaults, index) ? "default" : "file";
 }

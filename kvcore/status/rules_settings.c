@@ -1,4 +1,5 @@
 /* The rules about members whose users, memory limits or settings differ. */
+#include "kvcore/config/save_defaults.h"
 #include "kvcore/status/rules.h"
 #include "kvcore/status/shared_settings.h"
 
@@ -112,6 +113,13 @@ static const char *value_text(const json_t *value)
     return json_string_length(value) ? json_string_value(value) : "unset";
 }
 
+static bool has_default_save(const json_t *member)
+{
+    bool is_old = strverscmp(row_text(member, "version"), "0.5.0") < 0;
+    return row_is(json_object_get(member, "settings"), "save",
+                  is_old ? SAVE_DEFAULT_WITHOUT_LOG : SAVE_DEFAULT_WITH_LOG);
+}
+
 /* Compares a replica with its primary, and a primary with the first one of the cluster. */
 void rule_settings_differ(const struct rule_input *input)
 {
@@ -128,6 +136,8 @@ void rule_settings_differ(const struct rule_input *input)
         if (!expected || json_equal(value, expected) || (is_across_shards && !shared_settings_is_cluster_wide(name)) ||
             (strcmp(name, "maxmemory") == 0 && has_lower_limit(input)))
             continue;
+        if (strcmp(name, "save") == 0 && has_default_save(input->row) && has_default_save(reference))
+            continue; /* a rolling upgrade */
         snprintf(list + len, sizeof list - len, "%s%s is %s instead of %s", len ? ", " : "", name, value_text(value),
                  value_text(expected));
     }

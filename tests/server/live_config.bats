@@ -107,6 +107,31 @@ fill() {
     value_is maxmemory 32mb
 }
 
+@test "the default of save follows the running persistence" {
+    echo 'persistence = snapshots' >"$T/conf"
+    start_server --dir "$T/data" --config "$T/conf"
+    exits 0 "^save +live +'3600 1 300 100 60 10000' +default$" kv config get save
+    echo 'persistence = log+snapshots' >"$T/conf"
+    kv config reload
+    exits 0 "^save +live +'3600 1 300 100 60 10000' +default$" kv config get save
+    stop_server
+    start_server --dir "$T/data" --config "$T/conf"
+    exits 0 "^save +live +'86400 1' +default$" kv config get save
+}
+
+@test "explicit save rules apply with every persistence, until they are reset" {
+    start_server --dir "$T/data" --save '' --persistence snapshots
+    value_is save ''
+    stop_server
+    start_server --dir "$T/data"
+    kv config set --save save '86400 1'
+    stop_server
+    start_server --dir "$T/data" --persistence snapshots
+    exits 0 "^save +live +'86400 1' +saved$" kv config get save
+    kv config reset save
+    wait_until value_is save '3600 1 300 100 60 10000'
+}
+
 @test "snapshot rules, the log level and the connection limit take effect" {
     is_long
     start_server --dir "$T/data" --save '' --log-level error

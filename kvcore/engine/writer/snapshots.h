@@ -56,8 +56,6 @@ enum {
     SNAPSHOTS_GROWTH_BYTES = 64 << 20, /* and also larger than this, and than the data */
 };
 
-#define SNAPSHOT_RULES_DEFAULT "3600 1 300 100 60 10000"
-
 /* A rule such as `save 900 1`: take a snapshot after this many seconds if there were at least this many writes. */
 struct snapshot_rule {
     uint64_t seconds, changes;
@@ -65,8 +63,9 @@ struct snapshot_rule {
 
 struct snapshot_policy {
     struct snapshot_rule rules[SNAPSHOT_RULES_MAX];
-    unsigned rule_count; /* 0 if there is no periodic snapshot */
-    unsigned keep;       /* number of snapshots to keep; at least 1 */
+    unsigned rule_count;     /* 0 if there is no periodic snapshot */
+    bool has_explicit_rules; /* `save` was set, so the rules do not follow `persistence` */
+    unsigned keep;           /* number of snapshots to keep; at least 1 */
     bool at_exit;
     int64_t history_ms; /* the span of history to keep (retention.h), or SNAPSHOTS_HISTORY_AUTO */
 };

@@ -17,6 +17,7 @@
 #define STALLED(ms)         SHARD("'migration': {'to': 2, 'slots': 7, 'stalled_ms': " #ms "}")
 #define CACHE(fields)       PRIMARY("'maxmemory_evictions_per_s': 0.5, 'evicted_missed_ratio': 0.2," fields)
 #define REJECTED(used, max) PRIMARY("'rejected': 1, 'used_bytes': " #used ", 'max_bytes': " #max)
+#define SAVE(release, text) "'version': '" release "', 'settings': {'save': '" text "'}"
 #define OUT_OF_SYNC         REPLICA("'in_sync': false")
 
 static const char healthy[] =
@@ -139,6 +140,9 @@ static const struct rule_case {
     {rule_settings_differ, "maxmemory is 1001 instead of 1000",
      REPLICA("'max_bytes': 1001, 'settings': {'maxmemory': '1001'}"),
      REPLICA("'max_bytes': 999, 'settings': {'maxmemory': '999'}"), "settings-differ: warning warning warning"},
+    {rule_settings_differ, "save is 86400 1 instead of 3600 1",
+     PRIMARY(SAVE("0.5.0", "3600 1 300 100 60 10000")) REPLICA(SAVE("0.5.0", "86400 1")),
+     PRIMARY(SAVE("0.4.0", "3600 1 300 100 60 10000")) REPLICA(SAVE("0.5.0", "86400 1")), NULL},
     {rule_settings_differ, "differently by shard",
      STORE("'shards': [{'members': [{'settings': {'durability': 'x'}}]}]") PRIMARY("'settings': {'durability': 'y'}"),
      STORE("'shards': [{'members': [{'settings': {'lease': '1s'}}]}]"), NULL},
