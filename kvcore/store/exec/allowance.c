@@ -10,7 +10,7 @@ enum {
     SNAPSHOT_BYTES_MAX = 256 << 20,
     FRAGMENTED_BYTES_MIN = 1 << 20,
     DIRTY_BYTES_MIN = 4 << 20, /* the buffers of large requests are reused */
-    PROCESS_BYTES = 15 << 20,  /* code, stacks and buffers */
+    PROCESS_BYTES = 24 << 20,  /* code, stacks, buffers and sockets */
 };
 
 /* Imported slots cannot be evicted before they open. They may displace three quarters of a cache; beyond that the limit

@@ -4,6 +4,7 @@
 
 load ../../lib/common
 load ../../lib/expect
+load ../../lib/cgroup
 
 teardown() {
     local status=0
@@ -11,27 +12,6 @@ teardown() {
     [ -z "${GROUP:-}" ] || wait_until rmdir "$GROUP" || status=1
     return $status
 }
-
-# make_group MIB: creates a cgroup with this memory limit. Sets GROUP and LIMIT.
-make_group() {
-    local own limit
-    own=$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)
-    if [ -d /sys/fs/cgroup/memory ]; then
-        GROUP=/sys/fs/cgroup/memory$own/kvfs-test-$$ limit=memory.limit_in_bytes
-    else
-        GROUP=/sys/fs/cgroup/kvfs-test-$$ limit=memory.max
-        echo +memory >/sys/fs/cgroup/cgroup.subtree_control 2>/dev/null || true
-    fi
-    if ! mkdir "$GROUP" 2>/dev/null || ! echo "$1M" >"$GROUP/$limit" 2>/dev/null; then
-        rmdir "$GROUP" 2>/dev/null || true
-        GROUP=
-        skip "no control group with a memory limit can be made here"
-    fi
-    LIMIT=$GROUP/$limit
-}
-
-# inside COMMAND...: moves the calling shell into the cgroup and replaces it with the command.
-inside() { echo "$BASHPID" >"$GROUP/cgroup.procs" && exec "$@"; }
 
 memory() { kv info memory | sed -n "s/^$1://p"; }
 
@@ -81,4 +61,8 @@ EOF
     grep -q "maxmemory is 1024 MiB, but only 64 MiB are available.*$LIMIT" "$T/server.log"
     export KV_STORE=kv+unix://$T/s.sock
     [ "$(memory max_source)" = maxmemory ]
+    kv config set maxmemory 5mb
+    fails grep 'after a host has failed' "$T/server.log"
+    kv config set maxmemory 50mb
+    wait_until grep -q 'with maxmemory 50 MiB, .* after a host has failed, but only 64 MiB' "$T/server.log"
 }

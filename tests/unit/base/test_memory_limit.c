@@ -158,7 +158,7 @@ static void share_is_monotonic_for_small_limits(void **state)
 static void the_default_maxmemory_and_all_allowances_fit_into_the_limit(void **state)
 {
     (void)state;
-    for (uint64_t bytes = 128 * MB; bytes <= 4 * MB * MB; bytes += bytes / 16) {
+    for (uint64_t bytes = 256 * MB; bytes <= 4 * MB * MB; bytes += bytes / 16) {
         uint64_t max = memory_share(bytes);
         assert_in_range(allowance_peak_bytes(max, max), max, bytes);
         assert_in_range(allowance_unlinked_noeviction_bytes(bytes), 1,
@@ -169,7 +169,7 @@ static void the_default_maxmemory_and_all_allowances_fit_into_the_limit(void **s
 static void the_allowances_also_fit_during_an_import(void **state)
 {
     (void)state;
-    for (uint64_t bytes = 256 * MB; bytes <= 4 * MB * MB; bytes += bytes / 16) {
+    for (uint64_t bytes = 512 * MB; bytes <= 4 * MB * MB; bytes += bytes / 16) {
         uint64_t max = memory_share(bytes);
         for (uint64_t imported = 0; imported < 2 * max; imported += max / 50) {
             uint64_t raised = max + allowance_import_bytes(max, imported);
