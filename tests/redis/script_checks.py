@@ -155,7 +155,7 @@ def check_margins_are_bounded(client):
         with contextlib.suppress(redis.ResponseError):
             transaction.execute()
     memory = client.info('memory')
-    assert memory['used_memory'] < memory['maxmemory'] * 1.25 + 2**21, memory
+    assert memory['used_memory'] < memory['maxmemory'] * 1.125 + 2**21, memory
 
 
 def check_numbers(client):

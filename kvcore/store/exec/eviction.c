@@ -162,7 +162,7 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     struct store *store = chooser->store;
     int rc = 0;
     while (rc == 0 && steps > 0 && used_with_need(chooser) > goal) {
-        if (store_reap_for_write(store, REMOVALS_PER_RECORD)) {
+        if (store_reap(store, REMOVALS_PER_RECORD)) {
             steps -= chooser->need->slice_steps ? lower(steps, REMOVALS_PER_RECORD) : 0;
             continue;
         }

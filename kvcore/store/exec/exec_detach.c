@@ -125,15 +125,13 @@ static bool blocks_rename(const struct store *store)
     return false;
 }
 
-static size_t reap(struct store *store, size_t max, bool may_pause)
+size_t store_reap(struct store *store, size_t max)
 {
     if (!store->reaper.detached.count || blocks_rename(store) || !store_has_log_space(store, max * REAP_RECORD_BYTES))
         return 0;
     struct exec exec = exec_begin_internal(store);
     size_t removed = 0;
-    while (removed < max && store->reaper.detached.count) {
-        if (may_pause && has_query_backlog(store))
-            break;
+    while (removed < max && store->reaper.detached.count && !has_query_backlog(store)) {
         int rc = reap_one(&exec);
         if (rc < 0)
             break;
@@ -141,13 +139,6 @@ static size_t reap(struct store *store, size_t max, bool may_pause)
     }
     exec_end(&exec);
     return removed;
-}
-
-size_t store_reap(struct store *store, size_t max) { return reap(store, max, true); }
-
-size_t store_reap_for_write(struct store *store, size_t max)
-{
-    return reap(store, max, store->evict.policy == EVICT_NONE);
 }
 
 /* --- directories left half removed by an earlier run --- */

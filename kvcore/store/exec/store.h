@@ -331,9 +331,6 @@ uint64_t store_expires_in_ms(const struct store *store);
 
 /* Frees up to `max` inodes of detached directories, and returns their number. Call this periodically. */
 size_t store_reap(struct store *store, size_t max);
-/* Like store_reap, but a cache does not pause for pending in-use queries. Otherwise evicting a large directory would
- * free nothing while a mount is lost, and all other files would be evicted too. */
-size_t store_reap_for_write(struct store *store, size_t max);
 static inline bool store_is_reaping(const struct store *store) { return store->reaper.detached.count; }
 
 /* Returns whether the store may expire or evict the inode now. It may not while the inode is frozen or being

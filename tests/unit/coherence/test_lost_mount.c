@@ -1,6 +1,5 @@
 /* Tests the memory of a full cache while one mount does not reply to in-use queries. */
 #include "kvcore/store/exec/allowance.h"
-#include "kvcore/tree/dir_policy.h"
 #include "tests/support/authz_fixture.h"
 
 enum { MAX_BYTES = 32 << 20, VALUE_BYTES = 16 << 10, FILES = MAX_BYTES / VALUE_BYTES };
@@ -95,23 +94,6 @@ static void a_mount_has_time_to_reply_after_a_burst_of_removals(void **state)
     assert_true(exists(id));
 }
 
-/* A unit of this many names is detached, and then freed in steps. The cache has room for five. */
-static void large_units_are_evicted_one_at_a_time(void **state)
-{
-    enum { UNITS = 9, NAMES = 4500 };
-    (void)state;
-    put("units", 1, 1);
-    const struct kv_request setting = {
-        .op = KV_OP_SETXATTR, .inode = key_ref("units"), .name = bytes_of(XATTR_EVICT), .value = bytes_of("unit")};
-    assert_int_equal(env_run(&env, env.root, setting), 0);
-    for (unsigned i = 0; i < UNITS; i++) {
-        char dir[32];
-        snprintf(dir, sizeof dir, "units/unit%u", i);
-        put(dir, NAMES, 1100);
-    }
-    assert_in_range(env.store.stats.evicted_dirs, 1, UNITS - 4);
-}
-
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -121,7 +103,6 @@ int main(void)
         TEST(temporary_files_do_not_empty_the_cache),
         TEST(a_removed_file_stays_until_its_memory_is_needed),
         TEST(a_mount_has_time_to_reply_after_a_burst_of_removals),
-        TEST(large_units_are_evicted_one_at_a_time),
     };
     return cmocka_run_group_tests_name("lost_mount", tests, NULL, NULL);
 }
