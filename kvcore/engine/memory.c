@@ -73,9 +73,12 @@ static void log_warnings(struct store *store)
             log_warning("%s%s", i == WARNING_LIMIT ? "a write was rejected: " : "", store->eviction.warnings[i]);
         store->eviction.warnings[i][0] = '\0';
     }
-    if (store->eviction.notice[0])
-        log_info("%s", store->eviction.notice);
-    store->eviction.notice[0] = '\0';
+    struct eviction *eviction = &store->eviction;
+    for (size_t i = 0; i < eviction->report_count && i < DISSOLVE_REPORTS_MAX; i++)
+        log_line(eviction->reports[i].is_warning ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "%s", eviction->reports[i].text);
+    if (eviction->report_count > DISSOLVE_REPORTS_MAX)
+        log_warning("%zu more entries were dissolved", eviction->report_count - DISSOLVE_REPORTS_MAX);
+    eviction->report_count = 0;
 }
 
 static bool may_evict(const struct store *store)

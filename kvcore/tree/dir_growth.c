@@ -4,9 +4,11 @@
 
 enum { STEP_SHARE = 5 };
 
-static struct dir_growth measure(const struct tree *tree, const struct inode *dir, int64_t now_ns, unsigned steps)
+static void measure(struct dir_growth *growth, const struct tree *tree, const struct inode *dir, int64_t now_ns)
 {
-    return (struct dir_growth){now_ns, inode_dir_part(dir)->below.files, file_counts_bytes(tree, dir), steps};
+    growth->measured_ns = now_ns;
+    growth->files = inode_dir_part(dir)->below.files;
+    growth->bytes = file_counts_bytes(tree, dir);
 }
 
 void dir_growth_start(struct tree *tree, const struct inode *dir, int64_t now_ns)
@@ -15,7 +17,7 @@ void dir_growth_start(struct tree *tree, const struct inode *dir, int64_t now_ns
     struct dir_growth *growth = mem_calloc(&tree->mem, sizeof *growth);
     if (!growth)
         return;
-    *growth = measure(tree, dir, now_ns, 0);
+    measure(growth, tree, dir, now_ns);
     if (radix_set(&tree->growth, &tree->mem, dir->id, growth) < 0)
         mem_free(&tree->mem, growth);
 }
@@ -40,9 +42,13 @@ void dir_growth_update(struct tree *tree, const struct inode *dir, int64_t inter
             dir_growth_start(tree, dir, now_ns);
         return;
     }
-    if (growth->measured_ns >= interval_ns || growth->steps == DIR_GROWTH_STEPS)
+    growth->additions++;
+    growth->added_ns = now_ns;
+    if (growth->measured_ns >= interval_ns)
         return;
-    struct dir_growth next = measure(tree, dir, now_ns, growth->steps + 1);
-    if (is_step(growth->files, next.files) && is_step(growth->bytes, next.bytes))
-        *growth = next;
+    if (!is_step(growth->files, inode_dir_part(dir)->below.files) ||
+        !is_step(growth->bytes, file_counts_bytes(tree, dir)))
+        return;
+    growth->steps++;
+    measure(growth, tree, dir, now_ns);
 }

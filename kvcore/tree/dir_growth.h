@@ -1,9 +1,9 @@
 /* Tells a directory that was filled a few times, such as a Python environment, from one that keeps growing, such as a
  * directory of ccache. No I/O; kvcore/store/exec/entries.h acts on the result.
  *
- * Growth is counted in steps. A directory takes a step when it has a fifth more files and a fifth more bytes than at its
- * last one. It takes at most one step in an interval that the caller chooses. Neither one large addition nor many small
- * ones therefore reach DIR_GROWTH_STEPS, which needs both several intervals and twice the size.
+ * Growth is counted in steps. A directory takes a step when it has a fifth more files and a fifth more bytes than at
+ * its last one. It takes at most one step in an interval that the caller chooses. One large addition is therefore one
+ * step, and many small ones are none.
  *
  * The state is neither stored nor replicated. After a restart or a failover, a directory starts again with no steps.
  */
@@ -12,12 +12,12 @@
 
 #include "kvcore/tree/tree.h"
 
-enum { DIR_GROWTH_STEPS = 4 };
-
 struct dir_growth {
     int64_t measured_ns;   /* the time of the last step, or of the first measurement */
     uint64_t files, bytes; /* at that time (file_counts.h) */
-    unsigned steps;        /* at most DIR_GROWTH_STEPS */
+    unsigned steps;
+    uint64_t additions; /* since the first measurement */
+    int64_t added_ns;   /* the time of the last one */
 };
 
 /* Returns the directory's growth, or NULL if it is not measured. */

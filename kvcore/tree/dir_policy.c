@@ -210,6 +210,15 @@ const struct inode *dir_policy_entry(const struct tree *tree, const struct dentr
     return entry && inode_dir_part(entry)->below.files ? entry : NULL;
 }
 
+bool dir_policy_is_below_evict(const struct tree *tree, const struct inode *dir)
+{
+    struct bytes value;
+    for (dir = tree->has_settings ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = inode_dir_parent(dir))
+        if (get_evict(dir, &value))
+            return true;
+    return false;
+}
+
 const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct inode *dir, int64_t *ret_ms)
 {
     struct bytes value;

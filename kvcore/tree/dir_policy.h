@@ -4,7 +4,7 @@
  * without a dedicated format, and nodes of an earlier version preserve it.
  *
  *   user.kv.evict        "never": nothing in the subtree is evicted. "unit": each child is evicted as a whole.
- *                        "entries": the default, which can thus be restored below one of the other two
+ *                        "entries": as by default, but an entry never leaves empty directories in place
  *   user.kv.default-ttl  a duration (duration.h): the TTL of files that are created or replaced in the subtree
  *   user.kv.set          "replace": setting a key in the subtree gives it a new inode. "in-place": the inode stays
  *   user.kv.limit        a size (size.h): the most that the subtree may be charged (dir_limit.h)
@@ -96,6 +96,8 @@ enum evict_scope dir_policy_name_scope(const struct tree *tree, const struct den
 /* Returns the outermost entry at or above the name, or NULL. The search ends at a directory with a setting. An entry
  * without files does not count, so that an application keeps its empty directories. */
 const struct inode *dir_policy_entry(const struct tree *tree, const struct dentry *name);
+/* Returns whether `dir` or an ancestor has user.kv.evict. */
+bool dir_policy_is_below_evict(const struct tree *tree, const struct inode *dir);
 
 /* Returns the nearest directory, from `dir` upwards, that has user.kv.default-ttl, and stores the TTL in *ret_ms.
  * Returns NULL if there is none. */

@@ -103,7 +103,7 @@ struct evict_hand {
     uint64_t fruitless_steps;
 };
 
-enum { EVICT_RECENT_PERIODS = 3 };
+enum { EVICT_RECENT_PERIODS = 11 }; /* a turnover and a quarter, and the current period */
 
 /* Identifies the newest files of a store or a limit by their birth time. A period ends when an eighth of the capacity
  * has been written. Index 0 is the current period, and 1 the previous one. */

@@ -125,7 +125,8 @@ class PackageManager:
 
     def environ(self, **variables):
         """Omits the user's configuration and proxies."""
-        return {"PATH": os.environ["PATH"], "HOME": str(self.home), "LC_ALL": "C", **variables}
+        inherited = {name: os.environ[name] for name in ("PATH", "JAVA_HOME") if name in os.environ}
+        return {**inherited, "HOME": str(self.home), "LC_ALL": "C", **variables}
 
     def run_command(self, command, **variables):
         try:

@@ -4,7 +4,8 @@
  * A package manager trusts a directory that exists, so evicting one of its files breaks the package. Every directory
  * that mkdir creates below the top level is therefore marked as an entry (kvcore/tree/dir_policy.h), and the outermost
  * entry is evicted whole. A tool's own cache directory starts as an entry too. It keeps growing
- * (kvcore/tree/dir_growth.h), so the store dissolves it, and its children become the outermost entries.
+ * (kvcore/tree/dir_growth.h), so the store dissolves it once it is large, and its children become the outermost
+ * entries. A small entry is dissolved only if many siblings keep growing too, as in ccache.
  *
  *   mkdir ──> an entry ──────────────> published: renamed, or made read-only, in its first hour
  *                │ it keeps growing, or it stops the cache      ^
@@ -67,6 +68,9 @@ const struct inode *entries_find_dissolvable(const struct store *store, const st
  * has reported in evict.configured_id and eviction.oversized_id. The second takes a dissolvable entry. */
 bool entries_dissolve_reported(struct store *store);
 bool entries_dissolve_blocked(struct store *store, uint64_t id);
+/* Dissolves a victim that is a large entry and still gains many files, such as a directory of sessions. Evicting it
+ * would remove the newest files too. Returns whether it did. */
+bool entries_dissolve_busy(struct store *store, const struct inode *victim);
 /* Returns how many entries were dissolved with a warning. The count restarts after an hour without one. */
 uint64_t entries_recently_dissolved(const struct store *store);
 

@@ -9,8 +9,12 @@
 enum {
     FILL_SECONDS = 60, /* after its creation, an entry is presumed to be in its first fill for this long */
     INTERVAL_SECONDS =
-        600,              /* the longest interval between two steps of growth; a period (evict_recent) also ends one */
-    GROWING_PERCENT = 45, /* of the capacity, for all entries that keep growing in their first fill */
+        600,             /* the longest interval between two steps of growth; a period (evict_recent) also ends one */
+    FILL_PERCENT = 45,   /* of the capacity: in its first fill, an entry is large only above this */
+    GROWING_STEPS = 4,   /* an entry with this many steps has doubled, and keeps growing */
+    HASHED_DIRS_MIN = 8, /* this many siblings that keep growing are a cache of single files */
+    SIBLINGS_MAX = 32,   /* that are examined for this */
+    FEW_ADDITIONS = 16,
     OVERSIZED_PERCENT = 75,
     OVERSIZED_GROWTH_SHARE = 32, /* a published entry of that size may still grow by 1/32 of the capacity */
     FINDING_MS = 3600 * 1000,
@@ -35,6 +39,11 @@ static bool exceeds_percent(const struct tree *tree, const struct inode *dir, ui
     return file_counts_bytes(tree, dir) > capacity / 100 * percent;
 }
 
+static bool is_large(const struct tree *tree, const struct inode *entry, uint64_t capacity)
+{
+    return file_counts_bytes(tree, entry) > capacity / ENTRY_SHARE;
+}
+
 int entries_unmark(struct exec *exec, struct inode *dir)
 {
     dir_growth_stop(exec->tree, dir);
@@ -49,33 +58,37 @@ uint64_t entries_recently_dissolved(const struct store *store)
     return clock_mono_ms(store->options.clock) - eviction->dissolved_ms < FINDING_MS ? eviction->dissolved : 0;
 }
 
-/* Reports an entry that may well be a package, which its tool will trust although it loses files. */
-static void warn_of_dissolved(struct store *store, const struct inode *entry, const char *reason)
+/* Queues a line for the log. If the queue is full, only counts it. */
+static void report(struct store *store, const struct inode *entry, const char *reason, bool may_be_package)
 {
     struct eviction *eviction = &store->eviction;
     char key[EXEC_SHOWN_KEY_BYTES];
-    eviction->dissolved = entries_recently_dissolved(store) + 1;
-    eviction->dissolved_ms = clock_mono_ms(store->options.clock);
-    if (eviction->warnings[WARNING_DISSOLVED][0])
+    if (may_be_package) {
+        eviction->dissolved = entries_recently_dissolved(store) + 1;
+        eviction->dissolved_ms = clock_mono_ms(store->options.clock);
+    }
+    if (eviction->report_count++ >= DISSOLVE_REPORTS_MAX)
         return;
-    snprintf(eviction->warnings[WARNING_DISSOLVED], ERROR_TEXT_BYTES,
-             "the entry '%s' was dissolved and can lose files, because %s; if it is one package, remove it and enlarge "
-             "the cache",
-             exec_show_key(entry, key), reason);
+    struct dissolve_report *line = &eviction->reports[eviction->report_count - 1];
+    line->is_warning = may_be_package;
+    snprintf(line->text, sizeof line->text, "the entry '%s' was dissolved and can lose files, because %s%s",
+             exec_show_key(entry, key), reason,
+             may_be_package ? "; if it is one package, remove it and enlarge the cache" : "");
 }
 
-/* Every tool's cache directory is dissolved once, and ccache has 273 of them. */
-static void notify_of_growing(struct store *store, const struct inode *entry)
+static void warn_of_dissolved(struct store *store, const struct inode *entry, const char *reason)
 {
-    struct eviction *eviction = &store->eviction;
-    char key[EXEC_SHOWN_KEY_BYTES];
+    report(store, entry, reason, true);
+}
+
+/* A cache of single files has hundreds of directories, so the log gets only a sample. */
+static void report_hashed(struct store *store, const struct inode *entry)
+{
     int64_t now_ms = clock_mono_ms(store->options.clock);
-    if (now_ms < eviction->next_notice_ms)
+    if (now_ms < store->eviction.next_hashed_report_ms)
         return;
-    eviction->next_notice_ms = now_ms + ENTRY_WARNING_INTERVAL_MS;
-    snprintf(eviction->notice, ERROR_TEXT_BYTES,
-             "the entry '%s' was dissolved, because it keeps growing; its children are now evicted separately",
-             exec_show_key(entry, key));
+    store->eviction.next_hashed_report_ms = now_ms + ENTRY_WARNING_INTERVAL_MS;
+    report(store, entry, "it and many of its siblings keep growing", false);
 }
 
 /* --- entries that keep growing --- */
@@ -96,77 +109,74 @@ void entries_measure_growth(struct exec *exec, const struct entry_cache *cache, 
         dir_growth_update(exec->tree, dir, interval_ns, exec->now_ns);
 }
 
-/* The directories of one cache that have grown slowly in its last few periods. */
-struct growing_dirs {
-    uint64_t count;
-    uint64_t entries, entry_bytes; /* those that are not dissolved yet */
-};
-
-/* Adds the entry to these directories, and counts them. */
-static struct growing_dirs record_growing(struct exec *exec, const struct entry_cache *cache, const struct inode *entry)
+/* Returns whether the entry had only one file for a whole period, and has just gained a second. A cache that hashes few
+ * files into many directories, as npm's does, would take several turnovers to complete the steps. */
+static bool has_unrelated_files(const struct entry_cache *cache, const struct inode *entry)
 {
-    struct recent_dir *list = exec->store->eviction.growing;
-    int64_t since_ns = cache->recent->start_ns[EVICT_RECENT_PERIODS - 1];
-    struct growing_dirs growing = {0};
-    entries_record_recent(list, entry, exec->now_ns);
-    for (size_t i = 0; i < RECENT_DIRS_MAX && list[i].id; i++) {
-        const struct inode *dir = list[i].added_ns >= since_ns ? tree_find(exec->tree, list[i].id) : NULL;
-        if (!dir || entries_cache_of(exec->store, dir).recent != cache->recent)
-            continue;
-        growing.count++;
-        if (dir_policy_is_marked_entry(dir)) {
-            growing.entries++;
-            growing.entry_bytes += file_counts_bytes(exec->tree, dir);
-        }
-    }
-    return growing;
-}
-
-/* Returns whether the entry had only one small file for a whole period, and has just gained a second. A cache that
- * hashes few files into many directories, as npm's does, would take several turnovers to complete the steps. */
-static bool has_unrelated_files(const struct exec *exec, const struct entry_cache *cache, const struct inode *entry)
-{
-    const struct dir_growth *growth = dir_growth_of(exec->tree, entry);
-    if (growth->files != 2 || growth->measured_ns != exec->now_ns)
+    if (inode_dir_part(entry)->below.files != 2 || dir_count(inode_dir(entry)) != 2 || inode_nlink(entry) > 2)
         return false;
-    if (inode_nlink(entry) > 2 || is_published(entry))
-        return false;
-    if (growth->bytes > cache->capacity / RECENT_DIRS_MAX)
-        return false; /* its own files may have ended the period */
     return inode_btime_ns(entry) < cache->recent->start_ns[1];
 }
 
-static bool keeps_growing(struct exec *exec, const struct entry_cache *cache, const struct inode *entry)
+/* Returns whether a cache of single files could have written the directory, and has done so since that time. */
+static bool may_be_hashed_dir(const struct tree *tree, const struct inode *dir, int64_t since_ns)
 {
-    const struct dir_growth *growth = dir_growth_of(exec->tree, entry);
-    if (!growth)
-        return false;
-    bool has_all_steps = growth->steps == DIR_GROWTH_STEPS;
-    if (has_all_steps && !is_in_first_fill(entry, exec->now_ns))
+    if (!dir_policy_is_marked_entry(dir))
         return true;
-    if (!has_all_steps && !has_unrelated_files(exec, cache, entry))
+    if (dir_count(inode_dir(dir)) == 1 && inode_nlink(dir) == 2)
+        return true; /* it has a single file */
+    const struct dir_growth *growth = dir_growth_of(tree, dir);
+    if (!growth || growth->measured_ns < since_ns)
         return false;
-    /* A package looks the same if the cache turns over while it is unpacked. The other directories decide. */
-    struct growing_dirs growing = record_growing(exec, cache, entry);
-    if (growing.count == RECENT_DIRS_MAX)
-        return true; /* only a cache of single files grows in so many directories at once */
-    if (growing.entry_bytes <= cache->capacity / 100 * GROWING_PERCENT)
+    return growth->steps >= GROWING_STEPS || growth->files <= growth->steps + 2;
+}
+
+/* In a cache that turns over within a minute, packages that are unpacked in parallel also keep growing together. */
+static bool may_be_unpacking(const struct inode *entry, int64_t turnover_ns, int64_t now_ns)
+{
+    unsigned subdirs = inode_nlink(entry) - 2;
+    if (!is_in_first_fill(entry, now_ns))
         return false;
-    return file_counts_bytes(exec->tree, entry) >= growing.entry_bytes / growing.entries; /* the larger ones first */
+    if (subdirs > 0 && subdirs < HASHED_DIRS_MIN)
+        return true; /* a hash creates many subdirectories, or none */
+    return inode_btime_ns(entry) >= turnover_ns;
+}
+
+/* Returns whether the entry is one of the many directories into which a cache hashes single files. */
+static bool is_hashed_dir(const struct exec *exec, const struct entry_cache *cache, const struct inode *entry,
+                          unsigned steps)
+{
+    int64_t turnover_ns = cache->recent->start_ns[EVICT_RECENT_PERIODS - 1];
+    bool keeps_growing = steps >= GROWING_STEPS && !may_be_unpacking(entry, turnover_ns, exec->now_ns);
+    if (is_published(entry))
+        return false;
+    if (!keeps_growing && !has_unrelated_files(cache, entry))
+        return false;
+    const struct dentry *name = NULL;
+    unsigned count = 0;
+    for (int left = SIBLINGS_MAX; left > 0 && (name = dir_next(inode_dir(parent_of(entry)), name)); left--)
+        if (inode_is_dir(dentry_inode(name)))
+            count += may_be_hashed_dir(exec->tree, dentry_inode(name), turnover_ns);
+    return count >= HASHED_DIRS_MIN;
 }
 
 bool entries_dissolve_if_growing(struct exec *exec, const struct entry_cache *cache, struct inode *entry)
 {
-    bool may_be_package = is_published(entry);
-    if (!keeps_growing(exec, cache, entry) || entries_unmark(exec, entry) < 0)
+    const struct dir_growth *growth = dir_growth_of(exec->tree, entry);
+    if (!growth || growth->measured_ns != exec->now_ns)
+        return false; /* this file has not completed a step */
+    if (is_hashed_dir(exec, cache, entry, growth->steps)) {
+        report_hashed(exec->store, entry);
+        return entries_unmark(exec, entry) == 0;
+    }
+    if (growth->steps < GROWING_STEPS || !is_large(exec->tree, entry, cache->capacity))
         return false;
-    if (is_in_first_fill(entry, exec->now_ns))
-        may_be_package |= exceeds_percent(exec->tree, entry, cache->capacity, GROWING_PERCENT);
-    if (may_be_package)
-        warn_of_dissolved(exec->store, entry, "it keeps growing");
-    else
-        notify_of_growing(exec->store, entry);
-    return true;
+    bool is_new = is_in_first_fill(entry, exec->now_ns);
+    if (is_new && !exceeds_percent(exec->tree, entry, cache->capacity, FILL_PERCENT))
+        return false;
+    /* Every tool's cache directory gets here once, but that normally takes hours, and the tool does not publish it. */
+    report(exec->store, entry, "it keeps growing", is_new || is_published(entry));
+    return entries_unmark(exec, entry) == 0;
 }
 
 /* --- entries that stop the cache --- */
@@ -235,6 +245,23 @@ bool entries_dissolve_reported(struct store *store)
     return dissolve_oversized(store) || has_dissolved;
 }
 
+bool entries_dissolve_busy(struct store *store, const struct inode *victim)
+{
+    const struct tree *tree = store->state.tree;
+    const struct dir_growth *growth = dir_growth_of(tree, victim);
+    if (!growth || growth->additions <= FEW_ADDITIONS || entries_find_dissolvable(store, victim) != victim)
+        return false;
+    const struct entry_cache cache = entries_cache_of(store, victim);
+    if (!is_large(tree, victim, cache.capacity) || growth->added_ns < cache.recent->start_ns[1])
+        return false;
+    if (is_in_first_fill(victim, growth->added_ns) && growth->steps < GROWING_STEPS)
+        return false; /* a package that was just unpacked */
+    if (!dissolve(store, victim))
+        return false;
+    warn_of_dissolved(store, victim, "it is large and still being written");
+    return true;
+}
+
 const struct inode *entries_find_dissolvable(const struct store *store, const struct inode *inode)
 {
     const struct tree *tree = store->state.tree;
@@ -245,7 +272,7 @@ const struct inode *entries_find_dissolvable(const struct store *store, const st
         return NULL;
     if (!is_published(entry))
         return entry;
-    return file_counts_bytes(tree, entry) > entries_cache_of(store, entry).capacity / ENTRY_SHARE ? entry : NULL;
+    return is_large(tree, entry, entries_cache_of(store, entry).capacity) ? entry : NULL;
 }
 
 bool entries_dissolve_blocked(struct store *store, uint64_t id)

@@ -20,8 +20,6 @@ struct entry_cache {
 
 struct entry_cache entries_cache_of(const struct store *store, const struct inode *dir);
 
-/* Moves the directory to the front of a list of RECENT_DIRS_MAX. The last one drops out. */
-void entries_record_recent(struct recent_dir *list, const struct inode *dir, int64_t now_ns);
 /* Record that an entry has gained a descendant, or was published, so that it is evicted last. */
 void entries_spare_filled(struct exec *exec, const struct inode *entry);
 void entries_spare_published(struct exec *exec, const struct inode *entry);

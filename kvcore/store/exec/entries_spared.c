@@ -10,7 +10,8 @@ enum {
 
 /* --- recent entries --- */
 
-void entries_record_recent(struct recent_dir *list, const struct inode *dir, int64_t now_ns)
+/* Moves the directory to the front of the list. The last one drops out. */
+static void record_recent(struct recent_dir *list, const struct inode *dir, int64_t now_ns)
 {
     size_t at = 0;
     while (at < RECENT_DIRS_MAX - 1 && list[at].id != dir->id)
@@ -21,8 +22,8 @@ void entries_record_recent(struct recent_dir *list, const struct inode *dir, int
 
 void entries_spare_filled(struct exec *exec, const struct inode *entry)
 {
-    entries_record_recent(exec->store->eviction.filling, entry, exec->now_ns);
-    entries_record_recent(exec->store->eviction.used_entries, entry, exec->now_ns);
+    record_recent(exec->store->eviction.filling, entry, exec->now_ns);
+    record_recent(exec->store->eviction.used_entries, entry, exec->now_ns);
 }
 
 /* Removes the directories inside the entry, whose files would count twice towards the spared share. */
@@ -43,7 +44,7 @@ void entries_spare_published(struct exec *exec, const struct inode *entry)
     remove_covered(exec->tree, exec->store->eviction.filling, entry);
     remove_covered(exec->tree, exec->store->eviction.used_entries, entry);
     if (outermost)
-        entries_record_recent(exec->store->eviction.used_entries, outermost, exec->now_ns);
+        record_recent(exec->store->eviction.used_entries, outermost, exec->now_ns);
 }
 
 /* A program that has found the emptied parent of a package is about to create the package there. */
@@ -65,7 +66,7 @@ bool entries_record_probe(struct store *store, const struct inode *inode)
 {
     if (!is_spared_after_use(store, inode))
         return false;
-    entries_record_recent(store->eviction.probed_entries, inode, clock_real_ns(store->options.clock));
+    record_recent(store->eviction.probed_entries, inode, clock_real_ns(store->options.clock));
     return true;
 }
 
@@ -73,7 +74,7 @@ void entries_record_stat(struct exec *exec, struct inode *inode)
 {
     if (!is_spared_after_use(exec->store, inode))
         return;
-    entries_record_recent(exec->store->eviction.used_entries, inode, clock_real_ns(exec->store->options.clock));
+    record_recent(exec->store->eviction.used_entries, inode, clock_real_ns(exec->store->options.clock));
     inode->flags &= (uint8_t)~INODE_PROBED;
 }
 

@@ -266,11 +266,11 @@ static int evict_below(struct chooser *chooser, uint64_t goal, uint64_t *steps)
             continue;
         if (!name)
             return *steps ? -ENOSPC : -EINPROGRESS;
-        uint64_t files = file_counts_of(dentry_inode(name)).files;
+        uint64_t files = file_counts_of(top).files;
         store->eviction.current_limit = limit;
         rc = victim_remove(store, dentry_inode(name), name);
         store->eviction.current_limit = NULL;
-        limit->evicted += rc == 0 ? files : 0;
+        limit->evicted += files - file_counts_of(top).files;
     }
     return rc;
 }

@@ -66,9 +66,15 @@ struct lost_dir {
     uint32_t until_s; /* the real time at which it could no longer have been published */
 };
 
-enum { RECENT_DIRS_MAX = 16, LOST_DIRS_MAX = 2048 };
+/* A line for the log about an entry that was dissolved (entries.h). */
+struct dissolve_report {
+    char text[ERROR_TEXT_BYTES];
+    bool is_warning;
+};
 
-enum eviction_warning { WARNING_LIMIT, WARNING_INCOMPLETE, WARNING_DISSOLVED, WARNING_COUNT };
+enum { RECENT_DIRS_MAX = 16, DISSOLVE_REPORTS_MAX = 32, LOST_DIRS_MAX = 2048 };
+
+enum eviction_warning { WARNING_LIMIT, WARNING_INCOMPLETE, WARNING_COUNT };
 
 struct eviction {
     struct mem mem;
@@ -96,12 +102,12 @@ struct eviction {
     bool has_lost_dirs;
     struct evict_recent recent;
     char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* the engine logs and clears them */
-    char notice[ERROR_TEXT_BYTES];                  /* the same, for a message that needs no action */
-    int64_t next_incomplete_warning_ms, next_notice_ms;
-    struct recent_dir growing[RECENT_DIRS_MAX]; /* entries that kept growing in their first fill */
-    uint64_t oversized_id;                      /* an entry that a clock hand has found too large, or 0 */
-    uint64_t dissolved;                         /* see entries_recently_dissolved */
-    int64_t dissolved_ms;                       /* when that was last incremented */
+    int64_t next_incomplete_warning_ms, next_hashed_report_ms;
+    struct dissolve_report reports[DISSOLVE_REPORTS_MAX]; /* the engine logs and clears them too */
+    size_t report_count;                                  /* including those that did not fit */
+    uint64_t oversized_id;                                /* an entry that a clock hand has found too large, or 0 */
+    uint64_t dissolved;                                   /* see entries_recently_dissolved */
+    int64_t dissolved_ms;                                 /* when that was last incremented */
 };
 
 void eviction_close(struct eviction *eviction);

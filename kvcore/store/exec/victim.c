@@ -60,15 +60,14 @@ static bool is_unused_dir(const struct inode *inode)
 }
 
 /* Returns whether the victim is an entry that must leave its unused children in place, such as an application's `logs`
- * beside its `cache`. A package with an empty directory, such as a Python environment, also has a file at its top. */
+ * beside its `cache`. A package with an empty directory, such as a Python environment, normally has a file at its top. */
 static bool keeps_unused_dirs(const struct store *store, const struct inode *victim)
 {
-    const struct inode *unit;
     const struct dir *children = inode_dir(victim);
     if ((dir_policy_flags(victim) & DIR_ENTRY) != DIR_NEW_ENTRY)
         return false;
-    if (dir_policy_scope(store->state.tree, victim, &unit) != SCOPE_DEFAULT)
-        return false;
+    if (dir_policy_is_below_evict(store->state.tree, victim))
+        return false; /* the operator has declared it a unit or a package */
     if (dir_count(children) > APPLICATION_DIRS_MAX || dir_count(children) != inode_nlink(victim) - 2)
         return false;
     for (const struct dentry *name = NULL; (name = dir_next(children, name));)
@@ -92,12 +91,15 @@ static int remove_used_dirs(struct exec *exec, const struct inode *entry, bool d
 
 int victim_remove(struct store *store, struct inode *victim, const struct dentry *name)
 {
+    if (inode_is_dir(victim) && entries_dissolve_busy(store, victim))
+        return 0;
     struct inode *parent = (name ? name : inode_first_dentry(victim))->dir;
     uint64_t names = name && !inode_is_dir(victim) ? 1 : count_names(victim);
     bool is_dir = inode_is_dir(victim),
          was_cached = dir_count(inode_dir(parent)) <= names && chooser_is_cached(store, parent);
-    if (!store_has_log_space(store,
-                             (is_dir && names > UNIT_NAMES_MAX ? APPLICATION_DIRS_MAX : names) * VICTIM_RECORD_BYTES))
+    bool keeps_dirs = is_dir && keeps_unused_dirs(store, victim);
+    uint64_t detached = keeps_dirs ? dir_count(inode_dir(victim)) : 1;
+    if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? detached : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
     if (!store->eviction.current_limit)
         ghosts_add(&store->ghosts, store->state.tree, victim, names);
@@ -112,7 +114,7 @@ int victim_remove(struct store *store, struct inode *victim, const struct dentry
          link = inode_next_dentry(link))
         entries_mark_incomplete(&exec, link->dir);
     int rc;
-    if (is_dir && keeps_unused_dirs(store, victim)) {
+    if (keeps_dirs) {
         entries_mark_incomplete(&exec, victim);
         rc = remove_used_dirs(&exec, victim, names > UNIT_NAMES_MAX);
     } else if (is_dir && names <= UNIT_NAMES_MAX) {

@@ -99,7 +99,7 @@ static void incomplete_directory_cannot_be_published(void **state)
 
 static void many_growing_directories_displace_no_other_keys(void **state)
 {
-    enum { DIRS = 16, ROUNDS = CAPACITY };
+    enum { DIRS = 16, ROUNDS = CAPACITY * 3 / 2 }; /* fills the store, and turns it over twice */
     unsigned kept = 0;
     (void)state;
     cache_open(EVICT_LRU);

@@ -9,11 +9,16 @@ static void add_file(const char *dir, unsigned number, size_t bytes)
     DO(SET, key("%s/late%u", dir, number), .value = ZEROS(bytes));
 }
 
-static void expect_warning(const char *dir, const char *reason)
+static void expect_report(const char *dir, const char *reason)
 {
     assert_false(is_entry(dir));
-    assert_non_null(strstr(cache.store.eviction.warnings[WARNING_DISSOLVED], key("'%s'", dir).name.data));
-    assert_non_null(strstr(cache.store.eviction.warnings[WARNING_DISSOLVED], reason));
+    assert_non_null(strstr(cache.store.eviction.reports[0].text, key("'%s'", dir).name.data));
+    assert_non_null(strstr(cache.store.eviction.reports[0].text, reason));
+}
+
+static void expect_warning(const char *dir, const char *reason)
+{
+    expect_report(dir, reason);
     assert_true(entries_recently_dissolved(&cache.store) > 0);
 }
 
@@ -37,8 +42,10 @@ static void setting_restores_entries_below_never(void **state)
         DO(MKDIR, key("c/cache"), .options = KV_OPT_PARENTS);
         assert_int_equal(SETTING(key("c"), XATTR_EVICT, "never"), 0);
         assert_int_equal(SETTING(key("c/cache"), XATTR_EVICT, "entries"), 0);
-        unpack("c/cache/pkg", 0, FILES);
-        expect_whole_until_evicted("c/cache/pkg", FILES);
+        DO(MKDIR, key("c/cache/pkg/include"), .options = KV_OPT_PARENTS);
+        unpack("c/cache/pkg/lib", 0, FILES);
+        expect_whole_until_evicted("c/cache/pkg/lib", FILES);
+        assert_false(exists(key("c/cache/pkg")));
     }
 }
 
@@ -83,7 +90,7 @@ static void growing_cache_directory_is_logged_without_a_finding(void **state)
     FOR_EACH_POLICY(state)
     {
         install_packages(1, MINUTE_MS);
-        assert_non_null(strstr(cache.store.eviction.notice, "'c/0' was dissolved"));
+        expect_report("c/0", "keeps growing");
         assert_int_equal(entries_recently_dissolved(&cache.store), 0);
     }
 }
@@ -100,7 +107,7 @@ static void few_later_files_dissolve_no_entry(void **state)
             publish("c/env", count);
         for (unsigned number = 0; number < 8; number++) {
             advance_ms(HOUR_MS);
-            add_file("c/env/sub", number, 100);
+            add_file("c/env/sub", number, VALUE);
             assert_int_equal(survivors_beside_hot_file("c/env", count), count);
         }
         assert_true(is_entry("c/env"));
@@ -134,6 +141,49 @@ static void packages_that_are_unpacked_during_several_turnovers_stay_entries(voi
         add_file("c/a", 0, 1);
         for (unsigned i = 0; i < 8; i++)
             assert_true(is_entry(dirs[i]) && count_files(dirs[i], FILES) == FILES);
+    }
+}
+
+static void small_environment_stays_whole_however_often_it_grows(void **state)
+{
+    FOR_EACH_POLICY(state)
+    {
+        for (unsigned i = 0; i < 4 * FILES; i++, advance_ms(HOUR_MS))
+            unpack("c/env", i, i + 1);
+        assert_int_equal(survivors_beside_hot_file("c/env", 4 * FILES), 4 * FILES);
+    }
+}
+
+static void many_packages_that_are_unpacked_in_parallel_stay_entries(void **state)
+{
+    enum { COUNT = 20 };
+    FOR_EACH_POLICY(state)
+    {
+        char dir[16];
+        fill(CAPACITY);
+        for (unsigned i = 0; i < COUNT * FILES; i++, advance_ms(10)) {
+            snprintf(dir, sizeof dir, "c/%u", i % COUNT);
+            unpack(dir, i / COUNT, i / COUNT + 1);
+            fill(1);
+            assert_true(is_entry(dir));
+            assert_int_equal(count_files(dir, FILES), i / COUNT + 1);
+        }
+    }
+}
+
+static void restored_directories_of_sessions_keep_their_newest_files(void **state)
+{
+    enum { RESTORED = CAPACITY * 4 / 10 };
+    static const char *const dirs[] = {"c/a", "c/b"};
+    FOR_EACH_POLICY(state)
+    {
+        for (size_t i = 0; i < 2; i++)
+            unpack(dirs[i], 0, RESTORED);
+        advance_ms(2 * HOUR_MS);
+        for (unsigned number = 0; number < 2 * CAPACITY; number++, advance_ms(500)) {
+            add_file(dirs[number % 2], number, VALUE);
+            assert_true(number < 20 || exists(key("%s/late%u", dirs[number % 2], number - 20)));
+        }
     }
 }
 
@@ -195,7 +245,7 @@ static void small_locked_entries_dissolve_before_a_write_fails(void **state)
             DO(LOCK, key("%s/0", dir));
             unpack(dir, 1, FILES);
         }
-        assert_non_null(strstr(cache.store.eviction.warnings[WARNING_DISSOLVED], "nothing else"));
+        assert_non_null(strstr(cache.store.eviction.reports[0].text, "nothing else"));
         for (unsigned number = 0; number < 2 * CAPACITY / FILES; number++)
             assert_true(exists(key("c/%u/0", number)));
     }
@@ -233,6 +283,9 @@ int main(void)
         cmocka_unit_test(few_later_files_dissolve_no_entry),
         cmocka_unit_test(large_later_installation_becomes_part_of_the_entry),
         cmocka_unit_test(packages_that_are_unpacked_during_several_turnovers_stay_entries),
+        cmocka_unit_test(small_environment_stays_whole_however_often_it_grows),
+        cmocka_unit_test(many_packages_that_are_unpacked_in_parallel_stay_entries),
+        cmocka_unit_test(restored_directories_of_sessions_keep_their_newest_files),
         cmocka_unit_test(empty_directories_stay),
         cmocka_unit_test(lower_limit_dissolves_a_cache_instead_of_emptying_it),
         cmocka_unit_test(package_that_exceeds_the_cache_is_reported),
