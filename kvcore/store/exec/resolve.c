@@ -66,14 +66,21 @@ static bool only_observes(const struct exec *exec, const struct inode *inode)
     }
 }
 
+static bool is_dir_of_unit(const struct tree *tree, const struct inode *inode)
+{
+    const struct inode *unit;
+    enum evict_scope scope = inode_is_dir(inode) ? dir_policy_scope(tree, inode, &unit) : SCOPE_DEFAULT;
+    return scope == SCOPE_UNIT || scope == SCOPE_UNIT_MEMBER;
+}
+
 /* Returns whether LFU counts the request towards the inode's frequency. */
-static bool counts_for_lfu(const struct inode *inode, bool by_id, bool writes)
+static bool counts_for_lfu(const struct tree *tree, const struct inode *inode, bool by_id, bool writes)
 {
     if (by_id && writes)
         return false; /* a mount sends several requests for one write */
-    if (!dir_policy_is_marked_entry(inode))
+    if (!dir_policy_is_marked_entry(inode) && !is_dir_of_unit(tree, inode))
         return true;
-    /* An entry is as hot as its hottest file. The creation of each file would otherwise count as a use of it. */
+    /* An entry or a unit is as hot as its hottest file. The creation of each file would otherwise count as a use. */
     return !writes && !inode_dir_part(inode)->below.files;
 }
 
@@ -83,7 +90,7 @@ static void record_use(struct exec *exec, struct inode *inode, bool by_id)
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
     if (writes) /* if memory runs out here, the inode may be evicted just before the write */
         (void)buf_append(&exec->store->eviction.request_ids, &inode->id, sizeof inode->id);
-    if (evict->policy == EVICT_LFU && !counts_for_lfu(inode, by_id, writes))
+    if (evict->policy == EVICT_LFU && !counts_for_lfu(exec->tree, inode, by_id, writes))
         return;
     if (!only_observes(exec, inode))
         evict_record_access(evict, exec->tree, inode);
