@@ -28,10 +28,9 @@
  * volatile-ttl evicts the file that expires next, and emptied directories. noeviction removes only emptied directories
  * that were created implicitly. Both find these directories in tree->emptied.
  *
- * A directory with a limit (dir_limit.h) has a hand of its own, which walks only its subtree and evicts the idlest of
- * every EVICT_WINDOW candidates. A small, busy directory may be replaced many times within one of the store's ticks, so
- * this hand also ages each candidate that it passes. It moves only to evict, so a second cursor probes the directory
- * while that grows towards its limit. The first victims would otherwise be chosen before any cached read is visible.
+ * A directory with a limit (dir_limit.h) has a hand of its own, which walks only its subtree. It too evicts at a cutoff
+ * from its previous pass (evict_below.c). It moves only to evict, so a second cursor probes the directory while that
+ * grows towards its limit. The first victims would otherwise be chosen before any cached read is visible.
  */
 #ifndef KV_TREE_EVICT_H
 #define KV_TREE_EVICT_H
@@ -45,7 +44,12 @@ enum evict_policy {
     EVICT_TTL,
 };
 
-enum { EVICT_STEPS_PER_VICTIM = 16, EVICT_BLOCKED_MAX = 61, EVICT_WINDOW = 8 };
+enum { EVICT_STEPS_PER_VICTIM = 16, EVICT_BLOCKED_MAX = 61 };
+
+enum {
+    EVICT_HAND_SHARE = 8, /* one pass of a limit's hand evicts about an eighth of the candidates */
+    EVICT_HAND_RANKS = 32,
+};
 
 enum evict_priority {
     EVICT_NORMAL,
@@ -63,6 +67,7 @@ struct evict_owner {
     uint64_t memory_bytes_max;
     int64_t recent_ns; /* a file modified after this time may belong to a unit that is still being written */
     bool has_deferred; /* `probe` has changed priorities, so the passes so far do not show that there is no victim */
+    int64_t now_ns;
 };
 
 /* Statistics of one pass of the clock hand. */
@@ -86,17 +91,23 @@ struct evict_prober {
     int64_t due_bytes; /* the charges that it still has to pass; negative after a large file */
 };
 
+/* Below a limit, the highest rank is evicted first: the highest idleness, and among equals the earliest time. */
+struct evict_rank {
+    int64_t idleness; /* minus the current LRU tick, so that a rank stays valid when a tick ends */
+    int64_t time_ns;  /* of the birth, or under volatile-ttl of the expiry */
+};
+
 /* The clock hand of a directory with a limit. A zeroed hand is at the start. Its sizes are charges (file_counts.h). */
 struct evict_hand {
     struct evict_position position;
-    struct evict_name {
-        uint64_t dir_id, id;
-    } window[EVICT_WINDOW]; /* the candidates that have been passed since the last choice */
-    size_t window_len;
     struct evict_hand_pass {
         uint64_t candidate_bytes, secondary_bytes, protected_bytes;
-        bool has_allowed; /* some candidate was not exempt */
+        uint64_t ranked, sampled; /* the candidates for the next pass, and those of them in the sample */
+        bool has_allowed;         /* some candidate was not exempt */
     } current, last;
+    struct evict_rank ranks[EVICT_HAND_RANKS]; /* the highest of the current sample, in descending order */
+    struct evict_rank cutoff;                  /* minimum rank of a victim */
+    enum evict_policy policy;                  /* of `ranks` and `cutoff` */
     uint64_t blocked_id;       /* for the store: a large entry in which something is locked or in use, or 0 */
     bool has_passed;           /* a pass has ended, or evict_scan_below has run */
     unsigned fruitless_passes; /* since the last victim */

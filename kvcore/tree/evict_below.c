@@ -1,19 +1,31 @@
-/* The clock hand of a directory with a limit (evict.h). */
+/* The clock hand of a directory with a limit (evict.h).
+ *
+ * Each pass samples the ranks of the candidates, and the next pass evicts the highest eighth, wherever they are. A
+ * subdirectory that is in use therefore loses nothing while another one has idle files.
+ *
+ * A small, busy directory may be replaced many times within one of the store's ticks, so the hand also ages each
+ * candidate that it passes. The passes are thus its clock, and each must evict only a small share. That rules out the
+ * store's histogram, whose cutoff takes all files of one idleness, however many they are.
+ */
 #include "kvcore/tree/evict_internal.h"
 #include "kvcore/tree/file_counts.h"
 
 #include <sys/param.h>
 
 enum {
-    /* Passes before EVICT_LATE inodes, and then EVICT_LAST inodes, are considered. A search may start in the middle of
-     * a pass, and need one pass each to count, to probe and to evict. */
-    HAND_PASSES_BEFORE_LAST = 5,
-    HAND_PASSES_WITH_LATE = HAND_PASSES_BEFORE_LAST + 4,
-    HAND_PASSES_MAX = HAND_PASSES_WITH_LATE + 4,
+    /* A search has three stages: for EVICT_NORMAL, EVICT_LATE and EVICT_LAST inodes. A stage may start in the middle of
+     * a pass, and need one pass each to count, to probe and to evict. Two more passes then probe and evict without a
+     * cutoff, so that a write fails only if there is no victim at all. */
+    PASSES_WITH_CUTOFF = 4,
+    STAGE_PASSES = PASSES_WITH_CUTOFF + 2,
+    HAND_PASSES_MAX = 3 * STAGE_PASSES,
+    SAMPLES_MAX = EVICT_HAND_RANKS * EVICT_HAND_SHARE,
     /* The prober ages no file beyond this, and none under LFU. The store's hand would otherwise take the files of a
      * directory that often grows and shrinks before colder ones. */
     PROBER_IDLENESS_MAX = 2 * PROBE_AGE_MIN,
 };
+
+static const struct evict_rank HIGHEST_RANK = {INT64_MAX, INT64_MIN};
 
 static enum inode_class classify_name(const struct evict_search *search, const struct dentry *name)
 {
@@ -64,18 +76,81 @@ static const struct dentry *next_name(const struct inode *top, const struct dent
     return next;
 }
 
+static struct evict_rank rank_of(const struct lrulfu *lrulfu, const struct inode *inode)
+{
+    if (lrulfu->kind == LRULFU_NONE)
+        return is_empty_dir(inode) ? HIGHEST_RANK : (struct evict_rank){0, inode_expires_ns(inode)};
+    if (dir_policy_is_damaged(inode))
+        return HIGHEST_RANK;
+    int64_t idleness = lrulfu_idleness(lrulfu, inode);
+    bool is_capped = lrulfu->kind == LRULFU_LRU && idleness == LRULFU_AGE_MAX;
+    return (struct evict_rank){is_capped ? INT64_MAX : idleness - (int64_t)lrulfu->ticks, inode_btime_ns(inode)};
+}
+
+static bool is_lower(struct evict_rank rank, struct evict_rank other)
+{
+    return rank.idleness == other.idleness ? rank.time_ns > other.time_ns : rank.idleness < other.idleness;
+}
+
+/* Counts a candidate. The sample has up to SAMPLES_MAX evenly spaced ones, if they are as many as in the last pass. */
+static bool is_next_sampled(struct evict_hand *hand)
+{
+    uint64_t period = hand->last.ranked / SAMPLES_MAX + 1;
+    return hand->current.ranked++ >= hand->current.sampled * period;
+}
+
+static void add_sample(struct evict_hand *hand, struct evict_rank rank)
+{
+    uint64_t at = hand->current.sampled++;
+    if (at >= EVICT_HAND_RANKS && !is_lower(hand->ranks[EVICT_HAND_RANKS - 1], rank))
+        return;
+    for (at = MIN(at, EVICT_HAND_RANKS - 1); at > 0 && is_lower(hand->ranks[at - 1], rank); at--)
+        hand->ranks[at] = hand->ranks[at - 1];
+    hand->ranks[at] = rank;
+}
+
+/* A victim is sampled as the new file that will replace it. A pass that evicts all cold files would otherwise move the
+ * next cutoff into the hot ones. */
+static void sample_replacement(const struct evict_search *search, struct evict_hand *hand)
+{
+    const struct lrulfu *lrulfu = &search->evict->lrulfu;
+    int64_t idleness = lrulfu->kind == LRULFU_LFU ? LRULFU_MAX - LRULFU_INITIAL : 0;
+    if (lrulfu->kind != LRULFU_NONE && is_next_sampled(hand))
+        add_sample(hand, (struct evict_rank){idleness - (int64_t)lrulfu->ticks, search->owner->now_ns});
+}
+
+/* Returns the lowest idleness that is still close to this rank's: two thirds of its age, or the same LFU count. */
+static int64_t similar_idleness(const struct lrulfu *lrulfu, struct evict_rank rank)
+{
+    if (lrulfu->kind != LRULFU_LRU || rank.idleness == INT64_MAX)
+        return rank.idleness;
+    return rank.idleness - (rank.idleness + (int64_t)lrulfu->ticks) / 3;
+}
+
+/* The next pass evicts the highest sixteenth, and those of the next sixteenth that are about as idle. */
+static struct evict_rank choose_cutoff(const struct evict_hand *hand, const struct lrulfu *lrulfu)
+{
+    uint64_t sampled = hand->current.sampled;
+    if (sampled == 0)
+        return HIGHEST_RANK;
+    if (sampled < MIN(hand->current.ranked, EVICT_HAND_RANKS))
+        return HIGHEST_RANK; /* the directory has shrunk, so the period was too long */
+    size_t last = MIN(sampled / EVICT_HAND_SHARE, EVICT_HAND_RANKS - 1);
+    struct evict_rank least = {similar_idleness(lrulfu, hand->ranks[last / 2]), INT64_MAX};
+    return is_lower(hand->ranks[last], least) ? least : hand->ranks[last];
+}
+
 /* A whole pass in which every candidate was exempt need not be repeated. */
-static void end_hand_pass(struct evict_hand *hand)
+static void end_hand_pass(struct evict_hand *hand, const struct lrulfu *lrulfu)
 {
     bool was_eligible = is_eligible(hand, CLASS_SECONDARY);
+    hand->cutoff = choose_cutoff(hand, lrulfu);
     hand->last = hand->current;
     hand->current = (struct evict_hand_pass){0};
     hand->has_passed = true;
     bool is_futile = !hand->last.has_allowed && was_eligible == is_eligible(hand, CLASS_SECONDARY);
     if (++hand->fruitless_passes > 1 && is_futile)
-        hand->fruitless_passes = hand->fruitless_passes <= HAND_PASSES_BEFORE_LAST ? HAND_PASSES_BEFORE_LAST
-                                 : hand->fruitless_passes <= HAND_PASSES_WITH_LATE ? HAND_PASSES_WITH_LATE
-                                                                                   : HAND_PASSES_MAX;
+        hand->fruitless_passes = roundup(hand->fruitless_passes, STAGE_PASSES);
 }
 
 static bool is_probe_due_below(struct lrulfu *lrulfu, unsigned idleness)
@@ -83,18 +158,25 @@ static bool is_probe_due_below(struct lrulfu *lrulfu, unsigned idleness)
     return lrulfu->kind == LRULFU_LRU ? idleness >= PROBE_AGE_MIN : lrulfu_one_in(lrulfu, LFU_PROBE_PERIOD);
 }
 
+/* Under LRU, a directory with few cold files evicts them so early that the usual probe would come too late. */
+static bool has_early_cutoff(const struct evict_hand *hand, const struct lrulfu *lrulfu)
+{
+    return lrulfu->kind == LRULFU_LRU && hand->cutoff.idleness <= 2 * PROBE_AGE_MIN - (int64_t)lrulfu->ticks;
+}
+
 /* Ages a candidate, and probes it if it is nearing eviction. An access reaches a unit's counter only through members
  * that have aged too. Under LRU one tick suffices for that, so an idle unit is not walked again once it has been
  * probed. Its idleness does not show that, because the store's ticks age it too. Returns the number of members
  * visited. */
-static uint64_t age_candidate(const struct evict_search *search, const struct dentry *top_name)
+static uint64_t age_candidate(const struct evict_search *search, const struct evict_hand *hand,
+                              const struct dentry *top_name)
 {
     struct lrulfu *lrulfu = &search->evict->lrulfu;
     struct inode *top = dentry_inode(top_name);
     unsigned idleness = lrulfu_idleness(lrulfu, top);
     bool is_lru = lrulfu->kind == LRULFU_LRU;
-    bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_WINDOW);
-    bool probes = is_probe_due_below(lrulfu, idleness);
+    bool ages = is_lru || lrulfu_one_in(lrulfu, DECAY_TURNOVERS * EVICT_STEPS_PER_VICTIM);
+    bool probes = is_probe_due_below(lrulfu, has_early_cutoff(hand, lrulfu) ? idleness + 1 : idleness);
     bool walks =
         inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN || !inode_dir_part(top)->is_probed : ages || probes);
     uint64_t visited = 0;
@@ -107,61 +189,6 @@ static uint64_t age_candidate(const struct evict_search *search, const struct de
     if (is_lru && walks && probes)
         inode_dir_part(top)->is_probed = true;
     return visited - 1;
-}
-
-static bool is_in_window(const struct evict_hand *hand, const struct dentry *name)
-{
-    for (size_t i = 0; i < hand->window_len; i++)
-        if (hand->window[i].id == dentry_inode(name)->id && hand->window[i].dir_id == name->dir->id)
-            return true;
-    return false;
-}
-
-/* Returns the name of a candidate in the window, or NULL if it has since been removed or renamed. */
-static const struct dentry *find_name(const struct tree *tree, const struct inode *top, struct evict_name wanted)
-{
-    const struct inode *inode = tree_find(tree, wanted.id);
-    const struct dentry *name = inode ? inode_first_dentry(inode) : NULL;
-    while (name && name->dir->id != wanted.dir_id)
-        name = inode_next_dentry(name);
-    return name && inode_is_within(name->dir, top) ? name : NULL;
-}
-
-/* The candidate with the highest rank is evicted first. */
-static int64_t rank_of(const struct evict *evict, const struct inode *inode)
-{
-    if (evict->lrulfu.kind != LRULFU_NONE)
-        return dir_policy_is_damaged(inode) ? INT64_MAX : lrulfu_idleness(&evict->lrulfu, inode);
-    return is_empty_dir(inode) ? INT64_MAX : ~inode_expires_ns(inode);
-}
-
-/* Empties the window, and returns its best candidate that can be evicted now, or NULL. */
-static const struct dentry *choose_in_window(const struct evict_search *search, const struct inode *top,
-                                             struct evict_hand *hand)
-{
-    const struct dentry *names[EVICT_WINDOW];
-    size_t count = 0;
-    for (size_t i = 0; i < hand->window_len; i++)
-        count += (names[count] = find_name(search->tree, top, hand->window[i])) != NULL;
-    hand->window_len = 0;
-    for (int64_t least = INT64_MIN; count > 0;) {
-        size_t best = 0;
-        for (size_t i = 1; i < count; i++)
-            if (rank_of(search->evict, dentry_inode(names[i])) > rank_of(search->evict, dentry_inode(names[best])))
-                best = i;
-        const struct dentry *name = names[best];
-        if (rank_of(search->evict, dentry_inode(name)) < least)
-            break;
-        enum victim_check check = is_eligible(hand, classify_name(search, name))
-                                      ? evict_check_victim(search, dentry_inode(name))
-                                      : CHECK_BLOCKED;
-        if (check == CHECK_READY)
-            return name;
-        if (check == CHECK_PROBED) /* a hotter candidate must not be evicted in its place */
-            least = rank_of(search->evict, dentry_inode(name));
-        names[best] = names[--count];
-    }
-    return NULL;
 }
 
 /* Counts the name, and returns whether it is a candidate that may be evicted now. */
@@ -182,29 +209,52 @@ static bool count_name(const struct evict_search *search, struct evict_hand *han
     return is_allowed_now;
 }
 
-/* Visits the name at *at, and advances *at. A unit is visited as a whole. Returns whether the window is complete. */
-static bool step_hand(const struct evict_search *search, const struct inode *top, struct evict_hand *hand,
-                      const struct dentry **at, uint64_t *steps)
+static bool is_due(const struct evict_hand *hand, const struct lrulfu *lrulfu, const struct inode *inode)
+{
+    return hand->fruitless_passes % STAGE_PASSES >= PASSES_WITH_CUTOFF ||
+           !is_lower(rank_of(lrulfu, inode), hand->cutoff);
+}
+
+/* Returns whether the candidate is the victim. Adds the members that it has visited to *cost. */
+static bool visit_candidate(const struct evict_search *search, struct evict_hand *hand, const struct dentry *name,
+                            uint64_t *cost)
+{
+    const struct lrulfu *lrulfu = &search->evict->lrulfu;
+    struct inode *inode = dentry_inode(name);
+    bool is_blocked = false;
+    if (is_due(hand, lrulfu, inode)) {
+        enum victim_check check = evict_check_victim(search, inode);
+        if (check == CHECK_READY) {
+            sample_replacement(search, hand);
+            return true;
+        }
+        is_blocked = check == CHECK_BLOCKED;
+    }
+    if (lrulfu->kind != LRULFU_NONE)
+        *cost += age_candidate(search, hand, name);
+    if (!is_blocked && is_next_sampled(hand)) /* blocked units would keep the cutoff above all possible victims */
+        add_sample(hand, rank_of(lrulfu, inode));
+    return false;
+}
+
+/* Visits the name at *at, and advances *at. A unit is visited as a whole. Returns the name if it is the victim. */
+static const struct dentry *step_hand(const struct evict_search *search, const struct inode *top,
+                                      struct evict_hand *hand, const struct dentry **at, uint64_t *steps)
 {
     const struct dentry *name = *at;
     enum inode_class kind = classify_name(search, name);
     uint64_t cost = 1;
     bool is_candidate = count_name(search, hand, name, kind) && search->evicts;
-    bool is_complete = is_candidate && is_in_window(hand, name); /* there are too few candidates to fill it */
-    if (is_candidate && !is_complete) {
-        cost += search->evict->lrulfu.kind == LRULFU_NONE ? 0 : age_candidate(search, name);
-        hand->window[hand->window_len++] = (struct evict_name){name->dir->id, dentry_inode(name)->id};
-        is_complete = hand->window_len == EVICT_WINDOW;
-    }
+    bool is_victim = is_candidate && visit_candidate(search, hand, name, &cost);
     if (kind == CLASS_CANDIDATE && search->evicts && search->evict->lrulfu.kind != LRULFU_NONE)
         evict_probe_if_entry(search, dentry_inode(name));
     const struct dentry *next = next_name(top, name, kind != CLASS_CANDIDATE);
     if (!next)
-        end_hand_pass(hand);
+        end_hand_pass(hand, &search->evict->lrulfu);
     *at = next ? next : dir_next(inode_dir(top), NULL);
     *steps -= cost < *steps ? cost : *steps;
     hand->fruitless_steps += cost;
-    return is_complete;
+    return is_victim ? name : NULL;
 }
 
 const struct dentry *evict_next_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner,
@@ -214,11 +264,15 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
     const struct dentry *at = resume_at(tree, top, &hand->position), *victim = NULL;
     if (!at)
         return NULL;
+    if (hand->policy != evict->policy) {
+        hand->policy = evict->policy;
+        hand->cutoff = HIGHEST_RANK;
+        hand->current.ranked = hand->current.sampled = 0;
+    }
     while (!victim && *steps > 0 && hand->fruitless_passes < HAND_PASSES_MAX) {
-        search.is_last_resort = hand->fruitless_passes >= HAND_PASSES_BEFORE_LAST;
-        search.keeps_last = hand->fruitless_passes < HAND_PASSES_WITH_LATE;
-        if (step_hand(&search, top, hand, &at, steps))
-            victim = choose_in_window(&search, top, hand);
+        search.is_last_resort = hand->fruitless_passes >= STAGE_PASSES;
+        search.keeps_last = hand->fruitless_passes < 2 * STAGE_PASSES;
+        victim = step_hand(&search, top, hand, &at, steps);
         if (owner->has_deferred && !search.is_last_resort)
             hand->fruitless_passes = 0;
         owner->has_deferred = false;
@@ -239,7 +293,7 @@ void evict_probe_below(struct evict *evict, const struct tree *tree, struct evic
     const struct dentry *at = resume_at(tree, top, &prober->position);
     struct lrulfu *lrulfu = &evict->lrulfu;
     int64_t pass_bytes = (int64_t)file_counts_bytes(tree, top);
-    prober->due_bytes = MIN(MAX(prober->due_bytes, -pass_bytes) + (int64_t)grown_bytes * EVICT_WINDOW, pass_bytes);
+    prober->due_bytes = MIN(MAX(prober->due_bytes, -pass_bytes) + (int64_t)grown_bytes * EVICT_HAND_SHARE, pass_bytes);
     for (; at && steps > 0 && prober->due_bytes > 0; steps--) {
         struct inode *inode = dentry_inode(at);
         enum inode_class kind = classify_name(&search, at);
@@ -268,6 +322,7 @@ void evict_scan_below(struct evict *evict, const struct tree *tree, struct evict
     const struct dentry *at = dir_next(inode_dir(top), NULL);
     while (at && steps > 0 && !scan.has_passed)
         step_hand(&search, top, &scan, &at, &steps);
+    scan.last.ranked = hand->last.ranked; /* a scan ranks nothing */
     if (scan.has_passed || !at)
         hand->last = scan.last;
     hand->has_passed = true;

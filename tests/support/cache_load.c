@@ -30,9 +30,15 @@ static const uint64_t ROOMY_BYTES = 1ull << 40;
 static const int64_t SECOND_NS = 1000000000;
 
 const char *const cache_load_names[LOAD_KINDS] = {
-    [LOAD_FLAT] = "flat",   [LOAD_PROJECTS] = "projects", [LOAD_HOT_DIR] = "hot-directory",
-    [LOAD_UNITS] = "units", [LOAD_PACKAGES] = "packages", [LOAD_CCACHE] = "ccache",
-    [LOAD_GO] = "go",       [LOAD_SESSIONS] = "sessions",
+    [LOAD_FLAT] = "flat",
+    [LOAD_PROJECTS] = "projects",
+    [LOAD_HOT_DIR] = "hot-directory",
+    [LOAD_MOSTLY_HOT] = "mostly-hot",
+    [LOAD_UNITS] = "units",
+    [LOAD_PACKAGES] = "packages",
+    [LOAD_CCACHE] = "ccache",
+    [LOAD_GO] = "go",
+    [LOAD_SESSIONS] = "sessions",
 };
 
 static struct {
@@ -130,6 +136,14 @@ static unsigned random_rank(unsigned count)
     return (unsigned)pow(1 + uniform * (pow(count + 1, 0.2) - 1), 5) - 1;
 }
 
+static void choose_hot_or_new(unsigned hot_files, unsigned new_period, char path[PATH_BYTES])
+{
+    if (run.reads % new_period)
+        snprintf(path, PATH_BYTES, "ci/cache/00/%u", (run.reads - run.reads / new_period) % hot_files);
+    else
+        snprintf(path, PATH_BYTES, "ci/cache/01/%u", run.reads);
+}
+
 static void choose_file(unsigned rank, char path[PATH_BYTES])
 {
     unsigned files = run.load->files, hash = rank * 2654435761u >> 24;
@@ -138,10 +152,10 @@ static void choose_file(unsigned rank, char path[PATH_BYTES])
         snprintf(path, PATH_BYTES, "ci/cache/%02x/%u", rank * PROJECTS / (ITEMS_PER_FILE * files), rank);
         break;
     case LOAD_HOT_DIR:
-        if (run.reads % 3)
-            snprintf(path, PATH_BYTES, "ci/cache/00/%u", (run.reads - run.reads / 3) % (files / 3));
-        else
-            snprintf(path, PATH_BYTES, "ci/cache/01/%u", run.reads);
+        choose_hot_or_new(files / 3, 3, path);
+        break;
+    case LOAD_MOSTLY_HOT:
+        choose_hot_or_new(files * 4 / 5, 16, path);
         break;
     case LOAD_CCACHE:
         snprintf(path, PATH_BYTES, "ci/cache/%x/%x/%u", hash / 16, hash % 16, rank);
@@ -193,8 +207,8 @@ static bool use_next_item(void)
 
 static void create_directories(void)
 {
-    static const unsigned counts[LOAD_KINDS] = {
-        [LOAD_FLAT] = 1, [LOAD_PROJECTS] = PROJECTS, [LOAD_HOT_DIR] = 2, [LOAD_UNITS] = 2, [LOAD_GO] = 256};
+    static const unsigned counts[LOAD_KINDS] = {[LOAD_FLAT] = 1,       [LOAD_PROJECTS] = PROJECTS, [LOAD_HOT_DIR] = 2,
+                                                [LOAD_MOSTLY_HOT] = 2, [LOAD_UNITS] = 2,           [LOAD_GO] = 256};
     char path[PATH_BYTES];
     for (unsigned i = 0; i < counts[run.load->kind]; i++) {
         snprintf(path, sizeof path, "ci/cache/%02x/", i);

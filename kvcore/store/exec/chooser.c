@@ -157,9 +157,9 @@ void chooser_probe_spared(const struct chooser *chooser, const struct inode *vic
 
 struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
 {
-    int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
+    int64_t now_ns = clock_real_ns(store->options.clock), recent_ns = now_ns - RECENT_MS * 1000000ll;
     struct chooser chooser = {
-        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, false},
+        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, false, now_ns},
         .store = store,
         .need = need,
         .limit = limit};

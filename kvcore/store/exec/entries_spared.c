@@ -155,9 +155,7 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
     const struct recent_dir *used[] = {store->eviction.used_entries, store->eviction.probed_entries};
     const struct evict_recent *recent = limit ? &limit->recent : &store->eviction.recent;
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
-    ret_spared->born_ns = store->evict.policy != EVICT_LFU && !(limit && entries_are_used(store))
-                              ? INT64_MAX
-                              : recent_start_ns(recent, capacity);
+    ret_spared->born_ns = store->evict.policy == EVICT_LFU ? recent_start_ns(recent, capacity) : INT64_MAX;
     ret_spared->dir_count = 0;
     if (!entries_are_used(store) || !(filling->id || used[0]->id || used[1]->id))
         return;

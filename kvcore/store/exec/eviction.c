@@ -331,12 +331,15 @@ static int free_below(struct store *store, const struct memory_need *need, struc
     liveness_report(LIVENESS_ITEM_BYTES + eviction->request_ids.len);
     uint64_t goal = evicts && before > max ? before - need->bytes : room - reserved;
     /* As in the store, a small write does not wait for a long search, and later writes continue that. */
-    bool may_exceed = evicts && need->bytes <= max / SMALL_SHARE && before + reserved <= room + max / SMALL_SHARE &&
-                      (limit->hand.last.candidate_bytes || limit->hand.current.candidate_bytes);
+    bool may_exceed = evicts && need->bytes <= max / SMALL_SHARE && before + reserved <= room + max / SMALL_SHARE;
     uint64_t unlimited = UINT64_MAX;
     int rc = is_too_large(&chooser) ? -EFBIG
                                     : search_below(&chooser, goal, need->slice_steps || may_exceed ? steps : &unlimited,
                                                    RETRY_STEPS_PER_MS);
+    if (!limit->hand.last.candidate_bytes && !limit->hand.current.candidate_bytes)
+        may_exceed = false; /* there may be no victim at all */
+    if (rc == -EINPROGRESS && !may_exceed && !need->slice_steps)
+        rc = search_below(&chooser, goal, &unlimited, RETRY_STEPS_PER_MS);
     if (rc == -EINPROGRESS && may_exceed) {
         rc = 0;
     } else if (rc == 0 && evicts) {

@@ -60,7 +60,7 @@ static void prepare_limits(struct store *store)
         struct chooser chooser = chooser_of(store, NULL, limit);
         uint64_t steps = SCAN_STEPS_MAX + MIN(grown_bytes / GROWN_BYTES_PER_STEP, GROWTH_STEPS_MAX);
         evict_probe_below(&store->evict, tree, &chooser.owner, tree_find(tree, limit->id), &limit->prober, grown_bytes,
-                          steps / (charged->len / sizeof *id) + EVICT_WINDOW);
+                          steps / (charged->len / sizeof *id) + EVICT_HAND_SHARE);
     }
     charged->len = 0;
 }
