@@ -18,10 +18,10 @@ def has_mount_option(runner: Runner, option: str) -> bool:
     return option in text.replace(",", " ").split()
 
 
-def mount_as_user(runner: Runner, name: str, *arguments: str, prefix: Sequence[str] = ()) -> Subject:
+def mount_as_user(runner: Runner, name: str, *arguments: str, prefix: Sequence[str] = (), kvfs: str = KVFS) -> Subject:
     """Mounts kvfs as the ordinary user, who owns all its files. Only jobs in Runner.as_user() can access the mount."""
     return runner.mount(name, *prefix, "setpriv", f"--reuid={UID}", f"--regid={GID}", "--clear-groups", "env", "-C", "/",
-                        f"HOME={runner.home}", runner.user_program(KVFS), "-f", "-o", f"uid={UID},gid={GID}", *arguments,
+                        f"HOME={runner.home}", runner.user_program(kvfs), "-f", "-o", f"uid={UID},gid={GID}", *arguments,
                         by_user=True)
 
 

@@ -149,7 +149,10 @@ class Runner:
 
     def user_program(self, program: str) -> str:
         """Returns a copy of the program, because the ordinary user may have no access to the checkout."""
-        copy = os.path.join(self.temp, os.path.basename(program))
+        directory = os.path.join(self.temp, os.path.dirname(os.path.abspath(program)).replace("/", "_"))
+        copy = os.path.join(directory, os.path.basename(program))
+        os.makedirs(directory, exist_ok=True)
+        os.chmod(directory, 0o755)
         if not os.path.exists(copy):
             shutil.copyfile(program, copy)
         os.chmod(copy, 0o755)
@@ -198,8 +201,8 @@ class Runner:
         self.processes.remove(process)
         end(process)
 
-    def kvcored(self, *options):
-        process = self.start(os.path.join(BIN, "kvcored"), "--listen", "127.0.0.1:0", *options)
+    def kvcored(self, *options, programs=BIN):
+        process = self.start(os.path.join(programs, "kvcored"), "--listen", "127.0.0.1:0", *options)
         return process.stdout.readline().split()[-1], process
 
     def peer(self, *options):

@@ -28,6 +28,7 @@ OVERHEAD_BYTES = 60  # assumed for each key, to estimate a store's capacity
 KEYS_PER_CAPACITY, FILL_PER_CAPACITY = 10, 1.25
 TTL_S = 3600
 MEMORY_ROW_KEYS = 500_000
+OTHER_BUILD_BAR = 0.95
 
 
 class Shape(NamedTuple):
@@ -93,8 +94,8 @@ class Server(NamedTuple):
         raise SystemExit(f"bench: {self.name} closed the connection")
 
 
-def start_kvcored(runner: Runner, *options: str) -> Server:
-    address, process = runner.kvcored(*options)
+def start_kvcored(runner: Runner, *options: str, programs: str = harness.BIN) -> Server:
+    address, process = runner.kvcored(*options, programs=programs)
     return Server("kvcored", "resp", durable.host_port(address)[1], process)
 
 
@@ -207,16 +208,27 @@ def compare_with_log(runner: Runner, options: Namespace, report: Report) -> None
     comparison.show()
 
 
+def add_mount(runner: Runner, server: Server, programs: str = harness.BIN) -> Server:
+    mount = mount_as_user(runner, f"shape-{server.process.pid}", f"kv://127.0.0.1:{server.port}",
+                          kvfs=os.path.join(programs, "kvfs"))
+    runner.as_user(lambda: os.setxattr(mount.path, "user.kv.default-ttl", b"%d" % TTL_S))
+    return server._replace(name="kvfs + kvcored", mount=mount)
+
+
+def can_mount() -> bool:
+    if os.geteuid() == 0 and os.path.exists("/dev/fuse"):
+        return True
+    print("Skipping the loads through a mount, which need root and /dev/fuse")
+    return False
+
+
 def compare_mount(runner: Runner, options: Namespace, report: Report) -> None:
-    if os.geteuid() != 0 or not os.path.exists("/dev/fuse"):
-        print("Skipping the loads through a mount, which need root and /dev/fuse")
+    if not can_mount():
         return
     comparison = Comparison(runner, report, "smaller, through a mount", MOUNT_READS * options.scale, MOUNT_MEMORY_MIB, 1)
-    for number, shape in enumerate(TARGETS):
+    for shape in TARGETS:
         ours, theirs = comparison.start_both()
-        mount = mount_as_user(runner, f"shape-{number}", f"kv://127.0.0.1:{ours.port}")
-        runner.as_user(lambda: os.setxattr(mount.path, "user.kv.default-ttl", b"%d" % TTL_S))
-        comparison.add(shape, [ours._replace(name="kvfs + kvcored", mount=mount), theirs])
+        comparison.add(shape, [add_mount(runner, ours), theirs])
     comparison.show()
 
 
@@ -233,7 +245,42 @@ def compare_key_memory(runner: Runner, options: Namespace, report: Report) -> No
     report.table(f"{keys:,} keys of 17 bytes in one directory, with values of 64 bytes", first)
 
 
+def start_build(comparison: Comparison, programs: str, log_dir: str) -> Server:
+    runner, title, size = comparison.runner, comparison.title, comparison.memory_bytes
+    options = eviction_options(10 * size if title == "in a limit" else size)
+    if title == "with the log":
+        options += ["--dir", log_dir, "--save", "", "--durability", "written"]
+    server = start_kvcored(runner, *options, programs=programs)
+    if title == "in a limit":
+        for command in ["mkdir"], ["policy", "--limit", str(size)]:
+            runner.run(os.path.join(programs, "kv"), "-s", f"kv://127.0.0.1:{server.port}", *command, "u")
+    return add_mount(runner, server, programs) if title == "through a mount" else server
+
+
+def compare_builds(runner: Runner, options: Namespace, report: Report) -> None:
+    """The peer is the build in options.against."""
+    reads, scale = READS * options.scale, options.scale
+    for title, *sizes in (("no persistence", reads, scaled_memory_mib(scale)),
+                          ("in a limit", reads, scaled_memory_mib(scale)),
+                          ("with the log", reads * LOG_SCALE, scaled_memory_mib(scale * LOG_SCALE)),
+                          ("through a mount", MOUNT_READS * scale, MOUNT_MEMORY_MIB, 1)):
+        if not re.search(options.rows, title) or (title == "through a mount" and not can_mount()):
+            continue
+        comparison = Comparison(runner, report, title, *sizes)
+        for shape in options.shape or TARGETS:
+            if title == "in a limit" and not shape.is_path:
+                continue  # its keys are in the root, which cannot have a limit
+            with contextlib.closing(durable.Disk()) as disk:
+                ours = start_build(comparison, harness.BIN, disk.workdir("ours"))
+                theirs = start_build(comparison, options.against, disk.workdir("theirs"))
+                comparison.add(shape, [ours, theirs._replace(name=options.against)], [OTHER_BUILD_BAR] * len(METRICS))
+        comparison.show()
+
+
 def run(runner: Runner, options: Namespace, report: Report) -> None:
+    if options.against:
+        compare_builds(runner, options, report)
+        return
     if options.shape:
         compare_in_memory(runner, options, report)
         return
