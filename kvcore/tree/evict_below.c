@@ -27,12 +27,25 @@ enum {
 
 static const struct evict_rank HIGHEST_RANK = {INT64_MAX, INT64_MIN};
 
-static enum inode_class classify_name(const struct evict_search *search, const struct dentry *name)
+/* The settings give all files of a directory the same scope, and reading them is a large part of a step. */
+static enum evict_scope scope_by_settings(struct evict_search *search, const struct dentry *name)
 {
-    const struct inode *inode = dentry_inode(name), *unit;
+    const struct inode *unit;
+    if (inode_is_dir(dentry_inode(name)))
+        return dir_policy_name_scope(search->tree, name, &unit);
+    if (search->scope_dir != name->dir) {
+        search->scope_dir = name->dir;
+        search->file_scope = dir_policy_name_scope(search->tree, name, &unit);
+    }
+    return search->file_scope;
+}
+
+static enum inode_class classify_name(struct evict_search *search, const struct dentry *name)
+{
+    const struct inode *inode = dentry_inode(name);
     if (inode_is_dir(inode) && dir_policy_has_setting(inode))
         return CLASS_OTHER;
-    enum evict_scope scope = dir_policy_name_scope(search->tree, name, &unit);
+    enum evict_scope scope = scope_by_settings(search, name);
     if (scope == SCOPE_DEFAULT)
         scope = evict_scope_by_entry(search->evict, search->tree, name);
     if (search->evict->policy == EVICT_NONE && !(is_empty_dir(inode) && dir_policy_flags(inode) & DIR_EMPTIED))
@@ -238,8 +251,8 @@ static bool visit_candidate(const struct evict_search *search, struct evict_hand
 }
 
 /* Visits the name at *at, and advances *at. A unit is visited as a whole. Returns the name if it is the victim. */
-static const struct dentry *step_hand(const struct evict_search *search, const struct inode *top,
-                                      struct evict_hand *hand, const struct dentry **at, uint64_t *steps)
+static const struct dentry *step_hand(struct evict_search *search, const struct inode *top, struct evict_hand *hand,
+                                      const struct dentry **at, uint64_t *steps)
 {
     const struct dentry *name = *at;
     enum inode_class kind = classify_name(search, name);
@@ -289,7 +302,7 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
 void evict_probe_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
                        struct evict_prober *prober, uint64_t grown_bytes, uint64_t steps)
 {
-    const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
+    struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
     const struct dentry *at = resume_at(tree, top, &prober->position);
     struct lrulfu *lrulfu = &evict->lrulfu;
     int64_t pass_bytes = (int64_t)file_counts_bytes(tree, top);
@@ -317,7 +330,7 @@ void evict_probe_below(struct evict *evict, const struct tree *tree, struct evic
 void evict_scan_below(struct evict *evict, const struct tree *tree, struct evict_owner *owner, const struct inode *top,
                       struct evict_hand *hand, uint64_t steps)
 {
-    const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
+    struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
     struct evict_hand scan = {0};
     const struct dentry *at = dir_next(inode_dir(top), NULL);
     while (at && steps > 0 && !scan.has_passed)

@@ -29,8 +29,10 @@ struct evict_search {
     const struct tree *tree;
     struct evict_owner *owner;
     bool evicts;
-    bool is_last_resort; /* EVICT_LATE inodes may be evicted, */
-    bool keeps_last;     /* and EVICT_LAST inodes too, unless this is set */
+    bool is_last_resort;           /* EVICT_LATE inodes may be evicted, */
+    bool keeps_last;               /* and EVICT_LAST inodes too, unless this is set */
+    const struct inode *scope_dir; /* below a limit: the directory whose files have `file_scope`, or NULL */
+    enum evict_scope file_scope;
 };
 
 static inline bool is_empty_dir(const struct inode *inode)
