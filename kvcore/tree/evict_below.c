@@ -280,7 +280,8 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
     if (hand->policy != evict->policy) {
         hand->policy = evict->policy;
         hand->cutoff = HIGHEST_RANK;
-        hand->current.ranked = hand->current.sampled = 0;
+        hand->current = (struct evict_hand_pass){0};
+        at = dir_next(inode_dir(top), NULL); /* the rest of a pass may have only hot files */
     }
     while (!victim && *steps > 0 && hand->fruitless_passes < HAND_PASSES_MAX) {
         search.is_last_resort = hand->fruitless_passes >= STAGE_PASSES;

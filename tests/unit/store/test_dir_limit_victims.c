@@ -111,20 +111,22 @@ static void volatile_ttl_keeps_the_directory_that_expires_last(void **state)
     assert_int_equal(count_files("a/late", 0, HOT), HOT);
 }
 
+/* Each run changes the policy at another position of the hand. */
 static void new_policy_does_not_use_the_old_cutoff(void **state)
 {
-    (void)state;
-    open_limited(EVICT_LRU);
-    put_files("a/hot", 0, HOT);
-    write_beside_hot_files(0, FITS);
-    evict_set_policy(&cache.store.evict, EVICT_TTL);
-    for (unsigned i = 0; i < FITS; i++) {
-        RUN(EXPIRE, key("a/hot/%u", i), .ttl_ms = 2000000);
-        RUN(EXPIRE, key("a/cold/%u", i), .ttl_ms = 1000000 + i);
+    for (unsigned written = FITS; written < FITS + FITS / 8; written += 5, close_limited(state)) {
+        open_limited(EVICT_LRU);
+        put_files("a/hot", 0, HOT);
+        write_beside_hot_files(0, written);
+        evict_set_policy(&cache.store.evict, EVICT_TTL);
+        for (unsigned i = 0; i < written; i++) {
+            RUN(EXPIRE, key("a/hot/%u", i), .ttl_ms = 2000000);
+            RUN(EXPIRE, key("a/cold/%u", i), .ttl_ms = 1000000 + i);
+        }
+        put_files("a/new", 0, FITS / 10);
+        assert_int_equal(count_files("a/hot", 0, HOT), HOT);
+        assert_int_equal(count_files("a/cold", written - HOT, written), HOT);
     }
-    put_files("a/new", 0, FITS / 10);
-    assert_int_equal(count_files("a/hot", 0, HOT), HOT);
-    assert_int_equal(count_files("a/cold", FITS - HOT, FITS), HOT);
 }
 
 /* The session cannot yield, like that of an embedded mount. */
@@ -155,7 +157,7 @@ int main(void)
         cmocka_unit_test(write_succeeds_if_all_files_are_in_use),
         LIMIT_TEST(write_finds_the_only_victim_among_colder_locked_units),
         LIMIT_TEST(volatile_ttl_keeps_the_directory_that_expires_last),
-        LIMIT_TEST(new_policy_does_not_use_the_old_cutoff),
+        cmocka_unit_test(new_policy_does_not_use_the_old_cutoff),
         LIMIT_TEST(small_writes_share_the_first_pass),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
