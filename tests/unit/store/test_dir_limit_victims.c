@@ -33,16 +33,19 @@ static void hit_ratio_of_cached_reads_is_close_to_that_of_maxmemory(void **state
         expect_hit_ratio_of_maxmemory(kind, true);
 }
 
+/* Reads each file many times, because an LFU counter of a few reads can decay to that of a new file. */
 static void read_files(const char *dir, unsigned count)
 {
-    for (unsigned i = 0; i < count; i++)
-        DO(GET, key("%s/%u", dir, i));
+    enum { READS = 20 };
+    for (unsigned i = 0; i < count * READS; i++)
+        DO(GET, key("%s/%u", dir, i / READS));
 }
 
 static void write_beside_hot_files(unsigned from, unsigned to)
 {
     for (unsigned i = from; i < to; i++, advance_ms(1)) {
-        read_files("a/hot", HOT);
+        if (i % (FITS / 10) == 0) /* more reads would end so many ticks that all cold files had the maximum age */
+            read_files("a/hot", HOT);
         put_files("a/cold", i, i + 1);
     }
 }
