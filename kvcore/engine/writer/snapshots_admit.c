@@ -83,15 +83,23 @@ void snapshots_reserve_space(struct snapshots *snapshots)
 
 /* --- throttling --- */
 
+static bool exceeds_all_allowances(const struct store *store)
+{
+    return store->state.tree->mem.used > allowance_tree_peak_bytes(store->options.memory_bytes_max, store_limit(store));
+}
+
 /* Waits until the snapshot's writer thread has reduced the overhead enough, and aborts the snapshot if that takes
- * longer than `timeout_ms`. Returns immediately if the thread is idle, because only the loop can give it more work. */
+ * longer than `timeout_ms`. Returns immediately if the thread is idle, because only the loop can give it more work.
+ * Many large writes in each loop iteration can thus outpace the thread. The snapshot is then aborted once no other
+ * allowance has room left. */
 static void wait_for_writer(struct snapshots *snapshots, int timeout_ms)
 {
     uint64_t max = snapshots_overhead_max(snapshots->store);
     for (int waited_ms = 0; snapshots->walk >= 0 && snapshot_overhead_bytes(snapshots->current) > max; waited_ms++) {
-        if (!atomic_load(&snapshots->busy))
+        bool is_idle = !atomic_load(&snapshots->busy);
+        if (is_idle && !exceeds_all_allowances(snapshots->store))
             return;
-        if (waited_ms == timeout_ms) {
+        if (is_idle || waited_ms == timeout_ms) {
             log_warning("the disk is too slow for a snapshot at this write rate: %llu MiB are waiting to be written. "
                         "The snapshot is aborted, and will be retried later",
                         (unsigned long long)snapshot_overhead_bytes(snapshots->current) >> 20);

@@ -35,6 +35,8 @@ uint64_t allowance_unlinked_bytes(uint64_t max, uint64_t limit)
     return MAX(allowance_excess_bytes(max, limit), UNLINKED_BYTES_MIN);
 }
 
+uint64_t allowance_unlinked_grace_bytes(uint64_t max) { return MAX(max / 32, UNLINKED_BYTES_MIN); }
+
 /* Beyond this allowance, a write fails although a client has just removed enough files. So a small store on a large
  * machine gets more than a share of its maxmemory. */
 uint64_t allowance_unlinked_noeviction_bytes(uint64_t system_bytes)
@@ -48,9 +50,14 @@ uint64_t allowance_fragmented_bytes(uint64_t max) { return MAX(max / 20, FRAGMEN
 
 uint64_t allowance_dirty_bytes(uint64_t max) { return MAX(max / 20, DIRTY_BYTES_MIN); }
 
-uint64_t allowance_peak_bytes(uint64_t max, uint64_t limit)
+uint64_t allowance_tree_peak_bytes(uint64_t max, uint64_t limit)
 {
     uint64_t data = limit + allowance_excess_bytes(max, limit) + allowance_unlinked_bytes(max, limit);
+    return data + allowance_snapshot_bytes(max);
+}
+
+uint64_t allowance_peak_bytes(uint64_t max, uint64_t limit)
+{
     uint64_t allocator = allowance_fragmented_bytes(max) + allowance_dirty_bytes(max);
-    return data + allowance_snapshot_bytes(max) + allocator + PROCESS_BYTES;
+    return allowance_tree_peak_bytes(max, limit) + allocator + PROCESS_BYTES;
 }

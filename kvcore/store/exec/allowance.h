@@ -31,6 +31,9 @@ static inline uint64_t allowance_attribute_bytes(uint64_t max) { return max / 32
 
 /* For a cache's unlinked inodes, until the mounts have replied whether they are open (inuse_queries.h). */
 uint64_t allowance_unlinked_bytes(uint64_t max, uint64_t limit);
+/* The same while clients reclaim their locks. The excess is in use then, and under heavy writes a snapshot briefly
+ * exceeds its allowance, so this leaves a margin. */
+uint64_t allowance_unlinked_grace_bytes(uint64_t max);
 /* The same under noeviction. system_bytes is the memory of the machine or container, or 0 if that is unknown. */
 uint64_t allowance_unlinked_noeviction_bytes(uint64_t system_bytes);
 /* The same for the victims of an embedded store, until its own kernel has dropped them. This is not part of the sum,
@@ -44,6 +47,8 @@ uint64_t allowance_snapshot_bytes(uint64_t max);
 uint64_t allowance_fragmented_bytes(uint64_t max);
 uint64_t allowance_dirty_bytes(uint64_t max);
 
+/* Returns the memory of a tree that is full, and uses all allowances. */
+uint64_t allowance_tree_peak_bytes(uint64_t max, uint64_t limit);
 /* Returns the memory of a process whose cache is full, and uses all allowances. */
 uint64_t allowance_peak_bytes(uint64_t max, uint64_t limit);
 

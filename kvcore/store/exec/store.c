@@ -31,6 +31,8 @@ uint64_t store_unlinked_allowance(const struct store *store)
 {
     if (store->evict.policy == EVICT_NONE)
         return allowance_unlinked_noeviction_bytes(store->options.system_bytes);
+    if (sessions_may_reclaim_any(&store->state.sessions))
+        return allowance_unlinked_grace_bytes(store->options.memory_bytes_max);
     return allowance_unlinked_bytes(store->options.memory_bytes_max, store_limit(store));
 }
 

@@ -1,5 +1,6 @@
 /* Tests the memory of a full cache while one mount does not reply to in-use queries. */
 #include "kvcore/store/exec/allowance.h"
+#include "kvcore/store/session/role_change.h"
 #include "tests/support/authz_fixture.h"
 
 enum { MAX_BYTES = 32 << 20, VALUE_BYTES = 16 << 10, FILES = MAX_BYTES / VALUE_BYTES };
@@ -94,6 +95,16 @@ static void a_mount_has_time_to_reply_after_a_burst_of_removals(void **state)
     assert_true(exists(id));
 }
 
+static void victims_take_less_memory_after_a_failover(void **state)
+{
+    (void)state;
+    env.store.options.memory_bytes_max = 1 << 30;
+    assert_int_equal(store_unlinked_allowance(&env.store), 128 << 20);
+    store_become_replica(&env.store, "");
+    store_become_primary(&env.store);
+    assert_int_equal(store_unlinked_allowance(&env.store), 32 << 20);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -103,6 +114,7 @@ int main(void)
         TEST(temporary_files_do_not_empty_the_cache),
         TEST(a_removed_file_stays_until_its_memory_is_needed),
         TEST(a_mount_has_time_to_reply_after_a_burst_of_removals),
+        TEST(victims_take_less_memory_after_a_failover),
     };
     return cmocka_run_group_tests_name("lost_mount", tests, NULL, NULL);
 }
