@@ -206,18 +206,6 @@ const char *setup_escape_field(struct setup *setup, const char *text)
     return field;
 }
 
-const char *setup_unescape_field(struct setup *setup, const char *field)
-{
-    const char *text = "";
-    while (*field) {
-        bool is_escape = fnmatch("\\\\[0-3][0-7][0-7]*", field, 0) == 0;
-        int byte = is_escape ? (field[1] - '0') * 64 + (field[2] - '0') * 8 + (field[3] - '0') : *field;
-        text = setup_format(setup, "%s%c", text, byte);
-        field += is_escape ? 4 : 1;
-    }
-    return text;
-}
-
 const char *setup_format_mount_record(struct setup *setup, const char *dir)
 {
     return setup_format(setup, "# kv setup reset removes the mount at %s from fstab.", setup_escape_field(setup, dir));
@@ -228,8 +216,8 @@ static int append_to_fstab(struct setup *setup, const struct client_mount *mount
     struct setup_file *file = setup_plan(setup, FSTAB, 0644);
     if (!file)
         return -EINVAL;
-    const char *line =
-        setup_format(setup, "%s %s kvfs %s 0 0\n", mount->store, setup_escape_field(setup, mount->dir), options);
+    const char *line = setup_format(setup, "%s %s kvfs %s 0 0\n", mount->store, setup_escape_field(setup, mount->dir),
+                                    setup_escape_field(setup, options));
     file->text = setup_append_line(setup, file->text ? file->text : "", line);
     return setup_commit(setup);
 }
@@ -242,8 +230,7 @@ static int add_fstab_entry(struct setup *setup, const struct client_mount *mount
         setup_format(setup, "_netdev,%s,tls-ca-cert-file=%s%s%s", mount->password_option,
                      setup_config_path(setup, "ca.pem"), mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
     options = setup_merge_options(setup, options);
-    int rc =
-        SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", setup_unescape_field(setup, options), mount->store, mount->dir);
+    int rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
     if (rc == 0)
         rc = SETUP_RUN(setup, "umount", "--lazy", mount->dir);
     return rc < 0 ? rc : append_to_fstab(setup, mount, options);
@@ -326,26 +313,39 @@ static int open_root_to_users(struct setup *setup, const struct client_mount *mo
     return rc;
 }
 
+/* A pipe may stay open, as under ssh, or contain the rest of the caller's script. A partly read file may be that script
+ * too. A change of options therefore reads standard input only if it is an unread file. */
+static bool needs_bundle(struct setup *setup)
+{
+    struct stat input;
+    if (setup->root_only || setup->group || setup->name || setup->redis)
+        return true;
+    if (!setup_has_options(setup) || !setup_is_in_fstab(setup))
+        return true;
+    return fstat(STDIN_FILENO, &input) == 0 && input.st_size > 0 && lseek(STDIN_FILENO, 0, SEEK_CUR) == 0;
+}
+
 static int change_only_options(struct setup *setup)
 {
-    if (setup->root_only || setup->group || setup->name || setup->redis)
-        return errmsg_set(&setup->errmsg, -EINVAL,
-                          "without the file kvfs-setup/client as standard input, give only -o and --unset");
+    struct stat input;
+    if (setup_check_root(setup) < 0)
+        return -EPERM;
     if (access(setup->config_dir, F_OK) == 0 && setup_lock(setup, setup->config_dir) < 0)
         return -EBUSY;
-    int rc = setup_check_options(setup, NULL);
+    if (fstat(STDIN_FILENO, &input) == 0 && !S_ISCHR(input.st_mode))
+        cli_error(setup->cli, "standard input was not read; to install a clients' file, omit -o and --unset");
+    int rc = setup_check_options(setup);
     return rc < 0 ? rc : setup_change_options(setup);
 }
 
 int setup_install_client(struct setup *setup)
 {
     struct client_mount mount = {0};
+    if (!needs_bundle(setup))
+        return change_only_options(setup);
     if (setup_receive_bundle(setup, false) < 0)
         return -EINVAL;
-    if (!setup->bundle.servers)
-        return change_only_options(setup);
-    if (setup_has_options(setup) &&
-        setup_check_options(setup, setup_format(setup, "kvs://%s", setup->bundle.servers)) < 0)
+    if (setup_has_options(setup) && setup_check_options(setup) < 0)
         return -EINVAL;
     if (choose_access(setup, &mount) < 0 || check_first_user(setup) < 0 ||
         (setup->redis && setup_check_proxy(setup) < 0))

@@ -19,7 +19,7 @@ const char *setup_config_path(struct setup *setup, const char *name)
     return setup_format(setup, "%s/%s", setup->config_dir, name);
 }
 
-static int check_root(struct setup *setup)
+int setup_check_root(struct setup *setup)
 {
     if (geteuid() != 0)
         return errmsg_set(&setup->errmsg, -EPERM, "this command writes to /etc; run it as root or with sudo");
@@ -32,8 +32,6 @@ int setup_receive_bundle(struct setup *setup, bool is_server)
     const char *text = "", *expected = is_server ? "kvfs-setup/HOST.server" : "kvfs-setup/client";
     if (!isatty(STDIN_FILENO) && setup_read(setup, STDIN_FILENO, "standard input", &text) < 0)
         return -EINVAL;
-    if (!*text && setup_has_options(setup))
-        return check_root(setup);
     if (*text && setup_decode_bundle(setup, "standard input", text, bundle) < 0)
         return -EINVAL;
     if (!bundle->password || !*bundle->password || !bundle->ca || !bundle->server == is_server ||
@@ -44,7 +42,7 @@ int setup_receive_bundle(struct setup *setup, bool is_server)
     if (is_server && authority_check(bundle->ca, bundle->identity, &setup->errmsg) < 0)
         return errmsg_set(&setup->errmsg, -EINVAL, "standard input: %s; `kv setup renew` creates a new one",
                           setup->errmsg.text);
-    return check_root(setup);
+    return setup_check_root(setup);
 }
 
 /* The credentials are planned first. If they all exist, they match the bundle, so the host belongs to its store. */
@@ -269,29 +267,21 @@ int setup_commit_credentials(struct setup *setup)
 /* The test of sd_booted(3). */
 bool setup_has_systemd(void) { return access("/run/systemd/system", F_OK) == 0; }
 
-int setup_spawn(struct setup *setup, const char *const *argv, int stderr_fd)
+int setup_run(struct setup *setup, const char *const *argv)
 {
     posix_spawn_file_actions_t actions;
     pid_t pid;
     int status;
     CHECK(posix_spawn_file_actions_init(&actions) == 0);
     CHECK(posix_spawn_file_actions_addopen(&actions, STDOUT_FILENO, "/dev/null", O_WRONLY, 0) == 0);
-    if (stderr_fd != STDERR_FILENO)
-        CHECK(posix_spawn_file_actions_adddup2(&actions, stderr_fd, STDERR_FILENO) == 0);
     int error = posix_spawnp(&pid, argv[0], &actions, NULL, (char *const *)argv, environ);
     posix_spawn_file_actions_destroy(&actions);
     if (error)
         return errmsg_set(&setup->errmsg, -error, "cannot run %s: %s", argv[0], strerror(error));
     if (TEMP_FAILURE_RETRY(waitpid(pid, &status, 0)) < 0)
         return setup_fail_errno(setup, "wait for", argv[0]);
-    return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
-}
-
-int setup_run(struct setup *setup, const char *const *argv)
-{
-    int status = setup_spawn(setup, argv, STDERR_FILENO);
-    if (status <= 0)
-        return status;
+    if (status == 0)
+        return 0;
     const char *command = *argv;
     while (*++argv)
         command = setup_format(setup, "%s %s", command, *argv);

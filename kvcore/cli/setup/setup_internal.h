@@ -170,8 +170,8 @@ const char *setup_generate_ca(struct setup *setup);
 
 /* Returns the path of a file in setup->config_dir. */
 const char *setup_config_path(struct setup *setup, const char *name);
-/* Reads setup->bundle from standard input, and checks that the caller is root. With -o or --unset, the input may be
- * empty, and the bundle then has no servers. */
+int setup_check_root(struct setup *setup);
+/* Reads setup->bundle from standard input, and checks that the caller is root. */
 int setup_receive_bundle(struct setup *setup, bool is_server);
 /* Plans the CA, the password and client.conf, in that order. Returns the password's file, or NULL with a message. */
 struct setup_file *setup_plan_credentials(struct setup *setup);
@@ -186,9 +186,7 @@ int setup_plan_config(struct setup *setup, struct setup_file *file, const char *
 /* Returns the quoted value of a setting in the text of a file that kv setup has written, or "". */
 const char *setup_find_setting(struct setup *setup, const char *text, const char *name);
 bool setup_has_systemd(void);
-/* Runs a program from $PATH, and discards its standard output. Returns its exit status, or an error. */
-int setup_spawn(struct setup *setup, const char *const *argv, int stderr_fd);
-/* Like setup_spawn, but any status other than 0 is an error. */
+/* Runs a program from $PATH, and discards its standard output. */
 int setup_run(struct setup *setup, const char *const *argv);
 #define SETUP_RUN(setup, ...) setup_run(setup, (const char *const[]){__VA_ARGS__, NULL})
 /* Sends a request to `store`, for kvs:// with the bundle's password and CA. With `waits`, retries until
@@ -202,7 +200,6 @@ int setup_call(struct setup *setup, const char *store, const struct kv_request *
 const char *setup_format_mount_record(struct setup *setup, const char *dir);
 /* Escapes a field as fstab(5) requires. */
 const char *setup_escape_field(struct setup *setup, const char *text);
-const char *setup_unescape_field(struct setup *setup, const char *field);
 /* Returns whether a path in a mount table is the command's mount point, whose real path is `dir`. */
 bool setup_is_mount_point(const struct setup *setup, const char *dir, const char *listed);
 /* Mounts a line of fstab. */
@@ -213,15 +210,19 @@ int setup_start_mount(struct setup *setup, const char *dir);
 static inline bool setup_has_options(const struct setup *setup) { return *setup->options || *setup->unset; }
 /* Rejects the options that -o and --unset must not change. */
 int setup_check_option_names(struct setup *setup);
-/* Validates the options that the mount would have, and changes nothing. `new_store` is NULL without a bundle. */
-int setup_check_options(struct setup *setup, const char *new_store);
-/* Applies --unset and then -o to a field of fstab. */
+/* Returns whether fstab has a kvfs at the command's mount point. */
+bool setup_is_in_fstab(struct setup *setup);
+/* Validates the options that the mount would have, and changes nothing. */
+int setup_check_options(struct setup *setup);
+/* Applies --unset and then -o to a list of options. */
 const char *setup_merge_options(struct setup *setup, const char *list);
 /* Applies them to the mount point's line in fstab, and to its mount. */
 int setup_change_options(struct setup *setup);
 
 /* --- setup_reset.c --- */
 
+/* Returns NULL for a comment or a blank line. The result is valid until the next call of getmntent(3). */
+const struct mntent *setup_parse_fstab_line(const char *line);
 /* Returns the type of the topmost mount at `dir`, "" if there is none, or NULL with a message. */
 const char *setup_find_mount_type(struct setup *setup, const char *dir);
 /* Succeeds if nothing is mounted. Fails for a busy mount, and for another file system. */

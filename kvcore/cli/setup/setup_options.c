@@ -1,17 +1,15 @@
 /* kv setup client -o and --unset: changes the options of a mount in fstab, and mounts it again.
  *
  * The mount is unmounted before fstab changes. A busy mount therefore keeps its line, and after an interruption the
- * line never has options that the running mount lacks. Options in this file keep the escapes of fstab(5).
+ * line never has options that the running mount lacks.
  */
 #include "kvcore/cli/setup/setup_internal.h"
 
-#include "kvcore/base/check.h"
+#include "kvcore/os/mount_table.h"
 
 #include <fnmatch.h>
 #include <mntent.h>
 #include <stdlib.h>
-#include <sys/mman.h>
-#include <unistd.h>
 
 /* Patterns for FNM_EXTMATCH. */
 #define OWN_OPTIONS        "@(_netdev|user|password|password-file|tls-ca-cert-file|gid|umask)"
@@ -84,33 +82,11 @@ static const char *unset_options(struct setup *setup, const char *list, const ch
 
 const char *setup_merge_options(struct setup *setup, const char *list)
 {
-    const char *added = setup_escape_field(setup, setup->options);
-    list = unset_options(setup, list, setup_escape_field(setup, setup->unset));
+    const char *added = setup->options;
+    list = unset_options(setup, list, setup->unset);
     for (const char *option; (option = next_option(setup, &added));)
         list = set_option(setup, list, option);
     return *list ? list : "defaults";
-}
-
-/* Returns the position after the first `count` fields of a line, and after the white space that follows them. */
-static const char *skip_fields(const char *at, int count)
-{
-    for (at += strspn(at, " \t"); count > 0; count--) {
-        at += strcspn(at, " \t\n");
-        at += strspn(at, " \t");
-    }
-    return at;
-}
-
-/* Returns the store if the line mounts a kvfs at the mount point, or NULL. */
-static const char *parse_line(struct setup *setup, const char *text, size_t len, const char *dir)
-{
-    FILE *table = fmemopen((char *)text, len, "r");
-    CHECK(table);
-    const struct mntent *entry = getmntent(table);
-    fclose(table);
-    if (!entry || !setup_list_has("kvfs,fuse.kvfs", entry->mnt_type))
-        return NULL;
-    return setup_is_mount_point(setup, dir, entry->mnt_dir) ? setup_format(setup, "%s", entry->mnt_fsname) : NULL;
 }
 
 static int find_line(struct setup *setup, struct fstab_line *line)
@@ -121,25 +97,26 @@ static int find_line(struct setup *setup, struct fstab_line *line)
     if (!text)
         return -EINVAL;
     for (const char *at = text; *(at += strspn(at, "\n")); at = strchrnul(at, '\n')) {
-        line->store = parse_line(setup, at, strcspn(at, "\n"), line->dir);
-        if (!line->store)
+        const char *row = setup_format(setup, "%.*s", (int)strcspn(at, "\n"), at);
+        const struct mntent *entry = setup_parse_fstab_line(row);
+        if (!entry || !setup_list_has("kvfs,fuse.kvfs", entry->mnt_type) ||
+            !setup_is_mount_point(setup, line->dir, entry->mnt_dir))
             continue;
-        const char *field = skip_fields(at, 3);
-        int len = (int)strcspn(field, " \t\n");
-        line->before = setup_format(setup, "%.*s%s", (int)(field - text), text, len ? "" : " ");
-        line->options = setup_format(setup, "%.*s", len, field);
-        line->after = field + len;
+        int type_end = 0, options_end = (int)strlen(row);
+        (void)sscanf(row, "%*s %*s %*s%n %*s%n", &type_end, &options_end);
+        line->store = setup_format(setup, "%s", entry->mnt_fsname);
+        line->options = setup_format(setup, "%s", entry->mnt_opts);
+        line->before = setup_format(setup, "%.*s", (int)(at + type_end - text), text);
+        line->after = at + options_end;
         break;
     }
     return 0;
 }
 
-static bool has_open_quote(const char *text)
+bool setup_is_in_fstab(struct setup *setup)
 {
-    bool is_open = false;
-    for (; *text; text++)
-        is_open ^= *text == '"';
-    return is_open;
+    struct fstab_line line;
+    return find_line(setup, &line) == 0 && line.store;
 }
 
 int setup_check_option_names(struct setup *setup)
@@ -154,42 +131,62 @@ int setup_check_option_names(struct setup *setup)
                               "option %s: kv setup chooses it, from the clients' file and --private or --group", name);
         if (fnmatch(UNSUITABLE_OPTIONS, name, FNM_EXTMATCH) == 0)
             return errmsg_set(&setup->errmsg, -EINVAL, "option %s: does not apply to a mount at boot", name);
-        if (has_open_quote(option)) /* mount(8) would ignore the rest of the list */
-            return errmsg_set(&setup->errmsg, -EINVAL, "option %s: a double quote is not closed", name);
+        if (strchr(option, '"')) /* mount(8) ignores everything after an unclosed quote */
+            return errmsg_set(&setup->errmsg, -EINVAL, "option %s: to use double quotes, edit " SETUP_FSTAB, name);
     }
     return 0;
 }
 
-/* A fake mount lets kvfs itself validate the options. It does not connect to the store. */
-int setup_check_options(struct setup *setup, const char *new_store)
+/* An installation must be repeatable, so it only gets a warning. */
+static int check_unset(struct setup *setup, const char *options)
 {
-    enum { BAD_MOUNT_POINT = 1 }; /* the exit status if the options are valid, but the directory is missing or in use */
+    const char *unset = setup->unset;
+    for (const char *option; (option = next_option(setup, &unset));) {
+        if (strcmp(unset_options(setup, options, option), options) != 0)
+            continue;
+        if (!setup->bundle.servers)
+            return errmsg_set(&setup->errmsg, -ENOENT,
+                              "nothing was changed: the line in " SETUP_FSTAB " has no option %s", option);
+        cli_error(setup->cli, "warning: the line in " SETUP_FSTAB " has no option %s", option);
+    }
+    return 0;
+}
+
+/* A fake mount lets kvfs itself validate the options, without connecting to the store. It names /proc, because the
+ * real mount point may be missing or in use. */
+int setup_check_options(struct setup *setup)
+{
     struct fstab_line line;
     if (find_line(setup, &line) < 0)
         return -EINVAL;
-    if (!line.store && !new_store)
-        return errmsg_set(&setup->errmsg, -ENOENT,
-                          SETUP_FSTAB " has no kvfs at %s; for a new mount, standard input must be the file "
-                                      "kvfs-setup/client",
-                          line.dir);
-    const char *options = setup_unescape_field(setup, setup_merge_options(setup, line.options)), *message = "";
-    if (new_store) /* these files may not be installed yet */
-        options = unset_options(setup, options, "password-file,tls-ca-cert-file");
-    const char *store = new_store ? new_store : line.store;
-    const char *argv[] = {"mount", "--fake", "-t", "kvfs", "-o", options, store, line.dir, NULL};
-    int fd = memfd_create("stderr", MFD_CLOEXEC);
-    if (fd < 0)
-        return setup_fail_errno(setup, "check", "the options");
-    int status = setup_spawn(setup, argv, fd);
-    lseek(fd, 0, SEEK_SET);
-    int rc = status < 0 ? status : setup_read(setup, fd, "the output of mount", &message);
-    close(fd);
-    if (rc < 0 || status == 0)
-        return rc;
-    bool is_from_kvfs = fnmatch("mount: *", message, 0) != 0; /* mount(8) has the same status for its own errors */
-    if (status == BAD_MOUNT_POINT && is_from_kvfs)
-        return 0;
-    return errmsg_set(&setup->errmsg, -EINVAL, "nothing was changed: %.*s", (int)strcspn(message, "\n"), message);
+    bool is_new_cache = !line.store && setup->bundle.cache;
+    if (check_unset(setup, is_new_cache ? "lazydirtimes" : line.options) < 0)
+        return -ENOENT;
+    const char *options = append_option(setup, "nonempty", setup_merge_options(setup, line.options));
+    if (setup->bundle.servers) {
+        line.store = setup_format(setup, "kvs://%s", setup->bundle.servers);
+        options = unset_options(setup, options, "password-file,tls-ca-cert-file"); /* may not be installed yet */
+    }
+    if (SETUP_RUN(setup, "mount", "--fake", "-t", "kvfs", "-o", options, line.store, "/proc") < 0)
+        return errmsg_set(&setup->errmsg, -EINVAL, "nothing was changed: the check of the options failed");
+    return 0;
+}
+
+/* A bind mount does not make umount(8) fail, but it would keep the daemon running with the old options. */
+static int check_bind_mounts(struct setup *setup, const char *dir)
+{
+    struct mountinfo_entry entry;
+    const char *device = "", *table = setup_read_text(setup, "/proc/self/mountinfo");
+    if (!table)
+        return -EIO;
+    for (const char *at = table; mount_table_next(&at, &entry);)
+        if (strcmp(entry.path, dir) == 0)
+            device = setup_format(setup, "%s", entry.device);
+    for (const char *at = table; mount_table_next(&at, &entry);)
+        if (strcmp(entry.device, device) == 0 && strcmp(entry.path, dir) != 0)
+            return errmsg_set(&setup->errmsg, -EBUSY, "%s is busy; unmount its bind mount %s, and repeat the command",
+                              dir, entry.path);
+    return 0;
 }
 
 static int write_options(struct setup *setup, const struct fstab_line *line, const char *options)
@@ -197,7 +194,7 @@ static int write_options(struct setup *setup, const struct fstab_line *line, con
     struct setup_file *file = setup_plan(setup, SETUP_FSTAB, 0644);
     if (!file)
         return -EINVAL;
-    file->text = setup_format(setup, "%s%s%s", line->before, options, line->after);
+    file->text = setup_format(setup, "%s %s%s", line->before, setup_escape_field(setup, options), line->after);
     return setup_commit(setup);
 }
 
@@ -223,10 +220,16 @@ int setup_change_options(struct setup *setup)
     if (!line.store)
         return errmsg_set(&setup->errmsg, -ENOENT, SETUP_FSTAB " has changed meanwhile; repeat the command");
     const char *options = setup_merge_options(setup, line.options);
-    if (strcmp(type, "fuse.kvfs") == 0 && strcmp(options, line.options) == 0) {
-        setup_report(setup, "kept the mount at %s with %s", line.dir, options);
+    bool is_mounted = strcmp(type, "fuse.kvfs") == 0;
+    if (is_mounted && strcmp(options, line.options) == 0) {
+        setup_report(setup,
+                     "kept the mount at %s, because " SETUP_FSTAB
+                     " needs no change. To apply your own edit of that file, unmount and repeat the command.",
+                     line.dir);
         return 0;
     }
+    if (is_mounted && check_bind_mounts(setup, line.dir) < 0)
+        return -EBUSY;
     int rc = strcmp(type, "autofs") == 0 ? 0 : setup_unmount(setup, line.dir);
     if (rc == 0)
         rc = replace_options(setup, &line, options);

@@ -81,19 +81,24 @@ const char *setup_find_mount_type(struct setup *setup, const char *dir)
     return type;
 }
 
-/* Returns the mount point if the line has the form that kv setup client writes, whatever options the user has added. */
-static const char *parse_own_line(struct setup *setup, const char *line)
+const struct mntent *setup_parse_fstab_line(const char *line)
 {
     FILE *table = fmemopen((char *)line, strlen(line), "r");
     CHECK(table);
     const struct mntent *entry = getmntent(table);
+    fclose(table);
+    return entry;
+}
+
+/* Returns the mount point if the line has the form that kv setup client writes, whatever options the user has added. */
+static const char *parse_own_line(struct setup *setup, const char *line)
+{
+    const struct mntent *entry = setup_parse_fstab_line(line);
     bool is_own = entry && strcmp(entry->mnt_type, "kvfs") == 0 &&
                   fnmatch("kvs://*", entry->mnt_fsname, FNM_PATHNAME) == 0 &&
                   hasmntopt(entry, setup_format(setup, "password-file=%s", setup_config_path(setup, "password"))) &&
                   hasmntopt(entry, setup_format(setup, "tls-ca-cert-file=%s", setup_config_path(setup, "ca.pem")));
-    const char *dir = is_own ? setup_format(setup, "%s", entry->mnt_dir) : NULL;
-    fclose(table);
-    return dir;
+    return is_own ? setup_format(setup, "%s", entry->mnt_dir) : NULL;
 }
 
 /* Is not lazy, because a detached mount would keep running without its password file. */
