@@ -126,6 +126,16 @@ static bool lacks_unit(const char *size)
     return strtoull(size, &end, 10) < PLAIN_BYTES_MIN && !*end;
 }
 
+static void warn_of_expiry(struct cli *cli, const char *key)
+{
+    const struct kv_request request = {.op = KV_OP_GETXATTR, .inode = cli_ref(key), .name = bytes_of("user.kv.ttl")};
+    if (!cli_call(cli, &request)->error)
+        cli_error(cli,
+                  "warning: the limit ends when '%s' expires; to keep it, run `kv persist` on the directory or "
+                  "ancestor that has the time to live",
+                  key);
+}
+
 int run_policy(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"evict", required_argument, NULL, 'e'},
@@ -159,6 +169,8 @@ int run_policy(struct cli *cli, int argc, char **argv)
     for (size_t i = 0; exit_code == EXIT_OK && i < SETTINGS; i++)
         if (values[i])
             exit_code = change_setting(cli, key, settings[i].xattr, values[i]);
+    if (exit_code == EXIT_OK && values[SETTING_LIMIT] && !is_inherit(values[SETTING_LIMIT]))
+        warn_of_expiry(cli, key);
     if (exit_code == EXIT_OK)
         cli_print_done(cli);
     return exit_code;

@@ -201,8 +201,6 @@ int exec_SETXATTR(struct exec *exec)
         return rc;
     if (request->value.len > XATTR_VALUE_BYTES_MAX)
         return -E2BIG;
-    if (is_protected_limit(request))
-        return exec_reject_limit_change(exec);
     if (is_virtual(request->name))
         return set_virtual(exec, inode, request->name, request->value);
     if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
@@ -213,6 +211,8 @@ int exec_SETXATTR(struct exec *exec)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !exists)
         return -ENODATA;
+    if (is_protected_limit(request))
+        return exec_reject_limit_change(exec);
     uint64_t old_bytes = exists ? request->name.len + old.len : 0, new_bytes = request->name.len + value.len;
     /* An operator must be able to change the settings inside a directory that is full. */
     if (new_bytes > old_bytes && !dir_policy_is_setting(request->name))
@@ -273,8 +273,11 @@ int exec_REMOVEXATTR(struct exec *exec)
         rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
-    if (is_protected_limit(exec->request))
-        return exec_reject_limit_change(exec);
+    if (is_protected_limit(exec->request)) {
+        const struct inode_ext *ext = inode_ext(inode);
+        struct bytes limit;
+        return ext && xattrs_get(ext->xattrs, exec->request->name, &limit) ? exec_reject_limit_change(exec) : -ENODATA;
+    }
     if (is_virtual(exec->request->name)) {
         if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))
             return dir_policy_is_marked_entry(inode) ? entries_unmark(exec, inode) : -ENODATA;

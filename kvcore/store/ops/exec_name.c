@@ -287,6 +287,16 @@ static int remove_or_replace(struct exec *exec, struct effect *effect, struct in
     return rc;
 }
 
+/* Like exec_check_keeps_limits, for an inode that is removed or replaced. ENOTEMPTY takes precedence, because programs
+ * such as `rmdir --ignore-fail-on-non-empty` expect it. */
+static int check_removal_keeps_limits(struct exec *exec, const struct inode *inode)
+{
+    if (!(exec->request->options & KV_OPT_KEEP_LIMITS) || !inode || !inode_is_dir(inode))
+        return 0;
+    int rc = dir_count(inode_dir(inode)) ? exec_check_children_expired(exec, inode) : 0;
+    return rc < 0 ? rc : exec_check_keeps_limits(exec, inode);
+}
+
 static int remove_name(struct exec *exec, enum effect_kind kind)
 {
     struct lookup_result lookup;
@@ -297,7 +307,7 @@ static int remove_name(struct exec *exec, enum effect_kind kind)
         return -ENOENT;
     if (!lookup.dir)
         return lookup.inode->id == ROOT_ID ? -EBUSY : -EINVAL;
-    rc = exec_check_keeps_limits(exec, lookup.inode);
+    rc = kind == EFFECT_UNLINK ? 0 : check_removal_keeps_limits(exec, lookup.inode);
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, kind);
@@ -378,9 +388,12 @@ int exec_RENAME(struct exec *exec)
         return -EINVAL;
     if (from.inode == to.inode && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
         return reply_held(exec, 0); /* rename(2) does nothing if both names refer to the same inode */
-    rc = exec_check_keeps_limits(exec, from.inode);
-    if (rc == 0 && !(effect.flags & EFFECT_NOREPLACE))
+    if (effect.flags & EFFECT_EXCHANGE)
         rc = exec_check_keeps_limits(exec, to.inode);
+    else if (!(effect.flags & EFFECT_NOREPLACE) && inode_is_dir(from.inode))
+        rc = check_removal_keeps_limits(exec, to.inode);
+    if (rc == 0)
+        rc = exec_check_keeps_limits(exec, from.inode);
     if (rc == 0)
         rc = admit_rename(exec, &from, &to, effect.flags);
     if (rc == 0)

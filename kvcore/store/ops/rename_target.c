@@ -56,9 +56,10 @@ static int check_replaced(struct exec *exec, const struct migrate_request *msg, 
         return msg->is_tree ? -ENOTDIR : -EISDIR;
     if (store_is_pinned(exec->store, old))
         return exec_reject_pinned(exec, old);
-    if (msg->keeps_limits && dir_limit_is_in_subtree(old))
+    int rc = msg->is_tree && dir_count(inode_dir(old)) ? exec_check_children_expired(exec, old) : 0;
+    if (rc == 0 && msg->keeps_limits && dir_limit_is_in_subtree(old))
         return exec_reject_limit_change(exec);
-    return msg->is_tree && dir_count(inode_dir(old)) ? exec_check_children_expired(exec, old) : 0;
+    return rc;
 }
 
 /* Returns the most that the tree charges for an inode of the message, with the pieces that have already arrived. */

@@ -43,7 +43,10 @@ keeps_limit() {
     for name in top/empty other{1..4}; do
         is_denied "$@" mv top/app "$name/"
         is_denied "$@" mv -T "$name" top/app
+        [ "$name" = top/empty ] || exits 1 'not empty' "$@" mv -T "$name" top
     done
+    exits 1 'not empty' "$@" rmdir top
+    exits 1 'No such attribute' "$@" setfattr -x user.kv.limit top
     is_denied "$@" mv top renamed
     is_denied "$@" /usr/bin/python3 -Ic "$EXCHANGE" top/empty top/app
     is_denied "$@" setfattr -x user.kv.limit top/app
@@ -99,4 +102,16 @@ ends_limit() {
     KV_BIN=$OLD_BIN start_server
     enter_mount "$KV_STORE"
     ends_limit "${AS_USER[@]}"
+}
+
+@test "kv policy warns of a limit that will expire" {
+    start_server
+    enter_mount "$KV_STORE"
+    "${AS_USER[@]}" mkdir other1/app
+    "${AS_USER[@]}" setfattr -n user.kv.ttl -v 1000 other1
+    exits 0 'the limit ends when' kv policy --limit 1mb other1
+    exits 0 'the limit ends when' kv policy --limit 1mb other1/app
+    kv persist other1
+    exits 0 '' kv policy --limit 1mb other1/app
+    fails grep warning "$T/last.out"
 }
