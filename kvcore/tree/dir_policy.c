@@ -5,7 +5,7 @@
 #include "kvcore/text/duration.h"
 #include "kvcore/text/size.h"
 
-enum { SETTING_TEXT_BYTES = 64 };
+enum { SETTING_TEXT_BYTES = 64, SHORT_PATH_DEPTH = 8 };
 
 static bool get(const struct inode *dir, const char *name, struct bytes *ret_value)
 {
@@ -75,9 +75,12 @@ bool dir_policy_is_valid(struct bytes name, struct bytes value)
 
 bool dir_policy_has_setting(const struct inode *dir)
 {
-    struct bytes value;
-    return dir->flags & INODE_EXT && (get_evict(dir, &value) || get(dir, XATTR_DEFAULT_TTL, &value) ||
-                                      get(dir, XATTR_SET, &value) || get(dir, XATTR_LIMIT, &value));
+    const struct inode_ext *ext = inode_ext(dir);
+    struct bytes name, value;
+    for (size_t at = 0; ext && ext->xattrs && xattrs_next(ext->xattrs, &at, &name, &value);)
+        if (dir_policy_is_setting(dir_policy_client_name(name)))
+            return true;
+    return false;
 }
 
 unsigned dir_policy_flags(const struct inode *dir)
@@ -199,12 +202,25 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *i
     return scope;
 }
 
+/* Returns false if `dir` is certainly in no entry. That spares a cache of single files the lookup of the path. */
+static bool may_be_in_entry(const struct tree *tree, const struct inode *dir)
+{
+    for (int left = SHORT_PATH_DEPTH; left > 0; left--) {
+        const struct dentry *name = inode_first_dentry(dir);
+        if (!name || name->dir == tree->root)
+            return false;
+        if (dir_policy_flags(dir) & DIR_ENTRY)
+            return true;
+        dir = name->dir;
+    }
+    return true;
+}
+
 const struct inode *dir_policy_entry(const struct tree *tree, const struct dentry *name)
 {
     if (!tree->has_entries || name->dir == tree->root)
         return NULL;
-    bool is_below_top_level = inode_dir_parent(name->dir) != tree->root; /* spares flat caches the path's lookup */
-    const struct inode *entry = is_below_top_level ? dir_path_of(tree, name->dir)->entry : NULL;
+    const struct inode *entry = may_be_in_entry(tree, name->dir) ? dir_path_of(tree, name->dir)->entry : NULL;
     if (!entry && dir_policy_is_entry(tree, dentry_inode(name)))
         entry = dentry_inode(name);
     return entry && inode_dir_part(entry)->below.files ? entry : NULL;

@@ -1,5 +1,6 @@
 #include "kvcore/tree/evict.h"
 
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/prefetch.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
@@ -171,6 +172,7 @@ enum victim_check evict_check_victim(const struct evict_search *search, struct i
                : probes && owner->probe(owner, victim) ? CHECK_PROBED
                                                        : CHECK_READY;
     for (const struct dentry *name = inode_dir_dentry(victim); name; name = tree_next_in_subtree(victim, name)) {
+        liveness_report(LIVENESS_COMPONENT_BYTES);
         if (!is_member_allowed(search, dentry_inode(name)))
             return CHECK_BLOCKED;
         probed |= probes && owner->probe(owner, dentry_inode(name));

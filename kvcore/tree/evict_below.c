@@ -7,6 +7,7 @@
  * candidate that it passes. The passes are thus its clock, and each must evict only a small share. That rules out the
  * store's histogram, whose cutoff takes all files of one idleness, however many they are.
  */
+#include "kvcore/base/liveness.h"
 #include "kvcore/tree/evict_internal.h"
 #include "kvcore/tree/file_counts.h"
 
@@ -194,6 +195,7 @@ static uint64_t age_candidate(const struct evict_search *search, const struct ev
         inode_is_dir(top) && (is_lru ? idleness <= PROBE_AGE_MIN || !inode_dir_part(top)->is_probed : ages || probes);
     uint64_t visited = 0;
     for (const struct dentry *name = top_name; name; name = walks ? tree_next_in_subtree(top, name) : NULL, visited++) {
+        liveness_report(LIVENESS_COMPONENT_BYTES);
         if (ages)
             lrulfu_age(lrulfu, dentry_inode(name));
         if (probes)

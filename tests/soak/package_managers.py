@@ -92,6 +92,7 @@ class PackageManager:
     PROGRAM, VERSION_ARGUMENT = "", "--version"
     VERSION = ""  # how the first line of that output must start
     OTHER_PROGRAMS = ()
+    UNSUITED_POLICIES = ()
 
     def __init__(self, home, cache, registry):
         self.home, self.cache, self.registry = Path(home), cache, registry
@@ -337,6 +338,9 @@ class Conda(PackageManager):
     """Unpacks a package in place, beside its archive, and then adds info/repodata_record.json."""
 
     PROGRAM = "conda"
+    # LFU keeps archives whose directories it has evicted. conda unpacks those while it reads every other package, and
+    # stops with an error if that evicts one that it has listed.
+    UNSUITED_POLICIES = ("allkeys-lfu",)
 
     def __init__(self, home, cache, registry):
         super().__init__(home, cache, registry)

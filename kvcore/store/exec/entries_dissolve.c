@@ -10,7 +10,8 @@ enum {
     FILL_SECONDS = 60, /* after its creation, an entry is presumed to be in its first fill for this long */
     INTERVAL_SECONDS =
         600,             /* the longest interval between two steps of growth; a period (evict_recent) also ends one */
-    FILL_PERCENT = 45,   /* of the capacity: in its first fill, an entry is large only above this */
+    FILL_PERCENT = 45,   /* of the capacity, that one package may take in its first fill */
+    FILL_STEPS = 6,      /* a large entry with this many steps is no package even then */
     GROWING_STEPS = 4,   /* an entry with this many steps has doubled, and keeps growing */
     HASHED_DIRS_MIN = 8, /* this many siblings that keep growing are a cache of single files */
     SIBLINGS_MAX = 32,   /* that are examined for this */
@@ -109,13 +110,16 @@ void entries_measure_growth(struct exec *exec, const struct entry_cache *cache, 
         dir_growth_update(exec->tree, dir, interval_ns, exec->now_ns);
 }
 
-/* Returns whether the entry had only one file for a whole period, and has just gained a second. A cache that hashes few
- * files into many directories, as npm's does, would take several turnovers to complete the steps. */
-static bool has_unrelated_files(const struct entry_cache *cache, const struct inode *entry)
+/* Returns whether the directory has only files, of which no two were created together. A cache that hashes few files into
+ * many directories, as npm's does, would take several turnovers to complete the steps. */
+static bool has_unrelated_files(const struct tree *tree, const struct inode *dir)
 {
-    if (inode_dir_part(entry)->below.files != 2 || dir_count(inode_dir(entry)) != 2 || inode_nlink(entry) > 2)
+    const struct dir_growth *growth = dir_growth_of(tree, dir);
+    unsigned intervals = growth ? growth->steps + 2 : 1;
+    size_t count = dir_count(inode_dir(dir));
+    if (count == 0 || inode_nlink(dir) > 2)
         return false;
-    return inode_btime_ns(entry) < cache->recent->start_ns[1];
+    return count <= intervals;
 }
 
 /* Returns whether a cache of single files could have written the directory, and has done so since that time. */
@@ -123,12 +127,10 @@ static bool may_be_hashed_dir(const struct tree *tree, const struct inode *dir, 
 {
     if (!dir_policy_is_marked_entry(dir))
         return true;
-    if (dir_count(inode_dir(dir)) == 1 && inode_nlink(dir) == 2)
-        return true; /* it has a single file */
+    if (has_unrelated_files(tree, dir))
+        return true;
     const struct dir_growth *growth = dir_growth_of(tree, dir);
-    if (!growth || growth->measured_ns < since_ns)
-        return false;
-    return growth->steps >= GROWING_STEPS || growth->files <= growth->steps + 2;
+    return growth && growth->measured_ns >= since_ns && growth->steps >= GROWING_STEPS;
 }
 
 /* In a cache that turns over within a minute, packages that are unpacked in parallel also keep growing together. */
@@ -150,7 +152,12 @@ static bool is_hashed_dir(const struct exec *exec, const struct entry_cache *cac
     bool keeps_growing = steps >= GROWING_STEPS && !may_be_unpacking(entry, turnover_ns, exec->now_ns);
     if (is_published(entry))
         return false;
-    if (!keeps_growing && !has_unrelated_files(cache, entry))
+    if (inode_dir_part(entry)->below.files < 2)
+        return false; /* the directory was created in advance, and a package may follow */
+    /* An interval may end between the first two files of a package, so they must be a whole period apart. */
+    bool gains_single_files =
+        has_unrelated_files(exec->tree, entry) && inode_btime_ns(entry) < cache->recent->start_ns[1];
+    if (!keeps_growing && !gains_single_files)
         return false;
     const struct dentry *name = NULL;
     unsigned count = 0;
@@ -172,7 +179,9 @@ bool entries_dissolve_if_growing(struct exec *exec, const struct entry_cache *ca
     if (growth->steps < GROWING_STEPS || !is_large(exec->tree, entry, cache->capacity))
         return false;
     bool is_new = is_in_first_fill(entry, exec->now_ns);
-    if (is_new && !exceeds_percent(exec->tree, entry, cache->capacity, FILL_PERCENT))
+    bool fits_first_fill =
+        growth->steps < FILL_STEPS && !exceeds_percent(exec->tree, entry, cache->capacity, FILL_PERCENT);
+    if (is_new && fits_first_fill)
         return false;
     /* Every tool's cache directory gets here once, but that normally takes hours, and the tool does not publish it. */
     report(exec->store, entry, "it keeps growing", is_new || is_published(entry));

@@ -169,6 +169,9 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
     for (size_t rank = 0; rank < sizeof used / sizeof *used; rank++)
         for (size_t i = 0; i < RECENT_DIRS_MAX && used[rank][i].id && used[rank][i].added_ns > since_ns; i++)
             left -= add_spared(tree, limit, tree_find(tree, used[rank][i].id), left, ret_spared);
+    /* LRU would otherwise take a download that a tool is about to unpack, because the entries rank above it. */
+    if (ret_spared->dir_count)
+        ret_spared->born_ns = recent_start_ns(recent, capacity);
 }
 
 bool entries_is_spared_entry(const struct spared_files *spared, const struct inode *dir)

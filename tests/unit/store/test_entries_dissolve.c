@@ -1,5 +1,6 @@
 /* Tests that a directory that is filled in place is an entry, and when the store dissolves an entry. */
 #include "kvcore/store/exec/entries.h"
+#include "tests/support/cache_load.h"
 #include "tests/support/entry_fixture.h"
 
 enum { MINUTE_MS = 60 * 1000 };
@@ -187,6 +188,65 @@ static void restored_directories_of_sessions_keep_their_newest_files(void **stat
     }
 }
 
+static void new_download_stays_while_a_tool_reads_from_every_package(void **state)
+{
+    enum { COUNT = 40, PACKAGE_FILES = CAPACITY / 14 };
+    FOR_EACH_POLICY(state)
+    {
+        char dir[16];
+        for (unsigned number = 0; number < COUNT; number++, advance_ms(100)) {
+            DO(SET, key("c/%u.zip", number), .value = ZEROS(VALUE));
+            advance_ms(1);
+            for (unsigned i = 0; i < 2 * number * PACKAGE_FILES; i++)
+                RUN(GET, key("c/%u/%u", i % number, i / number % PACKAGE_FILES));
+            snprintf(dir, sizeof dir, "c/%u", number);
+            unpack(dir, 0, PACKAGE_FILES);
+            DO(UNLINK, key("c/%u.zip", number));
+        }
+    }
+}
+
+static void caches_that_fill_the_store_together_are_dissolved_before_it_evicts(void **state)
+{
+    FOR_EACH_POLICY(state)
+    {
+        char dir[32];
+        for (unsigned number = 0; !cache.store.stats.evicted; number++, advance_ms(1)) {
+            snprintf(dir, sizeof dir, "c/%u/%u", number % 3, number);
+            unpack(dir, 0, 2);
+        }
+        assert_false(is_entry("c/0") || is_entry("c/1") || is_entry("c/2"));
+    }
+}
+
+/* About three files share each directory here, which is hard to recognize. */
+static void hashed_directories_cost_at_most_two_points_of_hit_ratio(void **state)
+{
+    (void)state;
+    for (unsigned i = 0; i < 4; i++) {
+        struct cache_load load = {.kind = LOAD_FLAT, .policy = policies[i & 1], .files = 800, .seed = 1};
+        load.fill_s = i & 2 ? 3600 : 5;
+        double flat_percent = cache_load_run(&load).hit_percent;
+        load.kind = LOAD_CCACHE;
+        assert_float_equal(cache_load_run(&load).hit_percent, flat_percent, 2);
+    }
+}
+
+static void directories_that_are_created_in_advance_stay_entries(void **state)
+{
+    enum { COUNT = 10 };
+    FOR_EACH_POLICY(state)
+    {
+        for (unsigned number = 0; number < COUNT; number++)
+            DO(MKDIR, key("c/%u", number), .options = KV_OPT_PARENTS);
+        advance_ms(HOUR_MS);
+        fill(CAPACITY / 2);
+        for (unsigned i = 0; i < COUNT * FILES; i++, advance_ms(1))
+            DO(SET, key("c/%u/%u", i % COUNT, i), .value = ZEROS(10));
+        assert_int_equal(cache.store.eviction.report_count, 0);
+    }
+}
+
 static void empty_directories_stay(void **state)
 {
     FOR_EACH_POLICY(state)
@@ -286,6 +346,10 @@ int main(void)
         cmocka_unit_test(small_environment_stays_whole_however_often_it_grows),
         cmocka_unit_test(many_packages_that_are_unpacked_in_parallel_stay_entries),
         cmocka_unit_test(restored_directories_of_sessions_keep_their_newest_files),
+        cmocka_unit_test(new_download_stays_while_a_tool_reads_from_every_package),
+        cmocka_unit_test(caches_that_fill_the_store_together_are_dissolved_before_it_evicts),
+        cmocka_unit_test(hashed_directories_cost_at_most_two_points_of_hit_ratio),
+        cmocka_unit_test(directories_that_are_created_in_advance_stay_entries),
         cmocka_unit_test(empty_directories_stay),
         cmocka_unit_test(lower_limit_dissolves_a_cache_instead_of_emptying_it),
         cmocka_unit_test(package_that_exceeds_the_cache_is_reported),
