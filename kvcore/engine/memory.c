@@ -20,19 +20,20 @@ static uint64_t choose_limit(struct memory *memory, uint64_t configured_bytes, u
 {
     memory->is_configured = configured_bytes;
     read_limits(memory, used);
-    uint64_t peak_bytes = allowance_peak_bytes(configured_bytes, configured_bytes);
+    uint64_t max_bytes = configured_bytes ? configured_bytes : memory->budget.data_bytes;
+    uint64_t peak_bytes = allowance_peak_bytes(max_bytes, max_bytes);
     if (configured_bytes > memory->budget.limit_bytes)
         log_warning("maxmemory is %llu MiB, but only %llu MiB are available (%s): the system would kill this process "
                     "before the store is full; lower maxmemory, or raise that limit",
                     (unsigned long long)configured_bytes >> 20, (unsigned long long)memory->budget.limit_bytes >> 20,
                     memory->budget.source);
-    else if (configured_bytes && peak_bytes > memory->budget.limit_bytes)
+    else if (peak_bytes > memory->budget.limit_bytes)
         log_warning(
             "with maxmemory %llu MiB, a full store can need %llu MiB after a host has failed, but only %llu MiB "
             "are available (%s); lower maxmemory, or raise that limit",
-            (unsigned long long)configured_bytes >> 20, (unsigned long long)peak_bytes >> 20,
+            (unsigned long long)max_bytes >> 20, (unsigned long long)peak_bytes >> 20,
             (unsigned long long)memory->budget.limit_bytes >> 20, memory->budget.source);
-    return configured_bytes ? configured_bytes : memory->budget.data_bytes;
+    return max_bytes;
 }
 
 uint64_t memory_open(struct memory *memory, uint64_t configured_bytes)

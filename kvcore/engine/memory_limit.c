@@ -1,4 +1,5 @@
 #include "kvcore/engine/memory_limit.h"
+#include "kvcore/store/exec/allowance.h"
 
 #include <assert.h>
 #include <stdbool.h>
@@ -9,7 +10,7 @@
 
 static_assert(MEMORY_PATH_BYTES == 1024, "the scanf formats below assume this length");
 
-enum { FIXED_BYTES = 24 << 20, FILE_BYTES = 8192, TEXT_BYTES = 4 * MEMORY_PATH_BYTES };
+enum { FILE_BYTES = 8192, TEXT_BYTES = 4 * MEMORY_PATH_BYTES };
 
 #define UNLIMITED (UINT64_MAX / 4) /* cgroup v1 represents "no limit" as a number near 2^63 */
 
@@ -110,7 +111,7 @@ static bool own_group(const char *groups, bool is_v2, char ret_path[MEMORY_PATH_
 
 uint64_t memory_share(uint64_t bytes)
 {
-    uint64_t fixed = bytes / 2 < FIXED_BYTES ? bytes / 2 : FIXED_BYTES;
+    uint64_t fixed = bytes / 2 < ALLOWANCE_PROCESS_BYTES ? bytes / 2 : ALLOWANCE_PROCESS_BYTES;
     return (bytes - fixed) / 3 * 2;
 }
 

@@ -10,7 +10,6 @@ enum {
     SNAPSHOT_BYTES_MAX = 256 << 20,
     FRAGMENTED_BYTES_MIN = 1 << 20,
     DIRTY_BYTES_MIN = 4 << 20, /* the buffers of large requests are reused */
-    PROCESS_BYTES = 24 << 20,  /* code, stacks, buffers and sockets */
 };
 
 /* Imported slots cannot be evicted before they open. They may displace three quarters of a cache; beyond that the limit
@@ -59,5 +58,5 @@ uint64_t allowance_tree_peak_bytes(uint64_t max, uint64_t limit)
 uint64_t allowance_peak_bytes(uint64_t max, uint64_t limit)
 {
     uint64_t allocator = allowance_fragmented_bytes(max) + allowance_dirty_bytes(max);
-    return allowance_tree_peak_bytes(max, limit) + allocator + PROCESS_BYTES;
+    return allowance_tree_peak_bytes(max, limit) + allocator + ALLOWANCE_PROCESS_BYTES;
 }

@@ -20,6 +20,8 @@
 
 #include <stdint.h>
 
+enum { ALLOWANCE_PROCESS_BYTES = 24 << 20 }; /* for code, stacks, buffers and sockets */
+
 /* For migrating slots, of which imported_bytes have arrived in a cache. */
 uint64_t allowance_import_bytes(uint64_t max, uint64_t imported_bytes);
 

@@ -66,3 +66,11 @@ EOF
     kv config set maxmemory 50mb
     wait_until grep -q 'with maxmemory 50 MiB, .* after a host has failed, but only 64 MiB' "$T/server.log"
 }
+
+@test "a container that is too small for the default maxmemory causes a warning" {
+    make_group 64
+    inside "$KV_BIN/kvcored" --unix "$T/s.sock" >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
+    SERVER_PID=$!
+    wait_until server_is_ready
+    grep -q 'after a host has failed, but only 64 MiB' "$T/server.log"
+}
