@@ -8,6 +8,8 @@
 #include "kvcore/text/duration.h"
 #include "kvcore/text/moment.h"
 
+#include <sys/param.h>
+
 enum { SLICE_BYTES = 16384, SLICE_BYTES_INLINE = 1 << 20 };
 
 static int64_t now_ms(const struct snapshots *snapshots) { return (int64_t)uv_now(snapshots->loop); }
@@ -43,6 +45,13 @@ static int64_t configured_history_ms(const struct snapshots *snapshots)
     return snapshots->store->evict.policy == EVICT_NONE ? SNAPSHOTS_HISTORY_AUTO_MS : 0;
 }
 
+/* Even the shortest history needs the previous snapshot with its whole log. That log grows to twice the snapshot, or to
+ * 64 MiB in a small store. The rest is for the writes during and after the next snapshot. */
+static uint64_t auto_history_bytes(const struct store *store)
+{
+    return MAX(4 * store->options.memory_bytes_max, 2 * SNAPSHOTS_GROWTH_BYTES);
+}
+
 /* Returns what to keep after the snapshot that has just been completed. */
 static struct retention_policy choose_retention(const struct snapshots *snapshots)
 {
@@ -52,7 +61,7 @@ static struct retention_policy choose_retention(const struct snapshots *snapshot
     if (snapshots->reason == SNAPSHOT_DISK_SPACE)
         policy.history_ms = 0;
     else if (snapshots->policy.history_ms == SNAPSHOTS_HISTORY_AUTO)
-        policy.history_bytes_max = 2 * store->options.memory_bytes_max; /* a full snapshot, and as much log */
+        policy.history_bytes_max = auto_history_bytes(store);
     return policy;
 }
 
@@ -83,7 +92,7 @@ static void update_oldest(struct snapshots *snapshots)
                     duration_format(1000 * (double)actual_history_ms(snapshots)).text,
                     duration_format(1000 * (double)configured_history_ms(snapshots)).text,
                     snapshots->policy.history_ms == SNAPSHOTS_HISTORY_AUTO
-                        ? "set keep-history to a duration (auto uses at most twice maxmemory), "
+                        ? "set keep-history to a duration (auto uses at most four times maxmemory), "
                         : "");
 }
 

@@ -138,6 +138,17 @@ history_starts_later() { [ "$(persistence_field a history_index)" -gt 0 ]; }
     done
 }
 
+@test "a deletion can be undone after a snapshot has replaced a long log" {
+    start_node a --maxmemory 4mb --keep-snapshots 1
+    random_file "$T/value" 1000000
+    for _ in {1..10}; do on a set key <"$T/value"; done
+    before=$(date '+%F %T.%N')
+    on a del key
+    on a snapshot --wait
+    stop_node a # completes the removal of old files
+    [ "$(list_at a "$before")" = key ]
+}
+
 history_is_short() { [ "$(persistence_field n1a history_missing_ms)" -gt 0 ]; }
 
 @test "a history that was cut short is reported, unlike one that is still growing" {
@@ -149,10 +160,10 @@ history_is_short() { [ "$(persistence_field n1a history_missing_ms)" -gt 0 ]; }
     kv config set keep-history auto
     fails history_is_short
     random_file "$T/value" 1000000
-    for _ in {1..10}; do kv set key <"$T/value"; done
+    for _ in {1..140}; do kv set key <"$T/value"; done
     kv snapshot --wait
     wait_until history_is_short
-    wait_until grep -q 'the history goes back only .* twice maxmemory' "$T/n1a.log"
+    wait_until grep -q 'the history goes back only .* four times maxmemory' "$T/n1a.log"
     exits 0 'warning .*history of .* goes back only' kv cluster check
     kv config set keep-history 0
     fails history_is_short

@@ -153,15 +153,15 @@ static void a_store_without_a_log_keeps_no_history(void **state)
     assert_false(has_history());
 }
 
-static void the_default_history_is_limited_to_twice_maxmemory(void **state)
+static void the_default_history_is_limited_to_four_times_maxmemory(void **state)
 {
     (void)state;
-    node.config.memory_bytes_max = 2 * MB;
+    node.config.memory_bytes_max = 34 * MB;
     start();
-    write_log(3);
+    write_log(132);
     node_sim_snapshot(&node);
     assert_int_equal(snapshots->oldest.index, 0);
-    write_log(2);
+    write_log(6);
     node_sim_snapshot(&node);
     assert_int_not_equal(snapshots->oldest.index, 0);
 }
@@ -173,7 +173,7 @@ static void a_configured_history_ignores_maxmemory_and_eviction(void **state)
     node.config.eviction = EVICT_LRU;
     node.config.snapshots.history_ms = DAY_MS;
     start();
-    write_log(5);
+    write_log(130);
     node_sim_snapshot(&node);
     assert_int_equal(snapshots->oldest.index, 0);
 }
@@ -260,7 +260,7 @@ int main(void)
         TEST(a_store_keeps_an_hour_by_default),
         TEST(a_cache_keeps_no_history_by_default),
         TEST(a_store_without_a_log_keeps_no_history),
-        TEST(the_default_history_is_limited_to_twice_maxmemory),
+        TEST(the_default_history_is_limited_to_four_times_maxmemory),
         TEST(a_configured_history_ignores_maxmemory_and_eviction),
         TEST(an_exceeded_quota_removes_the_history),
         cmocka_unit_test(an_old_snapshot_is_removed_only_after_the_new_name_is_durable),
