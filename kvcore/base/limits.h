@@ -98,7 +98,7 @@
 #define RECALL_ITEMS_MAX        (1u << 16)   /* invalidations in one recall */
 #define INUSE_BATCH_MS          10           /* the least time that unlinked inodes are batched for one query */
 #define INUSE_BATCH_INODES_MAX  (1u << 14)   /* inodes in one in-use query */
-#define INUSE_PENDING_BYTES_MAX (128u << 20) /* memory of inodes awaiting that query that counts as free */
+#define INUSE_PENDING_BYTES_MAX (128u << 20) /* the largest allowance for queried inodes under noeviction */
 
 /* Inodes that mounts report as in use (kvcore/store/exec/open_inodes.h) */
 #define OPEN_INODES_MAX           (1u << 14) /* in one mount's report */

@@ -9,7 +9,7 @@
 enum {
     BATCH_BYTES_PER_CLIENT = 50 << 10,
     BATCH_BYTES_MIN = 1 << 20,
-    BATCH_BYTES_MAX = INUSE_PENDING_BYTES_MAX / 4, /* beyond store_unlinked_allowance, eviction queries no mount */
+    BATCH_BYTES_MAX = INUSE_PENDING_BYTES_MAX / 4,
 };
 
 void inuse_queries_init(struct inuse_queries *queries)
@@ -40,7 +40,8 @@ void inuse_queries_join(struct inuse_queries *queries, struct inuse_client *clie
 {
     if (client->joined)
         return;
-    *client = (struct inuse_client){true, queries->last_sealed};
+    *client = (struct inuse_client){.joined = true, .last_replied = queries->last_sealed};
+    LIST_INSERT_HEAD(&queries->clients, client, list);
     queries->client_count++;
 }
 
@@ -50,6 +51,7 @@ void inuse_queries_leave(struct inuse_queries *queries, struct inuse_client *cli
         return;
     inuse_queries_record_reply(queries, client, queries->last_sealed);
     client->joined = false;
+    LIST_REMOVE(client, list);
     queries->client_count--;
 }
 
@@ -112,7 +114,32 @@ int inuse_queries_record_reply(struct inuse_queries *queries, struct inuse_clien
             batch->replies_left--;
     }
     client->last_replied = number > client->last_replied ? number : client->last_replied;
+    client->sealed_at_reply = queries->last_sealed;
+    client->is_unresponsive = false;
     return 0;
+}
+
+static bool awaits_responsive_client(const struct inuse_queries *queries, const struct inuse_batch *batch,
+                                     int64_t now_ms)
+{
+    const struct inuse_client *client;
+    LIST_FOREACH(client, &queries->clients, list) {
+        if (client->last_replied >= batch->number || client->is_unresponsive)
+            continue;
+        if (now_ms - MAX(batch->since_ms, client->paused_ms) < INUSE_SHORT_TIMEOUT_MS)
+            return true;
+    }
+    return false;
+}
+
+static void abort_batch(struct inuse_queries *queries, struct inuse_batch *batch)
+{
+    struct inuse_client *client;
+    batch->is_aborted = true;
+    LIST_FOREACH(client, &queries->clients, list) {
+        if (client->last_replied < batch->number && client->sealed_at_reply < batch->number)
+            client->is_unresponsive = true;
+    }
 }
 
 void inuse_queries_abort_overdue(struct inuse_queries *queries, int64_t now_ms, uint64_t goal_bytes)
@@ -120,9 +147,9 @@ void inuse_queries_abort_overdue(struct inuse_queries *queries, int64_t now_ms, 
     uint64_t bytes = queries->bytes;
     struct inuse_batch *batch;
     STAILQ_FOREACH(batch, &queries->sealed, list) {
-        if (bytes <= goal_bytes || now_ms - batch->since_ms < INUSE_SHORT_TIMEOUT_MS)
+        if (bytes <= goal_bytes || awaits_responsive_client(queries, batch, now_ms))
             return;
-        batch->is_aborted = true;
+        abort_batch(queries, batch);
         bytes -= batch->bytes;
     }
 }

@@ -9,7 +9,8 @@
  *
  * An open file is thus never lost, although the server stores nothing about it. The client that removed the name does
  * not wait for the replies. The wait for a mount's reply times out after INUSE_TIMEOUT_LEASES lease durations, or
- * after INUSE_SHORT_TIMEOUT_MS if a cache needs the memory.
+ * after INUSE_SHORT_TIMEOUT_MS if a cache needs the memory. Such a cache then stops waiting for that mount until its
+ * next reply, so a lost mount delays writes only once.
  *
  * Each query goes to every mount, so a batch stays open longer and grows larger if there are many mounts.
  *
@@ -45,7 +46,11 @@ STAILQ_HEAD(inuse_batch_list, inuse_batch);
 /* A mount that receives queries. Embedded in the caller's struct. */
 struct inuse_client {
     bool joined;
-    uint64_t last_replied; /* number of the last batch that it replied to */
+    uint64_t last_replied;    /* number of the last batch that it replied to */
+    uint64_t sealed_at_reply; /* last_sealed at its last reply, which may have been partial */
+    int64_t paused_ms;        /* when the server last paused its connection, and so could not receive its replies */
+    bool is_unresponsive;     /* it has not replied since a batch was aborted without any reply from it */
+    LIST_ENTRY(inuse_client) list;
 };
 
 struct inuse_queries {
@@ -55,6 +60,7 @@ struct inuse_queries {
     /* The fields below are private. */
     struct inuse_batch *open;
     struct inuse_batch_list sealed; /* oldest first */
+    LIST_HEAD(, inuse_client) clients;
 };
 
 void inuse_queries_init(struct inuse_queries *queries);
@@ -69,6 +75,16 @@ int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes
 
 static inline bool inuse_queries_has_unsent(const struct inuse_queries *queries) { return queries->open; }
 static inline size_t inuse_batch_count(const struct inuse_batch *batch) { return batch->ids.len / sizeof(uint64_t); }
+
+static inline uint64_t inuse_queries_unsent_bytes(const struct inuse_queries *queries)
+{
+    return queries->open ? queries->open->bytes : 0;
+}
+/* Returns the oldest sealed batch, or NULL. */
+static inline const struct inuse_batch *inuse_queries_oldest(const struct inuse_queries *queries)
+{
+    return STAILQ_FIRST(&queries->sealed);
+}
 
 /* Returns whether the open batch must be sent at once. */
 bool inuse_queries_is_full(const struct inuse_queries *queries);
@@ -87,8 +103,8 @@ const struct inuse_batch *inuse_queries_next_pending(const struct inuse_queries 
 /* Records the client's reply to all batches up to `number`. Returns -EINVAL if that batch has not been sealed. */
 int inuse_queries_record_reply(struct inuse_queries *queries, struct inuse_client *client, uint64_t number);
 
-/* Times out the oldest batches until the others have at most goal_bytes. Skips those that are younger than
- * INUSE_SHORT_TIMEOUT_MS. */
+/* Times out the oldest batches until the others have at most goal_bytes. Stops at a batch to which a responsive
+ * client still has time to reply. */
 void inuse_queries_abort_overdue(struct inuse_queries *queries, int64_t now_ms, uint64_t goal_bytes);
 
 /* Removes and returns the oldest batch if it has all its replies or has timed out, and otherwise returns NULL. The

@@ -104,7 +104,7 @@ static bool seems_too_large(const struct chooser *chooser)
     uint64_t limit = chooser->owner.memory_bytes_max, need = chooser->need->bytes, displaced = chooser->displaced_bytes;
     uint64_t protected =
         chooser->limit ? chooser->limit->hand.last.protected_bytes : evict_protected_bytes(&store->evict);
-    uint64_t freed_soon = chooser->limit ? 0 : mem->used - mem->retained - store_used(store);
+    uint64_t freed_soon = chooser->limit ? 0 : mem->used - mem->retained - store_used_after_queries(store);
     uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->request_bytes;
     uint64_t evictable = limit > fixed ? limit - fixed : 0;
     if (displaced + need <= limit / SMALL_SHARE)
@@ -153,7 +153,7 @@ static bool free_unreachable(struct store *store)
 
 static uint64_t used_with_need(const struct chooser *chooser)
 {
-    return store_used(chooser->store) + chooser->reserved_bytes + chooser->need->bytes;
+    return store_used_after_queries(chooser->store) + chooser->reserved_bytes + chooser->need->bytes;
 }
 
 /* Removes victims until the need fits below `goal`, or the steps are used up. */
@@ -224,11 +224,11 @@ static int free_memory(struct store *store, const struct memory_need *need)
         return evicts ? -EFBIG : -ENOSPC;
     eviction_end_draining_periods(store);
     chooser.reserved_bytes = lower(eviction_reserved_bytes(eviction, need->session), limit - need->bytes);
-    uint64_t before = store_used(store) + chooser.reserved_bytes;
+    uint64_t before = store_used_after_queries(store) + chooser.reserved_bytes;
     for (size_t freed = 0; used_with_need(&chooser) > limit && free_unreachable(store); freed += REMOVALS_PER_RECORD)
         if (need->slice_steps && freed > need->slice_steps)
             return -EINPROGRESS;
-    uint64_t used = store_used(store);
+    uint64_t used = store_used_after_queries(store);
     if (used_with_need(&chooser) <= limit)
         return 0;
     if (evicts || store->state.tree->emptied.count)
@@ -246,7 +246,7 @@ static int free_memory(struct store *store, const struct memory_need *need)
     }
     int rc = evict_for(&chooser, before);
     if (chooser.growing_id)
-        record_displaced(&chooser, used > store_used(store) ? used - store_used(store) : 0);
+        record_displaced(&chooser, used > store_used_after_queries(store) ? used - store_used_after_queries(store) : 0);
     return rc;
 }
 
@@ -440,14 +440,31 @@ struct dir_limit *eviction_tightest_limit(const struct store *store, const struc
 
 /* --- the store's limit --- */
 
+/* Returns whether the write must yield until the unlinked inodes are within their allowance again. Yielding pauses the
+ * connection, so a mount does not yield while the oldest query needs its own reply. */
+static bool must_wait_for_queries(const struct store *store, const struct memory_need *need)
+{
+    uint64_t used = store_used(store);
+    if (!need->slice_steps || used + need->bytes <= store_limit(store))
+        return false;
+    if (store_used_after_queries(store) == used)
+        return false;
+    const struct inuse_batch *oldest = inuse_queries_oldest(&store->coherence->inuse_queries);
+    return !need->inuse_client->joined || need->inuse_client->last_replied >= oldest->number;
+}
+
 int eviction_free_memory(struct store *store, struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
-    store_release_overdue(store);
     entries_dissolve_reported(store);
     if (need->limit_id)
         return free_below_limits(store, need);
+    store_release_overdue(store);
     int rc = free_memory(store, need);
+    if (rc == 0 && must_wait_for_queries(store, need)) {
+        need->inuse_client->paused_ms = clock_mono_ms(store->options.clock);
+        rc = -EINPROGRESS;
+    }
     uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));
     if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
         eviction->reserved_for = need->session;

@@ -8,7 +8,8 @@
  *
  * Memory that is about to be freed does not count as used (store_used); otherwise eviction would appear to gain nothing
  * and would empty the store. This covers memory that only a snapshot retains (mem.h), and victims that stay until the
- * mounts' kernels have dropped them.
+ * mounts' kernels have dropped them. If those victims exceed their allowance, the write yields until the mounts have
+ * replied. A write that cannot yield exceeds the allowance instead, because a victim may be open.
  *
  * A large write may displace a million small files, so it evicts in slices and yields between them
  * (store_outcome.yields). The memory that the first such write has freed is reserved for it, so that other writes
@@ -28,6 +29,7 @@
 #include "kvcore/containers/radix.h"
 #include "kvcore/tree/dir_limit.h"
 
+struct inuse_client;
 struct store;
 
 /* The memory that a request needs. */
@@ -37,6 +39,7 @@ struct memory_need {
     uint64_t limit_id;   /* the directory whose limit has no room for `bytes`, or 0 if the store has none */
     uint64_t session;    /* id of the requesting session, or 0 */
     size_t slice_steps;  /* additional clock-hand steps after which the request yields; 0 if it cannot yield */
+    struct inuse_client *inuse_client; /* of the requesting session; required with slice_steps */
 };
 
 /* Victims that were unlinked in one period, and are still held for an embedded mount. */

@@ -109,8 +109,7 @@ static int reap_one(struct exec *exec)
 /* Returns whether too many in-use queries are outstanding. Each removed inode adds one (inuse_queries.h). */
 static bool has_query_backlog(const struct store *store)
 {
-    uint64_t bytes = store->coherence ? store->coherence->inuse_queries.bytes : 0;
-    return bytes >= INUSE_PENDING_BYTES_MAX / 2 || bytes >= store_unlinked_allowance(store) / 2;
+    return store->coherence && store->coherence->inuse_queries.bytes >= INUSE_PENDING_BYTES_MAX / 2;
 }
 
 /* A file in a cross-shard rename must keep its name, even in a removed directory. */

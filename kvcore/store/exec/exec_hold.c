@@ -255,8 +255,6 @@ static bool may_be_open_elsewhere(const struct exec *exec, const struct effect *
     const struct coherence *coherence = exec->store->coherence;
     if (!coherence || effect->flags & EFFECT_EXCHANGE)
         return false;
-    if (!exec->session && coherence->inuse_queries.bytes >= store_unlinked_allowance(exec->store))
-        return false;
     bool holds_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.inuse.joined;
     return coherence->inuse_queries.client_count > holds_itself;
 }
@@ -278,6 +276,8 @@ static void query_mounts(struct exec *exec, uint64_t id)
     uintptr_t query_number = store->coherence->inuse_queries.last_sealed + 1;
     if (add_to_query(exec, tree_find(exec->tree, id)) == 0 && store->users)
         (void)radix_set(&store->queried_inodes, &exec->tree->mem, id, (void *)query_number);
+    if (inuse_queries_unsent_bytes(&store->coherence->inuse_queries) >= store_unlinked_allowance(store) / 4)
+        coherence_send_inuse_queries(store->coherence); /* so that the replies arrive before writes must wait */
 }
 
 /* A second hold is from a `keep`, so the mount knows the inode. Each further query would only add another hold. */
@@ -350,9 +350,8 @@ void store_release_unused(struct store *store)
     exec_end(&exec);
 }
 
-/* Beyond the allowance, removed files would displace cached ones, and victims would be freed without a query. A lost
- * mount could thus empty the cache, and break open files on healthy mounts. Those have long replied to an overdue
- * query, and hold their open files themselves. */
+/* Beyond the allowance, writes wait, so a lost mount would stop the cache for a lease duration. Healthy mounts have
+ * replied to an overdue query, and hold their open files themselves. */
 void store_release_overdue(struct store *store)
 {
     if (!store->coherence || store->evict.policy == EVICT_NONE)

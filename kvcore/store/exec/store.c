@@ -5,16 +5,33 @@
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
 /* Unlinked inodes are excluded while an in-use query is pending (server) or while they are draining (embedded). */
-uint64_t store_used(const struct store *store)
+static uint64_t used_without_unlinked(const struct store *store, uint64_t queried)
 {
     const struct mem *mem = &store->state.tree->mem;
     uint64_t max = store->options.memory_bytes_max;
-    uint64_t queried = store->coherence ? store->coherence->inuse_queries.bytes : 0;
-    if (queried)
-        queried = lower(queried, store_unlinked_allowance(store));
     uint64_t draining = lower(eviction_draining_bytes(&store->eviction), allowance_draining_bytes(max));
     uint64_t used = mem->used - mem->retained;
     return used - lower(used, queried > draining ? queried : draining);
+}
+
+uint64_t store_used(const struct store *store)
+{
+    uint64_t queried = store->coherence ? store->coherence->inuse_queries.bytes : 0;
+    if (queried)
+        queried = lower(queried, store_unlinked_allowance(store));
+    return used_without_unlinked(store, queried);
+}
+
+uint64_t store_used_after_queries(const struct store *store)
+{
+    const struct inuse_batch *oldest = store->coherence ? inuse_queries_oldest(&store->coherence->inuse_queries) : NULL;
+    if (!oldest)
+        return store_used(store);
+    /* Only a cache aborts an overdue query. */
+    if (store->evict.policy == EVICT_NONE &&
+        clock_mono_ms(store->options.clock) - oldest->since_ms >= INUSE_SHORT_TIMEOUT_MS)
+        return store_used(store);
+    return used_without_unlinked(store, store->coherence->inuse_queries.bytes);
 }
 
 uint64_t store_limit(const struct store *store)

@@ -314,6 +314,8 @@ void store_release_overdue(struct store *store);
 /* Returns the memory that counts against memory_bytes_max. This excludes memory that is about to be freed
  * (eviction.h). */
 uint64_t store_used(const struct store *store);
+/* Like store_used, but also excludes the unlinked inodes beyond their allowance, if their queries will end soon. */
+uint64_t store_used_after_queries(const struct store *store);
 /* Returns the limit for store_used: memory_bytes_max, plus up to a quarter while a migration fills a cache. */
 uint64_t store_limit(const struct store *store);
 /* Returns how much memory of the inodes in pending in-use queries is excluded from store_used (allowance.h). */
