@@ -18,6 +18,7 @@ void dir_growth_start(struct tree *tree, const struct inode *dir, int64_t now_ns
     if (!growth)
         return;
     measure(growth, tree, dir, now_ns);
+    growth->first_bytes = growth->bytes;
     if (radix_set(&tree->growth, &tree->mem, dir->id, growth) < 0)
         mem_free(&tree->mem, growth);
 }

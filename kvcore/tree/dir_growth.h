@@ -16,8 +16,9 @@ struct dir_growth {
     int64_t measured_ns;   /* the time of the last step, or of the first measurement */
     uint64_t files, bytes; /* at that time (file_counts.h) */
     unsigned steps;
-    uint64_t additions; /* since the first measurement */
-    int64_t added_ns;   /* the time of the last one */
+    uint64_t first_bytes; /* at the first measurement */
+    uint64_t additions;   /* since the first measurement */
+    int64_t added_ns;     /* the time of the last one */
 };
 
 /* Returns the directory's growth, or NULL if it is not measured. */

@@ -5,7 +5,7 @@
  * that mkdir creates below the top level is therefore marked as an entry (kvcore/tree/dir_policy.h), and the outermost
  * entry is evicted whole. A tool's own cache directory starts as an entry too. It keeps growing
  * (kvcore/tree/dir_growth.h), so the store dissolves it once it is large, and its children become the outermost
- * entries. A small entry is dissolved only if many siblings keep growing too, as in ccache.
+ * entries. A small one is dissolved if it and many siblings collect single files, as in ccache.
  *
  *   mkdir ──> an entry ──────────────> published: renamed, or made read-only, in its first hour
  *                │ it keeps growing, or it stops the cache      ^
@@ -19,8 +19,8 @@
  * cache of single files keeps its first ones for ever.
  *
  * Two kinds of files are evicted last, so that a program rarely loses a directory that it is working on: those in the
- * few entries that were just being filled or looked up, and the newest files, which LFU would rank lowest. Each kind is
- * limited to a share of the capacity.
+ * few entries that were just being filled or looked up, and the newest files. Each kind is limited
+ * to a share of the capacity.
  */
 #ifndef KV_STORE_EXEC_ENTRIES_H
 #define KV_STORE_EXEC_ENTRIES_H

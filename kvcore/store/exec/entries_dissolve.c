@@ -7,15 +7,15 @@
 #include <sys/param.h>
 
 enum {
-    FILL_SECONDS = 60, /* after its creation, an entry is presumed to be in its first fill for this long */
-    INTERVAL_SECONDS =
-        600,             /* the longest interval between two steps of growth; a period (evict_recent) also ends one */
-    FILL_PERCENT = 45,   /* of the capacity, that one package may take in its first fill */
-    FILL_STEPS = 6,      /* a large entry with this many steps is no package even then */
-    GROWING_STEPS = 4,   /* an entry with this many steps has doubled, and keeps growing */
-    HASHED_DIRS_MIN = 8, /* this many siblings that keep growing are a cache of single files */
-    SIBLINGS_MAX = 32,   /* that are examined for this */
-    FEW_ADDITIONS = 16,
+    /* One fill lasts at most this long. A period (evict_recent) ends the interval between two steps sooner. */
+    FILL_SECONDS = 600,
+    FILL_PERCENT = 45,    /* of the capacity, that one package may take in its first fill */
+    FILL_STEPS = 6,       /* a large entry with this many steps is no package even then */
+    GROWING_STEPS = 4,    /* an entry with this many steps has doubled, and keeps growing */
+    HASHED_DIRS_MIN = 8,  /* this many siblings that keep growing are a cache of single files */
+    SIBLINGS_MAX = 512,   /* that are examined for this */
+    FEW_FILES = 16,       /* a victim is busy if it has gained more files than this, */
+    FEW_BYTES_SHARE = 64, /* and more than 1/64 of its bytes */
     OVERSIZED_PERCENT = 75,
     OVERSIZED_GROWTH_SHARE = 32, /* a published entry of that size may still grow by 1/32 of the capacity */
     FINDING_MS = 3600 * 1000,
@@ -89,7 +89,7 @@ static void report_hashed(struct store *store, const struct inode *entry)
     if (now_ms < store->eviction.next_hashed_report_ms)
         return;
     store->eviction.next_hashed_report_ms = now_ms + ENTRY_WARNING_INTERVAL_MS;
-    report(store, entry, "it and many of its siblings keep growing", false);
+    report(store, entry, "it and many of its siblings collect single files", false);
 }
 
 /* --- entries that keep growing --- */
@@ -102,7 +102,7 @@ static bool is_in_first_fill(const struct inode *dir, int64_t time_ns)
 void entries_measure_growth(struct exec *exec, const struct entry_cache *cache, const struct inode *dir)
 {
     const struct dir_growth *growth = dir_growth_of(exec->tree, dir);
-    int64_t interval_ns = MAX(cache->recent->start_ns[0], exec->now_ns - INTERVAL_SECONDS * SECOND_NS);
+    int64_t interval_ns = MAX(cache->recent->start_ns[0], exec->now_ns - FILL_SECONDS * SECOND_NS);
     /* The steps of a slow first fill must not let a few later files dissolve the entry. */
     if (growth && is_in_first_fill(dir, growth->measured_ns) && !is_in_first_fill(dir, exec->now_ns))
         dir_growth_start(exec->tree, dir, exec->now_ns);
@@ -110,38 +110,54 @@ void entries_measure_growth(struct exec *exec, const struct entry_cache *cache, 
         dir_growth_update(exec->tree, dir, interval_ns, exec->now_ns);
 }
 
-/* Returns whether the directory has only files, of which no two were created together. A cache that hashes few files into
- * many directories, as npm's does, would take several turnovers to complete the steps. */
+/* Returns whether the directory has only files, of which no two were created together. */
 static bool has_unrelated_files(const struct tree *tree, const struct inode *dir)
 {
     const struct dir_growth *growth = dir_growth_of(tree, dir);
-    unsigned intervals = growth ? growth->steps + 2 : 1;
+    unsigned intervals = growth ? 2 + growth->steps : 1; /* its creation, its first measurement, and each step */
     size_t count = dir_count(inode_dir(dir));
     if (count == 0 || inode_nlink(dir) > 2)
         return false;
     return count <= intervals;
 }
 
-/* Returns whether a cache of single files could have written the directory, and has done so since that time. */
+/* Returns whether the entry gains one file at a time. A cache that hashes few files into many directories, as npm's
+ * does, would take several turnovers to complete the steps. */
+static bool gains_single_files(const struct exec *exec, const struct entry_cache *cache, const struct inode *entry)
+{
+    if (!has_unrelated_files(exec->tree, entry) || dir_policy_is_below_evict(exec->tree, entry))
+        return false;
+    if (dir_count(inode_dir(entry)) < 2)
+        return false; /* the directory was created in advance, and a package may follow */
+    for (const struct dentry *name = NULL; (name = dir_next(inode_dir(entry), name));)
+        if (!inode_size(dentry_inode(name)) && inode_btime_ns(dentry_inode(name)) != exec->now_ns)
+            return false; /* a lock file, and the download follows */
+    /* An interval may end between the first two files of a package, so they must be a whole period apart. */
+    return inode_btime_ns(entry) < cache->recent->start_ns[1];
+}
+
+/* Returns whether an entry that keeps growing may nevertheless be one package or environment. */
+static bool may_be_growing_package(const struct inode *entry, int64_t turnover_ns, int64_t now_ns)
+{
+    unsigned subdirs = inode_nlink(entry) - 2;
+    bool has_few_subdirs = subdirs > 0 && subdirs < HASHED_DIRS_MIN; /* a hash creates many, or none */
+    if (!is_in_first_fill(entry, now_ns))
+        return has_few_subdirs && dir_count(inode_dir(entry)) > subdirs; /* like a venv, it also has files */
+    /* In a busy cache, packages that are unpacked in parallel grow together. */
+    return has_few_subdirs || inode_btime_ns(entry) >= turnover_ns;
+}
+
+/* Returns whether a cache of single files may have written the directory since that time. */
 static bool may_be_hashed_dir(const struct tree *tree, const struct inode *dir, int64_t since_ns)
 {
+    if (dir_policy_flags(dir) & DIR_IMPLICIT || dir_policy_has_setting(dir))
+        return false;
     if (!dir_policy_is_marked_entry(dir))
-        return true;
+        return true; /* it was dissolved */
     if (has_unrelated_files(tree, dir))
         return true;
     const struct dir_growth *growth = dir_growth_of(tree, dir);
     return growth && growth->measured_ns >= since_ns && growth->steps >= GROWING_STEPS;
-}
-
-/* In a cache that turns over within a minute, packages that are unpacked in parallel also keep growing together. */
-static bool may_be_unpacking(const struct inode *entry, int64_t turnover_ns, int64_t now_ns)
-{
-    unsigned subdirs = inode_nlink(entry) - 2;
-    if (!is_in_first_fill(entry, now_ns))
-        return false;
-    if (subdirs > 0 && subdirs < HASHED_DIRS_MIN)
-        return true; /* a hash creates many subdirectories, or none */
-    return inode_btime_ns(entry) >= turnover_ns;
 }
 
 /* Returns whether the entry is one of the many directories into which a cache hashes single files. */
@@ -149,22 +165,20 @@ static bool is_hashed_dir(const struct exec *exec, const struct entry_cache *cac
                           unsigned steps)
 {
     int64_t turnover_ns = cache->recent->start_ns[EVICT_RECENT_PERIODS - 1];
-    bool keeps_growing = steps >= GROWING_STEPS && !may_be_unpacking(entry, turnover_ns, exec->now_ns);
+    bool keeps_growing = steps >= GROWING_STEPS && !may_be_growing_package(entry, turnover_ns, exec->now_ns);
     if (is_published(entry))
         return false;
-    if (inode_dir_part(entry)->below.files < 2)
-        return false; /* the directory was created in advance, and a package may follow */
-    /* An interval may end between the first two files of a package, so they must be a whole period apart. */
-    bool gains_single_files =
-        has_unrelated_files(exec->tree, entry) && inode_btime_ns(entry) < cache->recent->start_ns[1];
-    if (!keeps_growing && !gains_single_files)
+    if (!keeps_growing && !gains_single_files(exec, cache, entry))
         return false;
     const struct dentry *name = NULL;
     unsigned count = 0;
-    for (int left = SIBLINGS_MAX; left > 0 && (name = dir_next(inode_dir(parent_of(entry)), name)); left--)
+    for (int left = SIBLINGS_MAX; left > 0 && (name = dir_next(inode_dir(parent_of(entry)), name)); left--) {
         if (inode_is_dir(dentry_inode(name)))
             count += may_be_hashed_dir(exec->tree, dentry_inode(name), turnover_ns);
-    return count >= HASHED_DIRS_MIN;
+        if (count == HASHED_DIRS_MIN)
+            return true;
+    }
+    return false;
 }
 
 bool entries_dissolve_if_growing(struct exec *exec, const struct entry_cache *cache, struct inode *entry)
@@ -221,7 +235,7 @@ bool entries_is_oversized(const struct store *store, const struct inode *inode, 
     const struct dir_growth *growth = dir_growth_of(tree, inode);
     if (!growth)
         return false;
-    return growth->steps > 0 || file_counts_bytes(tree, inode) > growth->bytes + capacity / OVERSIZED_GROWTH_SHARE;
+    return file_counts_bytes(tree, inode) > growth->first_bytes + capacity / OVERSIZED_GROWTH_SHARE;
 }
 
 static bool dissolve_oversized(struct store *store)
@@ -258,7 +272,11 @@ bool entries_dissolve_busy(struct store *store, const struct inode *victim)
 {
     const struct tree *tree = store->state.tree;
     const struct dir_growth *growth = dir_growth_of(tree, victim);
-    if (!growth || growth->additions <= FEW_ADDITIONS || entries_find_dissolvable(store, victim) != victim)
+    if (!growth || is_published(victim) || entries_find_dissolvable(store, victim) != victim)
+        return false;
+    if (growth->additions <= FEW_FILES)
+        return false;
+    if (file_counts_bytes(tree, victim) <= growth->first_bytes + growth->first_bytes / FEW_BYTES_SHARE)
         return false;
     const struct entry_cache cache = entries_cache_of(store, victim);
     if (!is_large(tree, victim, cache.capacity) || growth->added_ns < cache.recent->start_ns[1])

@@ -60,7 +60,7 @@ static bool is_unused_dir(const struct inode *inode)
 }
 
 /* Returns whether the victim is an entry that must leave its unused children in place, such as an application's `logs`
- * beside its `cache`. A package with an empty directory, such as a Python environment, normally has a file at its top. */
+ * beside its `cache`. A package with an empty directory, such as a venv, normally has a file at its top. */
 static bool keeps_unused_dirs(const struct store *store, const struct inode *victim)
 {
     const struct dir *children = inode_dir(victim);

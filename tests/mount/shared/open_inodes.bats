@@ -224,6 +224,7 @@ expect_open_inodes_survive() {
     mkdir -p "$M"/cache/{cwd,unused} "$M"/units/{cwd,unused}/sub
     kv policy --evict unit units
     for file in cache/{cwd/f,unused/f,written,closed} units/{cwd,unused}/f; do echo first >"$M/$file"; done
+    setfattr -x user.kv.entry "$M"/cache/{cwd,unused} # a working directory would keep its whole entry
     start_program "cd $M/units/cwd/sub"
     start_program "cd $M/cache/cwd && exec 4>>../written"
     write_megabytes 3

@@ -72,15 +72,15 @@ enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster
     X(EXPORTS_BY_ROOT_NAME, 2, "a migration enters a spread directory only if its name migrates")                      \
     X(SYMLINK_SKIPS_CHECK, 3, "after a symlink, the slot is checked only in the root")                                 \
     X(HOME_OMITS_ATTRS, 322, "the name of a spread directory migrates without its attributes")                         \
-    X(EVICTS_IMPORTED, 631, "a target evicts files of the slots that it is importing")                                 \
+    X(EVICTS_IMPORTED, 640, "a target evicts files of the slots that it is importing")                                 \
     X(EVICTS_FROZEN, 2090, "a source evicts files of frozen slots")                                                    \
-    X(EVICTS_RENAMED, 2592, "a source evicts a file that it is renaming to another shard")                             \
+    X(EVICTS_RENAMED, 2709, "a source evicts a file that it is renaming to another shard")                             \
     X(EVICTS_LOCKED, 513, "a locked file is evicted")                                                                  \
     X(IGNORES_POLICY, 92, "a shard evicts any file under noeviction and volatile-ttl")                                 \
     X(STREAM_OMITS_EVICTION, 720, "a migration does not forward the source's evictions")                               \
     X(EVICTS_WITHOUT_RECALL, 651, "an eviction recalls no lease")                                                      \
     X(TARGET_NEVER_EVICTS, 135, "a full cache rejects an import instead of evicting")                                  \
-    X(TARGET_NEVER_YIELDS, 2406, "a full cache rejects an import after one slice of evictions")                        \
+    X(TARGET_NEVER_YIELDS, 2766, "a full cache rejects an import after one slice of evictions")                        \
     X(TARGET_IGNORES_LIMIT, 3, "a full target accepts an import")                                                      \
     X(FULL_TARGET_LOSES_FILE, 46, "a source removes a file that a full target has rejected")                           \
     X(FULL_TARGET_BLOCKS, 46, "a rename that a full target has rejected never ends")                                   \

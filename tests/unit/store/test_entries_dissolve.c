@@ -90,7 +90,7 @@ static void growing_cache_directory_is_logged_without_a_finding(void **state)
 {
     FOR_EACH_POLICY(state)
     {
-        install_packages(1, MINUTE_MS);
+        install_packages(1, 10 * MINUTE_MS);
         expect_report("c/0", "keeps growing");
         assert_int_equal(entries_recently_dissolved(&cache.store), 0);
     }
@@ -138,7 +138,7 @@ static void packages_that_are_unpacked_during_several_turnovers_stay_entries(voi
             unpack(dirs[i % 8], i / 8, i / 8 + 1);
             fill(CAPACITY / 32);
         }
-        advance_ms(MINUTE_MS);
+        advance_ms(HOUR_MS);
         add_file("c/a", 0, 1);
         for (unsigned i = 0; i < 8; i++)
             assert_true(is_entry(dirs[i]) && count_files(dirs[i], FILES) == FILES);
@@ -219,12 +219,12 @@ static void caches_that_fill_the_store_together_are_dissolved_before_it_evicts(v
     }
 }
 
-/* About three files share each directory here, which is hard to recognize. */
+/* About six files share each directory here, which is hard to recognize. */
 static void hashed_directories_cost_at_most_two_points_of_hit_ratio(void **state)
 {
     (void)state;
     for (unsigned i = 0; i < 4; i++) {
-        struct cache_load load = {.kind = LOAD_FLAT, .policy = policies[i & 1], .files = 800, .seed = 1};
+        struct cache_load load = {.kind = LOAD_FLAT, .policy = policies[i & 1], .files = 1500, .seed = 1};
         load.fill_s = i & 2 ? 3600 : 5;
         double flat_percent = cache_load_run(&load).hit_percent;
         load.kind = LOAD_CCACHE;
@@ -244,6 +244,56 @@ static void directories_that_are_created_in_advance_stay_entries(void **state)
         for (unsigned i = 0; i < COUNT * FILES; i++, advance_ms(1))
             DO(SET, key("c/%u/%u", i % COUNT, i), .value = ZEROS(10));
         assert_int_equal(cache.store.eviction.report_count, 0);
+    }
+}
+
+static void download_after_a_lock_file_is_no_second_single_file(void **state)
+{
+    FOR_EACH_POLICY(state)
+    {
+        for (unsigned number = 0; number < 10; number++) {
+            DO(MKDIR, key("c/%u", number), .options = KV_OPT_PARENTS);
+            DO(SET, key("c/%u/first", number), .value = ZEROS(number ? VALUE : 0));
+        }
+        advance_ms(1000);
+        fill(CAPACITY / 2);
+        advance_ms(1000);
+        add_file("c/0", 0, VALUE);
+        add_file("c/1", 0, VALUE);
+        assert_true(is_entry("c/0"));
+        assert_false(is_entry("c/1"));
+    }
+}
+
+static void many_growing_environments_stay_entries(void **state)
+{
+    enum { COUNT = 10 };
+    FOR_EACH_POLICY(state)
+    {
+        char dir[16];
+        for (unsigned i = 0; i < COUNT * FILES; i++, advance_ms(HOUR_MS)) {
+            snprintf(dir, sizeof dir, "c/%u", i % COUNT);
+            unpack(dir, i / COUNT, i / COUNT + 1);
+            assert_true(is_entry(dir));
+        }
+    }
+}
+
+static void large_victim_with_some_later_files_is_evicted_whole(void **state)
+{
+    static const struct {
+        int64_t delay_ms;
+        unsigned files, bytes;
+    } cases[] = {{HOUR_MS, 20, 100}, {HOUR_MS, 10, VALUE}, {MINUTE_MS, 40, VALUE}};
+    for (size_t i = 0; i < 3; i++, cache_close(state)) {
+        cache_open(EVICT_LRU);
+        unpack("c/env", 0, CAPACITY / 5);
+        advance_ms(cases[i].delay_ms);
+        fill(CAPACITY / 4);
+        for (unsigned number = 0; number < cases[i].files; number++)
+            add_file("c/env/sub", number, cases[i].bytes);
+        DO(SET, key("large"), .value = ZEROS(LIMIT * 9 / 10));
+        assert_false(exists(key("c/env")));
     }
 }
 
@@ -350,6 +400,9 @@ int main(void)
         cmocka_unit_test(caches_that_fill_the_store_together_are_dissolved_before_it_evicts),
         cmocka_unit_test(hashed_directories_cost_at_most_two_points_of_hit_ratio),
         cmocka_unit_test(directories_that_are_created_in_advance_stay_entries),
+        cmocka_unit_test(download_after_a_lock_file_is_no_second_single_file),
+        cmocka_unit_test(many_growing_environments_stay_entries),
+        cmocka_unit_test(large_victim_with_some_later_files_is_evicted_whole),
         cmocka_unit_test(empty_directories_stay),
         cmocka_unit_test(lower_limit_dissolves_a_cache_instead_of_emptying_it),
         cmocka_unit_test(package_that_exceeds_the_cache_is_reported),
