@@ -66,7 +66,7 @@ static void seeds_of_rare_races_pass(void **state)
         [RACE_CLOSE_BEFORE_KEEP] = {9304866},
         [RACE_RECLAIM_AFTER_LINK] = {9605598},
         [RACE_RESUME_AT_DEPOSED] = {5002345},
-        [RACE_INHERITED_LOSS] = {6001382},
+        [RACE_INHERITED_LOSS] = {10011},
     };
     bool reaches_all = true;
     (void)state;

@@ -297,6 +297,21 @@ static void large_victim_with_some_later_files_is_evicted_whole(void **state)
     }
 }
 
+static void entry_of_many_small_files_stays_beside_large_cold_ones(void **state)
+{
+    enum { SMALL_FILES = 3000, LARGE_FILES = 64 };
+    cache_open(EVICT_LRU);
+    DO(MKDIR, key("c/env"), .options = KV_OPT_PARENTS);
+    for (unsigned number = 0; number < SMALL_FILES; number++)
+        add_file("c/env", number, 10);
+    for (unsigned number = 0; number < 10 * LARGE_FILES; number++, advance_ms(10000)) {
+        if (number % (LARGE_FILES / 4) == 0)
+            DO(GET, key("c/env/late0"));
+        add_file("large", number, LIMIT / LARGE_FILES);
+    }
+    cache_close(state);
+}
+
 static void empty_directories_stay(void **state)
 {
     FOR_EACH_POLICY(state)
@@ -403,6 +418,7 @@ int main(void)
         cmocka_unit_test(download_after_a_lock_file_is_no_second_single_file),
         cmocka_unit_test(many_growing_environments_stay_entries),
         cmocka_unit_test(large_victim_with_some_later_files_is_evicted_whole),
+        cmocka_unit_test(entry_of_many_small_files_stays_beside_large_cold_ones),
         cmocka_unit_test(empty_directories_stay),
         cmocka_unit_test(lower_limit_dissolves_a_cache_instead_of_emptying_it),
         cmocka_unit_test(package_that_exceeds_the_cache_is_reported),
