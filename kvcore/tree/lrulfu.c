@@ -5,7 +5,7 @@ enum {
     FIRST_TICK = 16, /* inodes loaded from a snapshot have counter 0, and must look older than any accessed later */
     AGING_BATCH = TREE_CURSOR_BATCH / 2,
     AGING_DELAY = TICK_SHARE / 2, /* ticks by which an age may exceed LRULFU_AGE_MAX before the cursor starts */
-    WRITE_USES_MAX = 4096,        /* for one write; later writes count the rest */
+    TURNOVER_USES_MAX = 4096,     /* for one call; later calls count the rest */
     NAMES_MAX = 64,               /* maximum number of a file's hard links whose ancestors are updated */
 };
 
@@ -107,19 +107,19 @@ static void count_use(struct lrulfu *lrulfu, const struct tree *tree)
         advance_aging(lrulfu, tree, 2 * ((lrulfu->used - 1) % AGING_BATCH + 1));
     if (tick_ends) {
         lrulfu->used = 0;
-        lrulfu->written_bytes = 0;
+        lrulfu->turnover_bytes = 0;
         lrulfu->ticks++;
     }
 }
 
 /* The bytes count as uses of the same share of the inodes, so that the aging cursor keeps up with the ticks. */
-void lrulfu_record_write(struct lrulfu *lrulfu, const struct tree *tree, uint64_t bytes, uint64_t capacity)
+void lrulfu_record_turnover(struct lrulfu *lrulfu, const struct tree *tree, uint64_t bytes, uint64_t capacity)
 {
     if (lrulfu->kind != LRULFU_LRU)
         return;
-    lrulfu->written_bytes += bytes;
-    for (int left = WRITE_USES_MAX; left > 0; left--) {
-        if ((double)lrulfu->written_bytes * (double)tree->inode_count <= (double)(lrulfu->used + 1) * (double)capacity)
+    lrulfu->turnover_bytes += bytes;
+    for (int left = TURNOVER_USES_MAX; left > 0; left--) {
+        if ((double)lrulfu->turnover_bytes * (double)tree->inode_count <= (double)(lrulfu->used + 1) * (double)capacity)
             return;
         count_use(lrulfu, tree);
     }

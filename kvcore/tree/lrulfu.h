@@ -1,7 +1,7 @@
 /* The LRU/LFU counter: seven bits per inode that record how recently or how often it was accessed. No I/O.
  *
  *   LRULFU_LRU  The tick of the last access. Ticks measure activity, not time: a tick ends when a sixteenth of all
- *               inodes have been accessed in it, or a sixteenth of the capacity has been written. An idle store thus
+ *               inodes have been accessed in it, or a sixteenth of the capacity has turned over. An idle store thus
  *               loses no information. A cursor caps every inode's age at LRULFU_AGE_MAX before the counter wraps.
  *   LRULFU_LFU  A logarithmic access count: an access increments the counter with a probability that falls as the
  *               counter rises (Morris, "Counting large numbers of events in small registers", 1978). The maximum
@@ -24,7 +24,7 @@ struct lrulfu {
     enum lrulfu_kind kind;
     uint64_t ticks;           /* LRU: the current tick; inodes store its low seven bits */
     uint64_t used;            /* inodes accessed in the current tick */
-    uint64_t written_bytes;   /* in the current tick */
+    uint64_t turnover_bytes;  /* in the current tick */
     struct tree_cursor aging; /* the next inode whose age will be capped */
     uint64_t oldest_tick;     /* of the inodes that this pass of the cursor has seen */
     uint64_t aging_from;      /* the cursor pauses until this tick */
@@ -36,9 +36,9 @@ void lrulfu_init(struct lrulfu *lrulfu, enum lrulfu_kind kind);
 /* Record that an inode was created or accessed. Both are cheap, and do nothing with LRULFU_NONE. */
 void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct inode *inode);
 void lrulfu_record_access(struct lrulfu *lrulfu, const struct tree *tree, struct inode *inode);
-/* Records a write to a store of this capacity. Without that, large files could replace the whole cache within one tick,
- * and would look as recent as the many small files of a package that is in use. */
-void lrulfu_record_write(struct lrulfu *lrulfu, const struct tree *tree, uint64_t bytes, uint64_t capacity);
+/* Records that a store of this capacity has grown by these bytes, or has evicted them. Large files could otherwise
+ * replace the cache within one tick, and would look as recent as the many small files of a package that is in use. */
+void lrulfu_record_turnover(struct lrulfu *lrulfu, const struct tree *tree, uint64_t bytes, uint64_t capacity);
 
 /* Returns the inode's idleness, from 0 to LRULFU_MAX; the highest is evicted first. For LRU it is the age in ticks. */
 unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct inode *inode);

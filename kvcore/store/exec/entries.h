@@ -75,7 +75,7 @@ bool entries_dissolve_busy(struct store *store, const struct inode *victim);
 uint64_t entries_recently_dissolved(const struct store *store);
 
 /* Counts an admitted write for the periods (evict_recent) of the store and, if it `has_charges`, of its limits. Also
- * advances the LRU clock, and records those limits for eviction_prepare. */
+ * records those limits for eviction_prepare. */
 void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges);
 
 /* The files that one eviction takes last. */

@@ -89,7 +89,7 @@ static void report_hashed(struct store *store, const struct inode *entry)
     if (now_ms < store->eviction.next_hashed_report_ms)
         return;
     store->eviction.next_hashed_report_ms = now_ms + ENTRY_WARNING_INTERVAL_MS;
-    report(store, entry, "it and many of its siblings collect single files", false);
+    report(store, entry, "it and many of its siblings keep gaining files", false);
 }
 
 /* --- entries that keep growing --- */

@@ -105,7 +105,6 @@ void entries_count_write(struct exec *exec, uint64_t bytes, bool has_charges)
 {
     struct eviction *eviction = &exec->store->eviction;
     const struct limit_charge *sums = (const struct limit_charge *)eviction->limit_charges.data;
-    lrulfu_record_write(&exec->store->evict.lrulfu, exec->tree, bytes, exec->store->options.memory_bytes_max);
     count_in_period(&eviction->recent, evictable_capacity(exec->store, NULL), bytes, exec->now_ns);
     for (size_t i = 0; has_charges && i < eviction->limit_charges.len / sizeof *sums; i++) {
         struct dir_limit *limit = radix_find(&exec->tree->limits, sums[i].limit_id);

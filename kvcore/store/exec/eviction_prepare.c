@@ -22,6 +22,19 @@ static uint64_t measure_growth(uint64_t *peak_bytes, uint64_t used, uint64_t max
     return used > peak ? used - peak : 0;
 }
 
+/* Until the store is full, each new maximum of its usage advances the LRU clock. Temporary files do so only once. */
+static void record_first_fill(struct store *store)
+{
+    const struct tree *tree = store->state.tree;
+    uint64_t *filled_bytes = &store->eviction.filled_bytes;
+    if (tree->mem.used < *filled_bytes / 4)
+        *filled_bytes = tree->mem.used; /* the cache was cleared */
+    if (tree->mem.used <= *filled_bytes)
+        return;
+    lrulfu_record_turnover(&store->evict.lrulfu, tree, tree->mem.used - *filled_bytes, store->options.memory_bytes_max);
+    *filled_bytes = tree->mem.used;
+}
+
 static void prepare_store(struct store *store)
 {
     struct eviction *eviction = &store->eviction;
@@ -67,6 +80,7 @@ static void prepare_limits(struct store *store)
 
 void eviction_prepare(struct store *store)
 {
+    record_first_fill(store);
     prepare_store(store);
     prepare_limits(store);
 }

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/chooser.h"
+#include "kvcore/tree/file_counts.h"
 
 enum {
     APPLICATION_DIRS_MAX = 64, /* see keeps_unused_dirs */
@@ -101,8 +102,12 @@ int victim_remove(struct store *store, struct inode *victim, const struct dentry
     uint64_t detached = keeps_dirs ? dir_count(inode_dir(victim)) : 1;
     if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? detached : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
-    if (!store->eviction.current_limit)
-        ghosts_add(&store->ghosts, store->state.tree, victim, names);
+    if (!store->eviction.current_limit) {
+        const struct tree *tree = store->state.tree;
+        ghosts_add(&store->ghosts, tree, victim, names);
+        lrulfu_record_turnover(&store->evict.lrulfu, tree, file_counts_subtree_bytes(tree, victim),
+                               store->options.memory_bytes_max);
+    }
     struct exec exec;
     exec_init(&exec, store, NULL, NULL, NULL);
     exec_set_time(&exec);

@@ -89,7 +89,7 @@ stays_whole() {
     exits 1 'No space left on device' mv "$T/a/cache/tmp" "$T/a/cache/package"
     wait_until grep "new directory 'cache/tmp'" "$T/server.log"
     grep "entry 'cache/tmp' was dissolved" "$T/server.log"
-    kv --json top -n 1 | jq -e 'any(.findings[]; .kind == "entry-dissolved")'
+    kv --json top -n 1 | jq -en 'input | any(.findings[]; .kind == "entry-dissolved")'
     rm -r "$T/a/cache/tmp"
     like_uv "$T/a/cache/package"
 }

@@ -306,6 +306,23 @@ static void without_a_policy_only_implicit_directories_are_reclaimed_and_only_wh
     cache_close(state);
 }
 
+static void temporary_files_do_not_erase_the_lru_order(void **state)
+{
+    enum { HOT = CAPACITY / 4 };
+    cache_open(EVICT_LRU);
+    fill(CAPACITY * 3 / 4);
+    for (unsigned i = 0; i < HOT; i++)
+        DO(GET, key("fill/%u", i));
+    for (unsigned i = 0; i < 200; i++) {
+        DO(SET, key("temporary"), .value = ZEROS(LIMIT / 5));
+        DO(UNLINK, key("temporary"));
+    }
+    fill(CAPACITY / 2);
+    for (unsigned i = 0; i < HOT; i++)
+        assert_true(exists(key("fill/%u", i)));
+    cache_close(state);
+}
+
 static void directories_that_programs_rely_on_are_not_evicted(void **state)
 {
     static const char *const emptied[] = {"top", "a/ttl", "a/unit", "a/locked", "a/never/below", "a/plain"};
@@ -350,6 +367,7 @@ static void symlinks_and_unused_directories_cannot_fill_a_cache(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(temporary_files_do_not_erase_the_lru_order),
         cmocka_unit_test(every_kind_of_write_evicts_what_it_needs_and_no_more),
         cmocka_unit_test(a_store_with_free_memory_accepts_a_large_batch_of_small_keys),
         cmocka_unit_test(a_write_that_fails_or_needs_nothing_evicts_nothing),
