@@ -92,7 +92,6 @@ class PackageManager:
     PROGRAM, VERSION_ARGUMENT = "", "--version"
     VERSION = ""  # how the first line of that output must start
     OTHER_PROGRAMS = ()
-    UNSUITED_POLICIES = ()
 
     def __init__(self, home, cache, registry):
         self.home, self.cache, self.registry = Path(home), cache, registry
@@ -338,9 +337,9 @@ class Conda(PackageManager):
     """Unpacks a package in place, beside its archive, and then adds info/repodata_record.json."""
 
     PROGRAM = "conda"
-    # LFU keeps archives whose directories it has evicted. conda unpacks those while it reads every other package, and
-    # stops with an error if that evicts one that it has listed.
-    UNSUITED_POLICIES = ("allkeys-lfu",)
+    # conda first reads from every package, so the store cannot tell which ones it needs. It stops with one of these
+    # errors if its own downloads then evict such a package. The manual says to run it again.
+    EVICTED_ERROR = re.compile(r"SpecNotFoundInPackageCache|in _make_single_record")
 
     def __init__(self, home, cache, registry):
         super().__init__(home, cache, registry)
@@ -387,6 +386,15 @@ class Conda(PackageManager):
         self.server.communicate()
 
     def use(self, packages):
+        try:
+            self.create_environment(packages)
+        except ToolError as error:
+            if not self.EVICTED_ERROR.search(str(error)):
+                raise
+            print("conda: a package was evicted during the command, which runs once more", flush=True)
+            self.create_environment(packages)
+
+    def create_environment(self, packages):
         target = self.project / "environment"
         shutil.rmtree(target, ignore_errors=True)
         (self.project / "explicit.txt").write_text("@EXPLICIT\n" + "".join(

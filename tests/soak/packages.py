@@ -159,9 +159,6 @@ def soak(options, results):
         tool = PACKAGE_MANAGERS[program]
         registry = serve_packages(tool)
         for case in options.cases:
-            if CASES[case].policy in tool.UNSUITED_POLICIES:
-                print_row(f"{program}, {case}", "not supported")
-                continue
             with Store(CASES[case], tool, options.mount_options) as store, contextlib.ExitStack() as cleanup:
                 cleanup.callback(shutil.copy, store.log.name, options.logs / f"{program}-{case}.log")
                 trial = Trial(f"{program}, {case}", store, options, results)
