@@ -119,7 +119,7 @@ int exec_evict(struct exec *exec)
         /* Each slice checks all keys of the request again, so a request with many keys gets longer slices. */
         exec->need.slice_steps = exec->session->may_yield ? EVICTION_SLICE_STEPS + exec->request->inode_count / 2 : 0;
         exec->need.session = exec->session->id;
-        exec->need.inuse_client = &exec->session->lease_client.inuse;
+        exec->need.lease_client = &exec->session->lease_client;
     }
     int rc = eviction_free_memory(store, &exec->need);
     store->session_entry = entry;

@@ -440,8 +440,18 @@ struct dir_limit *eviction_tightest_limit(const struct store *store, const struc
 
 /* --- the store's limit --- */
 
+/* Returns whether the oldest query may need a message from this client. That is its own reply, or its acknowledgement
+ * of a recall: another mount replies only after its earlier requests have returned (fsd/cache/inuse_replies.h). */
+static bool may_block_queries(const struct store *store, const struct lease_client *client)
+{
+    if (client->wait_queue.count || client->advisory_queue.count)
+        return true;
+    const struct inuse_batch *oldest = inuse_queries_oldest(&store->coherence->inuse_queries);
+    return client->inuse.joined && client->inuse.last_replied < oldest->number;
+}
+
 /* Returns whether the write must yield until the unlinked inodes are within their allowance again. Yielding pauses the
- * connection, so a mount does not yield while the oldest query needs its own reply. */
+ * connection, so it would deadlock a client that blocks the queries. Each retry of the write checks this again. */
 static bool must_wait_for_queries(const struct store *store, const struct memory_need *need)
 {
     uint64_t used = store_used(store);
@@ -449,8 +459,7 @@ static bool must_wait_for_queries(const struct store *store, const struct memory
         return false;
     if (store_used_after_queries(store) == used)
         return false;
-    const struct inuse_batch *oldest = inuse_queries_oldest(&store->coherence->inuse_queries);
-    return !need->inuse_client->joined || need->inuse_client->last_replied >= oldest->number;
+    return !may_block_queries(store, need->lease_client);
 }
 
 int eviction_free_memory(struct store *store, struct memory_need *need)
@@ -462,7 +471,7 @@ int eviction_free_memory(struct store *store, struct memory_need *need)
     store_release_overdue(store);
     int rc = free_memory(store, need);
     if (rc == 0 && must_wait_for_queries(store, need)) {
-        need->inuse_client->paused_ms = clock_mono_ms(store->options.clock);
+        need->lease_client->inuse.paused_ms = clock_mono_ms(store->options.clock);
         rc = -EINPROGRESS;
     }
     uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));

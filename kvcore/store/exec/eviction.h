@@ -29,7 +29,7 @@
 #include "kvcore/containers/radix.h"
 #include "kvcore/tree/dir_limit.h"
 
-struct inuse_client;
+struct lease_client;
 struct store;
 
 /* The memory that a request needs. */
@@ -39,7 +39,7 @@ struct memory_need {
     uint64_t limit_id;   /* the directory whose limit has no room for `bytes`, or 0 if the store has none */
     uint64_t session;    /* id of the requesting session, or 0 */
     size_t slice_steps;  /* additional clock-hand steps after which the request yields; 0 if it cannot yield */
-    struct inuse_client *inuse_client; /* of the requesting session; required with slice_steps */
+    struct lease_client *lease_client; /* of the requesting session; required with slice_steps */
 };
 
 /* Victims that were unlinked in one period, and are still held for an embedded mount. */

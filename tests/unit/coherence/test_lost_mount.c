@@ -173,6 +173,24 @@ static void a_mount_does_not_wait_for_its_own_reply(void **state)
     assert_int_equal(env.store.state.tree->inode_count, inodes + 1); /* any victim may be open */
 }
 
+/* `mount` replies to the query only after its own write has returned, which needs the writer's acknowledgement. */
+static void a_mount_stops_waiting_when_a_reply_needs_its_acknowledgement(void **state)
+{
+    (void)state;
+    struct session *writer = env_mount(&env, NULL, 0);
+    put("files", 2, LARGE_BYTES);
+    put("shared", 1, 1);
+    const struct kv_ref shared = kv_ref_id(env_id(&env, "shared/0"));
+    assert_int_equal(env_run(&env, writer, (struct kv_request){.op = KV_OP_STAT, .inode = shared}), 0);
+    remove_key("files/0");
+    reply(writer, 0);
+    assert_false(try_set(writer, "new", LARGE_BYTES));
+    assert_true(try_set(mount, "shared/0", 2));
+    assert_true(try_set(writer, "new", LARGE_BYTES));
+    env_deliver(&env, NULL, NULL);
+    assert_false(try_set(writer, "next", VALUE_BYTES));
+}
+
 static void a_mount_that_waits_for_a_lost_one_keeps_its_open_file(void **state)
 {
     (void)state;
@@ -240,6 +258,7 @@ int main(void)
         TEST(expired_files_beyond_the_allowance_await_the_reply),
         TEST(one_large_victim_is_enough),
         TEST(a_mount_does_not_wait_for_its_own_reply),
+        TEST(a_mount_stops_waiting_when_a_reply_needs_its_acknowledgement),
         TEST(a_mount_that_waits_for_a_lost_one_keeps_its_open_file),
         TEST(noeviction_waits_briefly_and_keeps_removed_files),
         TEST(large_units_are_evicted_one_at_a_time),
