@@ -11,7 +11,7 @@
 #include <unistd.h>
 #include <uv.h>
 
-enum { WORKS_MAX = 16, CLOCK_READ_NS = 333333, IDLE_CLOCK_READ_NS = 1000 };
+enum { WORKS_MAX = 1024, CLOCK_READ_NS = 333333, IDLE_CLOCK_READ_NS = 1000 };
 
 struct waiting_work {
     uv_work_t *work;

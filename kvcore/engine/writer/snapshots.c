@@ -1,5 +1,6 @@
 #include "kvcore/engine/writer/snapshots.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/writer/retention.h"
@@ -8,6 +9,7 @@
 #include "kvcore/text/duration.h"
 #include "kvcore/text/moment.h"
 
+#include <stdlib.h>
 #include <sys/param.h>
 
 enum { SLICE_BYTES = 16384, SLICE_BYTES_INLINE = 1 << 20 };
@@ -206,19 +208,31 @@ static void work_write(uv_work_t *work)
 
 static void on_written(uv_work_t *work, int status);
 
+static void queue_write(struct snapshots *snapshots, uv_work_t *work)
+{
+    work->data = snapshots;
+    snapshots->working = true;
+    snapshots->write_jobs++;
+    atomic_store(&snapshots->busy, true);
+    CHECK(uv_queue_work(snapshots->loop, work, work_write, on_written) == 0);
+}
+
 static void start_write(struct snapshots *snapshots)
 {
     if (snapshots->working)
         return;
     snapshots->stalled_ms = 0;
-    atomic_store(&snapshots->busy, true);
-    snapshots->working = uv_queue_work(snapshots->loop, &snapshots->work, work_write, on_written) == 0;
+    queue_write(snapshots, &snapshots->work);
 }
 
 static void on_written(uv_work_t *work, int status)
 {
     (void)status;
     struct snapshots *snapshots = work->data;
+    if (work != &snapshots->work)
+        free(work);
+    if (--snapshots->write_jobs > 0)
+        return;
     snapshots->working = false;
     if (snapshots->on_closed) {
         finish_close(snapshots);
@@ -255,13 +269,18 @@ static int slice(struct snapshots *snapshots, size_t bytes)
     return snapshots->sessions.sessions ? slice_sessions(snapshots, bytes) : snapshot_slice(snapshots->current, bytes);
 }
 
-static void on_walker(uv_idle_t *walker)
+static void encode_slices(struct snapshots *snapshots)
 {
-    struct snapshots *snapshots = walker->data;
     uint64_t end = uv_hrtime() + SNAPSHOTS_SLICE_US * 1000ull;
     do
         snapshots->walk = slice(snapshots, SLICE_BYTES);
     while (snapshots->walk == SNAPSHOT_WALKING && uv_hrtime() < end);
+}
+
+static void on_walker(uv_idle_t *walker)
+{
+    struct snapshots *snapshots = walker->data;
+    encode_slices(snapshots);
     if (snapshots->walk != SNAPSHOT_WALKING)
         uv_idle_stop(walker);
     if (snapshots->walk < 0 && !snapshots->working)
@@ -279,6 +298,7 @@ static int begin(struct snapshots *snapshots, enum snapshot_reason reason)
     snapshots->info = (struct snapshot_info){
         .epoch = writer ? writer->builder.epoch : 0, .index = store->state.index, .time_ns = store->state.last_time_ns};
     snapshots->reason = reason;
+    snapshots->admitted_overhead_bytes = 0;
     snapshots->started_ms = now_ms(snapshots);
     if (writer && aof_writer_flush(writer) == 0)
         (void)aof_rotate(writer->aof);
@@ -367,6 +387,18 @@ void snapshots_step(struct snapshots *snapshots)
         snapshots->walk = slice(snapshots, SLICE_BYTES);
     else
         (void)snapshot_slice(snapshots->current, 0);
+}
+
+bool snapshots_resume_writer(struct snapshots *snapshots)
+{
+    if (atomic_load(&snapshots->busy))
+        return false;
+    uv_work_t *work = malloc(sizeof *work); /* libuv owns the previous request until the loop has run its callback */
+    if (!work)
+        return false;
+    encode_slices(snapshots);
+    queue_write(snapshots, work);
+    return true;
 }
 
 uint64_t snapshots_request(struct snapshots *snapshots)

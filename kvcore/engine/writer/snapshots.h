@@ -139,6 +139,8 @@ struct snapshots {
     struct retention_policy retention; /* of the running removal */
     struct recovery_base oldest;       /* a copy of files.oldest that the loop may always read */
     int64_t cut_span_ms;               /* the configured span when a removal last left less than half of it, or 0 */
+    uint64_t admitted_overhead_bytes;  /* the overhead of `current` when the last write was admitted */
+    unsigned write_jobs;               /* jobs whose callback is pending; only the newest can still be writing */
     bool working;
     int work_rc;
     int open_handles;
@@ -180,6 +182,8 @@ uint64_t snapshots_bytes_max(const struct snapshots *snapshots);
  * snapshots_step encodes one slice of the running snapshot. */
 void snapshots_check_soon(struct snapshots *snapshots);
 void snapshots_step(struct snapshots *snapshots);
+/* Gives an idle writer thread more blocks, without waiting for the loop. Returns whether it has started a job. */
+bool snapshots_resume_writer(struct snapshots *snapshots);
 
 /* Requests a snapshot of the current state. Returns the index that it will include. */
 uint64_t snapshots_request(struct snapshots *snapshots);

@@ -6,6 +6,8 @@
 #include "kvcore/engine/writer/snapshots.h"
 #include "kvcore/store/exec/allowance.h"
 
+#include <sys/param.h>
+
 enum {
     LOG_INTERVAL_MS = 60000,
     RECHECK_DIVISOR = 8, /* this fraction of the remaining space may be used before the next check */
@@ -83,33 +85,35 @@ void snapshots_reserve_space(struct snapshots *snapshots)
 
 /* --- throttling --- */
 
-static bool exceeds_all_allowances(const struct store *store)
+static void abort_for_slow_disk(struct snapshots *snapshots)
 {
-    return store->state.tree->mem.used > allowance_tree_peak_bytes(store->options.memory_bytes_max, store_limit(store));
+    log_warning("the disk is too slow for a snapshot at this write rate: %llu MiB are waiting to be written. "
+                "The snapshot is aborted, and will be retried later",
+                (unsigned long long)snapshot_overhead_bytes(snapshots->current) >> 20);
+    snapshot_abort(snapshots->current);
+    snapshots_step(snapshots); /* makes the walk notice the abort, and stop saving inodes */
 }
 
-/* Waits until the snapshot's writer thread has reduced the overhead enough, and aborts the snapshot if that takes
- * longer than `timeout_ms`. Returns immediately if the thread is idle, because only the loop can give it more work.
- * Many large writes in each loop iteration can thus outpace the thread. The snapshot is then aborted once no other
- * allowance has room left. */
+/* Waits up to `timeout_ms` until the snapshot's writer thread has reduced the overhead enough. Aborts the snapshot if
+ * one job of that thread takes all this time.
+ *
+ * A single request can add more overhead than a healthy disk writes in that time, for example by removing a huge file.
+ * Later writes then wait only for further growth, so that they do not block the loop until all of it is written. */
 static void wait_for_writer(struct snapshots *snapshots, int timeout_ms)
 {
-    uint64_t max = snapshots_overhead_max(snapshots->store);
+    uint64_t max = MAX(snapshots_overhead_max(snapshots->store), snapshots->admitted_overhead_bytes);
+    bool has_resumed = false;
     for (int waited_ms = 0; snapshots->walk >= 0 && snapshot_overhead_bytes(snapshots->current) > max; waited_ms++) {
-        bool is_idle = !atomic_load(&snapshots->busy);
-        if (is_idle && !exceeds_all_allowances(snapshots->store))
-            return;
-        if (is_idle || waited_ms == timeout_ms) {
-            log_warning("the disk is too slow for a snapshot at this write rate: %llu MiB are waiting to be written. "
-                        "The snapshot is aborted, and will be retried later",
-                        (unsigned long long)snapshot_overhead_bytes(snapshots->current) >> 20);
-            snapshot_abort(snapshots->current);
-            snapshots_step(snapshots); /* makes the walk notice the abort, and stop saving inodes */
-            return;
+        has_resumed |= snapshots_resume_writer(snapshots);
+        if (waited_ms == timeout_ms) {
+            if (!has_resumed)
+                abort_for_slow_disk(snapshots);
+            break;
         }
         snapshots_step(snapshots);
         uv_sleep(1);
     }
+    snapshots->admitted_overhead_bytes = snapshot_overhead_bytes(snapshots->current);
 }
 
 /* Waits one millisecond for the thread pool. Returns false instead if writes have already waited too long for its

@@ -475,6 +475,39 @@ static void snapshot_memory_stays_bounded_when_writes_outrun_the_disk(void **sta
     assert_null(snapshots->current);
 }
 
+/* The pool's completion callbacks are withheld, as if all writes arrived in one loop iteration. */
+static void a_burst_of_large_writes_waits_for_the_snapshot(void **state)
+{
+    (void)state;
+    enum { COUNT = 320, BYTES = 128 << 10 };
+    static char value[BYTES];
+    char key[16];
+    struct snapshots *snapshots = &f.node.engine.snapshots;
+    memset(value, 'v', sizeof value);
+    begin(0, DURABILITY_MEMORY);
+    f.node.engine.memory.is_configured = true;
+    f.node.engine.store.options.memory_bytes_max = 64 << 20;
+    for (int i = 0; i < COUNT; i++) {
+        snprintf(key, sizeof key, "%d", i);
+        struct kv_request request = request_set(key, bytes_make(value, BYTES), NULL);
+        assert_int_equal(client_sim_call(&f.client, &f.node, &request), 0);
+    }
+    snapshots_request(snapshots);
+    await_snapshot_start();
+    loop_sim_set_pool_ms(2);
+    for (int i = 0; i < COUNT; i++) {
+        snprintf(key, sizeof key, "%d", i);
+        assert_int_equal(set_without_pool(key, 1), 0);
+        assert_non_null(snapshots->current);
+        assert_in_range(snapshot_overhead_bytes(snapshots->current), 0,
+                        snapshots_overhead_max(snapshots->store) + 2 * BYTES);
+    }
+    loop_sim_deliver();
+    node_sim_run_until_idle(&f.node);
+    assert_int_equal(snapshots->taken, 1);
+    assert_int_equal(snapshots->failed, 0);
+}
+
 static void the_shutdown_snapshot_contains_all_writes(void **state)
 {
     (void)state;
@@ -534,6 +567,7 @@ int main(void)
         cmocka_unit_test_teardown(a_missing_log_is_detected, end),
         cmocka_unit_test_teardown(the_shutdown_snapshot_contains_all_writes, end),
         cmocka_unit_test_teardown(snapshot_memory_stays_bounded_when_writes_outrun_the_disk, end),
+        cmocka_unit_test_teardown(a_burst_of_large_writes_waits_for_the_snapshot, end),
     };
     return cmocka_run_group_tests_name("durable", tests, node_sim_setup_logging, NULL);
 }
