@@ -299,6 +299,7 @@ static int begin(struct snapshots *snapshots, enum snapshot_reason reason)
         .epoch = writer ? writer->builder.epoch : 0, .index = store->state.index, .time_ns = store->state.last_time_ns};
     snapshots->reason = reason;
     snapshots->admitted_overhead_bytes = 0;
+    snapshots->walk = SNAPSHOT_WALKING;
     snapshots->started_ms = now_ms(snapshots);
     if (writer && aof_writer_flush(writer) == 0)
         (void)aof_rotate(writer->aof);

@@ -2,6 +2,7 @@
  * running one. disk_budget.h does the calculations.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/writer/snapshots.h"
 #include "kvcore/store/exec/allowance.h"
@@ -85,6 +86,11 @@ void snapshots_reserve_space(struct snapshots *snapshots)
 
 /* --- throttling --- */
 
+static bool exceeds_all_allowances(const struct store *store)
+{
+    return store->state.tree->mem.used > allowance_tree_peak_bytes(store->options.memory_bytes_max, store_limit(store));
+}
+
 static void abort_for_slow_disk(struct snapshots *snapshots)
 {
     log_warning("the disk is too slow for a snapshot at this write rate: %llu MiB are waiting to be written. "
@@ -95,22 +101,24 @@ static void abort_for_slow_disk(struct snapshots *snapshots)
 }
 
 /* Waits up to `timeout_ms` until the snapshot's writer thread has reduced the overhead enough. Aborts the snapshot if
- * one job of that thread takes all this time.
+ * one job of that thread takes all this time, or if no other allowance has room for the rest.
  *
  * A single request can add more overhead than a healthy disk writes in that time, for example by removing a huge file.
  * Later writes then wait only for further growth, so that they do not block the loop until all of it is written. */
 static void wait_for_writer(struct snapshots *snapshots, int timeout_ms)
 {
     uint64_t max = MAX(snapshots_overhead_max(snapshots->store), snapshots->admitted_overhead_bytes);
-    bool has_resumed = false;
+    bool has_finished_job = false;
     for (int waited_ms = 0; snapshots->walk >= 0 && snapshot_overhead_bytes(snapshots->current) > max; waited_ms++) {
-        has_resumed |= snapshots_resume_writer(snapshots);
+        if (snapshots_resume_writer(snapshots) && waited_ms > 0)
+            has_finished_job = true;
         if (waited_ms == timeout_ms) {
-            if (!has_resumed)
+            if (!has_finished_job || exceeds_all_allowances(snapshots->store))
                 abort_for_slow_disk(snapshots);
             break;
         }
         snapshots_step(snapshots);
+        liveness_report(LIVENESS_STEP_BYTES); /* the waits of several writes must not add up to a failover */
         uv_sleep(1);
     }
     snapshots->admitted_overhead_bytes = snapshot_overhead_bytes(snapshots->current);

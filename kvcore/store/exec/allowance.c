@@ -49,9 +49,14 @@ uint64_t allowance_fragmented_bytes(uint64_t max) { return MAX(max / 20, FRAGMEN
 
 uint64_t allowance_dirty_bytes(uint64_t max) { return MAX(max / 20, DIRTY_BYTES_MIN); }
 
-uint64_t allowance_peak_bytes(uint64_t max, uint64_t limit)
+uint64_t allowance_tree_peak_bytes(uint64_t max, uint64_t limit)
 {
     uint64_t data = limit + allowance_excess_bytes(max, limit) + allowance_unlinked_bytes(max, limit);
+    return data + allowance_snapshot_bytes(max);
+}
+
+uint64_t allowance_peak_bytes(uint64_t max, uint64_t limit)
+{
     uint64_t allocator = allowance_fragmented_bytes(max) + allowance_dirty_bytes(max);
-    return data + allowance_snapshot_bytes(max) + allocator + ALLOWANCE_PROCESS_BYTES;
+    return allowance_tree_peak_bytes(max, limit) + allocator + ALLOWANCE_PROCESS_BYTES;
 }

@@ -49,6 +49,8 @@ uint64_t allowance_snapshot_bytes(uint64_t max);
 uint64_t allowance_fragmented_bytes(uint64_t max);
 uint64_t allowance_dirty_bytes(uint64_t max);
 
+/* Returns the memory of a tree that is full, and uses all allowances. */
+uint64_t allowance_tree_peak_bytes(uint64_t max, uint64_t limit);
 /* Returns the memory of a process whose cache is full, and uses all allowances. */
 uint64_t allowance_peak_bytes(uint64_t max, uint64_t limit);
 
