@@ -5,7 +5,7 @@
  * that mkdir creates below the top level is therefore marked as an entry (kvcore/tree/dir_policy.h), and the outermost
  * entry is evicted whole. A tool's own cache directory starts as an entry too. It keeps growing
  * (kvcore/tree/dir_growth.h), so the store dissolves it once it is large, and its children become the outermost
- * entries. A small one is dissolved if it and many siblings collect single files, as in ccache.
+ * entries. A small one is dissolved if it and many siblings keep gaining files, as in ccache.
  *
  *   mkdir ──> an entry ──────────────> published: renamed, or made read-only, in its first hour
  *                │ it keeps growing, or it stops the cache      ^

@@ -10,6 +10,7 @@ enum {
     /* A large write advances a limit's prober further, because few such writes fill the limit. */
     GROWN_BYTES_PER_STEP = 64,
     GROWTH_STEPS_MAX = 4096,
+    CLEARED_INODES = 16, /* a store with fewer has no LRU order to lose */
 };
 
 /* Updates *peak_bytes, and returns by how much the usage has exceeded both that and half of `max`. The peak follows a
@@ -27,7 +28,7 @@ static void record_first_fill(struct store *store)
 {
     const struct tree *tree = store->state.tree;
     uint64_t *filled_bytes = &store->eviction.filled_bytes;
-    if (tree->mem.used < *filled_bytes / 4)
+    if (tree->inode_count < CLEARED_INODES && tree->mem.used < *filled_bytes)
         *filled_bytes = tree->mem.used; /* the cache was cleared */
     if (tree->mem.used <= *filled_bytes)
         return;
