@@ -10,7 +10,7 @@ enum {
     /* A large write advances a limit's prober further, because few such writes fill the limit. */
     GROWN_BYTES_PER_STEP = 64,
     GROWTH_STEPS_MAX = 4096,
-    CLEARED_INODES = 16, /* a store with fewer has no LRU order to lose */
+    CLEARED_SHARE = 4, /* a cache was cleared if less than a quarter of its files and bytes is left */
 };
 
 /* Updates *peak_bytes, and returns by how much the usage has exceeded both that and half of `max`. The peak follows a
@@ -27,13 +27,16 @@ static uint64_t measure_growth(uint64_t *peak_bytes, uint64_t used, uint64_t max
 static void record_first_fill(struct store *store)
 {
     const struct tree *tree = store->state.tree;
-    uint64_t *filled_bytes = &store->eviction.filled_bytes;
-    if (tree->inode_count < CLEARED_INODES && tree->mem.used < *filled_bytes)
-        *filled_bytes = tree->mem.used; /* the cache was cleared */
-    if (tree->mem.used <= *filled_bytes)
+    struct eviction *eviction = &store->eviction;
+    uint64_t bytes = tree->mem.used, files = inode_dir_part(tree->root)->below.files;
+    bool is_cleared = files < eviction->filled_files / CLEARED_SHARE && bytes < eviction->filled_bytes / CLEARED_SHARE;
+    if (bytes <= eviction->filled_bytes && !is_cleared)
         return;
-    lrulfu_record_turnover(&store->evict.lrulfu, tree, tree->mem.used - *filled_bytes, store->options.memory_bytes_max);
-    *filled_bytes = tree->mem.used;
+    if (!is_cleared)
+        lrulfu_record_turnover(&store->evict.lrulfu, tree, bytes - eviction->filled_bytes,
+                               store->options.memory_bytes_max);
+    eviction->filled_bytes = bytes;
+    eviction->filled_files = files;
 }
 
 static void prepare_store(struct store *store)

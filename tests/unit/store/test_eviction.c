@@ -323,6 +323,22 @@ static void temporary_files_do_not_erase_the_lru_order(void **state)
     cache_close(state);
 }
 
+static void refill_of_a_cleared_cache_advances_the_lru_clock(void **state)
+{
+    cache_open(EVICT_LRU);
+    for (unsigned i = 0; i < 1000; i++)
+        DO(MKDIR, key("dir%u", i));
+    for (unsigned round = 0; round < 2; round++) {
+        uint64_t ticks = cache.store.evict.lrulfu.ticks;
+        for (unsigned i = 0; i < 24; i++)
+            DO(SET, key("large%u", i), .value = ZEROS(LIMIT / 32));
+        assert_in_range(cache.store.evict.lrulfu.ticks - ticks, 6, 14);
+        for (unsigned i = 0; i < 24; i++)
+            DO(UNLINK, key("large%u", i));
+    }
+    cache_close(state);
+}
+
 static void directories_that_programs_rely_on_are_not_evicted(void **state)
 {
     static const char *const emptied[] = {"top", "a/ttl", "a/unit", "a/locked", "a/never/below", "a/plain"};
@@ -367,6 +383,7 @@ static void symlinks_and_unused_directories_cannot_fill_a_cache(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(refill_of_a_cleared_cache_advances_the_lru_clock),
         cmocka_unit_test(temporary_files_do_not_erase_the_lru_order),
         cmocka_unit_test(every_kind_of_write_evicts_what_it_needs_and_no_more),
         cmocka_unit_test(a_store_with_free_memory_accepts_a_large_batch_of_small_keys),
