@@ -2,7 +2,7 @@
  *
  * Code that copies, checksums or writes an unbounded number of bytes reports them here. After every LIVENESS_STEP_BYTES
  * the thread's observer is called, which may send heartbeats. A thread that is paused, or blocked on a dead disk,
- * reports nothing, so its peers still detect the failure within their normal timeouts.
+ * reports nothing, so its peers still detect the failure within their normal timeouts. A bounded wait may report.
  *
  * The observer is thread-local, because the reports come from low-level code that has no context pointer. It runs in
  * the middle of the operation, so it must not touch the store, the log or a client's connection.
