@@ -258,7 +258,8 @@ expect_open_inodes_survive() {
     end_programs
     wait_until is_in_use "$KV_STORE" 0
     write_megabytes 16
-    for key in cache/cwd cache/written units/cwd; do fails kv stat $key; done
+    for key in cache/cwd/g cache/written units/cwd; do fails kv stat $key; done
+    wait_until is_evicted_by_write cache/cwd
 }
 
 @test "the emptied directory of a subdirectory mount survives" {
