@@ -213,7 +213,7 @@ write_until_evicted() {
     fails kv stat "$1"
 }
 
-# is_evicted_by_write KEY: for a file in a new directory, which is evicted last for some seconds.
+# is_evicted_by_write KEY: for a key that was just looked up, which is evicted last for some seconds.
 is_evicted_by_write() { write_megabytes 2 && ! kv stat "$1" &>/dev/null; }
 
 has_reports() { ! is_in_use "$KV_STORE" 0; }
@@ -224,7 +224,8 @@ expect_open_inodes_survive() {
     mkdir -p "$M"/cache/{cwd,unused} "$M"/units/{cwd,unused}/sub
     kv policy --evict unit units
     for file in cache/{cwd/f,unused/f,written,closed} units/{cwd,unused}/f; do echo first >"$M/$file"; done
-    setfattr -x user.kv.entry "$M"/cache/{cwd,unused} # a working directory would keep its whole entry
+    # An entry would stay whole around a working directory, and is evicted last after a lookup.
+    setfattr -x user.kv.entry "$M"/{cache,units}/{cwd,unused} "$M"/units/{cwd,unused}/sub
     start_program "cd $M/units/cwd/sub"
     start_program "cd $M/cache/cwd && exec 4>>../written"
     write_megabytes 3
@@ -233,7 +234,7 @@ expect_open_inodes_survive() {
     fails kv stat cache/closed
     wait_until is_evicted_by_write cache/unused/f
     wait_until is_evicted_by_write cache/cwd/f
-    write_until_evicted cache/unused
+    wait_until is_evicted_by_write cache/unused
     write_until_evicted units/unused
 
     is "" kv ls cache/cwd
