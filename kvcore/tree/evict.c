@@ -10,11 +10,11 @@ enum {
     CUTOFF_UNKNOWN = LRULFU_MAX + 1,
     LRU_VICTIM_SHARE = 4, /* one pass evicts up to a quarter of the candidates */
     SHARERS_MAX = 1024,   /* a directory's memory divided among this many inodes is less than a byte */
-    /* Passes per search before EVICT_LATE inodes are considered. A search may start in the middle of a pass, and then
-     * need one pass each to count, probe, count again and evict. */
-    PASSES_BEFORE_LAST = 5,
-    PASSES_WITH_LATE = PASSES_BEFORE_LAST + 2, /* and before EVICT_LAST inodes are */
-    PASSES_MAX = PASSES_WITH_LATE + 2,
+    /* The passes of the stage EVICT_NORMAL. A search may start in the middle of a pass, and then need one pass each to
+     * count, probe, count again and evict. */
+    NORMAL_PASSES = 5,
+    LATER_STAGE_PASSES = 2, /* one probes, and one evicts without a cutoff */
+    PASSES_MAX = NORMAL_PASSES + EVICT_LAST * LATER_STAGE_PASSES,
     EMPTIED_SHARE = 8,   /* volatile-ttl evicts emptied directories first once they exceed 1/8 of the inodes */
     EARLIEST_LEAVES = 3, /* volatile-ttl searches these leaves of the expiry index for every victim */
 };
@@ -156,7 +156,7 @@ static bool is_member_allowed(const struct evict_search *search, const struct in
     }
     if (is_excluded_by_policy(search->evict, inode))
         return false;
-    if (search->evict->policy == EVICT_TTL && !search->is_last_resort && inode_is_file(inode) &&
+    if (search->evict->policy == EVICT_TTL && !is_last_resort(search) && inode_is_file(inode) &&
         inode_ctime_ns(inode) > search->owner->recent_ns)
         return false;
     return is_allowed(search, inode);
@@ -249,7 +249,7 @@ static void count_candidate(struct evict *evict, unsigned idleness)
 static inline bool is_due(const struct evict_search *search, const struct inode *inode)
 {
     const struct evict *evict = search->evict;
-    return search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff ||
+    return search->evicts && (is_last_resort(search) || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff ||
                               (search->tree->has_entries && dir_policy_is_damaged(inode)));
 }
 
@@ -415,15 +415,15 @@ static struct inode *next_by_idleness(struct evict_search *search, uint64_t *ste
         if (advance_hand(search, steps))
             continue;
         end_pass(evict);
-        if (search->owner->has_deferred && !search->is_last_resort)
+        if (search->owner->has_deferred && !is_last_resort(search))
             passes = 0;
         search->owner->has_deferred = false;
-        if (++passes > 1 && passes < PASSES_BEFORE_LAST && !evict->last.candidates && !has_excess_secondary(search))
-            passes = PASSES_BEFORE_LAST;
-        search->is_last_resort = passes >= PASSES_BEFORE_LAST;
-        search->keeps_last = passes < PASSES_WITH_LATE;
+        if (++passes > 1 && passes < NORMAL_PASSES && !evict->last.candidates && !has_excess_secondary(search))
+            passes = NORMAL_PASSES;
         if (passes == PASSES_MAX)
             break;
+        if (passes >= NORMAL_PASSES)
+            search->stage = EVICT_NEW + (passes - NORMAL_PASSES) / LATER_STAGE_PASSES;
     }
     return NULL;
 }
@@ -441,7 +441,7 @@ static struct inode *victim_for(const struct evict_search *search, struct inode 
         return evict_check_victim(search, inode) == CHECK_READY ? inode : NULL;
     uint64_t *blocked =
         &search->evict
-             ->blocked[search->is_last_resort][(id_slot(unit->id) + id_sequence(unit->id)) % EVICT_BLOCKED_MAX];
+             ->blocked[is_last_resort(search)][(id_slot(unit->id) + id_sequence(unit->id)) % EVICT_BLOCKED_MAX];
     inode = tree_find(search->tree, unit->id);
     if (*blocked != unit->id && evict_check_victim(search, inode) == CHECK_READY)
         return inode;
@@ -524,8 +524,8 @@ static struct inode *next_by_expiry(struct evict_search *search, struct tree *tr
         victim = next_expiring(search, steps);
     if (!victim)
         victim = next_emptied(search, tree, steps);
-    search->is_last_resort = !victim && *steps > 0;
-    if (search->is_last_resort) {
+    if (!victim && *steps > 0) {
+        search->stage = EVICT_LAST;
         memset(search->evict->blocked[true], 0, sizeof search->evict->blocked[true]);
         victim = next_expiring(search, steps);
     }

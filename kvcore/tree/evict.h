@@ -51,10 +51,13 @@ enum {
     EVICT_HAND_RANKS = 32,
 };
 
+/* A search has one stage for each priority up to EVICT_LAST, and advances only if a stage has no victim. A unit has the
+ * highest priority of its inodes. */
 enum evict_priority {
     EVICT_NORMAL,
-    EVICT_LATE,    /* evicted only if there is no EVICT_NORMAL victim */
-    EVICT_LAST,    /* evicted only if there is no other victim */
+    EVICT_NEW,     /* a file that a program has just created */
+    EVICT_IN_USE,  /* a directory that a program is filling or reading */
+    EVICT_LAST,    /* a file that is open for writing */
     EVICT_NOT_NOW, /* temporarily exempt */
     EVICT_LOCKED,  /* exempt indefinitely, and counted as protected */
 };

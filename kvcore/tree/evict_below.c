@@ -14,12 +14,12 @@
 #include <sys/param.h>
 
 enum {
-    /* A search has three stages: for EVICT_NORMAL, EVICT_LATE and EVICT_LAST inodes. A stage may start in the middle of
-     * a pass, and need one pass each to count, to probe and to evict. Two more passes then probe and evict without a
-     * cutoff, so that a write fails only if there is no victim at all. */
+    /* A stage (enum evict_priority) may start in the middle of a pass, and need one pass each to count, to probe and to
+     * evict. Two more passes then probe and evict without a cutoff, so that a write fails only if there is no victim at
+     * all. */
     PASSES_WITH_CUTOFF = 4,
     STAGE_PASSES = PASSES_WITH_CUTOFF + 2,
-    HAND_PASSES_MAX = 3 * STAGE_PASSES,
+    HAND_PASSES_MAX = (EVICT_LAST + 1) * STAGE_PASSES,
     SAMPLES_MAX = EVICT_HAND_RANKS * EVICT_HAND_SHARE,
     /* The prober ages no file beyond this, and none under LFU. The store's hand would otherwise take the files of a
      * directory that often grows and shrinks before colder ones. */
@@ -286,10 +286,9 @@ const struct dentry *evict_next_below(struct evict *evict, const struct tree *tr
         at = dir_next(inode_dir(top), NULL); /* the rest of a pass may have only hot files */
     }
     while (!victim && *steps > 0 && hand->fruitless_passes < HAND_PASSES_MAX) {
-        search.is_last_resort = hand->fruitless_passes >= STAGE_PASSES;
-        search.keeps_last = hand->fruitless_passes < 2 * STAGE_PASSES;
+        search.stage = hand->fruitless_passes / STAGE_PASSES;
         victim = step_hand(&search, top, hand, &at, steps);
-        if (owner->has_deferred && !search.is_last_resort)
+        if (owner->has_deferred && !is_last_resort(&search))
             hand->fruitless_passes = 0;
         owner->has_deferred = false;
     }

@@ -29,8 +29,7 @@ struct evict_search {
     const struct tree *tree;
     struct evict_owner *owner;
     bool evicts;
-    bool is_last_resort;           /* EVICT_LATE inodes may be evicted, */
-    bool keeps_last;               /* and EVICT_LAST inodes too, unless this is set */
+    enum evict_priority stage;     /* the highest priority that may be evicted */
     const struct inode *scope_dir; /* below a limit: the directory whose files have `file_scope`, or NULL */
     enum evict_scope file_scope;
 };
@@ -48,9 +47,10 @@ static inline enum evict_priority priority_of(enum inode_class kind, struct evic
 
 static inline bool allows(const struct evict_search *search, enum evict_priority priority)
 {
-    return priority == EVICT_NORMAL ||
-           (search->is_last_resort && (priority == EVICT_LATE || (priority == EVICT_LAST && !search->keeps_last)));
+    return priority <= search->stage;
 }
+
+static inline bool is_last_resort(const struct evict_search *search) { return search->stage > EVICT_NORMAL; }
 
 /* LRU and LFU treat an entry like a unit. An empty entry is an ordinary directory. */
 enum evict_scope evict_scope_by_entry(const struct evict *evict, const struct tree *tree, const struct dentry *name);

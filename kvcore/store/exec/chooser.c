@@ -90,7 +90,7 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
     if (!is_open(store, inode))
-        return entries_is_spared(&chooser->spared, inode) ? EVICT_LATE : EVICT_NORMAL;
+        return entries_priority(&chooser->spared, inode);
     record_blocked(chooser, inode, EVICT_NOT_NOW);
     if (inode_is_dir(inode) || chooser->blocked_entry_bytes)
         return EVICT_NOT_NOW;

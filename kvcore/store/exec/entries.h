@@ -19,8 +19,8 @@
  * cache of single files keeps its first ones for ever.
  *
  * Two kinds of files are evicted last, so that a program rarely loses a directory that it is working on: those in the
- * few entries that were just being filled or looked up, and the newest files. Each kind is limited
- * to a share of the capacity.
+ * few entries that were just being filled or looked up, and the newest files. Each kind is limited to a share of the
+ * capacity. But one new file spares its whole entry, so the second kind can cover the cache, and ranks below the first.
  */
 #ifndef KV_STORE_EXEC_ENTRIES_H
 #define KV_STORE_EXEC_ENTRIES_H
@@ -89,14 +89,14 @@ struct spared_files {
 void entries_find_spared(const struct store *store, const struct dir_limit *limit, struct spared_files *ret_spared);
 bool entries_is_spared_entry(const struct spared_files *spared, const struct inode *dir);
 
-static inline bool entries_is_spared(const struct spared_files *spared, const struct inode *inode)
+static inline enum evict_priority entries_priority(const struct spared_files *spared, const struct inode *inode)
 {
     if (!inode_is_file(inode))
-        return spared->dir_count && entries_is_spared_entry(spared, inode);
+        return spared->dir_count && entries_is_spared_entry(spared, inode) ? EVICT_IN_USE : EVICT_NORMAL;
     /* An unmodified mtime is not before the birth time, and is much cheaper to read. */
     bool may_be_new = spared->born_ns != INT64_MAX &&
                       (inode->mtime_ns >= spared->born_ns || inode->flags & (INODE_CTIME | INODE_EXT));
-    return may_be_new && inode_btime_ns(inode) >= spared->born_ns;
+    return may_be_new && inode_btime_ns(inode) >= spared->born_ns ? EVICT_NEW : EVICT_NORMAL;
 }
 
 #endif

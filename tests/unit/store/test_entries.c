@@ -325,6 +325,30 @@ static void lookups_do_not_displace_an_entry_that_is_being_filled(void **state)
     assert_int_equal(count_files("c/slow", PACKAGE_FILES), PACKAGE_FILES);
 }
 
+/* Every entry has a new file here, so none is an ordinary victim. */
+static void expect_filled_entries_to_stay(void)
+{
+    enum { COUNT = 24, STEPS = 4 * CAPACITY };
+    char dir[16], previous[16] = "c";
+    for (unsigned step = 0; step < STEPS; step++, advance_ms(1)) {
+        snprintf(dir, sizeof dir, "c/%u", step * 7 % COUNT);
+        unpack(dir, step, step + 1);
+        assert_true(exists(key("%s", previous)));
+        snprintf(previous, sizeof previous, "%s", dir);
+    }
+}
+
+static void new_files_in_other_entries_do_not_displace_one_that_is_being_filled(void **state)
+{
+    FOR_EACH_POLICY(state) { expect_filled_entries_to_stay(); }
+    FOR_EACH_POLICY(state)
+    {
+        DO(MKDIR, key("c"));
+        assert_int_equal(SETTING(key("c"), XATTR_LIMIT, "1mb"), 0);
+        expect_filled_entries_to_stay();
+    }
+}
+
 static void emptied_parent_that_was_just_looked_up_is_evicted_last(void **state)
 {
     (void)state;
@@ -607,6 +631,7 @@ int main(void)
         cmocka_unit_test_teardown(module_counts_once_towards_the_spared_share, cache_close),
         cmocka_unit_test_teardown(complete_new_entries_do_not_displace_one_in_use, cache_close),
         cmocka_unit_test_teardown(lookups_do_not_displace_an_entry_that_is_being_filled, cache_close),
+        cmocka_unit_test(new_files_in_other_entries_do_not_displace_one_that_is_being_filled),
         cmocka_unit_test_teardown(emptied_parent_that_was_just_looked_up_is_evicted_last, cache_close),
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
