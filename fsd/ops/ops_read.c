@@ -175,13 +175,28 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, cons
 
 static const struct kv_request *request_attr(struct fs_call *call);
 
-/* An empty reply does not show where the file ends. Data that was buffered during the read is newer than it. */
+/* Data that was buffered during the read is newer than the reply, whose end therefore says nothing about the size. But
+ * until the kernel has applied a buffered truncation, it would fill a short reply with null bytes up to the old size. */
+static const struct kv_request *finish_overtaken_read(struct fs_call *call, const struct kv_reply *reply)
+{
+    const struct inode_state *state = attr_barrier_state(call->fs->barrier, call->id);
+    if (!reply->bytes && state->bytes > call->offset)
+        return request_attr(call); /* the page would have only null bytes in place of the buffered data */
+    if (reply->bytes == call->size || state->reply != REPLY_TRUNCATING)
+        return reply_with_result(call, reply);
+    delay_reply(call, reply, state);
+    return NULL;
+}
+
+/* An empty reply does not show where the file ends. */
 static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
 {
     struct attr_barrier *barrier = call->fs->barrier;
     const struct inode_state *state = attr_barrier_state(barrier, call->id);
-    if (reply->error || fs_has_buffered_data(call->fs, call->id))
+    if (reply->error)
         return reply_with_result(call, reply);
+    if (fs_has_buffered_data(call->fs, call->id))
+        return finish_overtaken_read(call, reply);
     /* The next mapping of a direct handle drops these pages. */
     if (call->fs->lease.is_held && call->sent.number && open_files_is_direct(&call->fs->open_files, call->req->fh))
         meta_cache_fill_blocks(&call->fs->meta_cache, call->id, &call->sent, kv_reply_bytes(reply));
@@ -234,6 +249,11 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
     call->offset = offset;
     call->size = size;
     call->retry_end_ms = retry_end_ms;
+    if (writeback_holds_truncation(fs, id)) { /* the file is empty, and a request would send the truncation */
+        call->finish = finish_overtaken_read;
+        fs_resume(call, NULL, 0);
+        return;
+    }
     bool needs_lease = (fs->lease.is_held || !fs->backend->shared) && fs_kernel_has_inode(fs, id) &&
                        !attr_barrier_state(fs->barrier, id)->is_leased;
     /* The journal has no sizes, and an empty reply does not show one. */
@@ -247,7 +267,7 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
     if (control_files_read(req, ino, size, offset))
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
-    if (writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
+    if (direct_io_is_direct(file) && writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
         reply_with_data(req, id_of_ino(ino), bytes_make(NULL, 0), true);
     else if (direct_io_is_direct(file))
         direct_read_start(req, id_of_ino(ino), (uint64_t)offset, size, file->flags);

@@ -34,6 +34,7 @@ struct fiber {
     bool stalls_read;    /* likewise for the reply to a READ; the fiber uses no readahead */
     bool stalls_copy;    /* likewise, but the fiber has applied that reply, and does not copy from the page */
     bool stalls_rename;  /* likewise for the reply to a rename */
+    bool stalls_setattr; /* likewise for the reply to a setattr */
     bool stalls_lookup;  /* while set, the fiber does not apply the reply to the lookup of a file or of "later" */
 };
 

@@ -27,7 +27,7 @@ struct file_call {
 };
 
 static struct {
-    struct host *mount, *writer;
+    struct host *mount, *buffering_mount, *writer;
     struct lister *starting;
     bool hides_listers;
     uint64_t locked_dir; /* if set, the next write that waits gets a dentry notification for this directory */
@@ -301,6 +301,41 @@ static void write_in_locked_dir(void)
     fiber_unlock(&dir->lock);
 }
 
+static void run_truncation(void *user)
+{
+    struct file_call *call = user;
+    CHECK(vfs_setattr(call->file, (struct fuse_setattr_in){.valid = FATTR_SIZE | FATTR_FH}) == 0);
+    end_call(call);
+}
+
+/* The mount has buffered a truncation, whose thread is preempted before it lowers the kernel's size. */
+static void read_beside_buffered_truncation(const char *path)
+{
+    write_key((struct kv_request){.op = KV_OP_SET}, path);
+    struct file_call truncation = {.file = open_path(path, O_WRONLY)};
+    struct file_call read = {open_path(path, O_RDONLY), .cells.wanted = PAGE_CELLS};
+    CHECK(vfs_write(truncation.file, 0, 1, 'A') == 0);
+    CHECK(vfs_read(read.file, &(struct cells){.wanted = PAGE_CELLS}) == 0);
+    vfs_invalidate_pages(read.file->inode, 0, 0);
+    struct fiber *truncator = start_call("B1", run_truncation, &truncation);
+    truncator->stalls_setattr = true;
+    fiber_sleep(PREEMPTED_US);
+    start_call("B2", run_reader, &read);
+    fiber_sleep(PREEMPTED_US);
+    truncator->stalls_setattr = false;
+    await_flag(&read.is_done, true);
+    await_flag(&truncation.is_done, true);
+    if (memchr(read.cells.data, 0, read.cells.count))
+        run_fail(VIOLATION_NULLS, "a READ has ended before the kernel had applied a buffered truncation");
+}
+
+static void run_writeback_scripts(void *user)
+{
+    (void)user;
+    read_beside_buffered_truncation("t/file");
+    run_exit();
+}
+
 static void run_scripts(void *user)
 {
     (void)user;
@@ -310,7 +345,8 @@ static void run_scripts(void *user)
     sim.hides_listers = true;
     list_beside_late_completer("g");
     write_in_locked_dir();
-    run_exit();
+    sim.mount = sim.buffering_mount;
+    start_call("B0", run_writeback_scripts, NULL);
 }
 
 /* Only the mount of an embedded store lets the kernel cache a name from its first lookup. */
@@ -334,6 +370,7 @@ void scripted_run(void)
     bool is_embedded = mount_run.options.setting >= SETTING_EMBEDDED;
     struct host *server = is_embedded ? NULL : host_start_server(disk_sim_new(mount_run.options.seed));
     sim.mount = host_start_mount('A', server, is_privileged, false);
+    sim.buffering_mount = server ? host_start_mount('B', server, is_privileged, true) : NULL;
     sim.writer = host_start_client('K', server ? server : sim.mount);
     fiber_start(sim.mount, "A0", is_embedded ? run_embedded_scripts : run_scripts, NULL)->is_program = true;
     fiber_sleep(DEADLOCK_US);

@@ -215,6 +215,12 @@ static void overtaken_write_causes_no_null_bytes(void **state)
     expect_coherence((struct mount_options){61300446, WORKLOAD_SLOW_WRITE, .setting = SETTING_EMBEDDED});
 }
 
+static void buffered_truncation_causes_no_null_bytes(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){rng_seed(), WORKLOAD_SCRIPTED, .setting = SETTING_ROOT});
+}
+
 static void lost_reply_to_a_rename_leaks_no_inode(void **state)
 {
     enum { LOST_REPLY_SEED = 14 }; /* this seed and the next select lose_rename_reply in mount_takeover.c */
@@ -279,6 +285,7 @@ int main(void)
         cmocka_unit_test(every_workload_is_coherent),
         cmocka_unit_test(embedded_mapping_gets_no_kept_data),
         cmocka_unit_test(overtaken_write_causes_no_null_bytes),
+        cmocka_unit_test(buffered_truncation_causes_no_null_bytes),
         cmocka_unit_test(lost_reply_to_a_rename_leaks_no_inode),
         cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
         cmocka_unit_test(short_timeouts_keep_no_stale_name),

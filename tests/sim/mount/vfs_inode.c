@@ -1,6 +1,8 @@
 /* The kernel model's inodes and their attributes. */
 #include "tests/sim/mount/vfs_internal.h"
 
+enum { STALL_POLL_US = 50 };
+
 struct vfs_inode *vfs_get_inode(struct vfs_inode *inode)
 {
     inode->refs++;
@@ -150,6 +152,8 @@ int vfs_setattr(struct vfs_file *file, struct fuse_setattr_in change)
     change.fh = change.valid & FATTR_FH ? file->opened.fh : 0;
     int rc = vfs_call(
         vfs, &(struct vfs_args){FUSE_SETATTR, inode->nodeid, {BYTES_OF(change)}, &out, .out_bytes = sizeof out});
+    while (fiber_self()->stalls_setattr)
+        fiber_sleep(STALL_POLL_US);
     if (rc >= 0) {
         bool is_resized = S_ISREG(out.attr.mode) && out.attr.size != inode->attr.size;
         bool is_expired = vfs->kernel == LINUX_6_18 && inode->attr_version > version;
