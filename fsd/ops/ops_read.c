@@ -175,17 +175,26 @@ static void delay_reply(struct fs_call *call, const struct kv_reply *reply, cons
 
 static const struct kv_request *request_attr(struct fs_call *call);
 
-/* Data that was buffered during the read is newer than the reply, whose end therefore says nothing about the size. But
- * until the kernel has applied a buffered truncation, it would fill a short reply with null bytes up to the old size. */
-static const struct kv_request *finish_overtaken_read(struct fs_call *call, const struct kv_reply *reply)
+/* Until the kernel has lowered its size, for example for a buffered truncation, it would fill a short reply with null
+ * bytes up to the old size. */
+static const struct kv_request *reply_after_resize(struct fs_call *call, const struct kv_reply *reply)
 {
     const struct inode_state *state = attr_barrier_state(call->fs->barrier, call->id);
-    if (!reply->bytes && state->bytes > call->offset)
-        return request_attr(call); /* the page would have only null bytes in place of the buffered data */
-    if (reply->bytes == call->size || state->reply != REPLY_TRUNCATING)
+    if (reply->bytes == call->size || !inode_state_delays_read(state, true))
         return reply_with_result(call, reply);
     delay_reply(call, reply, state);
     return NULL;
+}
+
+/* Data that was buffered during the read is newer than the reply, whose end therefore says nothing about the size. */
+static const struct kv_request *finish_overtaken_read(struct fs_call *call, const struct kv_reply *reply)
+{
+    const struct inode_state *state = attr_barrier_state(call->fs->barrier, call->id);
+    if (state->bytes <= call->offset + reply->bytes)
+        return reply_after_resize(call, reply);
+    /* A buffered write has extended the file. An empty reply is repeated, because another host has truncated the page,
+     * and the kernel's size may still cover it. Repeating every short reply would let an appender starve the reader. */
+    return reply->bytes ? reply_with_result(call, reply) : request_attr(call);
 }
 
 /* An empty reply does not show where the file ends. */
@@ -230,6 +239,8 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
     if (reply->error)
         return finish_data(call, reply);
     fs_record_attr(call, &reply->attr);
+    if (writeback_holds_truncation(call->fs, call->id)) /* see start_read */
+        return reply_after_resize(call, &(struct kv_reply){0});
     return request_data(call);
 }
 
@@ -250,7 +261,7 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
     call->size = size;
     call->retry_end_ms = retry_end_ms;
     if (writeback_holds_truncation(fs, id)) { /* the file is empty, and a request would send the truncation */
-        call->finish = finish_overtaken_read;
+        call->finish = reply_after_resize;
         fs_resume(call, NULL, 0);
         return;
     }
