@@ -55,11 +55,11 @@ enum {
  * highest priority of its inodes. */
 enum evict_priority {
     EVICT_NORMAL,
-    EVICT_NEW,     /* a file that a program has just created */
-    EVICT_IN_USE,  /* a directory that a program is filling or reading */
-    EVICT_LAST,    /* a file that is open for writing */
-    EVICT_NOT_NOW, /* temporarily exempt */
-    EVICT_LOCKED,  /* exempt indefinitely, and counted as protected */
+    EVICT_NEW,        /* a file that a program has just created */
+    EVICT_RECENT_DIR, /* a directory that a program has just filled or looked up */
+    EVICT_LAST,       /* a file that is open for writing */
+    EVICT_NOT_NOW,    /* temporarily exempt */
+    EVICT_LOCKED,     /* exempt indefinitely, and counted as protected */
 };
 
 /* The store's information about inodes that the tree lacks. The callbacks must not modify the tree. */

@@ -92,7 +92,7 @@ bool entries_is_spared_entry(const struct spared_files *spared, const struct ino
 static inline enum evict_priority entries_priority(const struct spared_files *spared, const struct inode *inode)
 {
     if (!inode_is_file(inode))
-        return spared->dir_count && entries_is_spared_entry(spared, inode) ? EVICT_IN_USE : EVICT_NORMAL;
+        return spared->dir_count && entries_is_spared_entry(spared, inode) ? EVICT_RECENT_DIR : EVICT_NORMAL;
     /* An unmodified mtime is not before the birth time, and is much cheaper to read. */
     bool may_be_new = spared->born_ns != INT64_MAX &&
                       (inode->mtime_ns >= spared->born_ns || inode->flags & (INODE_CTIME | INODE_EXT));

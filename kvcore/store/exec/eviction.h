@@ -91,7 +91,7 @@ struct eviction {
     int64_t period_ms;           /* start of the current period */
     uint64_t peak_bytes;         /* memory usage up to which growth has advanced the clock hand */
     uint64_t filled_bytes;       /* memory usage up to which growth has advanced the LRU clock */
-    uint64_t filled_files;       /* number of files at that usage */
+    uint64_t filled_files;       /* the most files since the cache was last cleared */
     uint64_t scan_steps;         /* steps that the clock hand still has to take for that growth */
     uint64_t unprobed_bytes;     /* LFU: charges that were evicted since the spared entries were last probed */
 

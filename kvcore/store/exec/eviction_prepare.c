@@ -30,13 +30,11 @@ static void record_first_fill(struct store *store)
     struct eviction *eviction = &store->eviction;
     uint64_t bytes = tree->mem.used, files = inode_dir_part(tree->root)->below.files;
     bool is_cleared = files < eviction->filled_files / CLEARED_SHARE && bytes < eviction->filled_bytes / CLEARED_SHARE;
-    if (bytes <= eviction->filled_bytes && !is_cleared)
-        return;
-    if (!is_cleared)
+    if (bytes > eviction->filled_bytes)
         lrulfu_record_turnover(&store->evict.lrulfu, tree, bytes - eviction->filled_bytes,
                                store->options.memory_bytes_max);
-    eviction->filled_bytes = bytes;
-    eviction->filled_files = files;
+    eviction->filled_bytes = is_cleared ? bytes : MAX(eviction->filled_bytes, bytes);
+    eviction->filled_files = is_cleared ? files : MAX(eviction->filled_files, files);
 }
 
 static void prepare_store(struct store *store)

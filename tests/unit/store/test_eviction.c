@@ -339,6 +339,28 @@ static void refill_of_a_cleared_cache_advances_the_lru_clock(void **state)
     cache_close(state);
 }
 
+static void cache_that_has_turned_over_to_small_files_is_recognized_as_cleared(void **state)
+{
+    enum { LARGE_FILES = 24, SMALL_FILES = 200, KEPT_FILES = 10 };
+    cache_open(EVICT_LRU);
+    for (unsigned round = 0; round < 2; round++) {
+        uint64_t ticks = cache.store.evict.lrulfu.ticks;
+        for (unsigned i = 0; i < LARGE_FILES; i++)
+            DO(SET, key("large%u", i), .value = ZEROS(LIMIT / 32));
+        assert_true(cache.store.eviction.filled_bytes > LIMIT / 2);
+        assert_true(cache.store.evict.lrulfu.ticks > ticks);
+        for (unsigned i = 0; i < LARGE_FILES; i++) {
+            DO(UNLINK, key("large%u", i));
+            for (unsigned small = i; small < SMALL_FILES; small += LARGE_FILES)
+                DO(SET, key("small%u", small), .value = ZEROS(1));
+        }
+        for (unsigned i = KEPT_FILES; i < SMALL_FILES; i++)
+            DO(UNLINK, key("small%u", i));
+        assert_true(cache.store.eviction.filled_bytes < LIMIT / 4);
+    }
+    cache_close(state);
+}
+
 static void directories_that_programs_rely_on_are_not_evicted(void **state)
 {
     static const char *const emptied[] = {"top", "a/ttl", "a/unit", "a/locked", "a/never/below", "a/plain"};
@@ -384,6 +406,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(refill_of_a_cleared_cache_advances_the_lru_clock),
+        cmocka_unit_test(cache_that_has_turned_over_to_small_files_is_recognized_as_cleared),
         cmocka_unit_test(temporary_files_do_not_erase_the_lru_order),
         cmocka_unit_test(every_kind_of_write_evicts_what_it_needs_and_no_more),
         cmocka_unit_test(a_store_with_free_memory_accepts_a_large_batch_of_small_keys),
