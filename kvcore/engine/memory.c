@@ -78,7 +78,7 @@ static void log_warnings(struct store *store)
     for (size_t i = 0; i < eviction->report_count && i < DISSOLVE_REPORTS_MAX; i++)
         log_line(eviction->reports[i].is_warning ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "%s", eviction->reports[i].text);
     if (eviction->report_count > DISSOLVE_REPORTS_MAX)
-        log_warning("%zu more entries were dissolved", eviction->report_count - DISSOLVE_REPORTS_MAX);
+        log_warning("%zu more entries can lack files", eviction->report_count - DISSOLVE_REPORTS_MAX);
     eviction->report_count = 0;
 }
 

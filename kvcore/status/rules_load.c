@@ -220,7 +220,7 @@ void rule_entry_dissolved(const struct rule_input *input)
     if (count > 0)
         rule_report(input,
                     "The cache on %s could not keep %.0f %s whole, so a package may lack files.\n"
-                    "Search the node's log for 'was dissolved'. If a directory there is one package, remove it, and "
+                    "Search the node's log for 'one package'. If a directory there is one package, remove it, and "
                     "raise maxmemory or the limit above it. A tool's whole cache needs no action.",
                     input->subject, count, count == 1 ? "directory" : "directories");
 }

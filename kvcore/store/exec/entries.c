@@ -11,6 +11,7 @@
 
 enum {
     PUBLISH_SECONDS = 3600, /* after its creation, a directory can be published for this long */
+    FILL_PAUSE_SECONDS = 2, /* a program that creates a lost directory again this soon has not noticed its loss */
     LOST_NAMES_MAX = 4096,  /* of a victim, that are searched for unpublished directories */
 };
 
@@ -27,6 +28,19 @@ static bool may_be_published(const struct exec *exec, const struct inode *dir)
            inode_btime_ns(dir) > exec->now_ns - PUBLISH_SECONDS * 1000000000ll;
 }
 
+/* Stores the marked directories at and above `dir`, innermost first, and returns their number. */
+static size_t find_marked(const struct exec *exec, struct inode *dir, struct inode *ret_dirs[ENTRY_DEPTH_MAX])
+{
+    size_t count = 0;
+    for (int depth = 0; depth < ENTRY_DEPTH_MAX; depth++, dir = parent_of(dir)) {
+        if (parent_of(dir) == exec->tree->root || is_boundary(exec, dir))
+            break;
+        if (dir_policy_is_marked_entry(dir))
+            ret_dirs[count++] = dir;
+    }
+    return count;
+}
+
 /* --- directories that have lost all files --- */
 
 static uint32_t hash_key(const struct inode *dir)
@@ -36,12 +50,13 @@ static uint32_t hash_key(const struct inode *dir)
     return (uint32_t)XXH3_64bits(key, len < 0 ? 0 : (size_t)len);
 }
 
-static void record_lost(struct exec *exec, const struct inode *dir)
+static void record_lost(struct exec *exec, const struct inode *dir, int64_t filled_ns)
 {
     if (!may_be_published(exec, dir))
         return;
     uint32_t hash = hash_key(dir), until_s = (uint32_t)(inode_btime_ns(dir) / 1000000000 + PUBLISH_SECONDS);
-    exec->store->eviction.lost_dirs[hash % LOST_DIRS_MAX] = (struct lost_dir){hash, until_s};
+    uint32_t filled_s = (uint32_t)(filled_ns / 1000000000);
+    exec->store->eviction.lost_dirs[hash % LOST_DIRS_MAX] = (struct lost_dir){hash, until_s, filled_s};
     exec->store->eviction.has_lost_dirs = true;
 }
 
@@ -58,7 +73,7 @@ void entries_record_lost(struct exec *exec, const struct inode *victim)
 {
     if (!dir_count(inode_dir(victim))) {
         if (dir_policy_flags(victim) & DIR_INCOMPLETE)
-            record_lost(exec, victim);
+            record_lost(exec, victim, 0); /* its ctime is that of an eviction */
         return;
     }
     if ((dir_policy_flags(victim) & DIR_ENTRY) != DIR_NEW_ENTRY)
@@ -66,7 +81,7 @@ void entries_record_lost(struct exec *exec, const struct inode *victim)
     const struct dentry *name = inode_dir_dentry(victim);
     for (int left = LOST_NAMES_MAX; name && left > 0; name = tree_next_in_subtree(victim, name), left--)
         if (inode_is_dir(dentry_inode(name)) && !is_published_within(dentry_inode(name), victim))
-            record_lost(exec, dentry_inode(name));
+            record_lost(exec, dentry_inode(name), inode_ctime_ns(dentry_inode(name)));
 }
 
 static void mark_if_lost(struct exec *exec, struct inode *new_dir)
@@ -77,22 +92,16 @@ static void mark_if_lost(struct exec *exec, struct inode *new_dir)
         return;
     lost->until_s = 0;
     entries_mark_incomplete(exec, new_dir);
+    /* tar(1) creates missing parents and exits with 0, and no rename follows that could fail. */
+    if (exec->now_ns / 1000000000 - lost->filled_s >= FILL_PAUSE_SECONDS)
+        return;
+    struct inode *marked[ENTRY_DEPTH_MAX];
+    size_t count = find_marked(exec, new_dir, marked);
+    if (count > 0)
+        entries_warn_of_interrupted(exec->store, marked[count - 1]);
 }
 
 /* --- filling --- */
-
-/* Stores the marked directories at and above `dir`, innermost first, and returns their number. */
-static size_t find_marked(const struct exec *exec, struct inode *dir, struct inode *ret_dirs[ENTRY_DEPTH_MAX])
-{
-    size_t count = 0;
-    for (int depth = 0; depth < ENTRY_DEPTH_MAX; depth++, dir = parent_of(dir)) {
-        if (parent_of(dir) == exec->tree->root || is_boundary(exec, dir))
-            break;
-        if (dir_policy_is_marked_entry(dir))
-            ret_dirs[count++] = dir;
-    }
-    return count;
-}
 
 static bool has_default_scope(const struct tree *tree, const struct inode *dir)
 {

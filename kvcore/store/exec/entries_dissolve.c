@@ -22,6 +22,7 @@ enum {
 };
 
 static const int64_t SECOND_NS = 1000000000;
+static const char DISSOLVED[] = "was dissolved and can lose files";
 
 struct entry_cache entries_cache_of(const struct store *store, const struct inode *dir)
 {
@@ -60,7 +61,8 @@ uint64_t entries_recently_dissolved(const struct store *store)
 }
 
 /* Queues a line for the log. If the queue is full, only counts it. */
-static void report(struct store *store, const struct inode *entry, const char *reason, bool may_be_package)
+static void report(struct store *store, const struct inode *entry, const char *event, const char *reason,
+                   bool may_be_package)
 {
     struct eviction *eviction = &store->eviction;
     char key[EXEC_SHOWN_KEY_BYTES];
@@ -72,14 +74,21 @@ static void report(struct store *store, const struct inode *entry, const char *r
         return;
     struct dissolve_report *line = &eviction->reports[eviction->report_count - 1];
     line->is_warning = may_be_package;
-    snprintf(line->text, sizeof line->text, "the entry '%s' was dissolved and can lose files, because %s%s",
-             exec_show_key(entry, key), reason,
+    snprintf(line->text, sizeof line->text, "the entry '%s' %s, because %s%s", exec_show_key(entry, key), event, reason,
              may_be_package ? "; if it is one package, remove it and enlarge the cache" : "");
 }
 
 static void warn_of_dissolved(struct store *store, const struct inode *entry, const char *reason)
 {
-    report(store, entry, reason, true);
+    report(store, entry, DISSOLVED, reason, true);
+}
+
+void entries_warn_of_interrupted(struct store *store, const struct inode *entry)
+{
+    if (store->eviction.interrupted_id == entry->id)
+        return; /* the program is creating further parents */
+    store->eviction.interrupted_id = entry->id;
+    report(store, entry, "may lack files", "it was evicted while a program was filling it", true);
 }
 
 /* A cache of single files has hundreds of directories, so the log gets only a sample. */
@@ -89,7 +98,7 @@ static void report_hashed(struct store *store, const struct inode *entry)
     if (now_ms < store->eviction.next_hashed_report_ms)
         return;
     store->eviction.next_hashed_report_ms = now_ms + ENTRY_WARNING_INTERVAL_MS;
-    report(store, entry, "it and many of its siblings keep gaining files", false);
+    report(store, entry, DISSOLVED, "it and many of its siblings keep gaining files", false);
 }
 
 /* --- entries that keep growing --- */
@@ -198,7 +207,7 @@ bool entries_dissolve_if_growing(struct exec *exec, const struct entry_cache *ca
     if (is_new && fits_first_fill)
         return false;
     /* Every tool's cache directory gets here once, but that normally takes hours, and the tool does not publish it. */
-    report(exec->store, entry, "it keeps growing", is_new || is_published(entry));
+    report(exec->store, entry, DISSOLVED, "it keeps growing", is_new || is_published(entry));
     return entries_unmark(exec, entry) == 0;
 }
 

@@ -24,6 +24,9 @@ struct entry_cache entries_cache_of(const struct store *store, const struct inod
 void entries_spare_filled(struct exec *exec, const struct inode *entry);
 void entries_spare_published(struct exec *exec, const struct inode *entry);
 
+/* Reports that a program has probably continued to fill an entry after its eviction. */
+void entries_warn_of_interrupted(struct store *store, const struct inode *entry);
+
 /* Call this for each marked directory that has gained a descendant. */
 void entries_measure_growth(struct exec *exec, const struct entry_cache *cache, const struct inode *dir);
 /* Then call this for the outermost one. Returns whether it has dissolved the entry. */

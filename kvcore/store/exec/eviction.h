@@ -66,10 +66,11 @@ struct recent_dir {
 /* A directory that was evicted before it was published (entries.h). */
 struct lost_dir {
     uint32_t key_hash;
-    uint32_t until_s; /* the real time at which it could no longer have been published */
+    uint32_t until_s;  /* the real time at which it could no longer have been published */
+    uint32_t filled_s; /* the real time at which a program last changed it, or 0 */
 };
 
-/* A line for the log about an entry that was dissolved (entries.h). */
+/* A line for the log about an entry that can lack files (entries.h). */
 struct dissolve_report {
     char text[ERROR_TEXT_BYTES];
     bool is_warning;
@@ -111,6 +112,7 @@ struct eviction {
     struct dissolve_report reports[DISSOLVE_REPORTS_MAX]; /* the engine logs and clears them too */
     size_t report_count;                                  /* including those that did not fit */
     uint64_t oversized_id;                                /* an entry that a clock hand has found too large, or 0 */
+    uint64_t interrupted_id;                              /* the last argument of entries_warn_of_interrupted */
     uint64_t dissolved;                                   /* see entries_recently_dissolved */
     int64_t dissolved_ms;                                 /* when that was last incremented */
 };

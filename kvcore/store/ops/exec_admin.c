@@ -155,7 +155,7 @@ void store_add_info(struct store *store, struct kv_fields *fields)
     fields_gauge(fields, "keyspace.evicted_missed_percent", ghosts_missed_percent(&store->ghosts),
                  "Share of the keys last evicted for maxmemory that clients have needed again.");
     fields_gauge(fields, "keyspace.dissolved_entries", entries_recently_dissolved(store),
-                 "Entries that were dissolved so that the cache could continue. 0 again after an hour without one.");
+                 "Entries that may be packages, and can lack files. 0 again after an hour without one.");
     fields_counter(fields, "keyspace.refused", store->stats.rejected, "Writes rejected because the store was full.");
     add_databases(store, fields);
     add_limits(store, bytes_of(""), fields);

@@ -1,4 +1,5 @@
 /* Tests that LRU and LFU evict a published directory whole, and never let an incomplete one be published. */
+#include "kvcore/store/exec/entries.h"
 #include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/support/entry_fixture.h"
@@ -422,6 +423,24 @@ static void directory_that_has_lost_all_files_stays_incomplete(void **state)
     assert_non_null(strstr(cache.store.eviction.warnings[WARNING_INCOMPLETE], "'c/tmp' was made read-only"));
 }
 
+static void entry_that_is_evicted_between_two_files_is_reported(void **state)
+{
+    for (int is_prompt = 0; is_prompt <= 1; is_prompt++, cache_close(state)) {
+        cache_open(EVICT_LRU);
+        unpack("c/pkg", 0, FILES / 2);
+        for (unsigned other = 0; exists(key("c/pkg")); other++) {
+            char dir[16];
+            snprintf(dir, sizeof dir, "c/%u", other);
+            unpack(dir, 0, FILES);
+        }
+        advance_ms(is_prompt ? 100 : 10000);
+        unpack("c/pkg", FILES / 2, FILES);
+        assert_int_equal(entries_recently_dissolved(&cache.store), is_prompt);
+        if (is_prompt)
+            assert_non_null(strstr(cache.store.eviction.reports[0].text, "'c/pkg' may lack files"));
+    }
+}
+
 static void lfu_keeps_a_hot_file_beside_protected_data(void **state)
 {
     (void)state;
@@ -635,6 +654,7 @@ int main(void)
         cmocka_unit_test_teardown(emptied_parent_that_was_just_looked_up_is_evicted_last, cache_close),
         cmocka_unit_test_teardown(large_entry_that_grows_by_renames_dissolves, cache_close),
         cmocka_unit_test_teardown(directory_that_has_lost_all_files_stays_incomplete, cache_close),
+        cmocka_unit_test(entry_that_is_evicted_between_two_files_is_reported),
         cmocka_unit_test_teardown(lfu_keeps_a_hot_file_beside_protected_data, cache_close),
         cmocka_unit_test_teardown(many_growing_directories_displace_no_other_keys, cache_close),
         cmocka_unit_test(slowly_filled_directory_is_evicted_last),
