@@ -49,8 +49,6 @@ static void on_status(void *user, const struct kv_reply *reply)
     struct monitor *monitor = &probe->io->monitor;
     struct monitor_node *node;
     struct member_status status;
-    if (reply->error == -ETIMEDOUT)
-        monitor_on_node_timeout(monitor, probe->address);
     if (reply->error)
         monitor_on_node_error(monitor, probe->address, reply->cause,
                               reply->text[0] ? reply->text : error_text(reply->error));

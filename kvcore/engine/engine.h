@@ -54,7 +54,6 @@ struct engine_loading {
     /* first record of the epoch that this start begins; empty if the last epoch continues */
     struct buf epoch_record;
     bool is_complete; /* no write was ever lost */
-    bool was_killed;  /* the last run was in this boot, and did not shut down; only for a member */
     struct recovery recovery;
     /* earlier base sequence numbers of the tree, which log records have replaced; newest first */
     uint64_t former_bases[HISTORY_FORMER_IDS_MAX];

@@ -59,7 +59,6 @@ int startup_plan_epoch(struct engine_loading *loading, struct disk *disk, bool r
         loading->conf.first_sequence = tree->first_sequence;
     const struct recovered_state found = {loading->recovery.epoch, loading->recovery.index, tree_next_sequence(tree),
                                           disk_boot_id(disk), has_kept_all(loading)};
-    loading->was_killed = is_member && found.boot_id && loading->conf.boot_id == found.boot_id;
     if (is_member)
         loading->is_complete = epoch_plan_member(&loading->conf, &found, random);
     else

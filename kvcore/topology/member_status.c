@@ -125,7 +125,7 @@ int member_status_encode(struct buf *out, const struct member_status *status)
         rc = membership_encode_quorums(out, &status->membership);
     return rc < 0 ? rc
                   : PEER_CODEC_PUT(out, status->committed.epoch, status->committed.index, status->diverged_node,
-                                   status->was_killed, status->awaits_catch_up);
+                                   false /* see member_status_decode */, status->awaits_catch_up);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -177,7 +177,7 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
         return peer_codec_end(&decode);
     ret_status->committed = log_position_decode(&decode);
     ret_status->diverged_node = decode_varint(&decode);
-    ret_status->was_killed = decode_varint_to(&decode, 1);
+    (void)decode_varint_to(&decode, 1); /* if this is set, a sentinel of 0.4.0 may suspect a rollback */
     ret_status->awaits_catch_up = decode_varint_to(&decode, 1);
     return peer_codec_end(&decode);
 }

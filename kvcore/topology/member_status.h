@@ -101,7 +101,6 @@ struct member_status {
     /* For detecting a member that was rolled back; all 0 from a release that does not send them: */
     struct log_position committed; /* see struct shard_file */
     uint64_t diverged_node;        /* see struct member_identity */
-    bool was_killed;               /* by its data directory, its last process ended in this boot without a shutdown */
     bool awaits_catch_up;          /* see shard_awaits_catch_up */
 };
 

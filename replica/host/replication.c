@@ -456,7 +456,6 @@ static int start(struct replication *replication, struct errmsg *errmsg)
         struct member_log log = replication_log(replication);
         /* an earlier run may have exited before recording the loss */
         log.is_complete &= !replication->engine->loading.conf.lost_writes;
-        replication->member.identity.was_killed = replication->engine->loading.was_killed;
         member_start(&replication->member, &log, is_copy, clock_now_ms());
         if (replication->member.file.membership.config.primary == replication->member.file.node)
             expect_misdirected_clients(replication);

@@ -193,7 +193,6 @@ struct member_identity {
     bool has_taken_over;           /* this node has been the primary for one or more consecutive epochs, up to now */
     struct log_position inherited; /* the end of its log before those epochs */
     bool committed_is_unsaved;
-    bool was_killed;        /* see struct member_status; set by the host */
     uint64_t diverged_node; /* a replica, maybe this node, that has committed records which its primary lacks; or 0 */
     bool has_other_record;  /* at the last comparison, the primary had another record at the end of this log */
 };

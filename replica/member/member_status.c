@@ -159,7 +159,6 @@ struct member_status member_get_status(const struct member *member)
                                   .synced_version = member->file.synced_version,
                                   .committed = member->file.committed,
                                   .diverged_node = member->identity.diverged_node,
-                                  .was_killed = member->identity.was_killed,
                                   .awaits_catch_up = shard_awaits_catch_up(&member->shard, member->now_ms),
                                   .is_synced = member->shard.synced >= member->shard.tail.index};
 }

@@ -247,7 +247,6 @@ struct monitor_node *monitor_on_status(struct monitor *monitor, const char *addr
         node->promise.is_given = false; /* the member has left this address, and `last` no longer describes it */
         return node;
     }
-    monitor_check_return(monitor, at, status);
     monitor_rate_link(monitor, node, status, has_successor(monitor, now_ms), now_ms);
     if (status->is_serving && status->node == config->primary && node->last.epoch == config->epoch)
         record_serving(monitor, now_ms);
@@ -268,14 +267,6 @@ void monitor_on_node_error(struct monitor *monitor, const char *address, enum er
             snprintf(monitor->nodes[i].last_error, sizeof monitor->nodes[i].last_error, "%s", reason);
             monitor->nodes[i].last_cause = cause;
         }
-}
-
-void monitor_on_node_timeout(struct monitor *monitor, const char *address)
-{
-    struct monitor_node *node = monitor_find_node(monitor, address);
-    if (node && !node->cut_off_process && monitor->register_error[0] && monitor->phase != MONITOR_IDLE &&
-        monitor->served_ms - node->last_recv_ms < SLOW_MS + MONITOR_TIMEOUT_MS)
-        node->cut_off_process = node->last.process;
 }
 
 void monitor_on_vote(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms)
@@ -362,7 +353,7 @@ static void step_idle(struct monitor *monitor, int64_t now_ms, struct monitor_ac
 static void step_sdown(struct monitor *monitor, int64_t now_ms)
 {
     uint32_t votes = count_votes(monitor, now_ms);
-    if (votes < monitor_quorum(monitor) || monitor->suspects_rollback || monitor_awaits_catch_up(monitor, now_ms))
+    if (votes < monitor_quorum(monitor) || monitor_awaits_catch_up(monitor, now_ms))
         return;
     if (!monitor->quorum_logged)
         monitor_emit(monitor, "quorum",
@@ -524,7 +515,6 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
         monitor->served_ms = earlier(monitor->served_ms + now_ms - monitor->wake_ms, now_ms);
     if (monitor_is_inactive(monitor)) /* the search for the shard has not started yet */
         monitor->phase_ms = now_ms;
-    monitor_check_rollback(monitor, now_ms);
     if (monitor->phase == MONITOR_IDLE && monitor_has_membership(monitor))
         step_idle(monitor, now_ms, ret_actions);
     if (monitor->phase == MONITOR_PREPARE)

@@ -107,8 +107,7 @@ struct monitor_node {
     int64_t clock_ahead_ms; /* offset of the node's wall clock from this sentinel's; set by the caller */
     struct epoch_promise promise;
     struct link_meter link;
-    uint64_t cut_off_process; /* the member's process when this sentinel was cut off from it; 0 if it was not */
-    int64_t same_since_ms;    /* since when the node in `last` has been replying at this address */
+    int64_t same_since_ms; /* since when the node in `last` has been replying at this address */
     /* when this candidate address (monitor_locate.c) was last reported; 0 if it is not a candidate */
     int64_t reported_ms;
     bool is_seed; /* the candidate comes only from the settings, where it may be an alias for any member */
@@ -157,8 +156,6 @@ struct monitor {
     bool has_served;             /* the primary has served in this epoch */
     int64_t suspected_ms;        /* when the monitor left IDLE */
     bool quorum_logged;
-    bool suspects_rollback; /* this sentinel takes no part in a failover */
-    int64_t cut_off_ms;     /* the last step in which the register was unreachable */
     struct monitor_vote votes[SENTINELS_MAX];
     int64_t polled_ms;
     int64_t moved_ms;    /* when new member addresses were last proposed */
@@ -216,8 +213,6 @@ void monitor_build_request(const struct monitor *monitor, uint32_t node, struct 
 struct monitor_node *monitor_on_status(struct monitor *monitor, const char *address, uint64_t epoch,
                                        const struct member_status *status, int64_t now_ms);
 void monitor_on_node_error(struct monitor *monitor, const char *address, enum error_cause cause, const char *reason);
-/* Call this in addition if the error is a timeout. */
-void monitor_on_node_timeout(struct monitor *monitor, const char *address);
 /* Reports that the member with this node id may be at `address`. */
 void monitor_on_address(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
 /* Reports that the sentinel with this id considers the primary of `epoch` down. */
@@ -232,7 +227,7 @@ static inline void monitor_on_register_hint(struct monitor *monitor) { monitor->
 /* Returns this sentinel's vote on the primary of `epoch`. */
 static inline bool monitor_considers_down(const struct monitor *monitor, uint64_t epoch)
 {
-    return monitor->phase != MONITOR_IDLE && monitor->membership.config.epoch == epoch && !monitor->suspects_rollback;
+    return monitor->phase != MONITOR_IDLE && monitor->membership.config.epoch == epoch;
 }
 
 /* Returns the primary's address if it is serving, or else "". */

@@ -87,12 +87,6 @@ void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct mem
 
 /* --- monitor_rollback.c --- */
 
-/* Call this for each status reply of config.members[i]. */
-void monitor_check_return(struct monitor *monitor, uint32_t i, const struct member_status *status);
-/* Call this in each step. Updates suspects_rollback. */
-void monitor_check_rollback(struct monitor *monitor, int64_t now_ms);
-/* Returns a member that was restarted while this sentinel was cut off from it, or NULL. */
-const struct monitor_node *monitor_find_restarted(const struct monitor *monitor);
 /* Returns whether a member knows of a committed record beyond the log with which config.members[i] has promised. */
 bool monitor_lacks_committed(const struct monitor *monitor, uint32_t i);
 

@@ -190,7 +190,6 @@ static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, 
                                                  struct errmsg *reason)
 {
     const char *replaced = find_replaced(monitor, now_ms);
-    const struct monitor_node *restarted = monitor_find_restarted(monitor);
     if (monitor->register_error[0]) {
         errmsg_append(reason, "%s", monitor->register_error);
         return BLOCKER_REGISTER;
@@ -203,11 +202,6 @@ static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, 
         return BLOCKER_OTHER;
     } else if (replaced) {
         describe_replaced(monitor, replaced, reason);
-    } else if (monitor->suspects_rollback && restarted) {
-        errmsg_append(
-            reason,
-            "%s may have been rolled back: start the primary, or risk losing writes with `kv -s kv://NODE promote`",
-            restarted->address);
     } else if (monitor_awaits_catch_up(monitor, now_ms)) {
         errmsg_append(reason, "too few members are in sync, and a replica is catching up: wait, or lower min-in-sync");
     } else if (votes < monitor_quorum(monitor)) {

@@ -118,10 +118,10 @@ struct message {
     struct link_reply link;  /* STATUS_REPLY. A STATUS_REQUEST sets only sample_ms, and has its report in `bytes` */
     uint64_t synced_version; /* STATUS_REPLY, APPEND */
     uint64_t acknowledged;   /* APPEND */
-    struct log_position committed;    /* STATUS_REPLY */
-    uint64_t diverged_node;           /* STATUS_REPLY */
-    bool was_killed, awaits_catch_up; /* STATUS_REPLY */
-    uint32_t min_in_sync;             /* STATUS_REPLY */
+    struct log_position committed; /* STATUS_REPLY */
+    uint64_t diverged_node;        /* STATUS_REPLY */
+    bool awaits_catch_up;          /* STATUS_REPLY */
+    uint32_t min_in_sync;          /* STATUS_REPLY */
     enum shard_role role;
     const struct membership *membership; /* from sim_intern; NULL in VALUE or STATUS_REPLY means failure */
     const struct membership *invitation; /* STATUS_REQUEST: `group` is the sender's sentinel group */
@@ -203,7 +203,6 @@ struct disk_image {
     uint32_t tail, synced; /* record numbers */
     struct shard_file file;
     bool may_be_truncated; /* the machine has rebooted since `file` was saved */
-    bool was_shut_down;    /* the last process ended cleanly */
     bool is_file_copy;     /* node.conf shows that the files were copied */
     /* Used only by the checks: */
     uint32_t knows_committed;

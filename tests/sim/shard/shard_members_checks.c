@@ -140,18 +140,10 @@ static uint32_t roll_back_beside_partition(bool is_primary, bool reboots, unsign
     return sim.written;
 }
 
-static void rollback_is_detected(void)
-{
-    (void)roll_back_beside_partition(false, false, 0);
-    pass(SETTLE_MS);
-    expect_write("the primary had returned to a replica that was rolled back");
-    pass(BACKLOG_MS);
-}
-
 static void rollback_is_reported_later(void)
 {
     bool is_primary = sim_maybe(300);
-    uint32_t written = roll_back_beside_partition(is_primary, !is_primary || sim_maybe(500), sim_below(EPOCHS_MAX + 1));
+    uint32_t written = roll_back_beside_partition(is_primary, sim_maybe(500), sim_below(EPOCHS_MAX + 1));
     sim.is_forked = true;
     pass(2 * SETTLE_MS);
     sim.is_forked = false;
@@ -169,8 +161,6 @@ void sim_run_members_check(void)
         replica_returns_over_a_limited_link();
     else if (kind == 1)
         one_machine_is_rolled_back();
-    else if (kind == 2)
-        rollback_is_detected();
     else
         rollback_is_reported_later();
 }

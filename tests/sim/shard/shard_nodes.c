@@ -263,7 +263,6 @@ static void on_status_request(int at, const struct message *message)
                               .synced_version = status.synced_version,
                               .committed = status.committed,
                               .diverged_node = status.diverged_node,
-                              .was_killed = status.was_killed,
                               .awaits_catch_up = status.awaits_catch_up,
                               .min_in_sync = status.min_in_sync,
                               .promised = status.promised,
@@ -289,7 +288,6 @@ const struct member_status *sim_status_in(const struct message *message)
     status->synced_version = message->synced_version;
     status->committed = message->committed;
     status->diverged_node = message->diverged_node;
-    status->was_killed = message->was_killed;
     status->awaits_catch_up = message->awaits_catch_up;
     status->min_in_sync = message->min_in_sync;
     status->granted = message->flag;
@@ -399,8 +397,6 @@ void sim_node_start(int at)
     sim_trace("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
     const struct member_log log = {sim_position_of(disk->tail), sim_synced_index(at),
                                    !disk->may_be_truncated && !disk->is_file_copy};
-    node->member.identity.was_killed = !disk->may_be_truncated && !disk->was_shut_down;
-    node->disk.was_shut_down = false;
     member_start(&node->member, &log, disk->is_file_copy, sim_clock_ms(at));
     sim_bugs_on_start(&node->member);
     sim_node_flush(at);

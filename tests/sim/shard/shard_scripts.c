@@ -275,11 +275,23 @@ static void lose_primary_during_reboot(void)
         sim_end_process(endpoint, true, boot_ms);
         sim_cut_off(endpoint, 0, ENDPOINTS, boot_ms);
     }
-    sim.nodes[2].disk.was_shut_down = true;
     AWAIT(!is_in_sync(2));
     for (int endpoint = 0; endpoint < FIRST_CLIENT; endpoint += FIRST_SENTINEL)
         sim_end_process(endpoint, false, FAULT_PHASE_MS);
     AWAIT(sim.written_ms > boot_ms);
+}
+
+/* The primary's machine dies, while that of n2 hangs. Its process is then killed and restarted. */
+static void lose_primary_during_hang(void)
+{
+    await_writes();
+    int64_t restart_ms = sim.now_ms + 3000;
+    for (int endpoint = 0; endpoint < FIRST_CLIENT; endpoint += FIRST_SENTINEL) {
+        sim_end_process(endpoint, false, FAULT_PHASE_MS);
+        sim_end_process(endpoint + 2, true, restart_ms);
+        sim_cut_off(endpoint + 2, 0, ENDPOINTS, restart_ms);
+    }
+    AWAIT(sim.written_ms > restart_ms);
 }
 
 const struct shard_script shard_scripts[] = {
@@ -299,5 +311,6 @@ const struct shard_script shard_scripts[] = {
     {"an empty node replaces the last in-sync replica", 3, replace_last_replica, SHARD_NO_BUG, true},
     {"the link between the two in-sync members breaks", 3, cut_link_at_minimum, SHARD_NO_BUG, true},
     {"the primary's machine dies while another reboots", 3, lose_primary_during_reboot, SHARD_NO_BUG, true},
+    {"the primary's machine dies while another hangs", 3, lose_primary_during_hang, SHARD_NO_BUG, true},
     {0},
 };

@@ -300,8 +300,6 @@ static void expire_probes(struct sentinel *sentinel, int64_t now_ms)
     for (int i = 0; i < MONITOR_NODES_MAX; i++) {
         if (sentinel->pending_probes[i].address &&
             now_ms - sentinel->pending_probes[i].since_ms >= MONITOR_TIMEOUT_MS) {
-            if (!sim_has_bug(SHARD_TRUSTS_RESTART))
-                monitor_on_node_timeout(monitor, sentinel->pending_probes[i].address);
             monitor_on_node_error(monitor, sentinel->pending_probes[i].address, ERROR_CAUSE_NONE, "timed out");
             sentinel->pending_probes[i].address = NULL;
         }

@@ -101,7 +101,6 @@
     X(WAITS_FOR_BACKLOG, "members", 100692, "writes wait for a joining replica, however old its backlog is")           \
     X(SHRINKS_BELOW_MINIMUM, "members", 100068, "a primary shrinks the in-sync set below min-in-sync")                 \
     X(ACCEPTS_REMOVED, "members", 100092, "a primary accepts a member that was removed")                               \
-    X(TRUSTS_RESTART, "rollbacks", 101796, "a sentinel that was cut off votes together with a restarted one")          \
     X(HIDES_DIVERGENCE, "rollbacks", 102732, "the health check passes beside a diverged member")                       \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \

@@ -1,55 +1,31 @@
 /* Tests how a monitor treats members that were rolled back, and the minimum of the in-sync set. */
 #include "tests/unit/ha/monitor_fixture.h"
 
-enum fault { CUT_OFF, REFUSED, A_REFUSED, B_SHUT_DOWN, B_FAILED_EARLIER };
-
-/* This sentinel reaches neither the register nor A and B. Then B replies again, and the register is back. */
-static void lose_majority(enum fault fault, uint64_t process, uint64_t incarnation)
-{
-    set_up(NULL);
-    for (int i = 0; i < NODES; i++) {
-        f.nodes[i].process = 7;
-        receive_status(i, 0);
-    }
-    for (int i = 0; fault == B_FAILED_EARLIER && i < 10; i++) {
-        advance(300);
-        receive_status(A, 0);
-    }
-    advance(MONITOR_TIMEOUT_MS);
-    monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
-    if (fault != REFUSED && fault != A_REFUSED)
-        monitor_on_node_timeout(&f.monitor, f.membership.addresses[A]);
-    if (fault != REFUSED)
-        monitor_on_node_timeout(&f.monitor, f.membership.addresses[B]);
-    step();
-    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
-    f.nodes[B].process = process;
-    f.nodes[B].was_killed = fault != B_SHUT_DOWN;
-    f.nodes[B].incarnation = incarnation;
-    receive_status(B, 0);
-    advance(10000);
-    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
-    step();
-}
-
-static void a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies(void **state)
+static void a_restart_of_a_member_that_had_timed_out_does_not_delay_the_failover(void **state)
 {
     (void)state;
-    lose_majority(CUT_OFF, 8, 1);
-    assert_false(monitor_considers_down(&f.monitor, EPOCH));
-    assert_int_equal(f.monitor.phase, MONITOR_SDOWN);
-    assert_non_null(strstr(f.monitor.blocked_reason, "b:1 may have been rolled back"));
-    f.nodes[A].is_serving = false;
-    receive_status(A, 0);
-    assert_true(monitor_considers_down(&f.monitor, EPOCH));
+    advance(MONITOR_TIMEOUT_MS);
+    monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
+    monitor_on_node_error(&f.monitor, "a:1", ERROR_CAUSE_NONE, "timed out");
+    monitor_on_node_error(&f.monitor, "b:1", ERROR_CAUSE_NONE, "timed out");
+    step();
+    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+    f.nodes[B].process++;
+    receive_status(B, 0);
+    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
+    step();
+    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
 }
 
 static void only_a_reason_that_waits_for_a_daemon_is_attributed_to_it(void **state)
 {
     (void)state;
-    lose_majority(CUT_OFF, 8, 1);
+    f.nodes[A].is_serving = false;
+    f.nodes[A].awaits_catch_up = true;
+    advance(10000);
+    receive_status(A, 0);
     strcpy(f.peers.entries[1].last_error, "refused");
-    assert_true(health_check_reports("danger", "may have been rolled back"));
+    assert_true(health_check_reports("danger", "a replica is catching up"));
     assert_false(f.is_attributed);
     monitor_on_register_error(&f.monitor, "no majority", f.now_ms);
     step();
@@ -59,33 +35,6 @@ static void only_a_reason_that_waits_for_a_daemon_is_attributed_to_it(void **sta
     f.peers.are_acceptors = false;
     assert_true(health_check_reports("danger", "no majority"));
     assert_false(f.is_attributed);
-}
-
-static void a_crash_a_partition_or_a_power_failure_alone_is_no_rollback(void **state)
-{
-    (void)state;
-    lose_majority(REFUSED, 8, 1);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-    lose_majority(CUT_OFF, 7, 1);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-    lose_majority(CUT_OFF, 8, 2);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-}
-
-static void a_restart_of_the_only_member_that_timed_out_is_no_rollback(void **state)
-{
-    (void)state;
-    lose_majority(A_REFUSED, 8, 1);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-}
-
-static void a_shutdown_or_an_earlier_failure_is_no_rollback(void **state)
-{
-    (void)state;
-    lose_majority(B_SHUT_DOWN, 8, 1);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
-    lose_majority(B_FAILED_EARLIER, 8, 1);
-    assert_int_equal(f.monitor.phase, MONITOR_READ_CONFIG);
 }
 
 static void a_primary_at_the_minimum_is_not_to_be_replaced_by_a_promotion(void **state)
@@ -217,10 +166,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup(only_a_reason_that_waits_for_a_daemon_is_attributed_to_it, set_up),
-        TEST(a_restart_behind_a_partition_delays_the_failover_until_the_primary_replies),
-        TEST(a_crash_a_partition_or_a_power_failure_alone_is_no_rollback),
-        TEST(a_restart_of_the_only_member_that_timed_out_is_no_rollback),
-        TEST(a_shutdown_or_an_earlier_failure_is_no_rollback),
+        TEST(a_restart_of_a_member_that_had_timed_out_does_not_delay_the_failover),
         TEST(a_primary_at_the_minimum_is_not_to_be_replaced_by_a_promotion),
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
         TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
