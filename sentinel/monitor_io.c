@@ -256,6 +256,7 @@ void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings
     else if (!io->monitor.membership.config.version)
         monitor_list_nodes(&io->monitor);
     io->monitor.sentinel = io->sentinel->id;
+    io->monitor.keeps_min_in_sync = io->sentinel->settings->has_members;
     io->is_retired = false;
     monitor_io_wake(io);
 }

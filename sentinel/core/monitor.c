@@ -5,6 +5,7 @@
 #include "sentinel/core/monitor_internal.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 enum {
     PROBES = 5,                 /* probes of the primary per down-after */
@@ -17,6 +18,7 @@ enum {
     LEASE_OVER_MS = 600,        /* the same if the candidate is the old primary, whose lease still binds the replicas */
     MISSING_WAIT_MS = 2000,     /* the same after a power failure, since a missing member may allow a clean failover */
     ROUND_MS = 1500,            /* a failover attempt without a candidate restarts after this time */
+    MEMBER_WAIT_MS = 3000,      /* see monitor_awaits_members */
     READ_MS = 5000,             /* interval of register reads, in addition to change hints */
     READ_RETRY_MS = 200,        /* delay after a failed read */
     CANDIDATE_MS = 200,         /* probe interval for a candidate address */
@@ -109,6 +111,34 @@ bool monitor_awaits_catch_up(const struct monitor *monitor, int64_t now_ms)
     const struct node_status *last = &monitor->nodes[primary].last;
     return last->awaits_catch_up && last->epoch == monitor->membership.config.epoch && !last->register_unreachable &&
            last->disk_health == DISK_HEALTHY && has_recent_status(monitor, primary, now_ms);
+}
+
+/* Returns whether config.members[i] could be in sync with a new primary at once. The acting primary could not: it has
+ * usually applied a record that no replica has received, and reloads its whole store to drop that record. */
+static bool is_ready(const struct monitor *monitor, uint32_t i, int64_t now_ms)
+{
+    const struct node_status *last = &monitor->nodes[i].last;
+    return has_recent_status(monitor, i, now_ms) && !last->is_loading && last->role != ROLE_PRIMARY;
+}
+
+bool monitor_awaits_members(const struct monitor *monitor, int64_t now_ms)
+{
+    uint32_t ready = 0, needed = SHARD_MEMBERS_MAX;
+    bool has_loading = false;
+    for (uint32_t i = 0; i < monitor->membership.config.count; i++) {
+        const struct monitor_node *node = &monitor->nodes[i];
+        has_loading |= monitor_has_replied(node, now_ms) && node->last.is_loading;
+        if (!is_ready(monitor, i, now_ms))
+            continue;
+        ready++;
+        needed = MIN(needed, node->last.min_in_sync);
+    }
+    if (!monitor->keeps_min_in_sync || ready >= needed)
+        return false;
+    if (has_loading)
+        return true;
+    /* The old primary may be unable to serve, and yet able to follow, as behind a firewall that closes its port. */
+    return now_ms - monitor->quorum_ms < MEMBER_WAIT_MS;
 }
 
 static int64_t probe_ms(const struct monitor *monitor)
@@ -343,7 +373,7 @@ static void step_idle(struct monitor *monitor, int64_t now_ms, struct monitor_ac
         return;
     }
     monitor->suspected_ms = now_ms;
-    monitor->polled_ms = 0;
+    monitor->polled_ms = monitor->quorum_ms = 0;
     monitor->quorum_logged = false;
     memset(monitor->votes, 0, sizeof monitor->votes);
     enter(monitor, MONITOR_SDOWN, now_ms);
@@ -353,7 +383,13 @@ static void step_idle(struct monitor *monitor, int64_t now_ms, struct monitor_ac
 static void step_sdown(struct monitor *monitor, int64_t now_ms)
 {
     uint32_t votes = count_votes(monitor, now_ms);
-    if (votes < monitor_quorum(monitor) || monitor_awaits_catch_up(monitor, now_ms))
+    if (votes < monitor_quorum(monitor)) {
+        monitor->quorum_ms = 0;
+        return;
+    }
+    if (!monitor->quorum_ms)
+        monitor->quorum_ms = now_ms;
+    if (monitor_awaits_catch_up(monitor, now_ms) || monitor_awaits_members(monitor, now_ms))
         return;
     if (!monitor->quorum_logged)
         monitor_emit(monitor, "quorum",
@@ -407,8 +443,8 @@ static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_
         return fast_poll_ms(monitor, now_ms);
     if (!monitor_has_membership(monitor))
         return probe_ms(monitor);
-    if (i != monitor_primary_index(monitor))
-        return SLOW_MS;
+    if (i != monitor_primary_index(monitor)) /* monitor_awaits_members needs a recent status */
+        return monitor->phase == MONITOR_SDOWN && monitor->keeps_min_in_sync ? probe_ms(monitor) : SLOW_MS;
     return monitor->has_served || monitor->phase != MONITOR_IDLE ? probe_ms(monitor) : FAST_POLL_MS;
 }
 

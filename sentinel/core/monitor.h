@@ -140,6 +140,7 @@ struct monitor {
     struct membership membership; /* the newest value that the register is known to have held; version 0 if none */
     struct monitor_map_entry map_entry; /* set by the caller */
     uint64_t sentinel;                  /* random id of this process; set by the caller */
+    bool keeps_min_in_sync;             /* the members do so (struct shard); set by the caller */
     enum monitor_phase phase;
     struct monitor_node nodes[MONITOR_NODES_MAX]; /* the members come first, in the order of the membership */
     uint32_t node_count;
@@ -155,6 +156,7 @@ struct monitor {
     int64_t served_ms;           /* when the primary last reported that it serves, or when its epoch was first seen */
     bool has_served;             /* the primary has served in this epoch */
     int64_t suspected_ms;        /* when the monitor left IDLE */
+    int64_t quorum_ms;           /* since when a quorum has agreed without interruption; 0 if it does not */
     bool quorum_logged;
     struct monitor_vote votes[SENTINELS_MAX];
     int64_t polled_ms;
@@ -248,6 +250,9 @@ uint32_t monitor_quorum(const struct monitor *monitor);
 bool monitor_is_responsive(const struct monitor *monitor, uint32_t i, int64_t now_ms);
 /* Returns whether the primary will serve once a replica has caught up. A failover would restart that transfer. */
 bool monitor_awaits_catch_up(const struct monitor *monitor, int64_t now_ms);
+/* Returns whether a failover must wait, because fewer than min-in-sync members could serve after it. The old primary
+ * can continue at once if it returns meanwhile. The wait lasts while a member is loading, and otherwise 3 s. */
+bool monitor_awaits_members(const struct monitor *monitor, int64_t now_ms);
 /* Returns whether config.members[i] stays out of the shard because it has committed records that the primary lacks. */
 bool monitor_is_diverged(const struct monitor *monitor, uint32_t i);
 /* Returns whether config.members[i] has a membership that the register has lost, and that it will not replace. */

@@ -209,6 +209,9 @@ static enum monitor_blocker build_blocked_reason(const struct monitor *monitor, 
                       "%u of %u sentinels consider the primary down, and the quorum is %u; see `kv sentinel status`",
                       votes, monitor->group.sentinels.count, monitor_quorum(monitor));
         return BLOCKER_QUORUM;
+    } else if (monitor->phase == MONITOR_SDOWN && monitor_awaits_members(monitor, now_ms)) {
+        errmsg_append(reason, "too few members are ready for a failover: start them, or wait until they have loaded");
+        return BLOCKER_MEMBER;
     } else if (now_ms - monitor->phase_ms < PHASE_BLOCKED_AFTER_MS) {
         errmsg_append(reason, "%s", monitor->blocked_reason); /* too early to diagnose this attempt */
         return monitor->blocker;

@@ -30,8 +30,9 @@ static bool has_all_records(const struct shard_member *member)
 {
     int at = sim_holder_of(member);
     const struct disk_image *disk = &sim.nodes[at].disk;
+    bool has_started = sim.processes[at].alive && sim.nodes[at].member.in_shard;
     return member->in_sync && has_incarnation(at, member) && !disk->is_rolled_back &&
-           (sim.processes[at].alive || !(disk->may_be_truncated || disk->is_file_copy));
+           (has_started || !(disk->may_be_truncated || disk->is_file_copy));
 }
 
 void sim_check_in_sync_set(void)

@@ -250,7 +250,9 @@ void sim_run_failover_check(unsigned profile)
     sim_await_clean_links();
     pass(sim_below(100));
     sim.result->counts.faults++;
-    if (sim.has_members && sim_maybe(600))
+    if (sim.has_members && sim_maybe(300))
+        sim_run_outage_check();
+    else if (sim.has_members && sim_maybe(600))
         sim_run_members_check();
     else if (profile == SHARD_PROFILE_SLOW_DISKS)
         check_bad_disks();

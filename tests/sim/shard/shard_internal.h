@@ -118,10 +118,10 @@ struct message {
     struct link_reply link;  /* STATUS_REPLY. A STATUS_REQUEST sets only sample_ms, and has its report in `bytes` */
     uint64_t synced_version; /* STATUS_REPLY, APPEND */
     uint64_t acknowledged;   /* APPEND */
-    struct log_position committed; /* STATUS_REPLY */
-    uint64_t diverged_node;        /* STATUS_REPLY */
-    bool awaits_catch_up;          /* STATUS_REPLY */
-    uint32_t min_in_sync;          /* STATUS_REPLY */
+    struct log_position committed;    /* STATUS_REPLY */
+    uint64_t diverged_node;           /* STATUS_REPLY */
+    bool awaits_catch_up, is_loading; /* STATUS_REPLY */
+    uint32_t min_in_sync;             /* STATUS_REPLY */
     enum shard_role role;
     const struct membership *membership; /* from sim_intern; NULL in VALUE or STATUS_REPLY means failure */
     const struct membership *invitation; /* STATUS_REQUEST: `group` is the sender's sentinel group */
@@ -221,6 +221,8 @@ struct node {
     /* A start resets the fields below. */
     const struct membership *membership; /* member.file.membership, from sim_intern */
     bool is_paused, wants_sync, must_stop;
+    void (*on_loaded)(int at); /* set while the node is loading its data */
+    int64_t loaded_ms;         /* when that ends */
     struct {
         uint32_t job, knows_committed; /* `job` is 0 if none is running */
         struct shard_file file;
@@ -268,6 +270,7 @@ extern struct sim {
     unsigned generations[NODES];        /* how often an empty node has replaced the one at this endpoint */
     unsigned link_bytes_per_ms[NODES];  /* the rate at which a replica receives records; 0 for no limit */
     unsigned large_writes, large_bytes; /* the share of large records per mille, and their maximum size */
+    unsigned load_ms;                   /* the time that a node takes to load its data */
     uint32_t min_in_sync;
     struct process processes[FIRST_CLIENT];
     struct disk_faults disks[FIRST_CLIENT];
@@ -378,6 +381,8 @@ void sim_check_reply(const struct client *client, uint32_t record);
 
 void sim_node_start(int at);
 void sim_on_node(int at, const struct message *message);
+/* Calls on_loaded after sim.load_ms, which may be at once. Until then, the node only reports its status. */
+void sim_node_load(int at, void (*on_loaded)(int at));
 /* Call after each step of the member. */
 void sim_node_flush(int at);
 bool sim_node_has_started_epoch(int at);
@@ -414,6 +419,8 @@ int64_t sim_network_delay_ms(const struct message *message);
 
 /* --- shard_progress_checks.c --- */
 
+/* Runs for this time, and returns the number of writes. No pause between two writes may exceed `pause_ms`. */
+uint64_t sim_count_writes(int64_t ms, int64_t pause_ms);
 /* Runs until the sentinels have cleared the penalties from the fault phase. */
 void sim_await_clean_links(void);
 void sim_run_progress_check(void);
@@ -458,6 +465,10 @@ void sim_members_replace(int at);
 /* --- shard_members_checks.c --- */
 
 void sim_run_members_check(void);
+
+/* --- shard_outage_checks.c --- */
+
+void sim_run_outage_check(void);
 
 /* --- shard_bugs.c --- */
 

@@ -166,6 +166,14 @@ static uint32_t last_equal_position(uint32_t own, uint32_t other)
     return own;
 }
 
+static void reload_log(int at)
+{
+    struct node *node = &sim.nodes[at];
+    const struct member_log log = {sim_position_of(node->disk.tail), sim_synced_index(at), true};
+    node->member.file.is_foreign = false;
+    member_reload_log(&node->member, &log, sim_clock_ms(at));
+}
+
 static void on_sync_reply(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
@@ -209,9 +217,7 @@ static void on_sync_reply(int at, const struct message *message)
         common = sim_up_to(common, reply.common.index);
         truncate_log(at, common);
         sim_links_leave_primary(at);
-        node->member.file.is_foreign = false;
-        member_reload_log(&node->member, &(struct member_log){sim_position_of(common), sim_synced_index(at), true},
-                          sim_clock_ms(at));
+        sim_node_load(at, reload_log);
     } else if (!truncates && !sim_holds(message->record, common)) {
         sim.is_forked = false;
         sim_fail("n%d continues a log whose records differ from the primary's", at);
@@ -377,7 +383,7 @@ void sim_links_tick(int at)
     const struct member *member = &node->member;
     if (node->primary_link.is_accepted && sim_clock_ms(at) - node->primary_link.last_recv_ms > LINK_TIMEOUT_MS)
         sim_links_leave_primary(at);
-    if (!node->primary_link.is_accepted && member->shard.role == ROLE_REPLICA &&
+    if (!node->primary_link.is_accepted && !node->on_loaded && member->shard.role == ROLE_REPLICA &&
         member->file.membership.config.primary != member->file.node &&
         sim_clock_ms(at) - node->primary_link.last_attempt_ms >= RECONNECT_MS)
         connect_to_primary(at);

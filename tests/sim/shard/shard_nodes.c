@@ -264,6 +264,7 @@ static void on_status_request(int at, const struct message *message)
                               .committed = status.committed,
                               .diverged_node = status.diverged_node,
                               .awaits_catch_up = status.awaits_catch_up,
+                              .is_loading = node->on_loaded,
                               .min_in_sync = status.min_in_sync,
                               .promised = status.promised,
                               .incarnation = status.incarnation,
@@ -289,6 +290,7 @@ const struct member_status *sim_status_in(const struct message *message)
     status->committed = message->committed;
     status->diverged_node = message->diverged_node;
     status->awaits_catch_up = message->awaits_catch_up;
+    status->is_loading = message->is_loading;
     status->min_in_sync = message->min_in_sync;
     status->granted = message->flag;
     status->promised = message->promised;
@@ -301,7 +303,7 @@ const struct member_status *sim_status_in(const struct message *message)
 
 /* --- queries --- */
 
-static bool is_loading(const struct member_host *host) { return (void)host, false; }
+static bool is_loading(const struct member_host *host) { return ((const struct node *)host)->on_loaded; }
 static bool has_primary(const struct member_host *host)
 {
     return ((const struct node *)host)->primary_link.is_accepted;
@@ -323,6 +325,25 @@ static bool find_replica(const struct member_host *host, uint64_t node, struct m
 
 /* --- events --- */
 
+static void end_load_if_due(int at)
+{
+    struct node *node = &sim.nodes[at];
+    void (*on_loaded)(int at) = node->on_loaded;
+    if (sim.now_ms < node->loaded_ms)
+        return;
+    node->on_loaded = NULL;
+    on_loaded(at);
+}
+
+void sim_node_load(int at, void (*on_loaded)(int at))
+{
+    if (sim.load_ms)
+        sim_trace("n%d loads its data for %u ms", at, sim.load_ms);
+    sim.nodes[at].on_loaded = on_loaded;
+    sim.nodes[at].loaded_ms = sim.now_ms + sim.load_ms;
+    end_load_if_due(at);
+}
+
 static void on_tick(int at)
 {
     struct node *node = &sim.nodes[at];
@@ -331,6 +352,10 @@ static void on_tick(int at)
         if (call->id && sim_clock_ms(at) >= call->deadline_ms)
             end_call(at, call, NULL);
     sim_disk_tick(at);
+    if (node->on_loaded) {
+        end_load_if_due(at);
+        return;
+    }
     report_log(at);
     member_tick(&node->member, sim_is_full(at), sim_clock_ms(at));
     search_for_members(at);
@@ -357,6 +382,16 @@ void sim_node_flush(int at)
     sim_links_close_stale(at);
     if (sim.nodes[at].must_stop)
         sim_operator_on_clone_exit(at);
+}
+
+static void start_member(int at)
+{
+    struct node *node = &sim.nodes[at];
+    const struct disk_image *disk = &node->disk;
+    const struct member_log log = {sim_position_of(disk->tail), sim_synced_index(at),
+                                   !disk->may_be_truncated && !disk->is_file_copy};
+    member_start(&node->member, &log, disk->is_file_copy, sim_clock_ms(at));
+    sim_bugs_on_start(&node->member);
 }
 
 void sim_node_start(int at)
@@ -395,10 +430,7 @@ void sim_node_start(int at)
     node->member.options.syncs_writes = sim.is_durability_synced || sim_has_bug(SHARD_TRUSTS_UNSYNCED_LOG);
     peer_search_init(&node->search, disk->file.node, node->member.process, sim_name_of(0), sim_clock_ms(at));
     sim_trace("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
-    const struct member_log log = {sim_position_of(disk->tail), sim_synced_index(at),
-                                   !disk->may_be_truncated && !disk->is_file_copy};
-    member_start(&node->member, &log, disk->is_file_copy, sim_clock_ms(at));
-    sim_bugs_on_start(&node->member);
+    sim_node_load(at, start_member);
     sim_node_flush(at);
 }
 
@@ -412,6 +444,8 @@ void sim_on_node(int at, const struct message *message)
         on_status_request(at, message);
     else if (message->kind == VALUE || message->kind == STATUS_REPLY)
         on_reply(at, message);
+    else if (sim.nodes[at].on_loaded)
+        return;
     else if (message->kind == REQUEST)
         sim_on_request(at, message);
     else if (message->kind == DROPPED)

@@ -3,8 +3,7 @@
 
 enum { SETTLE_MS = 8000, RATE_MS = 2000, RESUME_MS = 3000, RECOVER_MS = 10000, OBSERVE_MS = 5000 };
 
-/* Runs for this time, and returns the number of writes. No pause between two writes may exceed `pause_ms`. */
-static uint64_t count_writes(int64_t ms, int64_t pause_ms)
+uint64_t sim_count_writes(int64_t ms, int64_t pause_ms)
 {
     uint64_t first = sim.result->counts.writes, last = first;
     for (int64_t last_ms = sim.now_ms, end_ms = sim.now_ms + ms; !sim.result->violation[0] && sim.now_ms < end_ms;) {
@@ -25,11 +24,11 @@ static int any_replica(void)
 static void one_hosts_network_fails(void)
 {
     enum network_fault_kind kind = sim_below(NETWORK_FAULT_KINDS);
-    uint64_t before = count_writes(RATE_MS, RESUME_MS);
+    uint64_t before = sim_count_writes(RATE_MS, RESUME_MS);
     sim_network_fail(sim_maybe(700) ? sim_primary() : any_replica(), kind, HORIZON_MS);
     int slack = kind == NETWORK_LOSS ? 2 : 1; /* random loss misses the targets in a few runs of a thousand */
-    count_writes(slack * RECOVER_MS, slack * RESUME_MS);
-    uint64_t primaries = sim.result->counts.primaries, after = count_writes(RATE_MS, RESUME_MS);
+    sim_count_writes(slack * RECOVER_MS, slack * RESUME_MS);
+    uint64_t primaries = sim.result->counts.primaries, after = sim_count_writes(RATE_MS, RESUME_MS);
     if (2 * after < before)
         sim_fail("after one host's network fault, %" PRIu64 " of %" PRIu64 " writes remain", after, before);
     if (sim.result->counts.primaries != primaries)
@@ -40,7 +39,7 @@ static void one_hosts_network_fails(void)
 static void primary_loses_its_replicas(void)
 {
     sim_cut_off(sim_primary(), 0, NODES, HORIZON_MS);
-    count_writes(OBSERVE_MS, RESUME_MS);
+    sim_count_writes(OBSERVE_MS, RESUME_MS);
 }
 
 static void primary_is_loaded(void)
@@ -49,7 +48,7 @@ static void primary_is_loaded(void)
     for (int64_t end_ms = sim.now_ms + OBSERVE_MS; !sim.result->violation[0] && sim.now_ms < end_ms;) {
         int64_t busy_ms = sim_below(200);
         sim.processes[sim_primary()].stopped_until_ms = sim.now_ms + busy_ms;
-        count_writes(busy_ms + 100 + sim_below(200), RESUME_MS);
+        sim_count_writes(busy_ms + 100 + sim_below(200), RESUME_MS);
     }
     if (sim.result->counts.primaries != primaries)
         sim_fail("a loaded primary was replaced");
@@ -59,10 +58,10 @@ static void one_machine_returns_late(void)
 {
     uint64_t divergences = sim.result->counts.divergences;
     int missing = (int)sim_below((unsigned)sim.node_count);
-    count_writes(RATE_MS, RESUME_MS); /* the members record that their logs are synced */
+    sim_count_writes(RATE_MS, RESUME_MS); /* the members record that their logs are synced */
     for (int i = 0; i < sim.node_count; i++)
         sim_end_process(i, false, sim.now_ms + (i == missing ? RECOVER_MS : 1 + sim_below(300)));
-    count_writes(RECOVER_MS + OBSERVE_MS, RECOVER_MS - RATE_MS);
+    sim_count_writes(RECOVER_MS + OBSERVE_MS, RECOVER_MS - RATE_MS);
     if (sim.result->counts.divergences != divergences ||
         shard_config_count_in_sync(&sim.membership->config) < (uint32_t)sim.node_count)
         sim_fail("n%d does not rejoin by itself after a power failure", missing);
@@ -84,7 +83,7 @@ void sim_await_clean_links(void)
     for (int64_t end_ms = sim.now_ms + SETTLE_MS; !sim.result->violation[0] && has_penalty(sim_primary());) {
         if (sim.now_ms >= end_ms)
             sim_fail("a healthy link keeps its penalty");
-        count_writes(200, RESUME_MS);
+        sim_count_writes(200, RESUME_MS);
     }
 }
 

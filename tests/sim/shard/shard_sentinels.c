@@ -409,6 +409,7 @@ void sim_sentinel_start(int endpoint)
     }
     monitor_init(&sentinel->monitor, &sim.settings, sim.traces ? on_event : NULL, sentinel, sim_clock_ms(endpoint));
     sentinel->monitor.sentinel = (uint64_t)sim.processes[endpoint].run * ENDPOINTS + (uint64_t)endpoint;
+    sentinel->monitor.keeps_min_in_sync = sim.has_members && !sim_has_bug(SHARD_FAILS_OVER_BESIDE_LOAD);
     CHECK(registers_of(sentinel)->ops->watch(registers_of(sentinel), SIM_NAME, on_change, sentinel) == 0);
     set_timer(sentinel, TICK, 0);
     set_timer(sentinel, STEP, 0);

@@ -6,6 +6,7 @@
 
 enum {
     CLIENT_TICK_MS = 20,
+    LOAD_MS_MAX = 1500,       /* in the fault phase */
     POLL_MS = 100,            /* the interval between health checks */
     EVENTS_PER_MS_MAX = 20000 /* more events indicate an endless loop */
 };
@@ -251,7 +252,7 @@ static void run_recovery_phase(void)
             sim_set_min_in_sync(i, sim.min_in_sync);
     memset(sim.latency_ms, 0, sizeof sim.latency_ms);
     memset(sim.link_bytes_per_ms, 0, sizeof sim.link_bytes_per_ms);
-    sim.large_writes = 0;
+    sim.large_writes = sim.load_ms = 0;
     for (struct node *node = sim.nodes; node < sim.nodes + NODES; node++)
         node->member.options.priority = node->priority = node->priority ? node->priority : 200;
     while (!has_failed() && (sim.now_ms < FAULT_PHASE_MS + STEADY_MS || sim.now_ms % POLL_MS || find_problem())) {
@@ -285,6 +286,8 @@ void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_
     if (!sim.sentinel_count && sim_maybe(300))
         sim.nodes[0].min_in_sync = 1 + sim_below(3);
     start_all();
+    if (sim.has_members && sim_maybe(500))
+        sim.load_ms = sim_below(LOAD_MS_MAX);
     run_fault_phase(profile);
     if (!has_failed())
         run_recovery_phase();

@@ -13,7 +13,8 @@
  *    shard_progress_checks.c).
  *
  * Half of the seeds from SHARD_MEMBERS_SEED on simulate a store with the setting `members`. They add large records on
- * limited links, the removal and replacement of members (shard_members.c), and rollbacks (shard_members_checks.c).
+ * limited links, the removal and replacement of members (shard_members.c), rollbacks (shard_members_checks.c), and the
+ * time that a node takes to load its data (shard_outage_checks.c).
  *
  * Invariants, checked after each step (shard_checks.c):
  *
@@ -101,6 +102,7 @@
     X(WAITS_FOR_BACKLOG, "members", 100692, "writes wait for a joining replica, however old its backlog is")           \
     X(SHRINKS_BELOW_MINIMUM, "members", 100068, "a primary shrinks the in-sync set below min-in-sync")                 \
     X(ACCEPTS_REMOVED, "members", 100092, "a primary accepts a member that was removed")                               \
+    X(FAILS_OVER_BESIDE_LOAD, "members", 100044, "a failover makes the store wait for a member that is loading")       \
     X(HIDES_DIVERGENCE, "rollbacks", 102732, "the health check passes beside a diverged member")                       \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \

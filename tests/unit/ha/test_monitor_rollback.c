@@ -160,6 +160,40 @@ static void a_failover_keeps_the_old_primary_in_sync_if_min_in_sync_requires_it(
     assert_true(f.actions.swap->config.members[A].in_sync);
 }
 
+/* B is ready, and the primary is considered down by a quorum for this long. Returns whether a failover has begun. */
+static bool fails_over_within(int64_t ms, bool has_third_member)
+{
+    f.monitor.keeps_min_in_sync = true;
+    f.nodes[B].min_in_sync = f.nodes[C].min_in_sync = 2;
+    for (int64_t end_ms = f.now_ms + ms; f.now_ms < end_ms && f.monitor.phase != MONITOR_READ_CONFIG;) {
+        advance(100);
+        if (has_third_member)
+            receive_status(C, 0);
+        else
+            monitor_on_node_error(&f.monitor, "c:1", ERROR_CAUSE_NONE, "connection refused");
+        monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
+        receive_status(B, 0);
+    }
+    return f.monitor.phase == MONITOR_READ_CONFIG;
+}
+
+static void a_failover_waits_for_a_member_that_is_loading(void **state)
+{
+    (void)state;
+    f.nodes[C].is_loading = true;
+    assert_false(fails_over_within(60000, true));
+    assert_non_null(strstr(f.monitor.blocked_reason, "wait until they have loaded"));
+    f.nodes[C].is_loading = false;
+    assert_true(fails_over_within(100, true));
+}
+
+static void a_failover_waits_only_briefly_for_a_member_that_is_down(void **state)
+{
+    (void)state;
+    assert_false(fails_over_within(3000, false));
+    assert_true(fails_over_within(1000, false));
+}
+
 #define TEST(name) cmocka_unit_test_setup(name, set_up)
 
 int main(void)
@@ -168,6 +202,8 @@ int main(void)
         cmocka_unit_test_setup(only_a_reason_that_waits_for_a_daemon_is_attributed_to_it, set_up),
         TEST(a_restart_of_a_member_that_had_timed_out_does_not_delay_the_failover),
         TEST(a_primary_at_the_minimum_is_not_to_be_replaced_by_a_promotion),
+        TEST(a_failover_waits_for_a_member_that_is_loading),
+        TEST(a_failover_waits_only_briefly_for_a_member_that_is_down),
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
         TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
         TEST(a_diverged_member_is_critical_whichever_side_reports_it),
