@@ -304,7 +304,7 @@ static void on_tick(uv_timer_t *timer)
     if (++replication->ticks % TICKS_PER_SECOND == 0)
         retain_log(replication);
     if (replication->primary_link)
-        primary_link_tick(replication->primary_link, &replication->options.times);
+        primary_link_tick(replication->primary_link, &replication->member.shard.times);
     replication_find_primary(replication);
 }
 

@@ -115,7 +115,7 @@ static void on_ack(struct replication *replication, struct conn *conn, const str
         conn_close(conn, -EPROTO);
         return;
     }
-    senders_handle_ack(link, &ack, &replication->member.options.times, now_ms);
+    senders_handle_ack(link, &ack, &replication->member.shard.times, now_ms);
     if (link->replica.is_sub)
         return; /* commits do not wait for sub-replicas */
     replication_check_reachable(replication, link, now_ms);

@@ -119,6 +119,7 @@ void replication_push(struct replication *replication, bool with_heartbeat)
                           .time_ns = engine_time_ns(replication->engine),
                           .committed = shard->committed,
                           .end = shard->tail.index,
+                          .stretch_ms = shard->stretch.ms,
                           .synced_version = member_synced_version(&replication->member),
                           .acknowledged = member_acknowledged_index(&replication->member),
                           .to_sync = aof_writer_sync_wanted(replication_aof_writer(replication))};

@@ -214,6 +214,8 @@ bool member_accept_append(struct member *member, const struct append *append, in
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
     bool accepts = shard_accept_append(&member->shard, append->epoch, append->heartbeat_ms, now_ms, &actions);
+    if (accepts && append->heartbeat_ms && !append->part.len)
+        shard_follow_stretch(&member->shard, append->stretch_ms, now_ms, &actions);
     ret_ack->epoch = append->epoch;
     ret_ack->promised = member->shard.promised;
     ret_ack->lease_ms = member->shard.times.lease_ms;
@@ -222,6 +224,16 @@ bool member_accept_append(struct member *member, const struct append *append, in
     synced_set_goal(member, append->synced_version, append->end);
     member_run_actions(member, &actions);
     return true;
+}
+
+static void log_stretch(struct member *member, int64_t before_ms)
+{
+    long long lease_ms = member->shard.times.lease_ms;
+    if (member->shard.stretch.ms > before_ms)
+        member_log(member, LOG_LEVEL_INFO, "all replicas are slow: the lease is %lld ms, and a failover takes longer",
+                   lease_ms);
+    else if (member->shard.stretch.ms < before_ms)
+        member_log(member, LOG_LEVEL_INFO, "the replicas are faster again: the lease is %lld ms", lease_ms);
 }
 
 void member_handle_ack(struct member *member, const struct sync_request *replica, const struct ack *ack, int64_t now_ms)
@@ -236,6 +248,7 @@ void member_handle_ack(struct member *member, const struct sync_request *replica
                                     .is_saving = ack->is_saving};
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
+    int64_t stretch_ms = member->shard.stretch.ms;
     if (ack->promised > ack->epoch && member_is_monitored(member)) {
         shard_handle_rejection(&member->shard, ack->epoch, ack->promised, now_ms, &actions);
     } else if (ack->promised > ack->epoch && ack->epoch == member->shard.epoch) {
@@ -244,6 +257,7 @@ void member_handle_ack(struct member *member, const struct sync_request *replica
     } else {
         shard_handle_ack(&member->shard, ack->epoch, &peer, now_ms, &actions);
     }
+    log_stretch(member, stretch_ms);
     member_run_actions(member, &actions);
     switchover_advance(member);
 }
@@ -316,7 +330,9 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     member->shard.disk_health = member_disk_health(member);
     links_tick(member);
     synced_tick(member);
+    int64_t stretch_ms = member->shard.stretch.ms;
     shard_tick(&member->shard, now_ms, &actions);
+    log_stretch(member, stretch_ms);
     if ((member->file.next_incarnation && !member->unsaved) || member_is_quorum_stale(member) ||
         (member->ticks % TICKS_PER_SECOND == 0 && member_is_membership_stale(member)))
         shard_renew(&member->shard, now_ms, &actions);

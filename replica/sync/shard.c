@@ -22,6 +22,12 @@ int64_t shard_scale_ms(const struct shard_times *times, int64_t default_ms)
     return longer(default_ms, default_ms * times->timeout_ms / SHARD_TIMEOUT_MS);
 }
 
+static void apply_stretch(struct shard *shard)
+{
+    shard->times.lease_ms = longer(shard->settings.lease_ms, shard->stretch.ms);
+    shard->times.timeout_ms = longer(shard->settings.timeout_ms, shard->stretch.ms);
+}
+
 static bool is_plausible_epoch(const struct shard *shard, uint64_t epoch)
 {
     return epoch <= shard->promised || epoch - shard->promised <= epochs_ahead_max;
@@ -263,6 +269,7 @@ static void begin_epoch(struct shard *shard, int64_t now_ms, struct shard_action
     shard->epoch = shard->config.epoch;
     shard->first_index = shard->committed = 0;
     shard->last_heartbeat_ms = shard->no_lease_until_ms = 0;
+    stretch_set(&shard->stretch, shard->stretch.ms, now_ms);
     shard->peer_count = 0;
     for (uint32_t i = 0; i < shard->config.count; i++)
         if (shard->config.members[i].node != shard->node)
@@ -389,6 +396,11 @@ void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_pe
     if (ack->heartbeat_ms && ack->heartbeat_ms > peer->heartbeat_ms) {
         peer->heartbeat_ms = ack->heartbeat_ms;
         peer->lease_ms = ack->lease_ms;
+    }
+    if (shard->keeps_min_in_sync &&
+        stretch_record_ack(&shard->stretch, ack->heartbeat_ms, shard->settings.lease_ms, now_ms)) {
+        apply_stretch(shard);
+        shard->busy_until_ms = now_ms + shard->times.timeout_ms; /* the longer lease takes a round trip */
     }
     if (ack->heartbeat_ms)
         measure_round_trip(shard, peer, now_ms);
@@ -554,6 +566,13 @@ bool shard_accept_append(struct shard *shard, uint64_t epoch, int64_t heartbeat_
     return true;
 }
 
+void shard_follow_stretch(struct shard *shard, int64_t stretch_ms, int64_t now_ms, struct shard_actions *actions)
+{
+    stretch_set(&shard->stretch, stretch_ms, now_ms);
+    apply_stretch(shard);
+    promise_lease(shard, now_ms, actions);
+}
+
 int64_t shard_extend_promise(struct shard *shard, int64_t now_ms)
 {
     if (shard->role == ROLE_PRIMARY || !shard->last_heartbeat_ms || shard->promised != shard->epoch ||
@@ -576,7 +595,8 @@ void shard_init(struct shard *shard, const struct shard_times *times, uint64_t n
                 uint64_t promised, struct log_position tail, uint64_t synced, int64_t now_ms)
 {
     CHECK(node && incarnation);
-    *shard = (struct shard){.times = *times,
+    *shard = (struct shard){.settings = *times,
+                            .times = *times,
                             .node = node,
                             .incarnation = incarnation,
                             .promised = promised,
@@ -730,6 +750,10 @@ static void keep_epoch(struct shard *shard, int64_t now_ms)
 void shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
     discount_stall(shard, now_ms);
+    if (shard->role == ROLE_PRIMARY) {
+        stretch_tick(&shard->stretch, shard->settings.lease_ms, now_ms);
+        apply_stretch(shard);
+    }
     shard->drops_last_replica = false;
     if (shard_awaited_member(shard, now_ms))
         keep_epoch(shard, now_ms);

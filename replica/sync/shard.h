@@ -49,7 +49,8 @@
  *
  * Mixed settings: each member promises its own lease_ms and reports it with every acknowledgement. The primary relies
  * on the shorter of that and its own. The duration is saved with the promised epoch, so a restart with a lower setting
- * does not shorten a promise.
+ * does not shorten a promise. With keeps_min_in_sync, the primary raises both settings while all members are slow
+ * (stretch.h).
  *
  * Crashes: a promise is on disk before it is reported. A killed process loses nothing that it had written. A host that
  * has rebooted may have lost the end of its log, and cannot detect that. The member therefore begins a new incarnation,
@@ -69,6 +70,7 @@
 #define KV_REPLICA_SYNC_SHARD_H
 
 #include "kvcore/topology/member_status.h"
+#include "replica/sync/stretch.h"
 
 enum {
     /* The default and the minimum, because versions without the setting promise and rely on this lease. */
@@ -131,7 +133,8 @@ struct tail_history {
 };
 
 struct shard {
-    struct shard_times times;
+    struct shard_times settings, times; /* `times` applies, and is at least stretch.ms */
+    struct stretch stretch;
     int64_t no_lease_until_ms;    /* until then, or until its next epoch, the primary requests no lease */
     uint32_t min_in_sync;         /* the setting min-in-sync; the caller sets it after shard_init */
     bool keeps_min_in_sync;       /* set by the caller: the in-sync set never shrinks below min_in_sync */
@@ -252,6 +255,8 @@ bool shard_switch_over(struct shard *shard, uint64_t node, int64_t now_ms, struc
  * further records that the primary lacks. */
 bool shard_accept_append(struct shard *shard, uint64_t epoch, int64_t heartbeat_ms, int64_t now_ms,
                          struct shard_actions *actions);
+/* Call this after an accepted append that requests a lease and reports the primary's stretch. Promises that lease. */
+void shard_follow_stretch(struct shard *shard, int64_t stretch_ms, int64_t now_ms, struct shard_actions *actions);
 /* Extends the promise of a replica that is inside a long operation and cannot read heartbeats. Returns the heartbeat to
  * acknowledge, a time that the primary's clock has certainly reached. Returns 0 if there is no promise to extend, or
  * the primary had already timed out at the last tick. */

@@ -83,6 +83,19 @@ int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
     return peer_codec_end(&decode);
 }
 
+/* Encodes the optional fields, which follow an empty part. */
+static int put_trailer(struct buf *out, const struct append *append)
+{
+    if (!append->synced_version && !append->stretch_ms)
+        return 0;
+    int rc = PEER_CODEC_PUT(out, 0, 0, append->synced_version);
+    if (rc == 0 && append->synced_version)
+        rc = PEER_CODEC_PUT(out, append->acknowledged);
+    if (rc == 0 && append->stretch_ms)
+        rc = PEER_CODEC_PUT(out, (uint64_t)append->stretch_ms);
+    return rc;
+}
+
 int append_encode(struct buf *out, const struct append *append)
 {
     int rc = buf_reserve(out, FIELDS_MAX * VARINT_BYTES_MAX + append->records.len + append->snapshot.len +
@@ -97,11 +110,9 @@ int append_encode(struct buf *out, const struct append *append)
         rc = peer_codec_put_bytes(out, append->snapshot);
     if (rc == 0)
         rc = peer_codec_put_bytes(out, append->records);
-    if (rc == 0 && !append->part.len && append->synced_version)
-        return PEER_CODEC_PUT(out, 0, 0, append->synced_version, append->acknowledged); /* after an empty part */
-    if (rc < 0 || !append->part.len)
+    if (rc < 0)
         return rc;
-    return PEER_CODEC_PUT(out, append->part_offset, append->part.len);
+    return append->part.len ? PEER_CODEC_PUT(out, append->part_offset, append->part.len) : put_trailer(out, append);
 }
 
 int append_decode(struct bytes bytes, struct append *ret_append)
@@ -122,6 +133,8 @@ int append_decode(struct bytes bytes, struct append *ret_append)
     ret_append->part = has_part ? decode_bytes(&decode) : (struct bytes){0};
     ret_append->synced_version = !ret_append->part.len && peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
     ret_append->acknowledged = ret_append->synced_version ? decode_varint(&decode) : 0;
+    bool has_stretch = !ret_append->part.len && peer_codec_has_more(&decode);
+    ret_append->stretch_ms = has_stretch ? (int64_t)decode_varint_to(&decode, INT32_MAX) : 0;
     decode.bad |= ret_append->part.len && ret_append->records.len;
     return peer_codec_end(&decode);
 }

@@ -60,6 +60,7 @@ struct append {
     uint64_t part_offset;
     uint64_t synced_version; /* see member_synced_version; not sent with a `part` */
     uint64_t acknowledged;   /* see member_acknowledged_index; sent only with synced_version */
+    int64_t stretch_ms;      /* see struct stretch; not sent with a `part` */
 };
 
 struct ack {

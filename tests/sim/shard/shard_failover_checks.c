@@ -247,10 +247,11 @@ void sim_run_failover_check(unsigned profile)
     static void (*const of_links[])(void) = {far_replica, large_record_on_a_slow_link, all_nodes_move};
     static void (*const of_partitions[])(void) = {primary_reached_only_by_clients, primary_reaches_one_sentinel};
     bool is_either = profile == SHARD_PROFILE_NO_SENTINELS;
+    sim_end_stretch();
     sim_await_clean_links();
     pass(sim_below(100));
     sim.result->counts.faults++;
-    if (sim.has_members && sim_maybe(300))
+    if (sim.has_members && sim_maybe(400))
         sim_run_outage_check();
     else if (sim.has_members && sim_maybe(600))
         sim_run_members_check();

@@ -118,6 +118,7 @@ struct message {
     struct link_reply link;  /* STATUS_REPLY. A STATUS_REQUEST sets only sample_ms, and has its report in `bytes` */
     uint64_t synced_version; /* STATUS_REPLY, APPEND */
     uint64_t acknowledged;   /* APPEND */
+    int64_t stretch_ms;      /* APPEND */
     struct log_position committed;    /* STATUS_REPLY */
     uint64_t diverged_node;           /* STATUS_REPLY */
     bool awaits_catch_up, is_loading; /* STATUS_REPLY */
@@ -468,6 +469,8 @@ void sim_run_members_check(void);
 
 /* --- shard_outage_checks.c --- */
 
+/* Runs until the members have stopped promising a lease that the fault phase has stretched. */
+void sim_end_stretch(void);
 void sim_run_outage_check(void);
 
 /* --- shard_bugs.c --- */

@@ -46,6 +46,7 @@ void sim_links_send(int at)
         struct message message = message_on(at, to, APPEND);
         message.number = member->shard.committed;
         message.synced_version = member_synced_version(member);
+        message.stretch_ms = sim_has_bug(SHARD_KEEPS_SHORT_LEASE) ? 0 : member->shard.stretch.ms;
         message.acknowledged = member_acknowledged_index(member);
         message.sent_ms =
             member_is_primary(member) ? shard_heartbeat_ms(&member->shard, sim_clock_ms(at)) : sim_clock_ms(at);
@@ -296,7 +297,8 @@ static void on_append(int at, const struct message *message)
                                   .committed = message->number,
                                   .end = sim_record_at(message->record)->index,
                                   .synced_version = message->synced_version,
-                                  .acknowledged = message->acknowledged};
+                                  .acknowledged = message->acknowledged,
+                                  .stretch_ms = message->stretch_ms};
     struct ack ack = {0};
     if (!node->primary_link.is_accepted || node->primary_link.id != message->op ||
         node->primary_link.endpoint != message->from)

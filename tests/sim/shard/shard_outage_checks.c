@@ -1,9 +1,12 @@
 /* Failover checks for a healthy store with the setting `members` and much data: a short disturbance stops the writes
- * for little longer than it lasts.
+ * for little longer than it lasts, and slow members keep serving.
  */
 #include "tests/sim/shard/shard_internal.h"
 
 enum { LOAD_MS = 6000, RESTART_MS = 100, FAULT_MS = 1000, RESUME_MS = 1500 };
+enum { SLOW_MS = 8000, SLOW_PAUSE_MS = 4000, STRETCHED_FAILOVER_MS = 3700, CALM_FAILOVER_MS = 1000, EPOCHS_MAX = 2 };
+
+static bool is_running(void) { return !sim.result->violation[0]; }
 
 static int next_node(int at) { return (at + 1) % sim.node_count; }
 
@@ -36,9 +39,81 @@ static void primary_dies_during_a_restart(void)
     sim_count_writes(LOAD_MS + RESUME_MS, LOAD_MS);
 }
 
+/* --- slow members --- */
+
+static bool has_stretched_promise(void)
+{
+    for (int at = 0; at < sim.node_count; at++)
+        if (sim.nodes[at].member.shard.promised_lease_ms > sim.times.lease_ms && at != sim_primary())
+            return true;
+    return false;
+}
+
+void sim_end_stretch(void)
+{
+    struct stretch *stretch = &sim.nodes[sim_primary()].member.shard.stretch;
+    stretch->since_ms -= STRETCH_PERIOD_MS; /* waiting for the period would take most of a run */
+    stretch->age_max_ms = 0;
+    for (int64_t end_ms = sim.now_ms + 2 * STRETCH_MS_MAX; is_running() && has_stretched_promise();) {
+        if (sim.now_ms >= end_ms)
+            sim_fail("the lease stays stretched in calm conditions");
+        sim_count_writes(100, RESUME_MS);
+    }
+}
+
+static void expect_few_epochs(uint64_t before, const char *fault)
+{
+    if (sim.membership->config.epoch > before + EPOCHS_MAX)
+        sim_fail("%s has caused %" PRIu64 " new epochs", fault, sim.membership->config.epoch - before);
+}
+
+static void expect_failover(int64_t limit_ms)
+{
+    end_machine(sim_primary(), sim_maybe(500), HORIZON_MS);
+    sim_count_writes(limit_ms + RESUME_MS, limit_ms);
+}
+
+/* Each machine runs for a tenth of a second, and then stalls for 0.2 to 0.4 s. */
+static void all_members_stall(void)
+{
+    uint64_t epoch = sim.membership->config.epoch;
+    int64_t next_ms[NODES] = {0};
+    sim.load_ms = 0;
+    for (int64_t start_ms = sim.now_ms; is_running() && sim.now_ms < start_ms + SLOW_MS; sim_advance_1ms())
+        for (int at = 0; at < sim.node_count; at++) {
+            if (sim.now_ms < next_ms[at])
+                continue;
+            int64_t resume_ms = sim.now_ms + 200 + sim_below(200);
+            for (int endpoint = at; endpoint < machine_end(at); endpoint += FIRST_SENTINEL)
+                sim.processes[endpoint].stopped_until_ms = resume_ms;
+            next_ms[at] = resume_ms + sim_below(200);
+        }
+    expect_few_epochs(epoch, "the stalls of all members");
+    sim_count_writes(RESUME_MS + FAULT_MS, SLOW_PAUSE_MS);
+    if (sim_maybe(500)) {
+        expect_failover(STRETCHED_FAILOVER_MS);
+        return;
+    }
+    sim_end_stretch();
+    expect_failover(CALM_FAILOVER_MS);
+}
+
+/* The round trip between any two machines takes 300 ms. */
+static void members_are_distant(void)
+{
+    uint64_t epoch = sim.membership->config.epoch;
+    sim.load_ms = 0;
+    for (int endpoint = 0; endpoint < FIRST_CLIENT; endpoint++)
+        sim.latency_ms[endpoint] = 75;
+    sim_count_writes(SLOW_MS, SLOW_MS);
+    sim_count_writes(SLOW_MS, RESUME_MS);
+    expect_few_epochs(epoch, "the distance");
+}
+
 void sim_run_outage_check(void)
 {
-    static void (*const checks[])(void) = {network_fails_during_a_restart, primary_dies_during_a_restart};
+    static void (*const checks[])(void) = {network_fails_during_a_restart, primary_dies_during_a_restart,
+                                           all_members_stall, members_are_distant};
     sim.load_ms = LOAD_MS;
     checks[sim_below(sizeof checks / sizeof *checks)]();
 }

@@ -74,7 +74,7 @@ static void sync_reply_round_trips_with_its_membership(void **state)
 static void append_and_ack_round_trip(void **state)
 {
     (void)state;
-    struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0, 0},
+    struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0, 0, 0},
                   append_to;
     struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true, 9}, ack_to;
     struct buf buf = {0};
@@ -251,6 +251,20 @@ static void an_append_carries_the_synced_version(void **state)
     buf_close(&buf);
 }
 
+static void an_append_carries_the_stretch_with_and_without_a_synced_version(void **state)
+{
+    (void)state;
+    for (uint64_t version = 0; version <= 1; version++) {
+        struct append from = {.synced_version = version, .acknowledged = 7 * version, .stretch_ms = 900}, to;
+        struct buf buf = {0};
+        assert_int_equal(append_encode(&buf, &from), 0);
+        assert_int_equal(append_decode(buf_bytes(&buf), &to), 0);
+        assert_int_equal(to.stretch_ms, 900);
+        assert_int_equal(to.acknowledged, from.acknowledged);
+        buf_close(&buf);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -264,6 +278,7 @@ int main(void)
         cmocka_unit_test(addresses_follow_their_members),
         cmocka_unit_test(a_link_sample_fills_a_packet_in_both_directions),
         cmocka_unit_test(an_append_carries_the_synced_version),
+        cmocka_unit_test(an_append_carries_the_stretch_with_and_without_a_synced_version),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

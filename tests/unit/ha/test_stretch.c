@@ -1,0 +1,88 @@
+/* Tests when a primary stretches its lease, and when it returns to the setting. */
+#include "replica/sync/stretch.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+enum { LEASE_MS = 300, HEARTBEAT_MS = 60, START_MS = 100000 };
+
+static struct stretch stretch;
+static int64_t now_ms;
+
+static int set_up(void **state)
+{
+    (void)state;
+    now_ms = START_MS;
+    stretch_set(&stretch, 0, now_ms);
+    return 0;
+}
+
+/* Two replicas with these round-trip times acknowledge every heartbeat. */
+static void run(int64_t duration_ms, int64_t first_ms, int64_t second_ms)
+{
+    for (int64_t end_ms = now_ms + duration_ms; now_ms < end_ms; now_ms += HEARTBEAT_MS) {
+        stretch_record_ack(&stretch, now_ms - first_ms, LEASE_MS, now_ms);
+        stretch_record_ack(&stretch, now_ms - second_ms, LEASE_MS, now_ms);
+        stretch_tick(&stretch, LEASE_MS, now_ms);
+    }
+}
+
+static void replicas_that_are_slow_in_turn_stretch_nothing(void **state)
+{
+    (void)state;
+    run(1000, 1, 1);
+    run(1000, 900, 1);
+    run(1000, 1, 900);
+    assert_int_equal(stretch.ms, 0);
+}
+
+static void distant_replicas_keep_a_stretched_lease(void **state)
+{
+    (void)state;
+    run(3 * STRETCH_PERIOD_MS, 400, 500);
+    assert_int_equal(stretch.ms, 800);
+}
+
+static void stall_stretches_the_lease_for_one_period(void **state)
+{
+    (void)state;
+    run(1000, 1, 1);
+    now_ms += 400;
+    run(STRETCH_PERIOD_MS - 100, 1, 1);
+    assert_int_equal(stretch.ms, 1000);
+    run(200, 1, 1);
+    assert_int_equal(stretch.ms, 0);
+}
+
+static void outage_stretches_nothing(void **state)
+{
+    (void)state;
+    run(1000, 1, 1);
+    now_ms += STRETCH_MS_MAX;
+    run(1000, 1, 1);
+    assert_int_equal(stretch.ms, 0);
+}
+
+static void value_is_bounded(void **state)
+{
+    (void)state;
+    run(1000, 2500, 2500);
+    assert_int_equal(stretch.ms, STRETCH_MS_MAX);
+    stretch_set(&stretch, INT32_MAX, now_ms);
+    assert_int_equal(stretch.ms, STRETCH_MS_MAX);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup(replicas_that_are_slow_in_turn_stretch_nothing, set_up),
+        cmocka_unit_test_setup(distant_replicas_keep_a_stretched_lease, set_up),
+        cmocka_unit_test_setup(stall_stretches_the_lease_for_one_period, set_up),
+        cmocka_unit_test_setup(outage_stretches_nothing, set_up),
+        cmocka_unit_test_setup(value_is_bounded, set_up),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
