@@ -78,6 +78,7 @@ static const struct rule {
     {"store-full", SCOPE_MEMBER, rule_store_full, SEVERITY_FAULT, 0, 0},
     {"store-full", SCOPE_MEMBER, rule_store_almost_full, SEVERITY_WARNING, 0, 0},
     {"replica-lags", SCOPE_MEMBER, rule_replica_lags, SEVERITY_WARNING, 0, 0},
+    {"replica-stalls", SCOPE_MEMBER, rule_replica_stalls, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"mount-delays-writers", SCOPE_MEMBER, rule_mount_idle, SEVERITY_FAULT, 0, RETRY_MS},
     {"lease-table-full", SCOPE_MEMBER, rule_lease_table_full, SEVERITY_WARNING, 0, 0},
     {"users-differ", SCOPE_MEMBER, rule_users_differ, SEVERITY_FAULT, 0, 0},

@@ -22,9 +22,9 @@ struct rule_input {
 typedef void rule_condition(const struct rule_input *input);
 
 /* rules_availability.c */
-rule_condition rule_disk_unhealthy, rule_snapshot_failed, rule_replica_lags, rule_too_few_in_sync, rule_primary_down,
-    rule_daemon_down, rule_primary_unreachable, rule_daemon_unreachable, rule_shard_down, rule_store_not_found,
-    rule_view_truncated, rule_sentinel_fault, rule_sentinel_warning, rule_sentinel_ok;
+rule_condition rule_disk_unhealthy, rule_snapshot_failed, rule_replica_lags, rule_replica_stalls, rule_too_few_in_sync,
+    rule_primary_down, rule_daemon_down, rule_primary_unreachable, rule_daemon_unreachable, rule_shard_down,
+    rule_store_not_found, rule_view_truncated, rule_sentinel_fault, rule_sentinel_warning, rule_sentinel_ok;
 
 /* rules_cluster.c */
 rule_condition rule_slot_owners, rule_map_unreadable, rule_map_outdated, rule_shard_lost, rule_two_primaries,

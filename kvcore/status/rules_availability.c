@@ -66,6 +66,18 @@ static struct title lag_of(const json_t *member)
     return lag;
 }
 
+void rule_replica_stalls(const struct rule_input *input)
+{
+    enum { STALLED_PERCENT_MIN = 20 }; /* one stall of the default replica-timeout gives 2 */
+    double percent = row_number(input->row, "stalled_percent");
+    if (percent >= STALLED_PERCENT_MIN && !row_is(input->row, "state", "down"))
+        rule_report(
+            input,
+            "%s keeps stalling: writes have waited for it %.0f %% of the recent time.\nCheck its host for CPU "
+            "throttling, swapping and pauses. If the other members meet min-in-sync, you can stop it meanwhile.",
+            rule_title(input->shard, input->row).text, percent);
+}
+
 void rule_replica_lags(const struct rule_input *input)
 {
     const json_t *member = input->row;

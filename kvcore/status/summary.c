@@ -145,6 +145,7 @@ static void describe_replication(const struct summary *summary, const struct lay
     row_set_integer(row, "behind_records", row_number(seen, "behind_records"));
     row_set_integer(row, "behind_ms", row_number(seen, "behind_ms"));
     row_set_integer(row, "copied_percent", row_number(seen, "copied_percent"));
+    row_set_integer(row, "stalled_percent", row_number(member->row, "stalled_percent"));
     row_set_text(row, "note", row_text(member->row, "note"));
 }
 

@@ -91,6 +91,15 @@ static void add_progress(struct replication *replication, struct kv_fields *fiel
         fields_number(fields, "behind_ms", end > index ? (uint64_t)(clock_now_ms() - caught_up_ms) : 0);
 }
 
+static void add_stalls(const struct shard *shard, struct kv_fields *fields, uint64_t node)
+{
+    for (uint32_t i = 0; shard->role == ROLE_PRIMARY && i < shard->peer_count; i++) {
+        uint64_t percent = (uint64_t)(100 * shard->peers[i].stalled_share);
+        if (shard->peers[i].node == node && percent > 0)
+            fields_number(fields, "stalled_percent", percent);
+    }
+}
+
 static void add_member(struct replication *replication, struct kv_fields *fields, uint64_t node, const char *address,
                        bool in_sync)
 {
@@ -120,6 +129,7 @@ static void add_member(struct replication *replication, struct kv_fields *fields
                                                                     : "unknown");
     fields_number(fields, "in_sync", in_sync);
     add_progress(replication, fields, node);
+    add_stalls(shard, fields, node);
     if (link && link->state == REPLICA_LINK_FULL_SYNC && link->snapshot_bytes)
         fields_number(fields, "copied_percent", link->ack.received * 100 / link->snapshot_bytes);
     fields_number(fields, "connected_s", link ? (uint64_t)(now_ms - link->connected_ms) / 1000 : 0);

@@ -17,6 +17,8 @@ enum {
     SWITCHOVER_ATTEMPTS = 5,             /* within one hold time */
     CONFIRM_MS = 5000,                   /* loss that the primary's traffic has caused is no longer reported by then */
     OVERLOAD_FOR_MS = 1000,
+    STALLED_MS = SHARD_HEARTBEAT_MS + SHARD_TICK_MS, /* a running replica sends acknowledgements more often */
+    STALL_AVERAGE_MS = 10000,
     HOLD_MS = 60000,
     HOLD_MS_MAX = 64 * HOLD_MS,
 };
@@ -133,11 +135,26 @@ static bool must_stay_in_sync(const struct member *member, const struct shard_pe
            (has_majority(member, reaches_other, peer->node, 0) && count_reached_only_by_sentinels(member) >= needed);
 }
 
+/* Returns whether writes wait for this in-sync replica, and not because the primary or every member is slow. */
+static bool is_stalled(const struct member *member, const struct shard_peer *peer)
+{
+    if (is_overloaded(member) || member->shard.stretch.ms)
+        return false;
+    return peer->ack_ms && peer->matched < member->shard.tail.index && member->now_ms - peer->ack_ms >= STALLED_MS;
+}
+
+/* Updates an exponential moving average. */
+static void measure_stalls(struct shard_peer *peer, bool is_stalled_now)
+{
+    peer->stalled_share += (is_stalled_now - peer->stalled_share) * SHARD_TICK_MS / STALL_AVERAGE_MS;
+}
+
 static void check_replica(struct member *member, struct shard_peer *peer)
 {
     const struct shard_member *entry = shard_config_find(&member->shard.config, peer->node);
     bool is_in_sync = entry && entry->in_sync;
     bool is_lossy = has_majority(member, peer->is_lossy ? still_blames_other : blames_other, peer->node, 0);
+    measure_stalls(peer, is_in_sync && is_stalled(member, peer));
     if (is_in_sync && member->now_ms - shard_peer_failed_ms(peer) >= SUSPECT_MS)
         member->links.check_until_ms = member->now_ms + CHECK_MS;
     if (is_lossy && !peer->is_lossy)

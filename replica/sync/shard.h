@@ -119,8 +119,9 @@ struct shard_peer {
     int64_t ack_ms;          /* when the last acknowledgement arrived; 0 if none has */
     bool has_closed;         /* its connection has closed since then, before the peer had timed out */
     /* The caller sets these before each shard_tick (replica/member/member_links.c): */
-    bool is_lossy;  /* keep the peer out of the set, unless min_in_sync requires it */
-    bool must_stay; /* keep the peer in the set, because the fault may be the primary's */
+    bool is_lossy;        /* keep the peer out of the set, unless min_in_sync requires it */
+    bool must_stay;       /* keep the peer in the set, because the fault may be the primary's */
+    double stalled_share; /* of the recent time, in which writes waited while this peer sent nothing */
 };
 
 /* Returns since when the peer has made no progress, or has been too slow. */

@@ -114,6 +114,8 @@ static const struct rule_case {
      REPLICA("'behind_records': 0, 'behind_ms': 250"), "replica-lags: warning warning warning lingers"},
     {rule_replica_lags, "out of sync: too far", REPLICA("'in_sync': false, 'note': 'too far'"),
      REPLICA("'in_sync': false, 'state': 'down'"), NULL},
+    {rule_replica_stalls, "waited for it 20 % of", REPLICA("'stalled_percent': 20"), REPLICA("'stalled_percent': 19"),
+     "replica-stalls: warning - -"},
     {rule_mount_idle, "probably delays", PRIMARY("'writers_waiting': 1") MOUNT("'idle_s': 3.6"),
      PRIMARY("'writers_waiting': 1") MOUNT("'idle_s': 3.5"),
      "mount-delays-writers: danger fault danger lingers repolls"},
