@@ -44,6 +44,9 @@ struct aof_end {
     const struct offset_index *offsets; /* offsets of the records up to `index`; may be NULL */
 };
 
+/* For aof_end.synced, if aof_close has just synced the whole log. aof_open then need not sync each segment again. */
+#define AOF_ALL_SYNCED ((struct log_offset){.segment = UINT64_MAX})
+
 /* Opens the log for appending at `end`, and discards everything after it. Returns -errno or -ENOMEM on failure. */
 int aof_open(struct disk *disk, const struct aof_options *options, const struct aof_end *end, struct aof **ret_aof);
 /* Starts an epoch in a newly opened log by appending the epoch's first record, which may skip indexes (epoch.h). The

@@ -43,7 +43,7 @@ static int adopt_segment(struct aof *aof, uint64_t first_index, const struct log
     if (rc < 0)
         return rc;
     rc = disk_size(file, &size);
-    if (rc == 0)
+    if (rc == 0 && synced->segment != AOF_ALL_SYNCED.segment)
         rc = rewrite_unsynced(file, first_index, size, synced);
     if (rc == 0)
         rc = aof_grow_segment_list(aof);

@@ -2,7 +2,7 @@
  * reading a whole segment.
  *
  * The AOF adds entries as it writes (aof.c), and recovery rebuilds the index from the records that it replays, so no
- * entry survives a truncation or a full sync.
+ * entry outlives its record in a truncation or a full sync.
  *
  * Rejected: scanning the segment for a marker or record, because a stored value can imitate either, including the
  * checksum.

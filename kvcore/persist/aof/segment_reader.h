@@ -26,6 +26,13 @@ int segment_reader_header(struct segment_reader *reader, struct segment_header *
  * the file. Returns -ENODATA if the file ends inside the frame, -EBADMSG if the frame is invalid, -errno or -ENOMEM. */
 int segment_reader_next(struct segment_reader *reader, struct segment_frame *ret_frame);
 
+/* Continues at `offset`, which must be the start of a frame. */
+static inline void segment_reader_seek(struct segment_reader *reader, uint64_t offset)
+{
+    reader->offset = offset;
+    reader->at = reader->window.len = 0;
+}
+
 /* Returns the file offset of the next frame, or of the frame that could not be read. */
 static inline uint64_t segment_reader_offset(const struct segment_reader *reader)
 {

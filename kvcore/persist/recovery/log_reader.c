@@ -246,10 +246,8 @@ static int seek_segment(struct segment_reader *segment, const struct offset_entr
     const struct log_end end = {theirs.epoch, theirs.index < ours.index ? theirs.index : ours.index};
     uint64_t offset;
     int rc = log_seek(segment->file, segment->size, entry, end, &offset);
-    if (rc == 0 && offset > segment_reader_offset(segment)) {
-        segment->offset = offset;
-        segment->at = segment->window.len = 0;
-    }
+    if (rc == 0 && offset > segment_reader_offset(segment))
+        segment_reader_seek(segment, offset);
     return rc;
 }
 

@@ -6,7 +6,7 @@
  *    finish            removes them: whole snapshots and segments, and the tail of one segment
  *
  * Only the last step modifies the store. It needs nothing but the index in the file's name, so it can be repeated after
- * a crash at any point.
+ * a crash at any point. log_truncate_after needs no snapshot, and searches only one segment.
  */
 #include "kvcore/persist/recovery/log_truncate.h"
 
@@ -68,9 +68,20 @@ struct truncation {
     struct disk *disk;
     struct log_end end;
     struct recovery_files files;
-    struct log_end last; /* last record that is kept */
-    size_t segment;      /* index in `files` of the segment with the first divergent record */
+    struct log_end last;       /* last record that is kept */
+    size_t segment;            /* index in `files` of the segment with the first divergent record */
+    struct offset_entry entry; /* a record that is kept, before which its segment need not be read; or zeros */
 };
+
+/* Reads the header of a segment, and skips to `entry` if that is in the same segment. */
+static int start_reading(struct segment_reader *reader, uint64_t first_index, const struct offset_entry *entry)
+{
+    struct segment_header header;
+    int rc = segment_reader_header(reader, &header);
+    if (rc >= 0 && entry->start.segment == first_index)
+        segment_reader_seek(reader, entry->start.offset);
+    return rc;
+}
 
 static int find_snapshot(struct truncation *truncation)
 {
@@ -99,13 +110,12 @@ static int search_segment(struct truncation *truncation, uint64_t first_index, u
 {
     char name[LOG_NAME_BYTES];
     struct segment_reader reader;
-    struct segment_header header;
     struct segment_frame frame;
     segment_name(first_index, name);
     int rc = segment_reader_open(&reader, truncation->disk, name);
     if (rc < 0)
         return rc;
-    rc = segment_reader_header(&reader, &header);
+    rc = start_reading(&reader, first_index, &truncation->entry);
     while (rc >= 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
         const struct record_header *head = &frame.record.header;
         const struct log_end position = {head->epoch, head->index};
@@ -140,6 +150,22 @@ static int find_divergence(struct truncation *truncation)
     return rc == -EBADMSG ? -ENODATA : rc;
 }
 
+/* Finds the record after truncation->last. Returns -ENODATA if it is missing, or the log before it is corrupt. */
+static int find_successor(struct truncation *truncation)
+{
+    const struct recovery_files *files = &truncation->files;
+    const struct offset_entry *entry = &truncation->entry;
+    truncation->segment = recovery_plan_first_segment(files->segments, files->segment_count, truncation->end.index);
+    if (truncation->segment >= files->segment_count)
+        return -ENODATA;
+    uint64_t first_index = files->segments[truncation->segment];
+    uint64_t last_index = (entry->start.segment == first_index ? entry->record.index : first_index) - 1;
+    int rc = search_segment(truncation, first_index, &last_index);
+    if (rc < 0 && rc != -EBADMSG)
+        return rc;
+    return rc > 0 && last_index == truncation->end.index ? 0 : -ENODATA;
+}
+
 /* --- saving the tail --- */
 
 struct tail_file {
@@ -162,13 +188,12 @@ static int save_segment(const struct truncation *truncation, uint64_t first_inde
     enum { PENDING_BYTES = 1 << 20 };
     char name[LOG_NAME_BYTES];
     struct segment_reader reader;
-    struct segment_header header;
     struct segment_frame frame;
     segment_name(first_index, name);
     int rc = segment_reader_open(&reader, truncation->disk, name), written = 0;
     if (rc < 0)
         return rc;
-    rc = segment_reader_header(&reader, &header);
+    rc = start_reading(&reader, first_index, &truncation->entry);
     while (rc >= 0 && written == 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
         const struct bytes bytes = segment_reader_bytes(&reader, &frame);
         if (frame.kind == FRAME_MARKER || frame.record.header.index <= truncation->last.index)
@@ -217,12 +242,12 @@ static int save_tail(const struct truncation *truncation)
 
 /* Sets *ret_end to the offset after the last record before `index`, or to 0 if nothing follows that record. What
  * follows may be corrupt, because a power loss may have interrupted an earlier attempt. */
-static int find_end(struct segment_reader *reader, uint64_t index, uint64_t *ret_end)
+static int find_end(struct segment_reader *reader, uint64_t first_index, uint64_t index,
+                    const struct offset_entry *entry, uint64_t *ret_end)
 {
-    struct segment_header header;
     struct segment_frame frame;
     uint64_t last_index = 0;
-    int rc = segment_reader_header(reader, &header);
+    int rc = start_reading(reader, first_index, entry);
     *ret_end = 0;
     while (rc >= 0 && (rc = segment_reader_next(reader, &frame)) > 0) {
         if (frame.kind == FRAME_MARKER)
@@ -241,7 +266,7 @@ static int find_end(struct segment_reader *reader, uint64_t index, uint64_t *ret
 }
 
 /* Truncates a segment before the record `index`. */
-static int truncate_segment(struct disk *disk, uint64_t first_index, uint64_t index)
+static int truncate_segment(struct disk *disk, uint64_t first_index, uint64_t index, const struct offset_entry *entry)
 {
     char name[LOG_NAME_BYTES];
     struct segment_reader reader;
@@ -251,7 +276,7 @@ static int truncate_segment(struct disk *disk, uint64_t first_index, uint64_t in
     int rc = segment_reader_open(&reader, disk, name);
     if (rc < 0)
         return rc;
-    rc = find_end(&reader, index, &end);
+    rc = find_end(&reader, first_index, index, entry, &end);
     segment_reader_close(&reader);
     if (rc < 0 || end == 0)
         return rc;
@@ -266,7 +291,7 @@ static int truncate_segment(struct disk *disk, uint64_t first_index, uint64_t in
 }
 
 /* Removes all records from `index` on. Sets *ret_segment to the first index of the last remaining segment, or to 0. */
-static int truncate_files(struct disk *disk, uint64_t index, uint64_t *ret_segment)
+static int truncate_files(struct disk *disk, uint64_t index, const struct offset_entry *entry, uint64_t *ret_segment)
 {
     struct recovery_files files;
     char name[LOG_NAME_BYTES];
@@ -287,7 +312,7 @@ static int truncate_files(struct disk *disk, uint64_t index, uint64_t *ret_segme
         rc = disk_remove_if_exists(disk, name);
     }
     recovery_files_close(&files);
-    return rc == 0 && *ret_segment ? truncate_segment(disk, *ret_segment, index) : rc;
+    return rc == 0 && *ret_segment ? truncate_segment(disk, *ret_segment, index, entry) : rc;
 }
 
 /* Updates node.conf, so that it refers to no removed segment or record. */
@@ -353,14 +378,14 @@ static int finalize_tail(struct disk *disk, uint64_t index)
     return rc;
 }
 
-static int finish(struct disk *disk, uint64_t index, struct errmsg *errmsg)
+static int finish(struct disk *disk, uint64_t index, const struct offset_entry *entry, struct errmsg *errmsg)
 {
     struct nodeconf conf = {0};
     uint64_t segment;
     int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT)
         return rc;
-    rc = truncate_files(disk, index, &segment);
+    rc = truncate_files(disk, index, entry, &segment);
     if (rc == 0)
         rc = update_nodeconf(disk, &conf, index, segment);
     if (rc == 0)
@@ -378,7 +403,7 @@ int log_truncate_resume(struct disk *disk, struct errmsg *errmsg)
     int rc = disk_list(disk, collect_pending, &index);
     if (rc < 0)
         errmsg_set(errmsg, rc, "cannot read the data directory: %s", error_text(rc));
-    return rc < 0 || index == 0 ? rc : finish(disk, index, errmsg);
+    return rc < 0 || index == 0 ? rc : finish(disk, index, &(struct offset_entry){0}, errmsg);
 }
 
 int log_truncate(struct disk *disk, struct log_end end, struct errmsg *errmsg)
@@ -397,11 +422,26 @@ int log_truncate(struct disk *disk, struct log_end end, struct errmsg *errmsg)
         rc = save_tail(&truncation);
     recovery_files_close(&truncation.files);
     if (rc == 0 && diverges)
-        return finish(disk, truncation.last.index + 1, errmsg);
+        return finish(disk, truncation.last.index + 1, &truncation.entry, errmsg);
     if (rc == -ENODATA)
         errmsg_set(errmsg, rc, "the files on disk do not reach record %" PRIu64 ": the store needs a full sync",
                    end.index);
     else if (rc < 0)
         errmsg_set(errmsg, rc, "cannot save the records that must be truncated from the log: %s", error_text(rc));
     return rc;
+}
+
+int log_truncate_after(struct disk *disk, struct log_end last, const struct offset_entry *entry, struct errmsg *errmsg)
+{
+    struct truncation truncation = {.disk = disk, .end = last, .last = last, .entry = *entry};
+    int rc = recovery_files_list(disk, &truncation.files);
+    if (rc == 0)
+        rc = find_successor(&truncation);
+    if (rc == 0)
+        rc = save_tail(&truncation);
+    recovery_files_close(&truncation.files);
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "cannot save the records after record %" PRIu64 ": %s", last.index,
+                          error_text(rc));
+    return finish(disk, last.index + 1, entry, errmsg);
 }

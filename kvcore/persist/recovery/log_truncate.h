@@ -18,6 +18,7 @@
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/log_end.h"
+#include "kvcore/persist/aof/offset_index.h"
 
 /* Truncates the log after the last record that a log ending at `end` can contain (log_end_reaches), and removes the
  * snapshots that include later records. Does nothing if there are no later records. The directory must not be in use,
@@ -27,6 +28,11 @@
  * record or would be incomplete, so the store needs a full sync (full_sync.h).
  */
 int log_truncate(struct disk *disk, struct log_end end, struct errmsg *errmsg);
+
+/* Like log_truncate, for a caller that knows the last record to keep, and that the files are complete up to it. Reads
+ * no snapshot, and the log only from `entry` on (offset_index_find), so the time does not depend on the size of the
+ * store. Returns -ENODATA and changes nothing if no valid record follows `last`. */
+int log_truncate_after(struct disk *disk, struct log_end last, const struct offset_entry *entry, struct errmsg *errmsg);
 
 /* Completes an interrupted truncation, if there is one. On failure, returns a negative error and sets `errmsg`; the
  * call must then be repeated. */
