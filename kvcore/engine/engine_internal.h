@@ -1,4 +1,4 @@
-/* The engine's private functions, shared by engine.c, load.c, reload.c and engine_role.c. */
+/* The engine's private functions, shared by engine.c, load.c, reload.c, truncate.c and engine_role.c. */
 #ifndef KV_ENGINE_ENGINE_INTERNAL_H
 #define KV_ENGINE_ENGINE_INTERNAL_H
 
@@ -18,6 +18,13 @@ void engine_add_clock_step(struct engine *engine, uint64_t index);
 /* Initializes `loading` for recovery. Returns -ENOMEM on failure. */
 int loading_open(struct engine_loading *loading, uint64_t history_bytes);
 void loading_close(struct engine_loading *loading);
+
+/* The steps that open the files at the end of the log that engine->loading describes, in this order. Only
+ * load_open_files blocks. load_start_writing hands its files over to the loop. `last` is the newest snapshot. */
+int load_plan_files(struct engine *engine, struct errmsg *errmsg);
+int load_open_files(struct engine *engine, struct errmsg *errmsg);
+void load_start_writing(struct engine *engine);
+void load_start_snapshots(struct engine *engine, const struct snapshot_info *last);
 
 /* Returns the id by which `watch` clients identify the history. The members of a shard share one history, so their id
  * is derived from properties that their trees have had in common since the store's first start. */
@@ -40,6 +47,13 @@ int reload_prepare(struct engine *engine);
 void engine_role_open(struct engine *engine, bool is_member);
 /* Starts the replica role, once the store is loaded and its log is open. */
 void engine_role_start(struct engine *engine);
+/* Returns the last record that the store has applied. */
+struct log_end engine_role_applied(const struct engine *engine);
+/* Continues the replica role after the log has been opened again. */
+void engine_role_attach_log(struct engine *engine);
+/* Discards the unapplied records that a log ending at `end` cannot contain, and moves role.end back. The store must
+ * not have applied such a record. */
+void engine_role_drop_after(struct engine *engine, struct log_end end);
 /* Discards the records that are not yet applied. */
 void engine_role_drop_pending(struct engine_role *role);
 /* The struct may be freed once the loop has closed another handle after this call. */

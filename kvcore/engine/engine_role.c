@@ -47,7 +47,7 @@ static void push(struct engine_role *role, struct pending_records *records)
 {
     *(role->last ? &role->last->next : &role->first) = records;
     role->last = records;
-    role->pending_bytes += records->len;
+    role->pending_bytes += records->len - records->at;
 }
 
 /* Decodes the next record to apply. Returns false if there is none. */
@@ -78,6 +78,39 @@ void engine_role_drop_pending(struct engine_role *role)
     drop_partial(role);
     while (role->first)
         pop(role, role->first->len - role->first->at);
+}
+
+/* Advances *last over the batch's records that `end` reaches. Returns the offset after them. */
+static size_t skip_reached(const struct pending_records *records, struct log_end end, struct log_end *last)
+{
+    struct log_end position;
+    size_t at = records->at;
+    for (size_t length; at < records->len; at += length) {
+        CHECK(record_peek(bytes_make(records->bytes + at, records->len - at), &position, &length) == 0);
+        if (!log_end_reaches(end, position))
+            break;
+        *last = position;
+    }
+    return at;
+}
+
+void engine_role_drop_after(struct engine *engine, struct log_end end)
+{
+    struct engine_role *role = &engine->role;
+    struct pending_records *next = role->first;
+    drop_partial(role);
+    role->first = role->last = NULL;
+    role->pending_bytes = 0;
+    role->end = engine_role_applied(engine);
+    for (struct pending_records *records; (records = next);) {
+        next = records->next;
+        records->next = NULL;
+        records->len = skip_reached(records, end, &role->end);
+        if (records->at < records->len)
+            push(role, records);
+        else
+            free(records);
+    }
 }
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
@@ -169,6 +202,11 @@ struct log_end engine_log_end(const struct engine *engine)
     if (engine->store.role.is_replica)
         return engine->role.end;
     return (struct log_end){engine->writer.builder.epoch, aof_written(engine->writer.aof)};
+}
+
+struct log_end engine_role_applied(const struct engine *engine)
+{
+    return (struct log_end){engine->writer.builder.epoch, engine->store.state.index};
 }
 
 uint32_t engine_log_checksum(struct engine *engine)
@@ -448,14 +486,19 @@ void engine_role_open(struct engine *engine, bool is_member)
     engine->role.notifier.data = engine;
 }
 
-void engine_role_start(struct engine *engine)
+void engine_role_attach_log(struct engine *engine)
 {
     const struct recovery *recovery = &engine->loading.recovery;
-    engine->role.error = 0;
     engine->role.end = (struct log_end){recovery->last_epoch, recovery->index};
     engine->role.end_checksum = 0;
     engine->writer.on_progress = on_writer_progress;
     engine->writer.builder.is_replaying = true;
+}
+
+void engine_role_start(struct engine *engine)
+{
+    engine->role.error = 0;
+    engine_role_attach_log(engine);
     mark_uncommitted(engine);
 }
 

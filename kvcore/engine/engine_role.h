@@ -7,8 +7,9 @@
  *                                                                                     engine_demote
  *
  * A replica logs a record before applying it, and applies only committed records. Uncommitted records can therefore be
- * truncated from the log without undoing anything in the tree. All members have the same log and tree, because they
- * store the records byte for byte and apply them with the function that recovery also uses (apply.h).
+ * truncated from the log without undoing anything in the tree (engine_truncate). All members have the same log and
+ * tree, because they store the records byte for byte and apply them with the function that recovery also uses
+ * (apply.h).
  *
  * A replica never modifies its store on its own: nothing expires or is evicted, and no session ends. Its table of
  * resumable sessions is exactly what the records describe.
@@ -22,6 +23,7 @@
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/persist/aof/log_end.h"
+#include "kvcore/persist/aof/offset_index.h"
 
 #include <uv.h>
 
@@ -40,6 +42,7 @@ struct engine_role {
     uint64_t pending_bytes;
     struct pending_records *partial; /* a large record of which partial_bytes have arrived, or NULL */
     size_t partial_bytes;
+    struct offset_entry truncation_entry; /* during engine_truncate: where to start reading the log */
     void (*on_log)(void *user);
     void *on_log_user;
     uv_prepare_t notifier; /* active while a call of on_log is pending */
@@ -94,6 +97,18 @@ void engine_leave_shard(struct engine *engine);
  */
 void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg),
                    void (*on_loaded)(void *user, int rc, const char *error), void *user);
+
+/* Returns whether a replica can truncate its log at `end` and keep its store: it has applied none of the later
+ * records. A former primary has applied its whole log, and so has a store that was just loaded. */
+bool engine_can_truncate(const struct engine *engine, struct log_end end);
+/* Truncates the log as log_truncate does, and keeps the store; requires engine_can_truncate. Clients get LOADING for
+ * the time of some syncs, and a running snapshot starts again.
+ *
+ * Calls on_done later. If its rc is negative, its last argument is the error message, the log may or may not be
+ * truncated, and the engine must be closed or reloaded.
+ */
+void engine_truncate(struct engine *engine, struct log_end end, void (*on_done)(void *user, int rc, const char *error),
+                     void *user);
 
 /* Keys expire by the primary's expiry clock (expiry_clock.h). The primary sends the result of
  * engine_time_ns, and its replicas pass it to engine_adopt_time, so that a failover does not change any key's lifetime.

@@ -96,7 +96,7 @@ static void on_reloaded(void *user, int rc, const char *reason, bool is_full_syn
         log_error("cannot reload the store: %s", reason);
     else
         link->events->on_reload(link, true, is_full_sync);
-    disconnect(link, -ECANCELED, "the store was reloaded");
+    disconnect(link, -ECANCELED, "the log has a new end");
     finish_close(link); /* must be last, because on_closed may free the link */
 }
 
@@ -115,6 +115,32 @@ static void reload(struct primary_link *link, bool is_full_sync)
     link->state = PRIMARY_LINK_LOADING;
     engine_reload(link->engine, is_full_sync ? prepare_full_sync : prepare_truncation,
                   is_full_sync ? on_full_sync_loaded : on_truncated, link);
+}
+
+static void on_unapplied_truncated(void *user, int rc, const char *reason)
+{
+    struct primary_link *link = user;
+    if (rc < 0) {
+        log_warning("%s; reloading the store", reason);
+        reload(link, false);
+        return;
+    }
+    log_info("truncated the log after index %llu; the store had not applied the later records",
+             (unsigned long long)engine_log_end(link->engine).index);
+    on_truncated(link, 0, "");
+}
+
+/* A reload takes as long as a start, and a shard at its `min-in-sync` waits for it. It is needed only to undo records
+ * that the store has applied. */
+static void truncate_log(struct primary_link *link)
+{
+    if (!engine_can_truncate(link->engine, link->truncate_at)) {
+        reload(link, false);
+        return;
+    }
+    link->needs_full_sync = false;
+    link->state = PRIMARY_LINK_LOADING;
+    engine_truncate(link->engine, link->truncate_at, on_unapplied_truncated, link);
 }
 
 /* --- messages from the primary --- */
@@ -152,7 +178,7 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
     if (sync_reply.mode == SYNC_TRUNCATE) {
         link->truncate_at = (struct log_end){sync_reply.common.epoch, sync_reply.common.index};
         link->events->on_reload(link, false, false);
-        reload(link, false);
+        truncate_log(link);
         return;
     }
     link->state = PRIMARY_LINK_STREAMING;

@@ -2,7 +2,7 @@
  * `follow`), and then receives records or a snapshot.
  *
  *    connected ──> sync request ──> CONTINUE ──> on_append, on_append ...
- *                                   TRUNCATE ──> truncate the log, reload the store ──> sync request
+ *                                   TRUNCATE ──> truncate the log, reload the store if necessary ──> sync request
  *                                   FULL     ──> receive a snapshot, replace the store with it ──> sync request
  */
 #ifndef KV_REPLICA_SYNC_PRIMARY_LINK_H
@@ -29,8 +29,8 @@ struct primary_link_events {
     void (*on_append)(struct primary_link *link, const struct append *append, struct ack *ret_ack);
     /* Removes from an acknowledgement whatever may not be acknowledged yet. `previous` is the last one sent. */
     void (*limit_ack)(struct primary_link *link, const struct ack *previous, struct ack *ack);
-    /* Called before the store is reloaded, with `loaded` false, and again afterwards, when the log has a new end. After
-     * a full sync, records that this node acknowledged earlier may be missing, so that reload waits for
+    /* Called before the log is truncated or replaced, with `loaded` false, and again when it has its new end. After a
+     * full sync, records that this node acknowledged earlier may be missing, so that reload waits for
      * primary_link_resume. */
     void (*on_reload)(struct primary_link *link, bool loaded, bool is_full_sync);
 };
@@ -38,7 +38,7 @@ struct primary_link_events {
 enum primary_link_state {
     PRIMARY_LINK_CONNECTING, /* not connected, or waiting for the sync reply */
     PRIMARY_LINK_FULL_SYNC,  /* receiving a snapshot */
-    PRIMARY_LINK_LOADING,    /* reloading the store after a full sync or a truncation */
+    PRIMARY_LINK_LOADING,    /* truncating the log, or reloading the store */
     PRIMARY_LINK_STREAMING,  /* receiving records */
 };
 

@@ -224,6 +224,38 @@ refuses_changes() { ! on "$1" --timeout 2s set key x 2>"$T/refusal"; }
     exits 0 'made +alone$' kv check "$T/a/$cut_file"
 }
 
+has_unapplied_records() { on "$1" --json info persistence | jq -en 'input | .persistence.unapplied_bytes > 0'; }
+
+@test "a replica discards a write that it has not applied without reloading its store" {
+    is_long
+    NODE_ARGUMENTS=(--replica-timeout 60s --primary-lease 60s)
+    start_shard a c d
+    NODE_ARGUMENTS=()
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b c d
+    kill_node b
+    is_out_of_sync() { [ "$(member_field a b IN_SYNC)" = no ]; }
+    wait_until is_out_of_sync
+    # The primary waits for the paused replica, so the write is never committed. kv would not send it, because it waits
+    # for the commit of its session first.
+    kill -STOP "${NODE_PID[d]}"
+    printf 'SET uncommitted 1\r\n' >"/dev/tcp/127.0.0.1/${NODE_PORT[a]}"
+    wait_until has_unapplied_records c
+    kill_node a
+    kill_node d
+    kill -STOP "${NODE_PID[c]}" # otherwise its longer log prevents the promotion
+    use_product_timeouts
+    start_node b
+    on b promote --force
+    on b set other 1
+    kill -CONT "${NODE_PID[c]}"
+    wait_until node_has c other 1
+    exits 1 ENOENT on c --replica get uncommitted
+    exits 0 'made +uncommitted$' kv check "$T"/c/cut-*.aof
+    # The only load was that of the first full sync.
+    is 1 grep -c 'loaded up to index' "$T/c.log"
+}
+
 # counted N: succeeds once all three writers have reached N.
 counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n { print $1 }')" = 3 ]; }
 

@@ -347,9 +347,12 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 3 s1 s2 s3
     wait_until in_sync a b c
     for name in s1 s2 s3 b; do kill_node $name; done
-    # Only c receives this write, and must discard it when b becomes the primary.
+    # Only c receives this write, and must discard it when b becomes the primary. Its restart applies the write, so
+    # that takes a reload.
     on a --timeout 300ms set extra 1 || true
     kill_node a
+    kill_node c
+    start_node c
     start_node b --priority 1
     start_sentinel s1 s2 s3
     is_loading() { [ "$(member_field c c STATE)" = copying ]; }

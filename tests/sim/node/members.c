@@ -250,7 +250,11 @@ static void on_loaded(void *user, int rc, const char *errmsg)
 
 static void reload_now(struct members *members, unsigned nth, struct reload *reload)
 {
-    engine_reload(members_engine(members, nth), prepare, on_loaded, reload);
+    struct engine *engine = members_engine(members, nth);
+    if (reload->prepare == truncate_log && engine_can_truncate(engine, reload->end))
+        engine_truncate(engine, reload->end, on_loaded, reload);
+    else
+        engine_reload(engine, prepare, on_loaded, reload);
     assert_false(reload->done);
     node_sim_run_until_idle(&members->nodes[nth]);
     assert_true(reload->done);

@@ -55,7 +55,7 @@ void members_stop(struct members *members, unsigned nth);
 uint64_t members_start_epoch(struct members *members, unsigned nth, bool lost);
 void members_start(struct members *members, unsigned nth);
 
-/* Both reload a member: after truncating the records that the primary lacks, or after a full sync from `from`. */
+/* These truncate the records that the primary lacks, with a reload if necessary, or run a full sync from `from`. */
 void members_truncate(struct members *members, unsigned nth);
 void members_full_sync(struct members *members, unsigned nth, unsigned from);
 
