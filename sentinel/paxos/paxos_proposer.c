@@ -5,16 +5,19 @@
  *    IDLE ──────────> READING ──────────────────────────────────┐
  *      │                 └── a majority has it: done            v
  *      └─────────────── swap ─────────────────────────────> PREPARING ── majority ──> ACCEPTING ── majority: done
- *                                                               ^── preempted: random backoff ─────┘
+ *                                                               └── preempted: backoff, then READING ──┘
  *
  * Unless it swaps the value, a round writes back the newest value it has found, because a value must not be returned
  * before a majority has accepted it. A quorum read (READING) writes nothing and preempts no proposer. If it sees a swap
  * in progress, it is retried so that the swap can finish. Both phases of a round must use the same member list; a newer
  * list restarts the round.
  *
- * On slow disks a round takes seconds, and proposers that preempt each other would never finish. So a swap that finds
- * another round in progress, or is preempted by one that is being saved, waits in READING until that round has ended or
- * stalled. If the register has passed the expected version by then, the swap writes nothing.
+ * Between distant members or on slow disks, a round takes longer than any fixed backoff, and proposers that preempt
+ * each other would never finish. So a swap that finds another round in progress, or is preempted by one, waits in
+ * READING until that round has ended or stalled. Each read takes a round trip, so the wait grows with the distance. If
+ * the register has passed the expected version by then, the swap writes nothing.
+ *
+ * Rejected: adding measured round trips to the backoff. The preempted proposer would then still run a whole round.
  */
 #include "sentinel/paxos/paxos_internal.h"
 
@@ -261,10 +264,7 @@ static void back_off(struct paxos *paxos, struct paxos_round *round)
     if (!paxos_is_due(paxos, round->retry_ms))
         return;
     round->retries++;
-    if (round->poll.saving)
-        begin_reading(paxos, round);
-    else
-        prepare(paxos, round);
+    begin_reading(paxos, round);
 }
 
 static void propose(struct paxos *paxos, struct paxos_round *round)

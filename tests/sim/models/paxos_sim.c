@@ -36,7 +36,7 @@ static void post(struct paxos_sim *sim, unsigned from, unsigned to, bool is_repl
         uint64_t delay_ms = rng_below(&sim->rng, happens(sim, sim->late_percent) ? 2000 : sim->delay_ms);
         struct paxos_packet *packet = malloc(sizeof *packet + bytes.len);
         CHECK(packet);
-        *packet = (struct paxos_packet){.arrival_ms = sim->now_ms + 1 + (int64_t)delay_ms,
+        *packet = (struct paxos_packet){.arrival_ms = sim->now_ms + 1 + sim->distance_ms + (int64_t)delay_ms,
                                         .from = from,
                                         .to = to,
                                         .is_reply = is_reply,

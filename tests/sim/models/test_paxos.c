@@ -5,7 +5,7 @@
 
 #include <cmocka.h>
 
-enum { A, B, C, D, E, SOON_MS = 20 };
+enum { A, B, C, D, E, SOON_MS = 20, ROUND_TRIP_MS = 80 /* between distant members */ };
 
 #define assert_contains(text, part)                                                                                    \
     do {                                                                                                               \
@@ -600,6 +600,55 @@ static void competing_swaps_on_slow_disks_take_at_most_three_saves(void **state)
         assert_true(outcomes[i].version == 1 && outcomes[i].request == outcomes[A].request);
 }
 
+/* As in a failover, A and B swap the same version, `gap_ms` apart. Returns the time until both know the winner. */
+static int64_t compete(uint64_t version, unsigned gap_ms)
+{
+    struct outcome outcomes[2] = {0};
+    unsigned took_ms = 0;
+    for (; !outcomes[A].is_done || !outcomes[B].is_done; took_ms++) {
+        for (unsigned i = A; i <= B; i++) {
+            const struct register_value value = {.version = version + 1, .request = 100 + i};
+            if (took_ms == i * gap_ms)
+                assert_int_equal(at(i)->ops->swap(at(i), "r", version, &value, on_value, &outcomes[i]), 0);
+        }
+        paxos_sim_run(&sim, 1);
+    }
+    for (unsigned i = A; i <= B; i++)
+        assert_true(outcomes[i].version == version + 1 && outcomes[i].request == outcomes[A].request);
+    paxos_sim_run(&sim, REGISTER_CALL_MS);
+    return took_ms;
+}
+
+static void competing_swaps_of_distant_members_take_at_most_six_round_trips(void **state)
+{
+    (void)state;
+    bootstrap(3);
+    assert_int_equal(swap(A, "r", 0).version, 1);
+    stop_machine(C);
+    sim.distance_ms = ROUND_TRIP_MS / 2 - 3;
+    sim.delay_ms = 5;
+    for (unsigned gap_ms = 0; gap_ms < 2 * ROUND_TRIP_MS; gap_ms++)
+        assert_in_range(compete(1 + gap_ms, gap_ms), 1, 6 * ROUND_TRIP_MS);
+}
+
+static void a_swap_completes_if_the_distant_proposer_that_preempted_it_fails(void **state)
+{
+    const struct register_value value = {.version = 2};
+    struct outcome abandoned = {0};
+    (void)state;
+    bootstrap(3);
+    assert_int_equal(swap(C, "r", 0).version, 1);
+    sim.distance_ms = ROUND_TRIP_MS / 2 - 1;
+    sim.cut[C][A] = true;
+    sim.machines[C].paxos->ballot.counter += 100;
+    assert_int_equal(at(C)->ops->swap(at(C), "r", 1, &value, on_value, &abandoned), 0);
+    paxos_sim_run(&sim, ROUND_TRIP_MS / 2);
+    stop_machine(C);
+    struct outcome swapped = swap(A, "r", 1);
+    assert_true(swapped.version == 2 && swapped.request == 100 + A);
+    assert_in_range(swapped.took_ms, 3 * ROUND_TRIP_MS, 6 * ROUND_TRIP_MS);
+}
+
 static void a_hung_disk_delays_no_swap(void **state)
 {
     (void)state;
@@ -742,6 +791,8 @@ int main(void)
         TEST(a_corrupt_file_prevents_the_start),
         TEST(a_corrupt_spare_file_does_not_restore_an_earlier_vote),
         TEST(competing_swaps_on_slow_disks_take_at_most_three_saves),
+        TEST(competing_swaps_of_distant_members_take_at_most_six_round_trips),
+        TEST(a_swap_completes_if_the_distant_proposer_that_preempted_it_fails),
         TEST(a_hung_disk_delays_no_swap),
         TEST(truncated_messages_are_rejected_and_corrupt_ones_do_no_harm),
     };
