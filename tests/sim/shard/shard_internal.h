@@ -223,6 +223,7 @@ struct node {
     const struct membership *membership; /* member.file.membership, from sim_intern */
     bool is_paused, wants_sync, must_stop;
     void (*on_loaded)(int at); /* set while the node is loading its data */
+    uint64_t applied_index;    /* of the last record that it has loaded or written itself; others await their commit */
     int64_t loaded_ms;         /* when that ends */
     struct {
         uint32_t job, knows_committed; /* `job` is 0 if none is running */
@@ -271,6 +272,7 @@ extern struct sim {
     unsigned generations[NODES];        /* how often an empty node has replaced the one at this endpoint */
     unsigned link_bytes_per_ms[NODES];  /* the rate at which a replica receives records; 0 for no limit */
     unsigned large_writes, large_bytes; /* the share of large records per mille, and their maximum size */
+    bool keeps_logs;                    /* no primary has deleted the part of its log that a replica needs */
     unsigned load_ms;                   /* the time that a node takes to load its data */
     uint32_t min_in_sync;
     struct process processes[FIRST_CLIENT];
@@ -382,8 +384,8 @@ void sim_check_reply(const struct client *client, uint32_t record);
 
 void sim_node_start(int at);
 void sim_on_node(int at, const struct message *message);
-/* Calls on_loaded after sim.load_ms, which may be at once. Until then, the node only reports its status. */
-void sim_node_load(int at, void (*on_loaded)(int at));
+/* Calls on_loaded after load_ms, which may be 0. Until then, the node only reports its status. */
+void sim_node_load(int at, unsigned load_ms, void (*on_loaded)(int at));
 /* Call after each step of the member. */
 void sim_node_flush(int at);
 bool sim_node_has_started_epoch(int at);

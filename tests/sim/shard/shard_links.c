@@ -188,7 +188,7 @@ static void on_sync_reply(int at, const struct message *message)
      * evidence of a rollback (docs/operating/recovery.md). */
     bool is_only_evidence =
         sim.is_forked && sim.has_renewed && node->member.identity.diverged_node != node->member.file.node;
-    bool is_full_sync = truncates && (has_same_epoch || (sim_maybe(300) && !is_only_evidence));
+    bool is_full_sync = truncates && (has_same_epoch || (!sim.keeps_logs && sim_maybe(300) && !is_only_evidence));
     if (node->member.file.is_foreign) {
         truncates = is_full_sync = true;
         common = sim_common(node->disk.tail, message->record);
@@ -218,7 +218,9 @@ static void on_sync_reply(int at, const struct message *message)
         common = sim_up_to(common, reply.common.index);
         truncate_log(at, common);
         sim_links_leave_primary(at);
-        sim_node_load(at, reload_log);
+        bool keeps_store = reply.mode == SYNC_TRUNCATE && node->applied_index <= reply.common.index &&
+                           !sim_has_bug(SHARD_RELOADS_UNAPPLIED);
+        sim_node_load(at, keeps_store ? 0 : sim.load_ms, reload_log);
     } else if (!truncates && !sim_holds(message->record, common)) {
         sim.is_forked = false;
         sim_fail("n%d continues a log whose records differ from the primary's", at);

@@ -49,6 +49,7 @@ static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
                         .op = op,
                         .sessions = sessions,
                         .bytes = client && sim_maybe(sim.large_writes) ? sim_below(sim.large_bytes) : 0});
+    node->applied_index = sim_record_at(node->disk.tail)->index;
     node->wants_sync |= client && sim.is_durability_synced;
     if (client)
         node->last_write = sim_record_at(node->disk.tail)->index;
@@ -335,12 +336,14 @@ static void end_load_if_due(int at)
     on_loaded(at);
 }
 
-void sim_node_load(int at, void (*on_loaded)(int at))
+void sim_node_load(int at, unsigned load_ms, void (*on_loaded)(int at))
 {
-    if (sim.load_ms)
-        sim_trace("n%d loads its data for %u ms", at, sim.load_ms);
+    if (load_ms) {
+        sim_trace("n%d loads its data for %u ms", at, load_ms);
+        sim.nodes[at].applied_index = sim_record_at(sim.nodes[at].disk.tail)->index;
+    }
     sim.nodes[at].on_loaded = on_loaded;
-    sim.nodes[at].loaded_ms = sim.now_ms + sim.load_ms;
+    sim.nodes[at].loaded_ms = sim.now_ms + load_ms;
     end_load_if_due(at);
 }
 
@@ -430,7 +433,7 @@ void sim_node_start(int at)
     node->member.options.syncs_writes = sim.is_durability_synced || sim_has_bug(SHARD_TRUSTS_UNSYNCED_LOG);
     peer_search_init(&node->search, disk->file.node, node->member.process, sim_name_of(0), sim_clock_ms(at));
     sim_trace("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
-    sim_node_load(at, start_member);
+    sim_node_load(at, sim.load_ms, start_member);
     sim_node_flush(at);
 }
 

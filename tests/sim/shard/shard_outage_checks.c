@@ -39,6 +39,18 @@ static void primary_dies_during_a_restart(void)
     sim_count_writes(LOAD_MS + RESUME_MS, LOAD_MS);
 }
 
+/* The primary's last records reach only the replicas with a worse priority. */
+static void primary_dies_beside_a_preferred_replica(void)
+{
+    int primary = sim_primary(), preferred = next_node(primary);
+    sim.keeps_logs = true;
+    sim.nodes[preferred].member.options.priority = 1;
+    sim_cut_off(primary, preferred, preferred + 1, HORIZON_MS);
+    sim_count_writes(SHARD_HEARTBEAT_MS, RESUME_MS);
+    end_machine(primary, true, HORIZON_MS);
+    sim_count_writes(2 * RESUME_MS, CALM_FAILOVER_MS);
+}
+
 /* --- slow members --- */
 
 static bool has_stretched_promise(void)
@@ -113,7 +125,8 @@ static void members_are_distant(void)
 void sim_run_outage_check(void)
 {
     static void (*const checks[])(void) = {network_fails_during_a_restart, primary_dies_during_a_restart,
-                                           all_members_stall, members_are_distant};
+                                           primary_dies_beside_a_preferred_replica, all_members_stall,
+                                           members_are_distant};
     sim.load_ms = LOAD_MS;
     checks[sim_below(sizeof checks / sizeof *checks)]();
 }
