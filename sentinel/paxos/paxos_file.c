@@ -23,19 +23,23 @@ static uint32_t crc_of(const char *name, const char *header, struct bytes conten
     return crc32c(crc32c(crc32c(0, name, strlen(name)), header, CRC_AT), content.data, content.len);
 }
 
-/* Writes and syncs `path`, which will be read under `name`. */
+static const char empty_header[HEADER_BYTES];
+
+/* Writes and syncs `path`, which will be read under `name`. The file is truncated last, so that it keeps its blocks. */
 static int write_file(struct disk *disk, const char *path, unsigned flags, const char *name, struct bytes content)
 {
     char header[HEADER_BYTES] = MAGIC;
     struct disk_file *file;
     put_u32(header + MAGIC_BYTES, VERSION);
     put_u32(header + CRC_AT, crc_of(name, header, content));
-    int rc = disk_open(disk, path, DISK_WRITE | DISK_TRUNCATE | flags, &file);
+    int rc = disk_open(disk, path, DISK_WRITE | flags, &file);
     if (rc < 0)
         return rc;
     rc = disk_write(file, 0, header, HEADER_BYTES);
     if (rc == 0)
         rc = disk_write(file, HEADER_BYTES, content.data, content.len);
+    if (rc == 0)
+        rc = disk_truncate(file, HEADER_BYTES + content.len);
     if (rc == 0)
         rc = disk_sync(file);
     disk_close(file);
@@ -52,10 +56,20 @@ int paxos_file_save(struct disk *disk, const char *name, struct bytes content)
     return rc < 0 ? rc : disk_sync_names(disk);
 }
 
-static int open_and_close(struct disk *disk, const char *name, unsigned flags)
+static int create_if_missing(struct disk *disk, const char *name)
 {
     struct disk_file *file = NULL;
-    int rc = disk_open(disk, name, DISK_WRITE | flags, &file);
+    int rc = disk_open(disk, name, DISK_WRITE | DISK_CREATE, &file);
+    disk_close(file);
+    return rc;
+}
+
+static int mark_empty(struct disk *disk, const char *name)
+{
+    struct disk_file *file = NULL;
+    int rc = disk_open(disk, name, DISK_WRITE, &file);
+    if (rc == 0)
+        rc = disk_write(file, 0, empty_header, HEADER_BYTES);
     disk_close(file);
     return rc;
 }
@@ -70,10 +84,10 @@ int paxos_file_save_alternating(struct disk *disk, const char *name, struct byte
     snprintf(spare, sizeof spare, PAXOS_SPARE_PREFIX "%s", name);
     if (*location != PAXOS_FILE_UNKNOWN)
         rc = write_file(disk, target, 0, target, content);
-    else if ((rc = open_and_close(disk, spare, DISK_CREATE)) == 0)
+    else if ((rc = create_if_missing(disk, spare)) == 0)
         rc = paxos_file_save(disk, name, content);
     if (rc == 0)
-        rc = open_and_close(disk, uses_spare ? name : spare, DISK_TRUNCATE);
+        rc = mark_empty(disk, uses_spare ? name : spare);
     *location = rc < 0 ? PAXOS_FILE_UNKNOWN : uses_spare ? PAXOS_FILE_SPARE : PAXOS_FILE_MAIN;
     return rc;
 }
@@ -103,6 +117,8 @@ int paxos_file_load(struct disk *disk, const char *name, struct buf *content)
     if (rc < 0 || !content->len)
         return rc < 0 ? rc : -ENODATA;
     const char *header = content->data;
+    if (content->len >= HEADER_BYTES && memcmp(header, empty_header, HEADER_BYTES) == 0)
+        return -ENODATA;
     if (content->len < HEADER_BYTES || memcmp(header, MAGIC, MAGIC_BYTES) != 0 ||
         get_u32(header + CRC_AT) !=
             crc_of(name, header, bytes_make(header + HEADER_BYTES, content->len - HEADER_BYTES)))

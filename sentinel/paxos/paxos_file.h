@@ -5,6 +5,9 @@
  * spare file, and saves alternate between the two: the empty one is written and synced, and the other is then emptied
  * without a sync. After a crash one of them may be torn or outdated. Otherwise only one has content, so corruption
  * cannot bring an earlier vote back.
+ *
+ * A file is emptied by zeroing its header, and keeps its blocks. A sentinel can therefore vote on a full disk, where a
+ * primary that has stepped down would otherwise get no successor.
  */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_FILE_H
 #define KV_SENTINEL_PAXOS_PAXOS_FILE_H

@@ -525,6 +525,18 @@ static void each_disk_call_may_fail(void **state)
     }
 }
 
+static void sentinels_vote_on_full_disks(void **state)
+{
+    (void)state;
+    bootstrap(3);
+    for (uint64_t version = 0; version < 9; version++) {
+        assert_int_equal(swap(A, "r", version).version, version + 1);
+        paxos_sim_run(&sim, 2 * PAXOS_PING_MS);
+        for (unsigned i = A; version == 2 && i <= C; i++)
+            disk_sim_set_budget(sim.machines[i].disk, 1);
+    }
+}
+
 static void assert_start_fails(const char *file)
 {
     assert_true(paxos_machine_start(&sim.machines[A]) < 0);
@@ -788,6 +800,7 @@ int main(void)
         TEST(a_member_that_cannot_reach_its_own_address_votes_after_a_delay),
         TEST(an_eighth_member_is_rejected),
         cmocka_unit_test(each_disk_call_may_fail),
+        TEST(sentinels_vote_on_full_disks),
         TEST(a_corrupt_file_prevents_the_start),
         TEST(a_corrupt_spare_file_does_not_restore_an_earlier_vote),
         TEST(competing_swaps_on_slow_disks_take_at_most_three_saves),
