@@ -197,7 +197,7 @@ static int admit_ids(struct engine *engine, const struct storage_need *need, str
     if (rc != -EINPROGRESS)
         return kv_reply_fail(reply, rc, "the store cannot write %s in its data directory to reserve more ids: %s",
                              NODECONF_NAME, error_text(rc));
-    engine->store.awaits_ids = true;
+    engine->store.awaits_disk = true;
     return kv_reply_fail(reply, KV_BUSY, "the store is waiting for its disk to reserve more ids; try again");
 }
 

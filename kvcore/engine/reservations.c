@@ -72,7 +72,7 @@ static void on_saved(uv_work_t *work, int status)
     else if (reservations->on_closed)
         uv_close((uv_handle_t *)&reservations->timer, on_timer_closed);
     if (reservations->on_closed)
-        reservations->store->id_wait = 0;
+        reservations->store->disk_wait = 0;
     else
         store_wake_parked(reservations->store);
 }

@@ -200,7 +200,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
                         (struct request_label){request->op, NULL}, embedded->session.id);
     prefix_counts_advance(&store->activity.prefixes, start_ns / 1000000);
     struct store_outcome outcome = store_execute(store, &embedded->session, request, &embedded->reply);
-    embedded->session.id_wait = 0; /* this backend parks nothing, so later requests need not wait */
+    embedded->session.disk_wait = 0; /* this backend parks nothing, so later requests need not wait */
     request_times_end_phase(&timing.times, PHASE_RUN, clock_now_ns());
     const struct aof_writer *writer = engine_aof_writer(&embedded->engine);
     bool writes_log = writer && aof_writer_has_unwritten(writer);

@@ -326,7 +326,7 @@ static bool may_retry(struct server *server)
 bool requests_retry_yielded(struct server *server)
 {
     struct time_slice *slice = TAILQ_FIRST(&server->slices.yielded);
-    if (!slice || server->store->id_wait || !may_retry(server))
+    if (!slice || server->store->disk_wait || !may_retry(server))
         return false;
     time_slice_retry(&server->slices, slice, execute_again);
     return !TAILQ_EMPTY(&server->slices.yielded);

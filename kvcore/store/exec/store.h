@@ -211,8 +211,8 @@ struct store {
     struct {
         uint64_t after, last;
     } session_only_run;  /* the newest run of session-only records: indexes above `after`, up to `last` */
-    bool awaits_ids;     /* set by storage->admit: its KV_BUSY for the current request lasts until store_wake_parked */
-    uint64_t id_wait;    /* while requests wait for ids: 1 + ownership.generation. store_wake_parked resets it to 0 */
+    bool awaits_disk;    /* set by storage->admit: its KV_BUSY for the current request lasts until store_wake_parked */
+    uint64_t disk_wait;  /* while requests wait for the disk: 1 + ownership.generation; 0 after store_wake_parked */
     uint64_t last_write; /* index of the last request with effects that this process has executed, or 0 */
     struct live_config *live_config; /* serves the operation `config`; borrowed; may be NULL */
     uint64_t run_id;                 /* a random number for this process */
@@ -267,7 +267,7 @@ struct store_outcome {
     /* If not empty, the request is a retransmission and this is the complete cached reply message; `reply` is empty.
      * Valid until the next request. */
     struct bytes replayed;
-    /* The request must wait for a migration or for ids, and can safely run again. When state.ownership.generation
+    /* The request must wait for a migration or the disk, and can safely run again. When state.ownership.generation
      * changes, the caller executes it again before any newer request, and then calls store_finish_unparking. A caller
      * that cannot park requests sends the reply, which is KV_BUSY. */
     bool parks;

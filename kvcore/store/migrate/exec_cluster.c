@@ -20,7 +20,7 @@ int exec_apply_ownership(struct exec *exec, int rc, struct buf *record)
 void store_wake_parked(struct store *store)
 {
     store->state.ownership.generation++;
-    store->id_wait = 0;
+    store->disk_wait = 0;
     if (store->deferred.on_ready)
         store->deferred.on_ready(&store->deferred);
 }

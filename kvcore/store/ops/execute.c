@@ -404,27 +404,27 @@ static void run_handler(struct exec *exec, enum durability level)
     exec->outcome->commit_wait = commit_wait_of(exec, level);
 }
 
-/* Makes a request wait instead of failing while the storage reserves more ids. Yielding is preferred, because it also
+/* Makes a request wait instead of failing while the storage cannot admit it yet. Yielding is preferred, because it also
  * holds back the session's later requests. */
-static void wait_for_ids(struct store *store, struct session *session, const struct kv_request *request,
-                         struct store_outcome *outcome)
+static void wait_for_disk(struct store *store, struct session *session, const struct kv_request *request,
+                          struct store_outcome *outcome)
 {
-    store->awaits_ids = false;
+    store->awaits_disk = false;
     outcome->yields = session->may_yield;
     outcome->parks = !session->may_yield && !store->runtime.is_parking_full;
-    store->id_wait = store->state.ownership.generation + 1;
+    store->disk_wait = store->state.ownership.generation + 1;
     if (outcome->parks)
-        session->id_wait = store->id_wait;
+        session->disk_wait = store->disk_wait;
     if (outcome->yields)
         uncount_request(store, request);
 }
 
-/* Returns whether the request would overtake an earlier one of its session that is parked for ids. */
-static bool is_behind_id_wait(const struct store *store, const struct session *session,
-                              const struct kv_request *request)
+/* Returns whether the request would overtake an earlier one of its session that is parked for the disk. */
+static bool is_behind_disk_wait(const struct store *store, const struct session *session,
+                                const struct kv_request *request)
 {
-    return store->id_wait && session->id_wait == store->state.ownership.generation + 1 && request->op != KV_OP_HELLO &&
-           !store_is_status_request(request);
+    return store->disk_wait && session->disk_wait == store->state.ownership.generation + 1 &&
+           request->op != KV_OP_HELLO && !store_is_status_request(request);
 }
 
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
@@ -442,9 +442,9 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews the reservation */
     if (check_request(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
         return outcome;
-    if (is_behind_id_wait(store, session, request)) {
+    if (is_behind_disk_wait(store, session, request)) {
         kv_reply_fail(reply, KV_BUSY, "%s: an earlier write is waiting for the disk; try again", info->name);
-        wait_for_ids(store, session, request, &outcome);
+        wait_for_disk(store, session, request, &outcome);
         return outcome;
     }
     if (store->coherence && coherence_begin(store->coherence, &session->lease_client) < 0) {
@@ -481,10 +481,10 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         store->request_value = (struct bytes){0};
         if (exec.has_effects)
             eviction_prepare(store);
-        store->awaits_ids &= !exec.changed; /* it must not run twice */
+        store->awaits_disk &= !exec.changed; /* it must not run twice */
     }
-    if (store->awaits_ids)
-        wait_for_ids(store, session, request, &outcome);
+    if (store->awaits_disk)
+        wait_for_disk(store, session, request, &outcome);
     if (session->has_pending_recalls && !outcome.yields)
         coherence_await_visible(store->coherence);
     if (store->coherence)

@@ -525,8 +525,8 @@ int exec_admit_queued_record(struct store *store, struct session *session, const
 {
     struct exec exec = exec_begin(store, session, request, reply);
     int rc = admit_record(&(struct redis_call){.exec = &exec}, may_grow(request->command->info), 0);
-    bool is_delayed = store->awaits_ids || rc == KV_BUSY; /* EXEC would wait */
-    store->awaits_ids = false;
+    bool is_delayed = store->awaits_disk || rc == KV_BUSY; /* EXEC would wait */
+    store->awaits_disk = false;
     if (!is_delayed)
         return rc;
     reply->error = 0;

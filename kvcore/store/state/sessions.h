@@ -90,7 +90,7 @@ struct session {
     struct deferred_list deferred;       /* the session's requests with a deferred reply */
     struct resumable_session *resumable; /* NULL if the session ends with its connection */
     uint64_t message;                    /* request number of the current request; 0 if it has none */
-    uint64_t id_wait;                    /* store.id_wait when a request was last parked for ids */
+    uint64_t disk_wait;                  /* store.disk_wait when a request was last parked for the disk */
     bool may_yield;                      /* the current request may end with store_outcome.yields */
     bool lacks_read_budget; /* with may_yield: the current request yields instead of sending a large reply */
     /* an earlier slice of the current request caused recalls, for which the reply must wait */
