@@ -10,6 +10,7 @@
 #include "kvcore/rpc/fields.h"
 #include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/lifecycle.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/topology/readiness.h"
 
 #include <signal.h>
@@ -188,6 +189,13 @@ static int make_store(struct engine *engine, const struct engine_options *option
 
 static struct engine *engine_of(struct store_storage *backing) { return container_of(backing, struct engine, backing); }
 
+/* Makes the current request wait until store_wake_parked. The client sees `reason` only if the request cannot wait. */
+static int delay_write(struct engine *engine, const char *reason, struct kv_reply *reply)
+{
+    engine->store.awaits_disk = true;
+    return kv_reply_fail(reply, KV_BUSY, "%s; try again", reason);
+}
+
 /* The records that the store writes on its own have no reply, and issue no ids. */
 static int admit_ids(struct engine *engine, const struct storage_need *need, struct kv_reply *reply)
 {
@@ -197,8 +205,7 @@ static int admit_ids(struct engine *engine, const struct storage_need *need, str
     if (rc != -EINPROGRESS)
         return kv_reply_fail(reply, rc, "the store cannot write %s in its data directory to reserve more ids: %s",
                              NODECONF_NAME, error_text(rc));
-    engine->store.awaits_disk = true;
-    return kv_reply_fail(reply, KV_BUSY, "the store is waiting for its disk to reserve more ids; try again");
+    return delay_write(engine, "the store is waiting for its disk to reserve more ids", reply);
 }
 
 static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
@@ -212,7 +219,16 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     if (rc == 0 && engine->has_writer)
         record_builder_reserve(&engine->writer.builder, need->record_bytes);
     engine->disk_rejections += disk_is_full_error(rc) || rc == -EIO;
+    if (disk_is_full_error(rc) && reply && engine->admission.expects_switchover)
+        return delay_write(engine, "the primary's disk is full, and a replica is about to take over", reply);
     return rc;
+}
+
+void engine_set_admission(struct engine *engine, struct engine_admission admission)
+{
+    engine->admission = admission;
+    if (engine->store.disk_wait)
+        store_wake_parked(&engine->store);
 }
 
 static uint64_t request_snapshot(struct store_storage *backing)

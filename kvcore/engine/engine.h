@@ -73,6 +73,11 @@ struct engine_loading {
     int rc;
 };
 
+/* What a shard requires of its primary's writes. Zeroed on any other node. */
+struct engine_admission {
+    bool expects_switchover; /* on a full disk, a write waits instead of failing */
+};
+
 struct engine {
     uv_loop_t *loop;
     struct store store;
@@ -81,6 +86,7 @@ struct engine {
     uint64_t history_bytes;
     uint64_t disk_rejections; /* writes rejected because the disk is full or has failed */
     struct disk *disk;        /* NULL if nothing is written to disk */
+    struct engine_admission admission;
     bool borrows_disk, rejects_cluster_copy;
     bool defers_orphans;      /* loading releases no unlinked inode before the loop runs */
     struct aof_writer writer; /* valid if has_writer */
@@ -132,6 +138,9 @@ bool engine_is_copied(const struct engine *engine);
 bool engine_is_complete(const struct engine *engine);
 
 enum disk_health engine_disk_health(const struct engine *engine);
+
+/* Sets the rules for writes, and retries the writes that are waiting. A shard member must call this periodically. */
+void engine_set_admission(struct engine *engine, struct engine_admission admission);
 
 /* Puts the live settings of `config` into effect. */
 void engine_configure(struct engine *engine, const struct store_config *config);

@@ -244,6 +244,13 @@ static bool is_log_failing(struct replication *replication)
     return has_rejected || (writer && aof_writer_error(writer) < 0);
 }
 
+static void update_admission(struct replication *replication)
+{
+    const struct member *member = &replication->member;
+    engine_set_admission(replication->engine,
+                         (struct engine_admission){.expects_switchover = member_expects_switchover(member)});
+}
+
 /* Such a copy must not keep running, because its slot map would lead clients to the original cluster. */
 static bool is_misplaced_cluster_copy(const struct replication *replication)
 {
@@ -284,6 +291,7 @@ static void on_tick(uv_timer_t *timer)
     replication_identify_expire(replication, clock_now_ms());
     replication_advance_leave(replication);
     replication_retry_deferred(replication);
+    update_admission(replication);
     if (replication->leave)
         return;
     replication_start_save(replication);

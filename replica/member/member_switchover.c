@@ -178,25 +178,43 @@ bool switchover_to_better_link(struct member *member)
            member_switch_over(member, target, member->now_ms);
 }
 
+/* Returns whether this primary would switch over now if its disk kept rejecting writes. */
+static bool can_leave_disk(const struct member *member)
+{
+    const struct member_switchover *switchover = &member->switchover;
+    enum disk_health health = member_disk_health(member);
+    bool is_healthy = health == DISK_HEALTHY;
+    int64_t period_ms = is_healthy ? LOG_SWITCHOVER_PERIOD_MS : 2 * SWITCHOVER_TIMEOUT_MS;
+    if (!member_is_primary(member) || !member_is_monitored(member))
+        return false;
+    if (health == DISK_HUNG && member_count_in_sync(member) <= member->options.min_in_sync)
+        return false; /* this node could not promise the next epoch, so the new primary would reject all writes */
+    if (switchover->log_switchover_ms && member->now_ms - switchover->log_switchover_ms < period_ms)
+        return false;
+    if (member_is_register_unreachable(member) || member_is_promoting(member))
+        return false;
+    return choose_target(member, 0, is_healthy ? DISK_HEALTHY : health - 1, false);
+}
+
+bool member_expects_switchover(const struct member *member)
+{
+    return member->switchover.target || can_leave_disk(member);
+}
+
 /* A primary whose disk is full, failing or hung still serves reads, so the sentinels would never replace it. */
 void switchover_check_disk(struct member *member, bool log_fails)
 {
     struct member_switchover *switchover = &member->switchover;
     enum disk_health health = member_disk_health(member);
     bool is_healthy = health == DISK_HEALTHY;
-    int64_t now_ms = member->now_ms, period_ms = is_healthy ? LOG_SWITCHOVER_PERIOD_MS : 2 * SWITCHOVER_TIMEOUT_MS;
+    int64_t now_ms = member->now_ms;
     if ((!log_fails && is_healthy) || !member_is_primary(member) || !member_is_monitored(member))
         return;
-    if (health == DISK_HUNG && member_count_in_sync(member) <= member->options.min_in_sync)
-        return; /* this node could not promise the next epoch, so the new primary would reject all writes */
     if (!switchover->log_failed_ms || now_ms - switchover->log_failed_ms > LOG_SWITCHOVER_PERIOD_MS)
         switchover->log_failed_ms = now_ms;
-    if ((is_healthy && now_ms - switchover->log_failed_ms < DISK_ERROR_MS) ||
-        (switchover->log_switchover_ms && now_ms - switchover->log_switchover_ms < period_ms) ||
-        member_is_register_unreachable(member) || member_is_promoting(member))
-        return;
-    uint64_t target = choose_target(member, 0, is_healthy ? DISK_HEALTHY : health - 1, false);
-    if (!target || !member_switch_over(member, target, now_ms))
+    if (is_healthy && now_ms - switchover->log_failed_ms < DISK_ERROR_MS)
+        return; /* a snapshot may free space, or the replicas may report that their disks are full too */
+    if (!can_leave_disk(member) || !member_switch_over(member, 0, now_ms))
         return;
     switchover->log_switchover_ms = now_ms;
     member_log(member, LOG_LEVEL_WARNING, "this primary's disk is %s: switching over to a replica",

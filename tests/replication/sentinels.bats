@@ -302,14 +302,13 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
-@test "a primary with a full disk switches over" {
+@test "a primary with a full disk switches over, and no write fails" {
     mkdir "$T/a"
     mount -t tmpfs -o size=16m tmpfs "$T/a" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
     start_monitored_shard
     cat /dev/zero >"$T/a/ballast" 2>/dev/null || true
     head -c 8000000 /dev/zero >"$T/value"
-    sets() { store set key <"$T/value"; }
-    wait_until sets
+    store set key <"$T/value"
     wait_until sentinel_reports s1 events "hand-over.*switchover from $(address_of a)"
     cmp "$T/value" <(store get key)
 }

@@ -289,6 +289,24 @@ static void rejected_writes_cause_a_switchover_after_a_second_and_once_a_minute(
     ADVANCE_UNTIL(f.is_paused);
 }
 
+static void writes_wait_only_for_a_switchover_that_can_happen(void **state)
+{
+    (void)state;
+    start(A, false);
+    assert_false(member_expects_switchover(&f.member));
+    start(A, true);
+    f.replicas[B].ack.disk_health = f.replicas[C].ack.disk_health = DISK_FULL;
+    assert_false(member_expects_switchover(&f.member));
+    f.replicas[B].ack.disk_health = DISK_HEALTHY;
+    f.log_fails = f.replicas[B].is_unconfirmed = true;
+    for (int ticks = 0; f.result == PENDING; tick()) {
+        assert_true(member_expects_switchover(&f.member));
+        assert_true(ticks++ < 1000);
+    }
+    assert_result(-EBUSY, "does not reply");
+    assert_false(member_expects_switchover(&f.member));
+}
+
 /* --- promotion --- */
 
 /* Runs `kv promote` at A, until C has been asked for its promise. */
@@ -721,6 +739,7 @@ int main(void)
         cmocka_unit_test(a_stall_does_not_make_the_primary_yield),
         cmocka_unit_test(an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue),
         cmocka_unit_test(rejected_writes_cause_a_switchover_after_a_second_and_once_a_minute),
+        cmocka_unit_test(writes_wait_only_for_a_switchover_that_can_happen),
         cmocka_unit_test(a_promotion_needs_the_promise_of_every_member_that_replies),
         cmocka_unit_test(a_promotion_fails_if_a_member_gets_writes_before_it_promises),
         cmocka_unit_test(a_promotion_fails_if_the_primary_renews_its_lease),
