@@ -86,6 +86,13 @@ void snapshots_reserve_space(struct snapshots *snapshots)
 
 /* --- throttling --- */
 
+/* Reports progress, because the waits of several writes must not add up to a failover. */
+static void sleep_one_ms(void)
+{
+    liveness_report(LIVENESS_STEP_BYTES);
+    uv_sleep(1);
+}
+
 static bool exceeds_all_allowances(const struct store *store)
 {
     return store->state.tree->mem.used > allowance_tree_peak_bytes(store->options.memory_bytes_max, store_limit(store));
@@ -118,8 +125,7 @@ static void wait_for_writer(struct snapshots *snapshots, int timeout_ms)
             break;
         }
         snapshots_step(snapshots);
-        liveness_report(LIVENESS_STEP_BYTES); /* the waits of several writes must not add up to a failover */
-        uv_sleep(1);
+        sleep_one_ms();
     }
     snapshots->admitted_overhead_bytes = snapshot_overhead_bytes(snapshots->current);
 }
@@ -131,7 +137,7 @@ static bool stall(struct snapshots *snapshots)
     if (snapshots->stalled_ms >= SNAPSHOTS_TOTAL_STALL_MS)
         return false;
     snapshots->stalled_ms++;
-    uv_sleep(1);
+    sleep_one_ms();
     return true;
 }
 
