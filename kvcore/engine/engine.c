@@ -221,6 +221,10 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     engine->disk_rejections += disk_is_full_error(rc) || rc == -EIO;
     if (disk_is_full_error(rc) && reply && engine->admission.expects_switchover)
         return delay_write(engine, "the primary's disk is full, and a replica is about to take over", reply);
+    if (rc == 0 && reply && !need->shrinks && engine->admission.needs_full_replica)
+        return kv_reply_fail(reply, -ENOSPC,
+                             "no disk space on a replica that min-in-sync requires (see `kv replicas`); free some "
+                             "space there, or delete keys, which still works");
     return rc;
 }
 

@@ -247,8 +247,11 @@ static bool is_log_failing(struct replication *replication)
 static void update_admission(struct replication *replication)
 {
     const struct member *member = &replication->member;
-    engine_set_admission(replication->engine,
-                         (struct engine_admission){.expects_switchover = member_expects_switchover(member)});
+    const struct engine_admission admission = {
+        .expects_switchover = member_expects_switchover(member),
+        .needs_full_replica = member_needs_full_replica(member),
+    };
+    engine_set_admission(replication->engine, admission);
 }
 
 /* Such a copy must not keep running, because its slot map would lead clients to the original cluster. */

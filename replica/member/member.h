@@ -399,6 +399,9 @@ bool member_is_serving(const struct member *member, int64_t now_ms);
 /* Returns whether this node is a serving primary or is connected to a primary. */
 bool member_has_primary(const struct member *member, int64_t now_ms);
 enum disk_health member_disk_health(const struct member *member);
+/* Returns whether min_in_sync requires a replica whose disk is full. The primary must then reject writes as if its own
+ * disk were full: once that replica's log can take no more, nothing commits, and reads and deletes would wait too. */
+bool member_needs_full_replica(const struct member *member);
 /* Returns whether a write that finds the disk full should wait for a switchover instead of failing. If such a write is
  * reported to each member_tick, the switchover begins after DISK_ERROR_MS. Returns false once it has failed. */
 bool member_expects_switchover(const struct member *member);

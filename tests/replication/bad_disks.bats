@@ -138,6 +138,25 @@ fill_disk_of_b() {
     wait_until in_sync c b
 }
 
+@test "writes fail, and reads and deletes continue, if min-in-sync requires a replica whose disk is full" {
+    mkdir "$T/b"
+    mount -t tmpfs -o size=64m tmpfs "$T/b" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
+    start_node a --min-in-sync 2
+    start_node b --replica-of "$(address_of a)" --min-in-sync 2
+    wait_until in_sync a b
+    head -c 12000000 /dev/urandom | on a --timeout 60s set large
+    wait_until on a set key 1
+    rejects_writes() {
+        cat /dev/zero >>"$T/b/ballast" 2>/dev/null || true
+        on a set other 1 2>&1 | grep 'no disk space on a replica'
+    }
+    wait_until rejects_writes
+    is 1 on a get key
+    is 1 on a del key
+    rm "$T/b/ballast"
+    wait_until on a set key 2
+}
+
 @test "a primary with a hung disk keeps serving if min-in-sync requires it" {
     with_disk a start_node a --min-in-sync 2
     start_node b --replica-of "$(address_of a)" --min-in-sync 2

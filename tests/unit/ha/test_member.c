@@ -307,6 +307,20 @@ static void writes_wait_only_for_a_switchover_that_can_happen(void **state)
     assert_false(member_expects_switchover(&f.member));
 }
 
+static void a_full_replica_stops_writes_only_if_min_in_sync_needs_it(void **state)
+{
+    (void)state;
+    start(A, true);
+    f.replicas[B].ack.disk_health = DISK_FULL;
+    assert_false(member_needs_full_replica(&f.member));
+    f.replicas[C].ack.disk_health = DISK_FULL;
+    assert_true(member_needs_full_replica(&f.member));
+    ADVANCE_UNTIL(shard_config_count_in_sync(&f.member.shard.config) == 2);
+    assert_true(member_needs_full_replica(&f.member));
+    member_set_min_in_sync(&f.member, 1);
+    assert_false(member_needs_full_replica(&f.member));
+}
+
 /* --- promotion --- */
 
 /* Runs `kv promote` at A, until C has been asked for its promise. */
@@ -740,6 +754,7 @@ int main(void)
         cmocka_unit_test(an_unconfirmed_primary_keeps_a_candidate_until_a_failover_is_overdue),
         cmocka_unit_test(rejected_writes_cause_a_switchover_after_a_second_and_once_a_minute),
         cmocka_unit_test(writes_wait_only_for_a_switchover_that_can_happen),
+        cmocka_unit_test(a_full_replica_stops_writes_only_if_min_in_sync_needs_it),
         cmocka_unit_test(a_promotion_needs_the_promise_of_every_member_that_replies),
         cmocka_unit_test(a_promotion_fails_if_a_member_gets_writes_before_it_promises),
         cmocka_unit_test(a_promotion_fails_if_the_primary_renews_its_lease),
