@@ -1,5 +1,5 @@
 /* Remembers the nodes that a client has learned and that its address does not list, so that a later client still finds
- * the store after the listed hosts have been replaced. link_machine.h decides when those nodes are used.
+ * the store after the listed hosts have been replaced. link/cached_nodes.c decides when those nodes are used.
  *
  * Each address has one file, named by a hash of its scheme, its hosts in any order, and the machine id. The machine id
  * matters for a shared home directory, because a name such as localhost differs between hosts. The file has one line:

@@ -211,6 +211,25 @@ raw_client.RawClient(sys.argv[1]).expect_error("ETIMEDOUT", "", "lock", "key")' 
     wait_until is_rejected
 }
 
+@test "no client uses the cached store while a given node rejects the login" {
+    echo secret >"$T/password"
+    echo other >"$T/other-password"
+    export KV_PASSWORD=secret
+    start_pair --password-file "$T/password"
+    cache_node b key
+    retire_a
+    rm -r "$T/a"
+    start_node a --password-file "$T/other-password"
+    # A client uses b if a is paused, so these requests only read.
+    wait_until exits 4 password kv get key
+    is_proxy_rejected() { restart_proxy --timeout 1s && fails on p get key && grep password "$T/p.log"; }
+    wait_until is_proxy_rejected
+    needs_mount
+    mkdir "$T/mnt"
+    is_mount_rejected() { unmount_store && exits 1 'give the password' kvfs "$KV_STORE" "$T/mnt" 3>&-; }
+    wait_until is_mount_rejected
+}
+
 @test "a proxy warns, and works, if it cannot use the directory" {
     start_pair
     touch "$T/file"

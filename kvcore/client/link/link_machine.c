@@ -6,8 +6,6 @@
 #include <stdio.h>
 #include <xxhash.h>
 
-enum { CACHED_DELAY_MS = 500 };
-
 static const char replaced_text[] = "unresponsive, and another node is the primary now";
 static const char new_path_text[] = "only a new connection gets replies; this host's address or route may have changed";
 
@@ -41,16 +39,6 @@ void link_machine_inherit(struct link_machine *machine, const struct link_machin
     }
     nodes_copy_members(&machine->nodes, &from->nodes);
     machine->in_shard |= machine->nodes.count > 1;
-}
-
-void link_machine_add_cached(struct link_machine *machine, uint64_t cluster, uint64_t shard, struct bytes nodes,
-                             int64_t now_ms)
-{
-    if (machine->server.shard || machine->server.cluster || !nodes.len || (!cluster && !shard))
-        return;
-    machine->cached_cluster = cluster;
-    machine->cached_shard = cluster ? 0 : shard;
-    nodes_add_cached(&machine->nodes, nodes, now_ms + CACHED_DELAY_MS);
 }
 
 /* --- the list of nodes --- */
@@ -242,22 +230,12 @@ static void report_failure(struct link_machine *machine)
     for (struct client_node *node = TAILQ_FIRST(&machine->nodes.list), *next; node; node = next) {
         next = TAILQ_NEXT(node, list);
         node->failed = false;
-        if (node->origin == NODE_REDIRECT && node->is_cached)
-            node->origin = NODE_CACHED;
-        else if (node->origin == NODE_REDIRECT && node->dial == DIAL_IDLE)
+        if (node->origin == NODE_REDIRECT && node->dial == DIAL_IDLE)
             attempts_remove_node(machine, node);
     }
     machine->actions->report = LINK_REPORT_FAILED;
     machine->actions->code = failure.code;
     machine->actions->rejected = failure.rejected;
-}
-
-static void start_cached_nodes(struct link_machine *machine)
-{
-    struct client_node *node;
-    TAILQ_FOREACH(node, &machine->nodes.list, list)
-        if (node->origin == NODE_CACHED && node->dial == DIAL_IDLE && !node->failed && !node->code)
-            node->due_ms = machine->now_ms;
 }
 
 /* Makes the transitions that depend on all attempts. A report defers them to LINK_CONTINUE, because the owner must drop
@@ -277,7 +255,7 @@ static void advance(struct link_machine *machine)
     else if (machine->state == LINK_DIALING && nodes_all_failed(&machine->nodes, NODE_CACHED))
         report_failure(machine);
     else if (machine->state == LINK_DIALING && nodes_all_failed(&machine->nodes, NODE_REDIRECT))
-        start_cached_nodes(machine);
+        cached_nodes_start(machine);
 }
 
 /* --- replies to hello --- */
@@ -332,7 +310,7 @@ static void query_store(struct link_machine *machine, struct link_socket *sock, 
 static void handle_store_reply(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
 {
     bool has_id = machine->cached_cluster ? reply->identity.cluster : reply->identity.shard;
-    const char *reason = has_id ? link_select_cached_rejection(machine, sock->node, &reply->identity) : NULL;
+    const char *reason = has_id ? cached_nodes_rejection(machine, sock->node, &reply->identity) : NULL;
     store_vote_record(&machine->nodes, sock->node, &reply->identity, reply->members);
     if (reason) {
         sock->node->state = NODE_UNKNOWN;
@@ -404,6 +382,7 @@ static void handle_poll_reply(struct link_machine *machine, const struct hello_r
 
 static void handle_hello_reply(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
 {
+    const struct client_node *node = sock->node;
     if (sock->state == SOCKET_UP) {
         handle_poll_reply(machine, reply);
     } else if (sock->state == SOCKET_IDLE) {
@@ -415,6 +394,8 @@ static void handle_hello_reply(struct link_machine *machine, struct link_socket 
     } else {
         handle_node(machine, sock, *reply);
     }
+    if (machine->actions->hello != sock) /* otherwise the reply to that hello names the node's store */
+        cached_nodes_handle_reply(machine, node);
 }
 
 /* --- the step --- */
@@ -422,6 +403,8 @@ static void handle_hello_reply(struct link_machine *machine, struct link_socket 
 static void handle_socket_failure(struct link_machine *machine, const struct link_event *event)
 {
     struct link_socket *sock = event->socket;
+    if (event->rejected && event->cause != ERROR_CAUSE_SERVER_CERT_NAME)
+        cached_nodes_handle_reply(machine, sock->node);
     if (sock->state == SOCKET_UP) {
         reconnect(machine, event->code, event->reason);
     } else if (sock->state == SOCKET_IDLE) {
@@ -464,6 +447,8 @@ static bool handle_event(struct link_machine *machine, const struct link_event *
             reconnect(machine, -ETIMEDOUT, event->reason);
         return true;
     case LINK_NODE_FAILED:
+        if (event->rejected)
+            cached_nodes_handle_reply(machine, event->node);
         nodes_record_error(event->node, event->code, event->rejected, event->reason);
         attempts_cancel(machine, event->node, event->code);
         attempts_schedule_retry(machine, event->node);
@@ -484,6 +469,7 @@ static bool handle_event(struct link_machine *machine, const struct link_event *
         break;
     case LINK_CONNECTED:
         send_first_hello(machine, event->socket);
+        cached_nodes_await_login(machine, event->socket->node);
         break;
     case LINK_MEMBERS_LISTED:
         add_members(machine, event->addresses);

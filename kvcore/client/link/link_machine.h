@@ -27,9 +27,7 @@
  * selected only after the other nodes have failed or have had a moment to reply. A new client has no shard yet, and
  * derives it from the given nodes (store_vote.h).
  *
- * Cached nodes: a new client tries the nodes that an earlier client has learned once the given nodes have failed or
- * have had CACHED_DELAY_MS to reply. Their addresses may have been reused, so such a node, and any node to which it
- * redirects, must report the cached store's id. It has no vote, so a given node of another store overrules it.
+ * Cached nodes: a new client may also try the nodes that an earlier client has learned (cached_nodes.c).
  *
  * Tunnels: the given nodes may be proxies that tunnel the connection to one shard's primary. The addresses that this
  * primary reports are then ignored, because they may be unreachable. If the connection is unresponsive, the client
@@ -101,7 +99,7 @@ enum link_event_kind {
     LINK_DIALED,         /* node: the attempt gets no further sockets */
     LINK_RECHECKED,      /* node, reason: an attempt at the current node has ended; a reason breaks the connection */
     LINK_NODE_FAILED,    /* node, code, rejected, reason: the whole attempt has failed */
-    LINK_SOCKET_FAILED,  /* socket, code, rejected, reason, is_probing */
+    LINK_SOCKET_FAILED,  /* socket, code, cause, rejected, reason, is_probing */
     LINK_HELLO_REPLY,    /* socket, reply */
     LINK_REDIRECTED,     /* addresses: a request has failed with MOVED, which may name the new primary */
     LINK_MEMBERS_LISTED, /* addresses: another source, such as the slot map, has reported the shard's members */
@@ -120,6 +118,7 @@ struct link_event {
     struct bytes addresses; /* space-separated HOST:PORT */
     const char *reason;
     int code;
+    enum error_cause cause;
     bool rejected;   /* the error is probably permanent */
     bool is_probing; /* a protocol probe continues the attempt, and ends it with LINK_DIALED or LINK_NODE_FAILED */
     bool is_redial;  /* the socket is the result of actions.redial */

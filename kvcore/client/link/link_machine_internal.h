@@ -27,13 +27,22 @@ static inline int64_t link_redial_due_ms(const struct link_socket *sock)
     return sock->state == SOCKET_CONNECTING && sock->redial_ms ? sock->redial_ms : INT64_MAX;
 }
 
+/* --- cached_nodes.c --- */
+
+/* Call this when a socket has connected. */
+void cached_nodes_await_login(struct link_machine *machine, const struct client_node *node);
+/* Call this when a node has replied in any way, after its vote has been recorded. */
+void cached_nodes_handle_reply(struct link_machine *machine, const struct client_node *node);
+/* Ends the wait of the cached nodes, because all other nodes have failed. */
+void cached_nodes_start(struct link_machine *machine);
+/* Returns why a NODE_CACHED with this identity does not belong to the cached store, or NULL. */
+const char *cached_nodes_rejection(const struct link_machine *machine, const struct client_node *node,
+                                   const struct identity *identity);
+
 /* --- link_select.c --- */
 
 /* Returns whether the given nodes decide which store the client uses (store_vote.h). */
 bool link_select_uses_votes(const struct link_machine *machine);
-/* Returns why a NODE_CACHED with this identity does not belong to the cached store, or NULL. */
-const char *link_select_cached_rejection(const struct link_machine *machine, const struct client_node *node,
-                                         const struct identity *identity);
 /* Returns why the socket's node does not belong to the client's store, or NULL. */
 const char *link_select_rejection(const struct link_machine *machine, const struct link_socket *sock);
 /* Fails the unacceptable candidates. Returns the candidate to select now, or NULL. */

@@ -3,14 +3,10 @@
 #include "kvcore/client/link/link_machine_internal.h"
 #include "kvcore/client/link/store_vote.h"
 
-#include <sys/param.h>
-
 enum {
     PREFERENCE_WAIT_MS = 100, /* how long to wait for a node with the preferred role */
     FALLBACK_MS = 250,        /* how long to wait for a shard member before accepting a standalone node */
 };
-
-static const char deferred_text[] = "a cached address, which is not used while a listed node is loading or replying";
 
 static enum identity_result check_identity(const struct link_machine *machine, const struct link_socket *sock)
 {
@@ -28,38 +24,11 @@ bool link_select_uses_votes(const struct link_machine *machine)
            !machine->options.tunnel && machine->options.mode != CONNECT_ANY_NODE;
 }
 
-const char *link_select_cached_rejection(const struct link_machine *machine, const struct client_node *node,
-                                         const struct identity *identity)
-{
-    bool is_cached_store = machine->cached_cluster ? identity->cluster == machine->cached_cluster
-                                                   : identity->shard == machine->cached_shard;
-    return node->origin != NODE_CACHED || is_cached_store ? NULL : "a cached address that belongs to another store now";
-}
-
-/* Returns the time until which cached nodes wait for a given node that is running, but has not reported its store yet.
- * An unresponsive node gets the first half of its first attempt, so that a cached node can connect in the second. */
-static int64_t cached_wait_until_ms(const struct link_machine *machine)
-{
-    int64_t until_ms = 0;
-    const struct client_node *node;
-    const struct link_socket *sock;
-    TAILQ_FOREACH(node, &machine->nodes.list, list)
-        if (node->given_bit && node->code == KV_LOADING)
-            return INT64_MAX;
-    TAILQ_FOREACH(sock, &machine->sockets, list)
-        if (sock->node->given_bit && !sock->node->code &&
-            (sock->state == SOCKET_HELLO_SENT || sock->state == SOCKET_IDENTIFYING))
-            until_ms = MAX(until_ms, sock->node->due_ms - CLIENT_CONNECT_MS / 2);
-    return until_ms;
-}
-
 const char *link_select_rejection(const struct link_machine *machine, const struct link_socket *sock)
 {
-    const char *reason = link_select_cached_rejection(machine, sock->node, &sock->reply.identity);
+    const char *reason = cached_nodes_rejection(machine, sock->node, &sock->reply.identity);
     if (reason)
         return reason;
-    if (sock->node->origin == NODE_CACHED && machine->now_ms < cached_wait_until_ms(machine))
-        return deferred_text;
     reason = identity_check_error(check_identity(machine, sock));
     if (!reason && link_select_uses_votes(machine) && !store_vote_allows(&machine->nodes, &sock->reply.identity))
         reason = "belongs to another store than the other nodes; its address may have been reused";
@@ -99,14 +68,6 @@ static bool can_replace(const struct link_machine *machine, const struct link_so
            stall_allows_reconnect(&machine->stall, &machine->event->in_flight, machine->now_ms);
 }
 
-static void defer_cached_node(struct link_machine *machine, struct link_socket *sock)
-{
-    struct client_node *node = sock->node;
-    attempts_fail(machine, sock, KV_MOVED, false, deferred_text);
-    if (node->dial == DIAL_IDLE) /* the backoff must not prolong the wait */
-        node->due_ms = MIN(node->due_ms, cached_wait_until_ms(machine));
-}
-
 /* Fails the candidates of another store (which later replies may reveal), and those that can_replace rejects. */
 static void reject_candidates(struct link_machine *machine)
 {
@@ -115,9 +76,7 @@ static void reject_candidates(struct link_machine *machine)
         if (sock->state != SOCKET_CANDIDATE)
             continue;
         const char *reason = link_select_rejection(machine, sock);
-        if (reason == deferred_text)
-            defer_cached_node(machine, sock);
-        else if (reason)
+        if (reason)
             attempts_fail(machine, sock, -EXDEV, false, reason);
         else if (link_machine_is_up(machine) && !can_replace(machine, sock))
             attempts_fail(machine, sock, KV_MOVED, false, "not a newer primary");

@@ -6,7 +6,7 @@
  *    NODE_GIVEN      in the user's address (which may list sentinels): permanently
  *    NODE_MEMBER     reported as a shard member: until a primary no longer lists it
  *    NODE_REDIRECT   the target of a redirect, which may be stale: for one round of attempts
- *    NODE_CACHED     learned by an earlier client (address_cache.h): until a primary has reported the members
+ *    NODE_CACHED     learned by an earlier client (cached_nodes.c): at most until a primary has reported the members
  */
 #ifndef KV_CLIENT_LINK_NODES_H
 #define KV_CLIENT_LINK_NODES_H
@@ -53,7 +53,6 @@ struct client_node {
     enum node_origin origin;
     struct address_node at; /* TCP address; an empty host means the Unix socket */
     bool is_sentinel;       /* the node only redirects to the primary */
-    bool is_cached;         /* the node returns to NODE_CACHED when a redirect to it has failed */
     bool is_member;         /* a shard has listed this address, so it is not that of a load balancer */
     bool is_whole_shard;    /* the slot map lists this node as the only member of the shard */
     uint64_t primary_hash;  /* for a sentinel: hash of the primary's address in its last reply */

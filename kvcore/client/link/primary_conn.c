@@ -182,6 +182,7 @@ static void report_close(struct node_socket *sock, int error)
                                .code = is_garbage                  ? -EPROTO
                                        : error == KV_TLS && !is_up ? KV_TLS
                                                                    : -ECONNRESET,
+                               .cause = conn_error_cause(&sock->conn, error),
                                .rejected = is_garbage || error == KV_TLS,
                                .reason = "the server closed the connection"};
     if (is_garbage)

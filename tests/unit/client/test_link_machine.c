@@ -1,6 +1,7 @@
 /* Tests the transitions of a client's connection, without sockets or a clock. */
 #include "kvcore/client/link/link_machine.h"
 
+#include "kvcore/auth/throttle.h"
 #include "kvcore/base/error.h"
 
 #include <setjmp.h>
@@ -313,24 +314,41 @@ static void a_cached_node_is_used_once_the_given_nodes_have_failed(void **state)
     assert_ptr_equal(machine.current, socket_to[2]);
 }
 
+static bool has_cached_node(void)
+{
+    const struct client_node *node;
+    TAILQ_FOREACH(node, &machine.nodes.list, list)
+        if (node->origin == NODE_CACHED)
+            return true;
+    return false;
+}
+
 static void a_cached_node_waits_for_the_first_reply_of_a_given_node(void **state)
 {
     int64_t start_ms = now_ms;
     (void)state;
     cache_node_c();
     step((struct link_event){.kind = LINK_CONTINUE});
-    run_timer();
-    assert_in_range(now_ms - start_ms, 100, CLIENT_CONNECT_MS - 1);
-    accept_in_cluster(2, CLUSTER);
-    assert_null(machine.current);
+    assert_in_range(actions.due_ms - start_ms, 1001, CLIENT_CONNECT_MS - 1); /* TCP repeats a lost SYN after 1 s */
+    now_ms += 100;
     refuse(0);
     refuse(1);
-    step((struct link_event){.kind = LINK_CONTINUE});
-    while (!socket_to[2]->node)
-        run_timer();
-    assert_true(now_ms - start_ms < CLIENT_CONNECT_MS / 2);
+    run_timer();
+    assert_int_equal(now_ms - start_ms, 100);
     accept_in_cluster(2, CLUSTER);
     assert_ptr_equal(machine.current, socket_to[2]);
+}
+
+static void a_cached_node_waits_for_a_throttled_login(void **state)
+{
+    struct link_socket *sock = &sockets[socket_count++];
+    (void)state;
+    strcpy(address.login.password, "secret");
+    cache_node_c();
+    *sock = (struct link_socket){0};
+    step((struct link_event){.kind = LINK_CONNECTING, .socket = sock, .node = socket_to[0]->node});
+    step((struct link_event){.kind = LINK_CONNECTED, .socket = sock});
+    assert_in_range(actions.due_ms - now_ms, 2 * THROTTLE_LAST_MS + 1, CLIENT_CONNECT_MS - 1);
 }
 
 static void a_cached_node_is_not_used_while_a_given_node_is_loading(void **state)
@@ -339,10 +357,75 @@ static void a_cached_node_is_not_used_while_a_given_node_is_loading(void **state
     cache_node_c();
     reply_from(0, (struct hello_reply){.error = KV_LOADING});
     refuse(1);
-    run_timer();
-    accept_in_cluster(2, CLUSTER);
+    assert_false(has_cached_node());
     assert_int_equal(actions.report, LINK_REPORT_FAILED);
     assert_int_equal(actions.code, KV_LOADING);
+}
+
+static void a_failed_login_at_a_given_node_ends_the_attempt_at_a_cached_one(void **state)
+{
+    (void)state;
+    cache_node_c();
+    step((struct link_event){.kind = LINK_CONTINUE});
+    run_timer();
+    assert_non_null(socket_to[2]->node);
+    reply_from(0, (struct hello_reply){.error = KV_NOAUTH, .rejected = true});
+    assert_null(socket_to[2]->node);
+    refuse(1);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_int_equal(actions.code, KV_NOAUTH);
+}
+
+static void fail_tls(unsigned node, enum error_cause cause)
+{
+    step((struct link_event){.kind = LINK_SOCKET_FAILED,
+                             .socket = socket_to[node],
+                             .code = KV_TLS,
+                             .cause = cause,
+                             .rejected = true,
+                             .reason = "certificate"});
+}
+
+static void a_given_node_with_another_authority_overrules_a_cached_node(void **state)
+{
+    (void)state;
+    cache_node_c();
+    fail_tls(0, ERROR_CAUSE_SERVER_CERT_OTHER);
+    refuse(1);
+    assert_false(has_cached_node());
+    assert_int_equal(actions.code, KV_TLS);
+}
+
+static void a_certificate_for_another_name_is_no_reply_of_a_given_node(void **state)
+{
+    (void)state;
+    cache_node_c();
+    fail_tls(0, ERROR_CAUSE_SERVER_CERT_NAME);
+    refuse(1);
+    run_timer();
+    accept_in_cluster(2, CLUSTER);
+    assert_ptr_equal(machine.current, socket_to[2]);
+}
+
+static void a_server_of_another_kind_at_a_given_address_overrules_a_cached_node(void **state)
+{
+    (void)state;
+    cache_node_c();
+    step((struct link_event){
+        .kind = LINK_NODE_FAILED, .node = socket_to[0]->node, .code = -EPROTO, .rejected = true, .reason = "a Redis"});
+    assert_false(has_cached_node());
+}
+
+static void a_given_replica_of_the_cached_store_need_not_know_its_primary(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_MOVED});
+    accept_in_cluster(0, CLUSTER); /* the query for its store */
+    refuse(1);
+    run_timer();
+    accept_in_cluster(2, CLUSTER);
+    assert_ptr_equal(machine.current, socket_to[2]);
 }
 
 static void a_cached_node_of_another_shard_is_rejected(void **state)
@@ -400,7 +483,7 @@ static void a_cached_replica_that_lacks_the_slot_map_leads_to_its_primary(void *
     assert_ptr_equal(machine.current, socket_to[3]);
 }
 
-static void a_client_that_prefers_a_replica_returns_to_a_cached_one_after_a_slow_primary(void **state)
+static void a_client_that_prefers_a_replica_tries_a_cached_one_that_the_primary_lists(void **state)
 {
     const struct identity primary = {.in_shard = true, .shard = 7, .cluster = CLUSTER};
     const struct identity replica = {.in_shard = true, .shard = 7, .cluster = CLUSTER, .is_replica = true};
@@ -409,8 +492,6 @@ static void a_client_that_prefers_a_replica_returns_to_a_cached_one_after_a_slow
     machine.options.mode = CONNECT_REPLICA;
     cache_node_c();
     step((struct link_event){.kind = LINK_CONTINUE});
-    run_timer();
-    reply_from(2, (struct hello_reply){.members = members, .identity = replica}); /* deferred */
     refuse(1);
     reply_from(0, (struct hello_reply){.members = members, .identity = primary});
     assert_null(machine.current);
@@ -473,8 +554,7 @@ static void a_given_replica_of_another_store_overrules_a_cached_node(void **stat
     reply_from(0, (struct hello_reply){.error = KV_MOVED});
     accept_in_cluster(0, OTHER_CLUSTER);
     refuse(1);
-    run_timer();
-    accept_in_cluster(2, CLUSTER);
+    assert_false(has_cached_node());
     assert_int_equal(actions.report, LINK_REPORT_FAILED);
 }
 
@@ -508,13 +588,19 @@ int main(void)
         TEST(a_cached_node_is_used_once_the_given_nodes_have_failed),
         TEST(a_cached_node_waits_for_the_first_reply_of_a_given_node),
         TEST(a_cached_node_is_not_used_while_a_given_node_is_loading),
+        TEST(a_cached_node_waits_for_a_throttled_login),
+        TEST(a_failed_login_at_a_given_node_ends_the_attempt_at_a_cached_one),
+        TEST(a_given_node_with_another_authority_overrules_a_cached_node),
+        TEST(a_certificate_for_another_name_is_no_reply_of_a_given_node),
+        TEST(a_server_of_another_kind_at_a_given_address_overrules_a_cached_node),
+        TEST(a_given_replica_of_the_cached_store_need_not_know_its_primary),
         TEST(a_tie_is_reported_although_one_of_the_stores_is_cached),
         TEST(a_cached_node_of_another_shard_is_rejected),
         TEST(a_cached_node_of_another_store_is_rejected),
         TEST(the_redirect_of_a_cached_node_leads_to_no_other_store),
         TEST(the_redirect_of_a_cached_replica_of_another_store_is_ignored),
         TEST(a_cached_replica_that_lacks_the_slot_map_leads_to_its_primary),
-        TEST(a_client_that_prefers_a_replica_returns_to_a_cached_one_after_a_slow_primary),
+        TEST(a_client_that_prefers_a_replica_tries_a_cached_one_that_the_primary_lists),
         TEST(a_failed_login_at_a_cached_node_is_reported),
         TEST(a_tls_error_at_a_cached_node_is_no_rejection),
         TEST(a_cached_node_is_used_before_an_unresponsive_node_times_out),
