@@ -10,34 +10,43 @@
 #include <sys/queue.h>
 
 enum { STACK_BYTES = 1 << 20 }; /* NSS modules need far less than the default of 8 MiB */
+enum {
+    SLOW_LOOKUP_MS = 50,                  /* after this time, a name's last addresses are used */
+    PREFETCH_PERIOD_MS = 30000,           /* minimum time between the last lookup of a name and a prefetch */
+    NAMES_MAX = 4 * RESOLVER_LOOKUPS_MAX, /* beyond this, the least recently used name is forgotten */
+};
 
 struct resolver_request {
     uv_async_t completed;
+    uv_timer_t timer; /* ends the wait for a slow lookup */
+    unsigned open_handles;
     resolver_on_result *on_result;
     void *user;
     int port;
+    bool may_reuse; /* accepts the name's last addresses */
     /* Guarded by table.mutex: */
     LIST_ENTRY(resolver_request) list;
-    bool is_waiting; /* in the list of a lookup */
+    struct lookup *lookup; /* the lookup in whose list the request waits, or NULL */
     struct resolver_result result;
 };
 
-/* A name that is being looked up, or whose result can still be reused. */
+/* A name that is being looked up, or has been. */
 struct lookup {
-    LIST_ENTRY(lookup) list;
+    TAILQ_ENTRY(lookup) list;
     LIST_HEAD(, resolver_request) requests;
     bool in_flight;
-    uint64_t expires_ns;
-    struct resolver_result result;
+    uint64_t start_ns;           /* of the last lookup; 0 if there was none */
+    uint64_t expires_ns;         /* until then, `last` serves every request */
+    struct resolver_result last; /* the last addresses; count is 0 if there are none */
     char host[];
 };
 
 /* Global, because the threads outlive loops and callers, and because kvcored runs a sentinel on a second loop. */
 static struct {
     pthread_mutex_t mutex;
-    LIST_HEAD(, lookup) lookups;
-    unsigned in_flight;
-} table = {.mutex = PTHREAD_MUTEX_INITIALIZER};
+    TAILQ_HEAD(lookup_list, lookup) lookups; /* the most recently used first */
+    unsigned count, in_flight;
+} table = {.mutex = PTHREAD_MUTEX_INITIALIZER, .lookups = TAILQ_HEAD_INITIALIZER(table.lookups)};
 
 /* --- results ------------------------------------------------------------------------------------------------------ */
 
@@ -64,8 +73,8 @@ static const char *describe_error(int code)
     }
 }
 
-/* Blocks, unless `flags` has AI_NUMERICHOST. The addresses have port 0. */
-static void get_addresses(const char *host, int flags, struct resolver_result *result)
+/* Blocks, unless `flags` has AI_NUMERICHOST. The addresses have port 0. Returns the code of getaddrinfo(3). */
+static int get_addresses(const char *host, int flags, struct resolver_result *result)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
     struct addrinfo *found = NULL;
@@ -78,6 +87,7 @@ static void get_addresses(const char *host, int flags, struct resolver_result *r
     result->error = result->count ? NULL : describe_error(code);
     if (found)
         freeaddrinfo(found);
+    return code;
 }
 
 static void set_port(struct resolver_result *result, int port)
@@ -107,9 +117,9 @@ void resolver_resolve_blocking(const char *host, int port, struct resolver_resul
 
 static void stop_waiting(struct resolver_request *request)
 {
-    if (request->is_waiting)
+    if (request->lookup)
         LIST_REMOVE(request, list);
-    request->is_waiting = false;
+    request->lookup = NULL;
 }
 
 static void complete(struct resolver_request *request, const struct resolver_result *result)
@@ -119,17 +129,24 @@ static void complete(struct resolver_request *request, const struct resolver_res
     uv_async_send(&request->completed);
 }
 
+static bool can_reuse(const struct resolver_request *request, const struct lookup *lookup)
+{
+    return request->may_reuse && lookup && lookup->last.count;
+}
+
 static void *run_lookup(void *argument)
 {
     struct lookup *lookup = argument;
-    uint64_t start_ns = uv_hrtime();
+    struct resolver_result result;
     pthread_setname_np(pthread_self(), "resolver");
-    get_addresses(lookup->host, 0, &lookup->result);
+    int code = get_addresses(lookup->host, 0, &result);
     uint64_t end_ns = uv_hrtime();
     pthread_mutex_lock(&table.mutex);
-    while (!LIST_EMPTY(&lookup->requests))
-        complete(LIST_FIRST(&lookup->requests), &lookup->result);
-    lookup->expires_ns = lookup->result.error ? 0 : end_ns + (end_ns - start_ns);
+    if (code == 0 || code == EAI_NONAME || code == EAI_NODATA) /* the other codes say nothing about the name */
+        lookup->last = result;
+    for (struct resolver_request *request; (request = LIST_FIRST(&lookup->requests));)
+        complete(request, can_reuse(request, lookup) ? &lookup->last : &result);
+    lookup->expires_ns = result.error ? 0 : end_ns + (end_ns - lookup->start_ns);
     lookup->in_flight = false;
     table.in_flight--;
     pthread_mutex_unlock(&table.mutex);
@@ -153,58 +170,97 @@ static int start_thread(struct lookup *lookup)
     return -rc;
 }
 
-/* Returns NULL if the limit is reached, or if memory or a thread cannot be allocated. */
-static struct lookup *start_lookup(const char *host)
+/* Does nothing if a lookup is in flight, if the limit is reached, or if no thread can start. */
+static void start_lookup(struct lookup *lookup)
 {
-    struct lookup *lookup =
-        table.in_flight < RESOLVER_LOOKUPS_MAX ? calloc(1, sizeof *lookup + strlen(host) + 1) : NULL;
+    if (lookup->in_flight || table.in_flight == RESOLVER_LOOKUPS_MAX)
+        return;
+    lookup->start_ns = uv_hrtime();
+    lookup->in_flight = start_thread(lookup) == 0;
+    table.in_flight += lookup->in_flight;
+}
+
+static void forget_oldest_name(void)
+{
+    struct lookup *oldest = TAILQ_LAST(&table.lookups, lookup_list);
+    while (oldest->in_flight) /* ends, because NAMES_MAX exceeds RESOLVER_LOOKUPS_MAX */
+        oldest = TAILQ_PREV(oldest, lookup_list, list);
+    TAILQ_REMOVE(&table.lookups, oldest, list);
+    table.count--;
+    free(oldest);
+}
+
+static struct lookup *add_name(const char *host)
+{
+    struct lookup *lookup = calloc(1, sizeof *lookup + strlen(host) + 1);
     if (!lookup)
         return NULL;
     strcpy(lookup->host, host);
-    lookup->in_flight = true;
-    if (start_thread(lookup) < 0) {
-        free(lookup);
-        return NULL;
-    }
-    LIST_INSERT_HEAD(&table.lookups, lookup, list);
-    table.in_flight++;
+    if (table.count == NAMES_MAX)
+        forget_oldest_name();
+    TAILQ_INSERT_HEAD(&table.lookups, lookup, list);
+    table.count++;
     return lookup;
 }
 
-/* Returns the lookup for `host`, or NULL. Also frees expired lookups. */
-static struct lookup *find_lookup(const char *host)
+/* Returns the entry for `host`, which it adds if necessary. Returns NULL if memory runs out. */
+static struct lookup *use_name(const char *host)
 {
-    struct lookup *found = NULL;
-    uint64_t now_ns = uv_hrtime();
-    for (struct lookup *lookup = LIST_FIRST(&table.lookups), *next; lookup; lookup = next) {
-        next = LIST_NEXT(lookup, list);
-        if (!lookup->in_flight && lookup->expires_ns <= now_ns) {
-            LIST_REMOVE(lookup, list);
-            free(lookup);
-        } else if (strcasecmp(lookup->host, host) == 0) {
-            found = lookup;
-        }
-    }
-    return found;
+    struct lookup *lookup;
+    TAILQ_FOREACH(lookup, &table.lookups, list)
+        if (strcasecmp(lookup->host, host) == 0)
+            break;
+    if (!lookup)
+        return add_name(host);
+    TAILQ_REMOVE(&table.lookups, lookup, list);
+    TAILQ_INSERT_HEAD(&table.lookups, lookup, list);
+    return lookup;
 }
+
+static uint64_t age_ms(const struct lookup *lookup) { return (uv_hrtime() - lookup->start_ns) / 1000000; }
+
+static void on_slow_lookup(uv_timer_t *timer);
 
 static void join_lookup(struct resolver_request *request, const char *host)
 {
     static const struct resolver_result overload = {.error = "too many lookups are in flight, or no thread can start"};
-    struct lookup *lookup = find_lookup(host);
-    if (!lookup)
-        lookup = start_lookup(host);
+    struct lookup *lookup = use_name(host);
+    if (lookup && uv_hrtime() < lookup->expires_ns) {
+        complete(request, &lookup->last);
+        return;
+    }
+    if (lookup)
+        start_lookup(lookup);
     if (!lookup || !lookup->in_flight) {
-        complete(request, lookup ? &lookup->result : &overload);
+        complete(request, can_reuse(request, lookup) ? &lookup->last : &overload);
         return;
     }
     LIST_INSERT_HEAD(&lookup->requests, request, list);
-    request->is_waiting = true;
+    request->lookup = lookup;
+    if (!can_reuse(request, lookup))
+        return;
+    uint64_t waited_ms = age_ms(lookup);
+    uv_update_time(request->timer.loop); /* the caller may have blocked */
+    uv_timer_start(&request->timer, on_slow_lookup, waited_ms < SLOW_LOOKUP_MS ? SLOW_LOOKUP_MS - waited_ms : 0, 0);
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
-static void on_closed(uv_handle_t *handle) { free(handle->data); }
+static void on_slow_lookup(uv_timer_t *timer)
+{
+    struct resolver_request *request = timer->data;
+    pthread_mutex_lock(&table.mutex);
+    if (request->lookup)
+        complete(request, &request->lookup->last);
+    pthread_mutex_unlock(&table.mutex);
+}
+
+static void on_closed(uv_handle_t *handle)
+{
+    struct resolver_request *request = handle->data;
+    if (--request->open_handles == 0)
+        free(request);
+}
 
 void resolver_cancel(struct resolver_request *request)
 {
@@ -214,6 +270,7 @@ void resolver_cancel(struct resolver_request *request)
     stop_waiting(request);
     pthread_mutex_unlock(&table.mutex);
     uv_close((uv_handle_t *)&request->completed, on_closed);
+    uv_close((uv_handle_t *)&request->timer, on_closed);
 }
 
 static void on_completed(uv_async_t *async)
@@ -224,19 +281,21 @@ static void on_completed(uv_async_t *async)
     request->on_result(request->user, &request->result);
 }
 
-int resolver_start(uv_loop_t *loop, const char *host, int port, resolver_on_result *on_result, void *user,
-                   struct resolver_request **ret_request)
+static int start_request(uv_loop_t *loop, const char *host, const struct resolver_request *initial,
+                         struct resolver_request **ret_request)
 {
     struct resolver_request *request = malloc(sizeof *request);
     if (!request)
         return -ENOMEM;
-    *request = (struct resolver_request){.on_result = on_result, .user = user, .port = port};
+    *request = *initial;
     if (uv_async_init(loop, &request->completed, on_completed) < 0) {
         free(request);
         return -ENOMEM;
     }
-    request->completed.data = request;
-    if (resolver_parse_numeric(host, port, &request->result)) {
+    uv_timer_init(loop, &request->timer);
+    request->completed.data = request->timer.data = request;
+    request->open_handles = 2;
+    if (resolver_parse_numeric(host, request->port, &request->result)) {
         uv_async_send(&request->completed);
     } else {
         pthread_mutex_lock(&table.mutex);
@@ -245,4 +304,27 @@ int resolver_start(uv_loop_t *loop, const char *host, int port, resolver_on_resu
     }
     *ret_request = request;
     return 0;
+}
+
+int resolver_start(uv_loop_t *loop, const char *host, int port, resolver_on_result *on_result, void *user,
+                   struct resolver_request **ret_request)
+{
+    const struct resolver_request request = {.on_result = on_result, .user = user, .port = port};
+    return start_request(loop, host, &request, ret_request);
+}
+
+int resolver_start_or_reuse(uv_loop_t *loop, const char *host, int port, resolver_on_result *on_result, void *user,
+                            struct resolver_request **ret_request)
+{
+    const struct resolver_request request = {.on_result = on_result, .user = user, .port = port, .may_reuse = true};
+    return start_request(loop, host, &request, ret_request);
+}
+
+void resolver_prefetch(const char *host)
+{
+    pthread_mutex_lock(&table.mutex);
+    struct lookup *lookup = use_name(host);
+    if (lookup && (!lookup->start_ns || age_ms(lookup) >= PREFETCH_PERIOD_MS))
+        start_lookup(lookup);
+    pthread_mutex_unlock(&table.mutex);
 }

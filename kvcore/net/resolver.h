@@ -10,6 +10,10 @@
  *   therefore succeeds when it retries, while the result of a fast lookup is in effect not cached.
  * - With RESOLVER_LOOKUPS_MAX names in flight, a request for another name fails immediately.
  *
+ * A failover needs new connections, and DNS may have failed together with the primary. The process therefore remembers
+ * the last addresses of each name, and connects to those while DNS is slow or down, as in RFC 8767 ("serve-stale").
+ * The next successful lookup replaces them, and a reply that the name does not exist discards them.
+ *
  * Rejected: uv_getaddrinfo runs two lookups at a time, and libuv joins its threads at exit. c-ares bypasses
  * nsswitch.conf(5), so it would not find the names that other programs on the host find.
  */
@@ -41,6 +45,14 @@ void resolver_resolve_blocking(const char *host, int port, struct resolver_resul
  * does not fire. */
 int resolver_start(uv_loop_t *loop, const char *host, int port, resolver_on_result *on_result, void *user,
                    struct resolver_request **ret_request);
+
+/* Like resolver_start, for a caller that wants to connect. Delivers the name's last addresses, if there are any, when
+ * the lookup fails or is slow. The lookup continues, so that a later request gets its result. */
+int resolver_start_or_reuse(uv_loop_t *loop, const char *host, int port, resolver_on_result *on_result, void *user,
+                            struct resolver_request **ret_request);
+
+/* Resolves a name in the background for a later resolver_start_or_reuse, unless it was looked up recently. */
+void resolver_prefetch(const char *host);
 
 /* Cancels a request, so that on_result does not fire. The loop frees the request in its next iteration. Accepts
  * NULL. */

@@ -160,6 +160,7 @@ struct replication {
     int64_t lost_ms;          /* from when a cluster's node assumes that addresses have changed */
     unsigned searched_shards; /* selects the next shard for peer_search_try_shard */
     int64_t probe_ms;         /* when to probe the missing members again */
+    int64_t prefetch_due_ms;  /* when to call resolver_prefetch for the members and sentinels again */
     /* on a cluster node without replicas: the group that the sentinels last reported */
     struct sentinel_group sentinel_group;
     struct map_address_check map_check;

@@ -12,6 +12,7 @@ enum {
     SEED_CHECK_RETRY_MS = 3000,
     LOST_MS = 3000,      /* time without a primary or, on a node without replicas, without a request from a sentinel */
     MAP_SEARCH_MS = 300, /* per shard; at this rate, the locator has room for shards of three members */
+    PREFETCH_MS = 1000,
     ORIGINAL_TIMEOUT_MS = 4000, /* an original that is merely stalled must not count as stopped */
 };
 
@@ -354,9 +355,33 @@ void replication_search_start(struct replication *replication, bool is_member)
     replication->map_check.is_initial = replication->map_check.in_flight && !replication->options.is_restored;
 }
 
+static void prefetch_name(const char *text)
+{
+    struct address address;
+    struct errmsg errmsg;
+    if (text[0] && !is_ip_address(text) && address_parse_host_port(text, &address, &errmsg) == 0)
+        resolver_prefetch(address.host);
+}
+
+/* A member may first connect to another member or to a sentinel in a failover, when DNS may be down. */
+static void prefetch_names(struct replication *replication, int64_t now_ms)
+{
+    const struct membership *membership = &replication->member.file.membership;
+    if (now_ms < replication->prefetch_due_ms)
+        return;
+    replication->prefetch_due_ms = now_ms + PREFETCH_MS;
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        if (membership->config.members[i].node != replication_id(replication))
+            prefetch_name(membership->addresses[i]);
+    for (uint32_t i = 0; i < membership->group.sentinels.count; i++)
+        prefetch_name(membership->group.sentinels.addresses[i]);
+}
+
 void replication_search_tick(struct replication *replication)
 {
     int64_t now_ms = clock_now_ms();
+    if (replication->member.in_shard)
+        prefetch_names(replication, now_ms);
     if (engine_is_loading(replication->engine) || replication->member.identity.is_unverified)
         return;
     if (replication->is_joining && replication->joins_by_seeds)

@@ -179,3 +179,22 @@ run_sentinel() {
     timeout 10 kv -s kv://n1.test:7401,n3.test:7403 set key other
     for i in p n4 n3 n2; do stop_node $i; done
 }
+
+@test "members, sentinels and a proxy that was given one name follow a failover while DNS does not reply" {
+    is_long
+    local i
+    for i in 1 2 3; do
+        dns_name n$i.test 127.0.0.1
+        NODE_PORT[n$i]=740$i
+        start_node n$i --announce n$i.test:740$i
+    done
+    kv cluster create --quiet --empty n1.test:7401,n2.test:7402,n3.test:7403
+    start_proxy p kv://n1.test:7401
+    on p set key value
+    has_no_lookup() { fails grep -qsx resolver "/proc/${NODE_PID[$1]}"/task/*/comm; }
+    for i in p n2 n3; do wait_until has_no_lookup $i; done
+    for i in 1 2 3; do dns_drop n$i.test; done
+    kill_node n1
+    on p --timeout 10 set key other
+    for i in p n3 n2; do stop_node $i; done
+}

@@ -226,7 +226,7 @@ static void start_attempt(struct primary_conn *link, struct client_node *node)
     }
     int rc = 0;
     if (node->at.host[0])
-        rc = resolver_start(link->group.loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
+        rc = resolver_start_or_reuse(link->group.loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
     else
         socket_connect(link, node, &(struct resolver_result){0}, 0, false);
     if (rc < 0)
@@ -250,6 +250,18 @@ static void time_out(struct primary_conn *link, struct client_node *node)
                         : "connected, but no reply to hello";
     snprintf(reason, sizeof reason, "%s within %d s", stage, CLIENT_CONNECT_MS / 1000);
     fail_node(node, -ETIMEDOUT, false, reason);
+}
+
+void dial_prefetch_names(const struct primary_conn *link)
+{
+    const struct client_node *node;
+    struct resolver_result numeric;
+    TAILQ_FOREACH(node, &link->machine.nodes.list, list) {
+        if (node->origin > NODE_MEMBER || !node->at.host[0] || link_machine_is_serving(&link->machine, node))
+            continue;
+        if (!resolver_parse_numeric(node->at.host, node->at.port, &numeric))
+            resolver_prefetch(node->at.host);
+    }
 }
 
 void dial_due_nodes(struct primary_conn *link)

@@ -98,6 +98,8 @@ static void run_actions(struct primary_conn *link, struct link_actions *actions)
     if (actions->pings)
         send_ping(link);
     set_timer(link, actions->due_ms);
+    if (actions->report == LINK_REPORT_UP || actions->report == LINK_REPORT_IDENTITY)
+        dial_prefetch_names(link);
     report(link, actions);
     TAILQ_FOREACH(closed, &actions->closed, list) {
         dialer_cancel(&node_socket_of(closed)->dialer);

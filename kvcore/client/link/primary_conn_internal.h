@@ -43,4 +43,7 @@ void dial_cancel_queries(struct client_node *node);
 /* Call this when the server has closed a socket during an attempt. Returns whether a probe continues the attempt. */
 bool dial_probe_closed(struct node_socket *sock);
 
+/* Resolves the names of the other nodes now, because DNS may be down when the client needs them. */
+void dial_prefetch_names(const struct primary_conn *link);
+
 #endif

@@ -19,6 +19,8 @@
 
 static pthread_rwlock_t blocker = PTHREAD_RWLOCK_INITIALIZER;
 static atomic_uint lookups;
+static atomic_int dns_error; /* the result of every lookup, or 0 */
+static const char *_Atomic dns_address;
 static uv_loop_t loop;
 
 int __real_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **ret_found);
@@ -33,7 +35,9 @@ int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo
         pthread_rwlock_rdlock(&blocker);
         pthread_rwlock_unlock(&blocker);
     }
-    return strstr(host, "unknown") ? EAI_NONAME : __real_getaddrinfo("127.0.0.7", port, hints, ret_found);
+    if (dns_error)
+        return dns_error;
+    return strstr(host, "unknown") ? EAI_NONAME : __real_getaddrinfo(dns_address, port, hints, ret_found);
 }
 
 struct query {
@@ -72,6 +76,8 @@ static int setup(void **state)
 {
     (void)state;
     lookups = 0;
+    dns_error = 0;
+    dns_address = "127.0.0.7";
     return uv_loop_init(&loop);
 }
 
@@ -187,6 +193,78 @@ static void no_name_waits_for_another_and_threads_are_bounded(void **state)
     expect_address(&query, "127.0.0.7", 1);
 }
 
+static void start_or_reuse(struct query *query, const char *host)
+{
+    *query = (struct query){0};
+    assert_int_equal(resolver_start_or_reuse(&loop, host, 1, on_result, query, &query->request), 0);
+    assert_int_equal(query->results, 0);
+}
+
+/* Repeats the request until a lookup has failed, because a successful result is cached for a moment. */
+static void await_failed_lookup(const char *host, int error)
+{
+    struct query query;
+    dns_error = error;
+    do {
+        start(&query, host, 1);
+        loop_until(&loop, query.results);
+    } while (!query.result.error);
+}
+
+static void the_last_addresses_outlast_a_dns_failure_but_not_the_name(void **state)
+{
+    (void)state;
+    struct query query;
+    start_or_reuse(&query, "failing");
+    expect_address(&query, "127.0.0.7", 1);
+    await_failed_lookup("failing", EAI_AGAIN);
+    start_or_reuse(&query, "failing");
+    expect_address(&query, "127.0.0.7", 1);
+    await_failed_lookup("failing", EAI_NONAME);
+    dns_error = EAI_AGAIN;
+    start_or_reuse(&query, "failing");
+    loop_until(&loop, query.results);
+    assert_string_equal(query.result.error, "temporary failure");
+}
+
+static void a_slow_lookup_delays_no_connection_and_then_replaces_the_addresses(void **state)
+{
+    (void)state;
+    struct query query, fresh;
+    start(&query, "slow-moving", 1);
+    expect_address(&query, "127.0.0.7", 1);
+    await_failed_lookup("slow-moving", EAI_AGAIN);
+    dns_error = 0;
+    dns_address = "127.0.0.8";
+    pthread_rwlock_wrlock(&blocker);
+    start(&fresh, "slow-moving", 1);
+    for (int i = 0; i < 2; i++) {
+        start_or_reuse(&query, "slow-moving");
+        expect_address(&query, "127.0.0.7", 1);
+    }
+    assert_int_equal(fresh.results, 0);
+    pthread_rwlock_unlock(&blocker);
+    expect_address(&fresh, "127.0.0.8", 1);
+    start_or_reuse(&query, "slow-moving");
+    expect_address(&query, "127.0.0.8", 1);
+}
+
+static void a_recent_lookup_makes_a_prefetch_unnecessary(void **state)
+{
+    (void)state;
+    struct query query;
+    pthread_rwlock_wrlock(&blocker);
+    resolver_prefetch("slow-unknown");
+    loop_until(&loop, lookups == 1);
+    start(&query, "slow-unknown", 1);
+    pthread_rwlock_unlock(&blocker);
+    loop_until(&loop, query.results);
+    resolver_prefetch("slow-unknown");
+    start(&query, "other", 1);
+    expect_address(&query, "127.0.0.7", 1);
+    assert_int_equal(lookups, 2);
+}
+
 int main(void)
 {
     loop_sim_use_idle_clock(1);
@@ -196,6 +274,10 @@ int main(void)
         cmocka_unit_test_setup_teardown(requests_for_one_name_share_a_lookup, setup, teardown),
         cmocka_unit_test_setup_teardown(a_loop_closes_while_its_lookup_is_in_flight, setup, teardown),
         cmocka_unit_test_setup_teardown(the_result_of_a_slow_lookup_serves_a_retry_and_then_expires, setup, teardown),
+        cmocka_unit_test_setup_teardown(the_last_addresses_outlast_a_dns_failure_but_not_the_name, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_slow_lookup_delays_no_connection_and_then_replaces_the_addresses, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_recent_lookup_makes_a_prefetch_unnecessary, setup, teardown),
         cmocka_unit_test_setup_teardown(no_name_waits_for_another_and_threads_are_bounded, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
