@@ -14,8 +14,10 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 enum { LOOKUP_PERIOD_MS_MIN = 1000, LOOKUP_PERIOD_MS_MAX = 16000 };
+enum { GRACE_MS_MIN = 2000, GRACE_MS_MAX = 8000, GRACE_RESET_MS = 10000 /* without a timeout */ };
 
 struct peer_call {
     TAILQ_ENTRY(peer_call) list;
@@ -36,7 +38,10 @@ struct peer_conn {
     struct conn conn;
     TAILQ_HEAD(, peer_call) calls;
     uint32_t call_count, last_id;
-    uint64_t received; /* number of messages received */
+    uint64_t received;     /* number of messages received */
+    uint64_t last_recv_ms; /* time of the last message, or of connecting; 0 while dialing */
+    uint64_t grace_ms;     /* how long a reachable peer may send nothing; doubles with each replacement */
+    uint64_t timed_out_ms; /* time of the last timeout, also on the connections that this one has replaced */
     uv_timer_t timer;
     struct resolver_request *lookup; /* checks that the name still leads to this peer; NULL if none is in flight */
     uint64_t lookup_due_ms, lookup_period_ms; /* 0 until the connection is up, and for an address without a name */
@@ -114,6 +119,33 @@ static void timer_set(struct peer_conn *peer)
 }
 
 static void peer_connect(struct peer_conn *peer);
+static int peer_new(struct peers *peers, const char *address, struct peer_conn **ret_peer);
+
+/* The successor inherits the grace period. It connects at the next call. */
+static void replace(struct peer_conn *peer, uint64_t grace_ms)
+{
+    struct peer_conn *successor;
+    peer->retired = true;
+    if (peer_new(peer->peers, peer->address, &successor) < 0)
+        return;
+    successor->grace_ms = grace_ms;
+    successor->timed_out_ms = peer->timed_out_ms;
+}
+
+static void replace_if_unresponsive(struct peer_conn *peer, const struct peer_call *timed_out)
+{
+    uint64_t now_ms = uv_now(peer->peers->loop);
+    if (peer->retired || timed_out->received != peer->received)
+        return;
+    if (now_ms - peer->timed_out_ms >= GRACE_RESET_MS)
+        peer->grace_ms = 0;
+    peer->timed_out_ms = now_ms;
+    /* TCP's retransmission backoff would notice too late that a broken path is back. */
+    if (!peer->last_recv_ms || conn_unacknowledged_ms(&peer->conn) > timed_out->timeout_ms / 2)
+        replace(peer, peer->grace_ms);
+    else if (now_ms - peer->last_recv_ms >= peer->grace_ms)
+        replace(peer, MIN(MAX(2 * peer->grace_ms, GRACE_MS_MIN), GRACE_MS_MAX));
+}
 
 static void on_timer(uv_timer_t *timer)
 {
@@ -124,7 +156,7 @@ static void on_timer(uv_timer_t *timer)
     else if (!peer->started)
         peer_connect(peer);
     for (struct peer_call *call; (call = first_due(peer)) && call->due_ms <= uv_now(timer->loop);) {
-        peer->retired |= call->received == peer->received;
+        replace_if_unresponsive(peer, call);
         kv_reply_fail(&reply, -ETIMEDOUT, "no reply%s within %u ms",
                       dialer_is_resolving(&peer->dialer) ? " from the name service" : "", call->timeout_ms);
         complete_call(peer, call, &reply);
@@ -187,6 +219,7 @@ static void on_message(struct conn *conn, const struct message *message)
     struct peer_conn *peer = conn->owner;
     struct kv_reply reply;
     struct peer_call *call;
+    peer->last_recv_ms = uv_now(peer->peers->loop);
     if (peer->received++ == 0) {
         on_hello_reply(peer, message);
         return;
@@ -218,9 +251,12 @@ static const struct conn_handler handler = {.on_message = on_message, .on_close 
 
 static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
+    struct peer_conn *peer = conn->owner;
     if (status < 0)
-        peer_close(conn->owner, status == KV_TLS ? status : -ECONNREFUSED,
+        peer_close(peer, status == KV_TLS ? status : -ECONNREFUSED,
                    status == KV_TLS ? conn_error_text(conn, status) : errmsg);
+    else
+        peer->last_recv_ms = uv_now(peer->peers->loop);
 }
 
 /* Runs from the timer, so that no failure is reported inside peers_call. */

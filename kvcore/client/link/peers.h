@@ -6,6 +6,10 @@
  * since it was sent, the connection takes no further calls. A peer that has moved, or a network partition, therefore
  * costs one call timeout rather than a TCP timeout. A connection without calls is closed after PEERS_IDLE_MS.
  *
+ * A new connection does not help if the peer is only slow, and its TLS handshake adds to the load. So if the peer's
+ * kernel still sends ACKs, each further replacement needs a longer period without a message. ACKs alone cannot keep a
+ * connection, because they may come from a proxy that has lost the peer.
+ *
  * An outdated DNS record may lead to another daemon, which keeps replying. A connection in use therefore resolves its
  * name periodically, and takes no further calls once the name has only other addresses. A failed lookup has no effect.
  */

@@ -7,6 +7,7 @@
 #include "tests/support/rng.h"
 
 #include <dlfcn.h>
+#include <linux/filter.h>
 #include <netdb.h>
 #include <stdatomic.h>
 #include <unistd.h>
@@ -189,6 +190,72 @@ static void timeout_on_a_responsive_connection_keeps_it(void **state)
     assert_int_equal(f.server.accepted, 1);
 }
 
+static void expect_timeout(uint32_t timeout_ms)
+{
+    struct outcome outcome = {0};
+    assert_int_equal(call(&outcome, 11, timeout_ms), 0);
+    expect_outcome(&outcome, -ETIMEDOUT, "no reply");
+}
+
+/* Completes a call. Returns the server's end of its connection. */
+static struct conn *expect_reply(void)
+{
+    struct outcome outcome = {0};
+    call(&outcome, 22, LONG_MS);
+    loop_until(&f.loop, f.server.count && f.server.requests[f.server.count - 1].tag == 22 &&
+                            !f.server.requests[f.server.count - 1].replied);
+    struct mock_request *request = &f.server.requests[f.server.count - 1];
+    mock_reply(request);
+    expect_outcome(&outcome, 0, "22");
+    return request->from;
+}
+
+static struct conn *replace_first_connection(void)
+{
+    expect_reply();
+    expect_timeout(SHORT_MS);
+    struct conn *conn = expect_reply();
+    assert_int_equal(f.server.accepted, 2);
+    return conn;
+}
+
+static void slow_peer_keeps_its_next_connection(void **state)
+{
+    (void)state;
+    replace_first_connection();
+    for (int i = 0; i < 3; i++) {
+        expect_timeout(SHORT_MS);
+        expect_reply();
+    }
+    assert_int_equal(f.server.accepted, 2);
+}
+
+static void next_connection_is_replaced_too_if_only_acks_arrive(void **state)
+{
+    (void)state;
+    if (!is_long_run())
+        skip();
+    replace_first_connection();
+    expect_timeout(2100);
+    expect_reply();
+    assert_int_equal(f.server.accepted, 3);
+}
+
+static void connection_without_acks_gets_no_grace_period(void **state)
+{
+    (void)state;
+    struct sock_filter drop_all = BPF_STMT(BPF_RET | BPF_K, 0);
+    const struct sock_fprog filter = {1, &drop_all};
+    uv_os_fd_t fd;
+    if (!is_long_run())
+        skip();
+    assert_int_equal(uv_fileno(&replace_first_connection()->handle, &fd), 0);
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &filter, sizeof filter), 0);
+    expect_timeout(1500);
+    expect_reply();
+    assert_int_equal(f.server.accepted, 3);
+}
+
 static void refused_connection_is_reported_after_the_call_returns(void **state)
 {
     (void)state;
@@ -339,6 +406,9 @@ int main(void)
         TEST(connection_survives_a_failed_lookup_but_not_a_new_address),
         TEST(timeout_on_an_unresponsive_connection_retires_it),
         TEST(timeout_on_a_responsive_connection_keeps_it),
+        TEST(slow_peer_keeps_its_next_connection),
+        TEST(next_connection_is_replaced_too_if_only_acks_arrive),
+        TEST(connection_without_acks_gets_no_grace_period),
         TEST(refused_connection_is_reported_after_the_call_returns),
         TEST(invalid_address_and_unknown_host_give_different_errors),
         TEST(wrong_password_fails_all_calls),
