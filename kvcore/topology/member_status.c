@@ -125,7 +125,8 @@ int member_status_encode(struct buf *out, const struct member_status *status)
         rc = membership_encode_quorums(out, &status->membership);
     return rc < 0 ? rc
                   : PEER_CODEC_PUT(out, status->committed.epoch, status->committed.index, status->diverged_node,
-                                   false /* see member_status_decode */, status->awaits_catch_up);
+                                   false /* see member_status_decode */, status->awaits_catch_up,
+                                   status->is_loading_from_disk);
 }
 
 int member_status_decode(struct bytes bytes, struct member_status *ret_status)
@@ -179,5 +180,6 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
     ret_status->diverged_node = decode_varint(&decode);
     (void)decode_varint_to(&decode, 1); /* if this is set, a sentinel of 0.4.0 may suspect a rollback */
     ret_status->awaits_catch_up = decode_varint_to(&decode, 1);
+    ret_status->is_loading_from_disk = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     return peer_codec_end(&decode);
 }

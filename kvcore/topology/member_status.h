@@ -102,6 +102,8 @@ struct member_status {
     struct log_position committed; /* see struct shard_file */
     uint64_t diverged_node;        /* see struct member_identity */
     bool awaits_catch_up;          /* see shard_awaits_catch_up */
+    /* Unlike the is_loading of a corrupt store, this ends without a primary. Release 0.4.0 does not send it. */
+    bool is_loading_from_disk;
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

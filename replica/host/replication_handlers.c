@@ -158,6 +158,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
     status.host = host_id();
     status.time_ms = clock_real_ns(clock_system()) / 1000000;
     status.is_loading = engine_is_loading(replication->engine);
+    status.is_loading_from_disk = status.is_loading && !engine_is_corrupt(replication->engine);
     status.used_bytes = status.is_loading ? 0 : store_used(&replication->engine->store);
     status.max_bytes = replication->engine->store.options.memory_bytes_max;
     status.max_is_derived = !replication->engine->memory.is_configured;

@@ -127,7 +127,7 @@ bool monitor_awaits_members(const struct monitor *monitor, int64_t now_ms)
     bool has_loading = false;
     for (uint32_t i = 0; i < monitor->membership.config.count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
-        has_loading |= monitor_has_replied(node, now_ms) && node->last.is_loading;
+        has_loading |= monitor_has_replied(node, now_ms) && node->last.is_loading_from_disk;
         if (!is_ready(monitor, i, now_ms))
             continue;
         ready++;
@@ -201,6 +201,7 @@ static struct node_status summarize_status(const struct monitor *monitor, const 
                                 .is_unmonitored = !group->registers_id,
                                 .is_foreign = group->registers_id && !is_ours,
                                 .is_loading = status->is_loading,
+                                .is_loading_from_disk = status->is_loading_from_disk,
                                 .reports_store = status->reports_store,
                                 .is_shard_member = status->is_shard_member,
                                 .cluster = status->cluster,

@@ -291,7 +291,7 @@ const struct member_status *sim_status_in(const struct message *message)
     status->committed = message->committed;
     status->diverged_node = message->diverged_node;
     status->awaits_catch_up = message->awaits_catch_up;
-    status->is_loading = message->is_loading;
+    status->is_loading = status->is_loading_from_disk = message->is_loading;
     status->min_in_sync = message->min_in_sync;
     status->granted = message->flag;
     status->promised = message->promised;

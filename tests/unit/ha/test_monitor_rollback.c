@@ -180,18 +180,22 @@ static bool fails_over_within(int64_t ms, bool has_third_member)
 static void a_failover_waits_for_a_member_that_is_loading(void **state)
 {
     (void)state;
-    f.nodes[C].is_loading = true;
+    f.nodes[C].is_loading = f.nodes[C].is_loading_from_disk = true;
     assert_false(fails_over_within(60000, true));
     assert_non_null(strstr(f.monitor.blocked_reason, "wait until they have loaded"));
-    f.nodes[C].is_loading = false;
+    f.nodes[C].is_loading = f.nodes[C].is_loading_from_disk = false;
     assert_true(fails_over_within(100, true));
 }
 
-static void a_failover_waits_only_briefly_for_a_member_that_is_down(void **state)
+static void a_failover_waits_only_briefly_for_a_member_that_is_down_or_corrupt(void **state)
 {
     (void)state;
-    assert_false(fails_over_within(3000, false));
-    assert_true(fails_over_within(1000, false));
+    for (int is_corrupt = 0; is_corrupt <= 1; is_corrupt++) {
+        set_up(NULL);
+        f.nodes[C].is_loading = is_corrupt;
+        assert_false(fails_over_within(3000, is_corrupt));
+        assert_true(fails_over_within(1000, is_corrupt));
+    }
 }
 
 #define TEST(name) cmocka_unit_test_setup(name, set_up)
@@ -203,7 +207,7 @@ int main(void)
         TEST(a_restart_of_a_member_that_had_timed_out_does_not_delay_the_failover),
         TEST(a_primary_at_the_minimum_is_not_to_be_replaced_by_a_promotion),
         TEST(a_failover_waits_for_a_member_that_is_loading),
-        TEST(a_failover_waits_only_briefly_for_a_member_that_is_down),
+        TEST(a_failover_waits_only_briefly_for_a_member_that_is_down_or_corrupt),
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
         TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
         TEST(a_diverged_member_is_critical_whichever_side_reports_it),
