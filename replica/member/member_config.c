@@ -337,6 +337,8 @@ static void check_min_in_sync(struct member *member)
 void member_run_actions(struct member *member, const struct shard_actions *first)
 {
     struct shard_actions actions = *first;
+    if (actions.save_soon)
+        member_save_soon(member);
     while (actions.save || actions.sync || actions.step_down || actions.become_primary || actions.propose) {
         struct shard_actions next = {0};
         if (actions.save)

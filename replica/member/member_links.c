@@ -138,7 +138,9 @@ static bool must_stay_in_sync(const struct member *member, const struct shard_pe
 /* Returns whether writes wait for this in-sync replica, and not because the primary or every member is slow. */
 static bool is_stalled(const struct member *member, const struct shard_peer *peer)
 {
-    if (is_overloaded(member) || member->shard.stretch.ms)
+    if (is_overloaded(member))
+        return false;
+    if (member->shard.stretch.ms && shard_config_count_in_sync(&member->shard.config) > 2)
         return false;
     return peer->ack_ms && peer->matched < member->shard.tail.index && member->now_ms - peer->ack_ms >= STALLED_MS;
 }

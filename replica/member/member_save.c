@@ -10,6 +10,8 @@
  */
 #include "replica/member/member_internal.h"
 
+#include <sys/param.h>
+
 void member_save_soon(struct member *member)
 {
     if (member->shard.promised > member->file.promised)
@@ -87,6 +89,8 @@ void member_limit_ack(const struct member *member, const struct ack *previous, s
     ack->saved_version = is_current ? config->version : 0;
     ack->disk_health = member_disk_health(member);
     ack->is_saving = member->unsaved && !member->save.error;
+    /* An append may have shortened the lease since `ack` was built, and shard_extend_promise promises only that. */
+    ack->lease_ms = MIN(ack->lease_ms, member->shard.times.lease_ms);
     if (!member->unsaved)
         return;
     ack->matched = previous->matched;

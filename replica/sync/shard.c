@@ -531,7 +531,8 @@ static void promise_lease(struct shard *shard, int64_t now_ms, struct shard_acti
     if (lease_until_ms < shard->lease_until_ms && shard->promised_lease_ms >= shard->times.lease_ms)
         return;
     shard->lease_until_ms = longer(shard->lease_until_ms, lease_until_ms);
-    actions->save |= shard->promised_lease_ms != shard->times.lease_ms;
+    actions->save |= shard->promised_lease_ms < shard->times.lease_ms;
+    actions->save_soon |= shard->promised_lease_ms > shard->times.lease_ms; /* the longer one on disk is safe */
     shard->promised_lease_ms = shard->times.lease_ms;
 }
 

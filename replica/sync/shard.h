@@ -173,6 +173,7 @@ struct shard {
 /* The actions that the caller must perform, in this order. Zeroed means none. */
 struct shard_actions {
     bool save;      /* write shard->promised to disk before any reply, and before the first record */
+    bool save_soon; /* write shard->promised_lease_ms to disk, but delay nothing for it */
     bool sync;      /* sync the log, then call shard_advance_log; an unresponsive member stays in the set until then */
     bool step_down; /* this member is no longer the primary: redirect waiting clients to the new one */
     bool become_primary; /* write the first record of shard->epoch, then call shard_set_first_index */

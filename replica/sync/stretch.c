@@ -16,7 +16,7 @@ static void start_period(struct stretch *stretch, int64_t ms, int64_t now_ms)
 void stretch_set(struct stretch *stretch, int64_t ms, int64_t now_ms)
 {
     start_period(stretch, MIN(ms, STRETCH_MS_MAX), now_ms);
-    stretch->heartbeat_ms = 0;
+    stretch->heartbeat_ms = stretch->lapsed_ms = 0;
 }
 
 bool stretch_record_ack(struct stretch *stretch, int64_t heartbeat_ms, int64_t lease_ms, int64_t now_ms)
@@ -29,6 +29,12 @@ bool stretch_record_ack(struct stretch *stretch, int64_t heartbeat_ms, int64_t l
         return false;
     stretch->age_max_ms = MAX(stretch->age_max_ms, age_ms);
     if (age_ms < MAX(lease_ms, stretch->ms))
+        return false;
+    if (heartbeat_ms < stretch->lapsed_ms)
+        return false; /* the same pause has delayed this heartbeat */
+    bool is_repeated = stretch->lapsed_ms && now_ms - stretch->lapsed_ms < STRETCH_PERIOD_MS;
+    stretch->lapsed_ms = now_ms;
+    if (!is_repeated)
         return false;
     start_period(stretch, with_margin(age_ms), now_ms);
     return true;

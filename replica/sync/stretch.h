@@ -2,8 +2,9 @@
  *
  * A fixed lease would keep lapsing then, and the sentinels would depose each new primary for the same reason. So the
  * primary measures the age that its newest lease has when the next one arrives. One prompt replica keeps that age low,
- * and a slow one is merely removed from the in-sync set. If the age reaches the lease, the primary stretches the lease
- * to twice that age. It sends the value with its heartbeats, and the replicas promise as much.
+ * and a slow one is merely removed from the in-sync set. If the age reaches the lease for the second time in a
+ * period, the primary stretches the lease to twice that age. It sends the value with its heartbeats, and the replicas
+ * promise as much. A single pause thus stretches nothing.
  *
  * This is as safe as members with different settings (shard.h): the primary relies only on what each replica reports
  * with its acknowledgement. The price is that a failover waits for the stretched lease.
@@ -24,6 +25,7 @@ struct stretch {
     int64_t ms;           /* the minimum of the lease and the timeout; 0 if the settings apply */
     int64_t since_ms;     /* the start of the current period */
     int64_t age_max_ms;   /* the greatest age of the newest lease in this period */
+    int64_t lapsed_ms;    /* when that age last reached the lease; 0 if it has not in this epoch */
     int64_t heartbeat_ms; /* the newest heartbeat that any replica has acknowledged in this epoch; 0 if none */
 };
 

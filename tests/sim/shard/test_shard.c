@@ -579,7 +579,7 @@ static void a_promise_outlasts_a_restart_with_a_shorter_lease(void **state)
     assert_false(actions.save);
     assert_false(shard_promise(&shard, 2, START_MS + 2000, &actions));
     assert_true(shard_accept_append(&shard, 1, 1, START_MS + 2000, &actions));
-    assert_true(actions.save);
+    assert_true(actions.save_soon && !actions.save);
     assert_int_equal(shard.promised_lease_ms, SHARD_LEASE_MS);
 }
 

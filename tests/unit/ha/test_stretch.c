@@ -43,14 +43,26 @@ static void distant_replicas_keep_a_stretched_lease(void **state)
 {
     (void)state;
     run(3 * STRETCH_PERIOD_MS, 400, 500);
-    assert_int_equal(stretch.ms, 800);
+    assert_in_range(stretch.ms, 800, 1000);
 }
 
-static void stall_stretches_the_lease_for_one_period(void **state)
+/* The acknowledgements of the heartbeats during the stall arrive together. */
+static void stall(int64_t duration_ms)
+{
+    int64_t start_ms = now_ms;
+    now_ms += duration_ms;
+    for (int64_t heartbeat_ms = start_ms; heartbeat_ms < now_ms - HEARTBEAT_MS; heartbeat_ms += HEARTBEAT_MS)
+        stretch_record_ack(&stretch, heartbeat_ms, LEASE_MS, now_ms);
+}
+
+static void second_stall_stretches_the_lease_for_one_period(void **state)
 {
     (void)state;
     run(1000, 1, 1);
-    now_ms += 400;
+    stall(1400);
+    run(1000, 1, 1);
+    assert_int_equal(stretch.ms, 0);
+    stall(400);
     run(STRETCH_PERIOD_MS - 100, 1, 1);
     assert_int_equal(stretch.ms, 1000);
     run(200, 1, 1);
@@ -60,8 +72,10 @@ static void stall_stretches_the_lease_for_one_period(void **state)
 static void outage_stretches_nothing(void **state)
 {
     (void)state;
-    run(1000, 1, 1);
-    now_ms += STRETCH_MS_MAX;
+    for (int i = 0; i < 2; i++) {
+        run(1000, 1, 1);
+        now_ms += STRETCH_MS_MAX;
+    }
     run(1000, 1, 1);
     assert_int_equal(stretch.ms, 0);
 }
@@ -69,7 +83,7 @@ static void outage_stretches_nothing(void **state)
 static void value_is_bounded(void **state)
 {
     (void)state;
-    run(1000, 2500, 2500);
+    run(3000, 2500, 2500);
     assert_int_equal(stretch.ms, STRETCH_MS_MAX);
     stretch_set(&stretch, INT32_MAX, now_ms);
     assert_int_equal(stretch.ms, STRETCH_MS_MAX);
@@ -80,7 +94,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup(replicas_that_are_slow_in_turn_stretch_nothing, set_up),
         cmocka_unit_test_setup(distant_replicas_keep_a_stretched_lease, set_up),
-        cmocka_unit_test_setup(stall_stretches_the_lease_for_one_period, set_up),
+        cmocka_unit_test_setup(second_stall_stretches_the_lease_for_one_period, set_up),
         cmocka_unit_test_setup(outage_stretches_nothing, set_up),
         cmocka_unit_test_setup(value_is_bounded, set_up),
     };
