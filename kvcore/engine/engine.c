@@ -211,15 +211,18 @@ static int admit_ids(struct engine *engine, const struct storage_need *need, str
 static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     struct engine *engine = engine_of(backing);
+    bool is_oversized = false; /* the next primary would probably reject it too, and switch over in turn */
     int rc = admit_ids(engine, need, reply);
-    if (rc == 0 && !need->shrinks)
+    if (rc == 0 && !need->shrinks) {
         rc = snapshots_admit(&engine->snapshots, need->record_bytes, need->data_bytes, reply);
+        is_oversized = disk_is_full_error(rc) && snapshots_has_ordinary_room(&engine->snapshots);
+    }
     if (rc == 0 && engine->has_writer)
         rc = aof_writer_reserve(&engine->writer, need->record_bytes, need->shrinks, reply);
     if (rc == 0 && engine->has_writer)
         record_builder_reserve(&engine->writer.builder, need->record_bytes);
     engine->disk_rejections += disk_is_full_error(rc) || rc == -EIO;
-    if (disk_is_full_error(rc) && reply && engine->admission.expects_switchover)
+    if (disk_is_full_error(rc) && reply && !is_oversized && engine->admission.expects_switchover)
         return delay_write(engine, "the primary's disk is full, and a replica is about to take over", reply);
     if (rc == 0 && reply && !need->shrinks && engine->admission.needs_full_replica)
         return kv_reply_fail(reply, -ENOSPC,

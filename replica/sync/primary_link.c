@@ -96,7 +96,7 @@ static void on_reloaded(void *user, int rc, const char *reason, bool is_full_syn
         log_error("cannot reload the store: %s", reason);
     else
         link->events->on_reload(link, true, is_full_sync);
-    disconnect(link, -ECANCELED, "the log has a new end");
+    disconnect(link, -ECANCELED, "the log was truncated or replaced");
     finish_close(link); /* must be last, because on_closed may free the link */
 }
 

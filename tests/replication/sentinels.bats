@@ -302,6 +302,16 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
+@test "a write that is too large for a disk with room fails, and causes no switchover" {
+    mkdir "$T/a"
+    mount -t tmpfs -o size=32m tmpfs "$T/a" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
+    start_monitored_shard
+    head -c 40000000 /dev/zero >"$T/value"
+    fails store set key <"$T/value"
+    store set key small
+    is_primary a
+}
+
 @test "a primary with a full disk switches over, and no write fails" {
     mkdir "$T/a"
     mount -t tmpfs -o size=16m tmpfs "$T/a" 2>/dev/null || skip "this machine does not let us mount a tmpfs"

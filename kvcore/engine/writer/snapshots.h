@@ -161,6 +161,8 @@ void snapshots_open(struct snapshots *snapshots, uv_loop_t *loop, struct store *
  * up to SNAPSHOTS_STALL_MS. If disk space is short, returns -ENOSPC and sets it in `reply`, which may be NULL. Deletes
  * need no admission. */
 int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t data_bytes, struct kv_reply *reply);
+/* Call this after snapshots_admit has rejected a write. Returns whether only its size was the reason. */
+bool snapshots_has_ordinary_room(const struct snapshots *snapshots);
 /* Throttles a replica, which calls this for each batch of records. If the snapshot's overhead is too large, waits for
  * the disk, but briefly enough that the primary does not time the replica out. */
 void snapshots_throttle_replica(struct snapshots *snapshots);

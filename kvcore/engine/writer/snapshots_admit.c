@@ -252,6 +252,13 @@ int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t
     return 0;
 }
 
+bool snapshots_has_ordinary_room(const struct snapshots *snapshots)
+{
+    struct disk_budget budget = snapshots->budget;
+    uint64_t bytes = 2 * ORDINARY_WRITE_BYTES; /* with a margin for the rest of a record */
+    return disk_budget_fits(&budget, bytes) && disk_budget_admits(&budget, bytes, bytes, AOF_WRITER_RESERVE_BYTES);
+}
+
 /* Returns the error that a write would get now, or 0. Needs no write, so it also works on a replica. */
 static int probe_admission(struct snapshots *snapshots)
 {
