@@ -102,7 +102,7 @@
     X(WAITS_FOR_BACKLOG, "members", 100692, "writes wait for a joining replica, however old its backlog is")           \
     X(SHRINKS_BELOW_MINIMUM, "members", 100068, "a primary shrinks the in-sync set below min-in-sync")                 \
     X(ACCEPTS_REMOVED, "members", 100092, "a primary accepts a member that was removed")                               \
-    X(FAILS_OVER_BESIDE_LOAD, "members", 100044, "a failover makes the store wait for a member that is loading")       \
+    X(FAILS_OVER_BESIDE_LOAD, "members", 100548, "a failover makes the store wait for a member that is loading")       \
     X(RELOADS_UNAPPLIED, "members", 100197, "a replica reloads its store to drop records that it has not applied")     \
     X(KEEPS_SHORT_LEASE, "members", 100123, "the lease keeps lapsing while all members are slow")                      \
     X(HIDES_DIVERGENCE, "rollbacks", 102732, "the health check passes beside a diverged member")                       \

@@ -476,7 +476,7 @@ static void a_high_latency_member_is_admitted_only_if_all_timeouts_allow_it(void
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         link_init(&link);
         link.shard.config.members[1].in_sync = false;
-        link.shard.times = cases[i].primary;
+        link.shard.times = link.shard.settings = cases[i].primary;
         link.lease_ms = cases[i].member_lease_ms;
         link_run(&link, 340, 5000);
         assert_int_equal(link.changes, cases[i].is_admitted);
@@ -545,7 +545,7 @@ static void the_lease_is_no_longer_than_the_members_promise(void **state)
     struct link link;
     (void)state;
     link_init(&link);
-    link.shard.times = (struct shard_times){2000, 2000};
+    link.shard.times = link.shard.settings = (struct shard_times){2000, 2000};
     link.lease_ms = SHARD_LEASE_MS;
     link_ack(&link, ACK(OTHER, link.shard.tail.index, START_MS));
     assert_true(shard_can_read(&link.shard, START_MS + SHARD_LEASE_MS - 1));
@@ -657,7 +657,7 @@ static void a_member_joins_under_load_once_its_lag_is_short_in_time(void **state
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         link_init(&link);
         link.shard.config.members[1].in_sync = false;
-        link.shard.times = (struct shard_times){cases[i].timeout_ms, cases[i].timeout_ms};
+        link.shard.times = link.shard.settings = (struct shard_times){cases[i].timeout_ms, cases[i].timeout_ms};
         assert_in_range(link_run_load(&link, cases[i].records, cases[i].lag_ms, cases[i].round_trip_ms), 0,
                         cases[i].joins ? cases[i].lag_ms : 0);
         assert_int_equal(link.changes, cases[i].joins);
@@ -669,7 +669,7 @@ static void a_member_rejoins_under_load_after_its_round_trip_has_grown(void **st
     struct link link;
     (void)state;
     link_init(&link);
-    link.shard.times = (struct shard_times){500, 500};
+    link.shard.times = link.shard.settings = (struct shard_times){500, 500};
     link_run(&link, 10, 100);
     while (link_is_in_sync(&link))
         link_tick(&link);

@@ -697,7 +697,7 @@ static void a_new_primary_is_busy_until_a_long_replica_timeout_ends(void **state
 {
     (void)state;
     start(A, true);
-    f.member.shard.times.timeout_ms = 10 * SHARD_TIMEOUT_MS;
+    f.member.shard.times.timeout_ms = f.member.shard.settings.timeout_ms = 10 * SHARD_TIMEOUT_MS;
     f.replicas[C].address = NULL;
     member_handle_ack(&f.member, &(struct sync_request){.node = B},
                       &(struct ack){.epoch = f.member.shard.epoch, .promised = f.member.shard.epoch + 1}, f.now_ms);

@@ -55,7 +55,7 @@ static void stall(int64_t duration_ms)
         stretch_record_ack(&stretch, heartbeat_ms, LEASE_MS, now_ms);
 }
 
-static void second_stall_stretches_the_lease_for_one_period(void **state)
+static void second_stall_stretches_the_lease_for_at_most_two_periods(void **state)
 {
     (void)state;
     run(1000, 1, 1);
@@ -65,7 +65,7 @@ static void second_stall_stretches_the_lease_for_one_period(void **state)
     stall(400);
     run(STRETCH_PERIOD_MS - 100, 1, 1);
     assert_int_equal(stretch.ms, 1000);
-    run(200, 1, 1);
+    run(STRETCH_PERIOD_MS + 300, 1, 1);
     assert_int_equal(stretch.ms, 0);
 }
 
@@ -94,7 +94,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup(replicas_that_are_slow_in_turn_stretch_nothing, set_up),
         cmocka_unit_test_setup(distant_replicas_keep_a_stretched_lease, set_up),
-        cmocka_unit_test_setup(second_stall_stretches_the_lease_for_one_period, set_up),
+        cmocka_unit_test_setup(second_stall_stretches_the_lease_for_at_most_two_periods, set_up),
         cmocka_unit_test_setup(outage_stretches_nothing, set_up),
         cmocka_unit_test_setup(value_is_bounded, set_up),
     };

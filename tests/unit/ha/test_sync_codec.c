@@ -173,7 +173,7 @@ static void status_request_and_member_status_round_trip(void **state)
     assert_int_equal(status_to.membership.quorum.voters, 3);
     assert_true(status_to.committed.epoch == 19 && status_to.committed.index == 20 && status_to.diverged_node == 21);
     assert_true(status_to.awaits_catch_up);
-    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 8);
+    ASSERT_REJECTS_TRUNCATION(member_status_decode, buf, status_to, 9);
 }
 
 static void invalid_membership_is_rejected(void **state)
