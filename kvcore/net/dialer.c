@@ -162,8 +162,10 @@ static int start_dial(struct dial *dial, const struct dial_target *target)
         return connect_tcp(dial, target->address, 1);
     if (resolver_parse_numeric(target->host, target->port, &numeric))
         return connect_tcp(dial, numeric.addresses, numeric.count);
-    return resolver_start_or_reuse(dial->conn->group->loop, target->host, target->port, on_resolved, dial,
-                                   &dial->lookup);
+    uv_loop_t *loop = dial->conn->group->loop;
+    if (target->reuses_addresses)
+        return resolver_start_or_reuse(loop, target->host, target->port, on_resolved, dial, &dial->lookup);
+    return resolver_start(loop, target->host, target->port, on_resolved, dial, &dial->lookup);
 }
 
 int dialer_start(struct dialer *dialer, struct conn *conn, const struct dial_target *target, dialer_on_done *on_done)

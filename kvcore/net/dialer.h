@@ -20,6 +20,7 @@ struct dial_target {
     int port;
     const union socket_address *address; /* connect only to this address of the host; if NULL, resolve the host */
     struct tls *tls;                     /* NULL for plaintext */
+    bool reuses_addresses;               /* see resolver_start_or_reuse */
 };
 
 /* The message for a resolver_result without addresses; its argument is result->error. */

@@ -47,7 +47,8 @@ int resolver_start(uv_loop_t *loop, const char *host, int port, resolver_on_resu
                    struct resolver_request **ret_request);
 
 /* Like resolver_start, for a caller that wants to connect. Delivers the name's last addresses, if there are any, when
- * the lookup fails or is slow. The lookup continues, so that a later request gets its result. */
+ * the lookup fails or is slow. The lookup continues, so that a later request gets its result. The name
+ * may have moved to another store, so the caller must check the identity of the server. */
 int resolver_start_or_reuse(uv_loop_t *loop, const char *host, int port, resolver_on_result *on_result, void *user,
                             struct resolver_request **ret_request);
 

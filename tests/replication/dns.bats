@@ -180,6 +180,20 @@ run_sentinel() {
     for i in p n4 n3 n2; do stop_node $i; done
 }
 
+@test "the client of a single node uses no old address while DNS does not reply" {
+    is_long
+    dns_name a.test 127.0.0.1
+    NODE_PORT[a]=7401
+    start_node a
+    start_proxy p kv://a.test:7401
+    on p set key value
+    dns_drop a.test
+    kill_node a
+    start_node a
+    fails on p --timeout 2 get key
+    stop_node p
+}
+
 @test "members, sentinels and a proxy that was given one name follow a failover while DNS does not reply" {
     is_long
     local i

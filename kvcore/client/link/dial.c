@@ -225,8 +225,11 @@ static void start_attempt(struct primary_conn *link, struct client_node *node)
         return;
     }
     int rc = 0;
-    if (node->at.host[0])
+    bool knows_store = link->machine.server.shard || link->machine.server.cluster;
+    if (node->at.host[0] && knows_store)
         rc = resolver_start_or_reuse(link->group.loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
+    else if (node->at.host[0])
+        rc = resolver_start(link->group.loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
     else
         socket_connect(link, node, &(struct resolver_result){0}, 0, false);
     if (rc < 0)

@@ -267,7 +267,8 @@ static void peer_connect(struct peer_conn *peer)
     const struct dial_target target = {.path = peer->address[0] ? NULL : peer->peers->socket_path,
                                        .host = peer->at.host,
                                        .port = peer->at.port,
-                                       .tls = is_plaintext ? NULL : peer->peers->login.tls};
+                                       .tls = is_plaintext ? NULL : peer->peers->login.tls,
+                                       .reuses_addresses = true};
     peer->started = true;
     int rc = dialer_start(&peer->dialer, &peer->conn, &target, on_dialed);
     if (rc < 0)
