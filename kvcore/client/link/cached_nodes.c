@@ -64,6 +64,7 @@ void cached_nodes_handle_reply(struct link_machine *machine, const struct client
         return;
     for (struct client_node *cached = TAILQ_FIRST(&machine->nodes.list), *next; cached; cached = next) {
         next = TAILQ_NEXT(cached, list);
+        cached->is_cached = false; /* it may be the target of a redirect now */
         if (cached->origin == NODE_CACHED)
             attempts_remove_node(machine, cached);
     }

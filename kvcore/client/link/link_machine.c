@@ -230,7 +230,9 @@ static void report_failure(struct link_machine *machine)
     for (struct client_node *node = TAILQ_FIRST(&machine->nodes.list), *next; node; node = next) {
         next = TAILQ_NEXT(node, list);
         node->failed = false;
-        if (node->origin == NODE_REDIRECT && node->dial == DIAL_IDLE)
+        if (node->origin == NODE_REDIRECT && node->is_cached)
+            node->origin = NODE_CACHED;
+        else if (node->origin == NODE_REDIRECT && node->dial == DIAL_IDLE)
             attempts_remove_node(machine, node);
     }
     machine->actions->report = LINK_REPORT_FAILED;

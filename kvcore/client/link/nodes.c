@@ -77,7 +77,8 @@ struct client_node *nodes_add(struct nodes *nodes, struct bytes host_port, enum 
     TAILQ_FOREACH(node, &nodes->list, list)
         if (is_at(node, &address)) {
             /* Only a cached address must wait for the given ones. A client that prefers a replica would miss it. */
-            if (node->origin == NODE_CACHED && origin != NODE_CACHED && node->dial == DIAL_IDLE)
+            bool is_confirmed = origin == NODE_MEMBER || (origin == NODE_REDIRECT && !node->failed);
+            if (node->origin == NODE_CACHED && is_confirmed && node->dial == DIAL_IDLE)
                 node->due_ms = 0;
             node->origin = origin < node->origin ? origin : node->origin;
             return node;
@@ -114,8 +115,10 @@ void nodes_add_cached(struct nodes *nodes, struct bytes addresses, int64_t due_m
     for (struct bytes address; next_member(&addresses, &address);) {
         unsigned count = nodes->count;
         struct client_node *node = nodes_add(nodes, address, NODE_CACHED);
-        if (node && nodes->count > count)
+        if (node && nodes->count > count) {
+            node->is_cached = true;
             node->due_ms = due_ms;
+        }
     }
 }
 

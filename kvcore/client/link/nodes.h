@@ -53,6 +53,7 @@ struct client_node {
     enum node_origin origin;
     struct address_node at; /* TCP address; an empty host means the Unix socket */
     bool is_sentinel;       /* the node only redirects to the primary */
+    bool is_cached;         /* the node returns to NODE_CACHED when a redirect to it has failed */
     bool is_member;         /* a shard has listed this address, so it is not that of a load balancer */
     bool is_whole_shard;    /* the slot map lists this node as the only member of the shard */
     uint64_t primary_hash;  /* for a sentinel: hash of the primary's address in its last reply */

@@ -547,6 +547,19 @@ static void a_given_node_may_redirect_to_a_new_store_at_a_cached_address(void **
     assert_ptr_equal(machine.current, socket_to[2]);
 }
 
+static void a_failed_redirect_to_a_cached_node_keeps_it_cached(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("c:1")});
+    accept_in_cluster(0, CLUSTER); /* the query for its store */
+    refuse(1);
+    run_timer();
+    refuse(2);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_true(has_cached_node());
+}
+
 static void a_given_replica_of_another_store_overrules_a_cached_node(void **state)
 {
     (void)state;
@@ -605,6 +618,7 @@ int main(void)
         TEST(a_tls_error_at_a_cached_node_is_no_rejection),
         TEST(a_cached_node_is_used_before_an_unresponsive_node_times_out),
         TEST(a_given_node_may_redirect_to_a_new_store_at_a_cached_address),
+        TEST(a_failed_redirect_to_a_cached_node_keeps_it_cached),
         TEST(a_given_replica_of_another_store_overrules_a_cached_node),
     };
     return cmocka_run_group_tests_name("link_machine", tests, NULL, NULL);
