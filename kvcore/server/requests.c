@@ -55,6 +55,17 @@ static void apply_outcome(struct client_conn *client, const struct store_outcome
         conn_close(&((struct client_conn *)outcome->killed)->conn, 0);
 }
 
+static struct store_outcome execute_and_throttle(struct client_conn *client, const struct kv_request *request)
+{
+    struct server *server = client->server;
+    struct aof_writer *writer = server->outboxes.writer;
+    uint64_t logged_bytes = writer ? writer->bytes : 0;
+    struct store_outcome outcome = store_execute(server->store, client->session, request, &server->reply);
+    if (writer && writer->bytes > logged_bytes)
+        aof_writer_throttle(writer, writer->bytes - logged_bytes, &outcome.commit_wait);
+    return outcome;
+}
+
 /* Returns whether the message is a shard membership operation for the service. */
 static bool is_for_service(const struct client_conn *client, const struct message *message)
 {
@@ -163,7 +174,7 @@ static bool execute(struct client_conn *client, const struct message *message, b
     client->session->message = request_number(message);
     client->session->may_yield = may_yield;
     client->session->lacks_read_budget = !read_budget_begin_request(client);
-    struct store_outcome outcome = store_execute(server->store, client->session, &message->request, &server->reply);
+    struct store_outcome outcome = execute_and_throttle(client, &message->request);
     apply_outcome(client, &outcome);
     /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
     if ((message->request.op == KV_OP_LOCK || client->session->locker.count) && !client->session->lease_client.joined)

@@ -161,6 +161,11 @@ static void request_sync(struct aof_writer *writer, uint64_t index)
 
 static bool is_sync_pending(const struct aof_writer *writer) { return writer->sync_wanted > aof_synced(writer->aof); }
 
+static bool should_sync_now(const struct aof_writer *writer)
+{
+    return is_sync_pending(writer) || write_throttle_is_sync_due(&writer->throttle);
+}
+
 static bool has_waiters(const struct aof_writer *writer) { return writer->synced.first || writer->replicated.first; }
 
 /* Runs in the thread pool. */
@@ -180,6 +185,7 @@ static void start_sync(struct aof_writer *writer)
 {
     if (writer->syncing || writer->on_closed || aof_writer_error(writer) < 0)
         return;
+    write_throttle_begin_sync(&writer->throttle, (int64_t)uv_now(writer->loop));
     writer->syncing = uv_queue_work(writer->loop, &writer->work, work_sync, on_synced) == 0;
 }
 
@@ -190,13 +196,14 @@ static void on_synced(uv_work_t *work, int status)
     writer->syncing = false;
     histogram_add(&writer->sync_times, writer->sync_ns);
     writer->last_sync_ms = (int64_t)(writer->sync_ns / 1000000);
+    write_throttle_end_sync(&writer->throttle, writer->last_sync_ms);
     if (writer->sync_error < 0)
         fail(writer, writer->sync_error);
     else
         aof_writer_notify_synced(writer);
     if (writer->on_closed)
         finish_close(writer);
-    else if (aof_writer_flush(writer) == 0 && is_sync_pending(writer)) /* also writes the marker for this sync */
+    else if (aof_writer_flush(writer) == 0 && should_sync_now(writer)) /* also writes the marker for this sync */
         start_sync(writer);
 }
 
@@ -262,7 +269,7 @@ static void on_flush_idle(uv_idle_t *idle)
     struct aof_writer *writer = container_of(idle, struct aof_writer, flush_idle);
     uv_idle_stop(idle);
     aof_writer_flush(writer);
-    if (is_sync_pending(writer))
+    if (should_sync_now(writer))
         start_sync(writer);
     sync_later(writer);
 }
@@ -279,6 +286,16 @@ static void on_timer(uv_timer_t *timer)
 }
 
 /* --- replies --- */
+
+/* A node without a shard cannot lose an election, so its clients may fill the page cache. */
+void aof_writer_throttle(struct aof_writer *writer, uint64_t bytes, struct durability_wait *wait)
+{
+    if (!writer->is_replicated)
+        return;
+    bool must_wait = write_throttle_add(&writer->throttle, bytes, (int64_t)uv_now(writer->loop));
+    if (must_wait && !wait->is_read)
+        wait->level = DURABILITY_SYNCED;
+}
 
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait)
 {
@@ -359,6 +376,7 @@ void aof_writer_open(struct aof_writer *writer, uv_loop_t *loop, struct store *s
     /* Reserve space for deletes on a full disk, or as much of that space as is available. */
     for (uint64_t bytes = AOF_WRITER_RESERVE_BYTES; bytes && aof_reserve(aof, bytes) < 0; bytes /= 2)
         continue;
+    write_throttle_init(&writer->throttle);
     uv_idle_init(loop, &writer->flush_idle);
     uv_timer_init(loop, &writer->timer);
     uv_unref((uv_handle_t *)&writer->timer);

@@ -14,7 +14,8 @@
  *
  * Replication: on a shard's primary (aof_writer_set_replicated), a reply that depends on a write waits at least until
  * the shard has committed that write. With the durability `synced`, it waits until every member has synced the write.
- * The shard reports its progress with aof_writer_set_committed.
+ * The shard reports its progress with aof_writer_set_committed. If the writers are faster than the disk, some replies
+ * wait for a sync at any durability (write_throttle.h).
  *
  * Errors: on a full disk, a request is rejected before it executes; aof_writer_reserve keeps AOF_WRITER_RESERVE_BYTES
  * for requests that shrink the store. If a write or sync fails, the log enters the failed state: the waiting replies
@@ -28,6 +29,7 @@
 #include "kvcore/base/histogram.h"
 #include "kvcore/engine/writer/commit_queue.h"
 #include "kvcore/engine/writer/record_builder.h"
+#include "kvcore/engine/writer/write_throttle.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/store/exec/store.h"
 
@@ -57,6 +59,7 @@ struct aof_writer {
     bool is_reporting_sync;               /* replies that are released now were waiting for this node's own sync */
     uint64_t committed, committed_synced; /* if is_replicated: indexes that the shard has committed, and synced */
     bool error_logged;                    /* the current failure has been logged */
+    struct write_throttle throttle;
     uv_idle_t flush_idle;
     uv_timer_t timer;
     uv_work_t work;
@@ -97,6 +100,9 @@ static inline bool aof_writer_has_unwritten(const struct aof_writer *writer)
 {
     return writer->aof && aof_written(writer->aof) < aof_appended(writer->aof);
 }
+
+/* Call this after a client's request has logged `bytes`. Raises the level of `wait` if the client must slow down. */
+void aof_writer_throttle(struct aof_writer *writer, uint64_t bytes, struct durability_wait *wait);
 
 /* When a reply may be sent. */
 enum reply_readiness {
