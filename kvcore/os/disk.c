@@ -4,10 +4,14 @@
  * vm.dirty_ratio, at which the kernel throttles every writer, including the log. If the file system or device rejects
  * O_DIRECT, writeback starts after each write (sync_file_range(2)), so that few dirty pages accumulate. The latency of
  * the log's small writes did not affect this choice: on ext4 none of them waited for a stream with either method.
+ *
+ * The calls that an event loop makes, and that can wait for a busy disk, are marked for blocking.h. Syncs are not,
+ * because they run in the thread pool.
  */
 #include "kvcore/os/disk.h"
 
 #include "kvcore/base/liveness.h"
+#include "kvcore/os/blocking.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -53,8 +57,10 @@ static int system_open(struct disk *disk, const char *name, unsigned flags, stru
     if (!file)
         return -ENOMEM;
     *file = (struct system_file){.file = {disk}, .stream = flags & DISK_STREAM && flags & DISK_WRITE};
+    blocking_begin();
     file->fd = file->stream ? open_stream(directory_fd(disk), name, open_flags)
                             : openat(directory_fd(disk), name, open_flags, 0600);
+    blocking_end();
     if (file->fd >= 0 && flags & DISK_STREAM)
         posix_fadvise(file->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
     if (file->fd < 0) {
@@ -68,7 +74,9 @@ static int system_open(struct disk *disk, const char *name, unsigned flags, stru
 
 static void system_close(struct disk_file *file)
 {
+    blocking_begin();
     close(file_fd(file));
+    blocking_end();
     free(file);
 }
 
@@ -76,7 +84,9 @@ static int64_t system_read(struct disk_file *file, uint64_t offset, void *bytes,
 {
     size_t done = 0;
     while (done < length) {
+        blocking_begin();
         ssize_t got = pread(file_fd(file), (char *)bytes + done, length - done, (off_t)(offset + done));
+        blocking_end();
         if (got < 0 && errno == EINTR)
             continue;
         if (got < 0)
@@ -101,7 +111,9 @@ static int system_write(struct disk_file *file, uint64_t offset, const void *byt
     while (done < length) {
         bool is_sliced = !file_of(file)->stream && length - done > LIVENESS_STEP_BYTES;
         size_t step = is_sliced ? LIVENESS_STEP_BYTES : length - done;
+        blocking_begin();
         ssize_t put = pwrite(file_fd(file), (const char *)bytes + done, step, (off_t)(offset + done));
+        blocking_end();
         if (put < 0 && (errno == EINTR || (errno == EINVAL && disable_direct_io(file_of(file)))))
             continue;
         if (put < 0)
@@ -119,15 +131,20 @@ static int system_write(struct disk_file *file, uint64_t offset, const void *byt
 static int system_allocate(struct disk_file *file, uint64_t offset, uint64_t length)
 {
     int rc;
+    blocking_begin();
     do
         rc = result(fallocate(file_fd(file), FALLOC_FL_KEEP_SIZE, (off_t)offset, (off_t)length));
     while (rc == -EINTR);
+    blocking_end();
     return rc == -EOPNOTSUPP ? 0 : rc;
 }
 
 static int system_truncate(struct disk_file *file, uint64_t size)
 {
-    return result(ftruncate(file_fd(file), (off_t)size));
+    blocking_begin();
+    int rc = result(ftruncate(file_fd(file), (off_t)size));
+    blocking_end();
+    return rc;
 }
 
 static int system_size(struct disk_file *file, uint64_t *ret_size)
@@ -154,10 +171,19 @@ static int system_sync(struct disk_file *file) { return result(fdatasync(file_fd
 
 static int system_rename(struct disk *disk, const char *from, const char *to)
 {
-    return result(renameat(directory_fd(disk), from, directory_fd(disk), to));
+    blocking_begin();
+    int rc = result(renameat(directory_fd(disk), from, directory_fd(disk), to));
+    blocking_end();
+    return rc;
 }
 
-static int system_remove(struct disk *disk, const char *name) { return result(unlinkat(directory_fd(disk), name, 0)); }
+static int system_remove(struct disk *disk, const char *name)
+{
+    blocking_begin();
+    int rc = result(unlinkat(directory_fd(disk), name, 0));
+    blocking_end();
+    return rc;
+}
 
 static int system_list(struct disk *disk, disk_on_name *on_name, void *user)
 {

@@ -32,3 +32,10 @@ const char *disk_health_name(enum disk_health health)
         [DISK_HEALTHY] = "ok", [DISK_FULL] = "full", [DISK_FAILING] = "failing", [DISK_HUNG] = "hung"};
     return names[health];
 }
+
+int64_t disk_expected_wait_ms(uint64_t unsynced_bytes)
+{
+    enum { SLOWEST_BYTES_PER_MS = 4000 };
+    uint64_t wait_ms = unsynced_bytes / SLOWEST_BYTES_PER_MS;
+    return wait_ms < DISK_HUNG_MS ? (int64_t)wait_ms : DISK_HUNG_MS;
+}

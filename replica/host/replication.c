@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/blocking.h"
 #include "kvcore/os/random.h"
 #include "replica/host/replication_internal.h"
 
@@ -478,7 +479,10 @@ static int start(struct replication *replication, struct errmsg *errmsg)
 
 int replication_start(struct replication *replication, struct errmsg *errmsg)
 {
-    int rc = start(replication, errmsg);
+    int rc = replication->engine->disk ? blocking_observe_start(replication_on_blocked, replication) : 0;
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "cannot start a thread for heartbeats: %s", error_text(rc));
+    rc = start(replication, errmsg);
     if (rc < 0 || replication->leave)
         return rc;
     replication->start_ticks = replication->map_check.is_initial ? MAP_CHECK_TICKS_MAX : START_TICKS_MAX;
@@ -503,6 +507,7 @@ void replication_close(struct replication *replication, void (*on_closed)(void *
     replication_start_save(replication);
     engine_watch_log(replication->engine, NULL, NULL);
     liveness_observe((struct liveness_observer){0});
+    blocking_observe_stop();
     store_remove_info_source(&replication->engine->store, &replication->info);
     replication_close_link(replication);
     uv_close((uv_handle_t *)&replication->tick, on_timer_closed);

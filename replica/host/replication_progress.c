@@ -17,6 +17,14 @@ void replication_on_progress(void *user)
         primary_link_report_progress(replication->primary_link, heartbeats.to_primary_ms);
 }
 
+/* A node that has little to write has no reason to wait. Its disk has probably failed, and a failover ends that. */
+void replication_on_blocked(void *user, int64_t blocked_ms)
+{
+    const struct aof_writer *writer = replication_aof_writer(user);
+    if (writer && writer->aof && blocked_ms < disk_expected_wait_ms(aof_unsynced_bytes(writer->aof)))
+        replication_on_progress(user);
+}
+
 bool replication_explain_slow(const struct replication *replication, const struct replica_link *link,
                               char text[ERROR_TEXT_BYTES])
 {

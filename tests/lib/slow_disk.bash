@@ -30,7 +30,13 @@ set_disk() {
     mv "$T/$1.disk.new" "$T/$1.disk"
 }
 
-release_disks() { rm -f "$T"/*.disk; }
+# set_disk_writes DISK 'MILLISECONDS|hang [large]': blocks the event loop in each write to its log.
+set_disk_writes() {
+    echo "$2" >"$T/$1.disk.new"
+    mv "$T/$1.disk.new" "$T/$1.disk.writes"
+}
+
+release_disks() { rm -f "$T"/*.disk "$T"/*.disk.writes; }
 
 # sync_hangs DISK [PATTERN]: succeeds if a sync, of a file whose path matches, has begun to hang since set_disk.
 sync_hangs() { grep -qsE -- "${2:-.}" "$T/$1.disk.hung"; }

@@ -4,6 +4,9 @@
  * or empty file means a healthy disk. A waiting sync rereads the file, so a new value also releases it. A sync that
  * hangs appends the name of its file to SLOW_DISK.hung. A second word limits the setting to paths that contain it.
  *
+ * The file SLOW_DISK.writes holds the duration, or `hang`, of each pwrite(2) of an event loop. The second word
+ * `large` limits it to long writes.
+ *
  * A thread that has waited in epoll counts as an event loop. Each of its syncs appends a line to the file named by
  * SLOW_DISK_REPORT.
  */
@@ -23,7 +26,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { POLL_US = 5000, SETTING_BYTES = 64 };
+enum { POLL_US = 5000, SETTING_BYTES = 64, LARGE_BYTES = 64 << 10 };
 
 static _Thread_local bool is_event_loop;
 static int (*next_epoll_pwait)(int, struct epoll_event *, int, int, const sigset_t *);
@@ -104,6 +107,16 @@ static int sync_file(long call, int fd)
         return (int)syscall(call, fd);
     errno = EIO;
     return -1;
+}
+
+ssize_t pwrite(int fd, const void *bytes, size_t length, off_t offset)
+{
+    char control[PATH_MAX];
+    if (is_event_loop && getenv("SLOW_DISK")) {
+        snprintf(control, sizeof control, "%s.writes", getenv("SLOW_DISK"));
+        wait_for_disk(control, length >= LARGE_BYTES ? "large" : "small");
+    }
+    return syscall(SYS_pwrite64, fd, bytes, length, offset);
 }
 
 int fsync(int fd) { return sync_file(SYS_fsync, fd); }

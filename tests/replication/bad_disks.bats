@@ -47,6 +47,39 @@ slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
     is 2 store incr count
 }
 
+@test "a large write that blocks in busy disks costs no member its role" {
+    start_members
+    monitor_members
+    local epoch
+    epoch=$(on a info replication | grep -w epoch)
+    for disk in a b c; do set_disk_writes $disk '600 large'; done
+    head -c 4000000 /dev/zero | store set large
+    release_disks
+    store set small 1
+    is "$epoch" sh -c 'on a info replication | grep -w epoch'
+    in_sync a b c
+}
+
+@test "a bulk load waits for the primary's disk, and a small write does not" {
+    start_members
+    set_disk a hang
+    kv -s "kv://$(address_of a)" --timeout 60s bench -q -t set -c 1 -n 100 -r 100 -d 1000000 -k bulk/ 3>&- &
+    local client=$!
+    wait_until sh -c 'on a info persistence | grep -c -e ^log_waiting:1 -e ^disk_health:hung | grep -q 2'
+    is 1 on a incr count
+    [ "$(on a info persistence | awk -F: '/^log_bytes:/ { print $NF }')" -lt 40000000 ]
+    set_disk a 0
+    wait $client
+}
+
+@test "a primary that blocks in a small write is replaced" {
+    start_members
+    monitor_members
+    set_disk_writes a hang
+    is 1 store incr count
+    is 1 on b get count
+}
+
 @test "a switchover and a promotion wait for slow disks" {
     start_members --min-in-sync 2
     on a set count 1

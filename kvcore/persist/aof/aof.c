@@ -48,6 +48,12 @@ uint64_t aof_synced(const struct aof *aof) { return atomic_load(&aof->synced); }
 int aof_error(const struct aof *aof) { return atomic_load(&aof->error); }
 uint64_t aof_bytes(const struct aof *aof) { return atomic_load(&aof->closed_bytes) + atomic_load(&aof->end); }
 
+uint64_t aof_unsynced_bytes(const struct aof *aof)
+{
+    uint64_t synced = atomic_load(&aof->synced_bytes); /* first, so that it cannot exceed the other */
+    return atomic_load(&aof->submitted_bytes) - synced;
+}
+
 const struct offset_index *aof_offset_index(const struct aof *aof) { return &aof->offsets; }
 
 uint64_t aof_allocated_bytes(struct aof *aof)
@@ -254,6 +260,7 @@ static int write_around_gap(struct disk_file *file, uint64_t offset, struct byte
 static int write_bytes(struct aof *aof, struct bytes bytes, const struct record_gap *gap)
 {
     uint64_t end = atomic_load(&aof->end);
+    atomic_store(&aof->submitted_bytes, aof->written_bytes + bytes.len);
     int rc = gap ? write_around_gap(aof->current->file, end, bytes, gap)
                  : disk_write(aof->current->file, end, bytes.data, bytes.len);
     aof->space_error = disk_is_full_error(rc) ? rc : 0;
@@ -261,6 +268,7 @@ static int write_bytes(struct aof *aof, struct bytes bytes, const struct record_
         return disk_is_full_error(rc) ? rc : aof_set_error(aof, rc);
     pthread_mutex_lock(&aof->lock);
     atomic_store(&aof->end, end + bytes.len);
+    aof->written_bytes += bytes.len;
     atomic_store(&aof->written, aof_appended(aof));
     pthread_mutex_unlock(&aof->lock);
     return 0;

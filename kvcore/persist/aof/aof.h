@@ -97,6 +97,7 @@ uint64_t aof_synced(const struct aof *aof);
 uint64_t aof_bytes(const struct aof *aof);              /* total size of all segments */
 uint64_t aof_allocated_bytes(struct aof *aof);          /* the same, plus preallocated space */
 uint64_t aof_preallocated_bytes(const struct aof *aof); /* preallocated space in the current segment */
+uint64_t aof_unsynced_bytes(const struct aof *aof);     /* written or being written, and not yet synced */
 int aof_error(const struct aof *aof);                   /* the error of a failed log, or 0 */
 
 /* Returns the offsets of recently written records. For the store's thread only. */

@@ -45,6 +45,8 @@ struct aof {
     atomic_uint_least64_t end, alloc_end;
     atomic_uint_least64_t closed_bytes; /* total size of all older segments */
     atomic_uint_least64_t min_free;     /* disk space that preallocation must leave free */
+    /* Bytes since the log was opened: `written_bytes` plus those of a write in progress, and the synced ones. */
+    atomic_uint_least64_t submitted_bytes, synced_bytes;
     atomic_int error;
 
     pthread_mutex_t sync_lock; /* held during aof_sync */
@@ -52,6 +54,7 @@ struct aof {
     struct open_segment *current, *retired;
     struct disk_file *next;
     uint64_t next_allocated;
+    uint64_t written_bytes;        /* since the log was opened */
     struct segment_info *segments; /* all segments, oldest first; the last is the current one */
     size_t segment_count, segment_capacity;
     uint64_t retain_from;  /* segments with this record or later ones are retained for replicas */

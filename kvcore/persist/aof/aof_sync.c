@@ -11,7 +11,7 @@
 struct sync_job {
     struct open_segment *retired; /* newest first */
     struct disk_file *current;
-    uint64_t target;
+    uint64_t target, written_bytes;
     unsigned generation;
     bool names;
 };
@@ -21,6 +21,7 @@ static void start_job(struct aof *aof, struct sync_job *job)
     pthread_mutex_lock(&aof->lock);
     *job = (struct sync_job){.current = aof->current->file, .names = aof->names_changed, .generation = aof->generation};
     job->target = aof_written(aof);
+    job->written_bytes = aof->written_bytes;
     job->retired = aof->retired;
     aof->retired = NULL;
     aof->names_changed = false;
@@ -79,9 +80,11 @@ static int sync_all(struct aof *aof, uint64_t *ret_index)
         publish_result(aof, &job, rc);
     }
     aof_close_segments(job.retired);
-    if (rc == 0)
-        *ret_index = job.target;
-    return rc;
+    if (rc < 0)
+        return rc;
+    atomic_store(&aof->synced_bytes, job.written_bytes);
+    *ret_index = job.target;
+    return 0;
 }
 
 int aof_sync(struct aof *aof, uint64_t *ret_index)
