@@ -346,6 +346,17 @@ void replication_set_min_in_sync(struct replication *replication, uint32_t count
              "fewer members are in sync than min-in-sync requires (%u); `kv replicas` shows which are missing", count);
 }
 
+/* Lets `hello` name the shard while the store is loading, so that clients can use their cached addresses of it. */
+static void publish_saved_shard(struct replication *replication)
+{
+    struct engine *engine = replication->engine;
+    struct shard_file file;
+    if (!engine->disk || replication->options.is_restored) /* a restored copy leaves its shard */
+        return;
+    if (shard_file_load(engine->disk, &file) == 0) /* replication_start reports an error */
+        role_set_shard(&engine->store.role, (struct role_shard){.id = file.membership.shard});
+}
+
 int replication_open(struct replication *replication, uv_loop_t *loop, struct engine *engine,
                      const struct replication_server *server, const struct replication_options *options)
 {
@@ -382,6 +393,7 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     uv_timer_init(loop, &replication->commit_timer);
     uv_unref((uv_handle_t *)&replication->commit_timer);
     replication->commit_timer.data = replication;
+    publish_saved_shard(replication);
     return 0;
 }
 

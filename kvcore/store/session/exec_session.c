@@ -353,6 +353,8 @@ static void add_shard_fields(struct kv_fields *fields, const struct store *store
         fields_number(fields, "number", store->state.ownership.number);
         fields_number(fields, "map", store->state.ownership.map->version);
     }
+    if (store->role.is_loading && store->role.shard.id)
+        fields_number(fields, "loading_shard", store->role.shard.id);
     if (!store->role.shard.members)
         return;
     role_add_shard_fields(&store->role, fields);

@@ -18,7 +18,7 @@
 enum { ROLE_ADDRESS_BYTES = 272 }; /* [HOST]:PORT and the terminating NUL */
 
 struct role_shard {
-    const char *members; /* space-separated HOST:PORT; NULL on a standalone node, where the other fields are unused */
+    const char *members; /* space-separated HOST:PORT; NULL on a standalone node, and until a member has loaded */
     const char *address; /* this node's element of `members` */
     uint64_t id, epoch;  /* from the newest known membership */
 };
