@@ -6,6 +6,7 @@ enum { STAT_WAIT_MS = 300 }; /* how long a mount waits for one shard's part of t
 struct dir_stat {
     uint64_t dir_id, map_version;
     const struct route *lookup; /* the subrequest that has the caller's key or name, or NULL */
+    bool relies_on_lease;       /* a mount had a leased part at the start, and so did not query that shard */
 };
 
 static bool lacks_lease(const struct merged_dir *dir, const struct router_shard *shard)
@@ -73,7 +74,10 @@ static void finish_stat(struct route *parent, struct merged_dir *dir, const stru
 }
 
 /* A part that arrives under another map may not have been cached, so the request then starts again. For a user who may
- * not see the directory, the reply is the home's error, and not the -ESTALE of the other shards. */
+ * not see the directory, the reply is the home's error, and not the -ESTALE of the other shards.
+ *
+ * If the last leased part is recalled during the wait for an unresponsive shard, no part is left to reply with. The
+ * request then starts again too, and queries the responsive shards. */
 static void on_subrequest(struct route *parent, struct route *sub)
 {
     struct router *router = parent->router;
@@ -91,6 +95,8 @@ static void on_subrequest(struct route *parent, struct route *sub)
         return;
     else if (fanout_is_complete(parent, sub, router->options.for_mount && any_has_lease(router, dir)))
         finish_stat(parent, dir, lookup);
+    else if (!sub && state->relies_on_lease)
+        route_retry(parent);
 }
 
 /* Returns whether some part of the attributes is cached, or can be read without waiting for an unresponsive shard. */
@@ -118,7 +124,9 @@ static void start(struct route *route)
                                         (route->request.options & (KV_OPT_LEASE | KV_OPT_TRAVERSE | KV_OPT_SHORT)) |
                                         (router_in_cluster(router) ? KV_OPT_MAP : 0),
                                     .map_version = router->map->version};
-    *state = (struct dir_stat){dir->entry->id, router->map->version, NULL};
+    *state = (struct dir_stat){.dir_id = dir->entry->id,
+                               .map_version = router->map->version,
+                               .relies_on_lease = router->options.for_mount && any_has_lease(router, dir)};
     route->request.options &= ~KV_OPT_TRAVERSE; /* a retry could reach a shard after a readdir that was sent later */
     if (dir->index && !has_available_part(router, dir) ? !fanout_add(route, dir, &stat, dir->home)
                                                        : !fanout_add_responsive(route, dir, &stat, needs_stat))

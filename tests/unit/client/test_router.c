@@ -382,6 +382,21 @@ static void unresponsive_shard_delays_the_root_only_once(void **state)
     assert_true(expect_result(stat_root(), 0)->attr.leased);
 }
 
+static void recall_during_the_wait_for_an_unresponsive_shard_does_not_prolong_it(void **state)
+{
+    (void)state;
+    start_router(7, true);
+    load_root();
+    recall(1, 1, ROOT_ID);
+    struct result *stat = stat_root();
+    recall(2, 1, ROOT_ID);
+    recall(3, 1, ROOT_ID);
+    advance(500);
+    send_reply(2, KV_OP_STAT, (struct kv_reply){.attr = root_part(2, 2, 5000)});
+    send_reply(3, KV_OP_STAT, (struct kv_reply){.attr = root_part(3, 2, 5000)});
+    assert_false(expect_result(stat, 0)->attr.leased);
+}
+
 static void requests_that_lock_the_root_time_out_when_a_shard_is_down(void **state)
 {
     const struct kv_request lookup = {.op = KV_OP_STAT, .inode = kv_ref_name(ROOT_ID, key_at(2).name)};
@@ -605,6 +620,7 @@ int main(void)
         TEST(root_lists_each_name_once_and_only_from_its_owner),
         TEST(write_on_a_shard_with_a_slow_clock_advances_the_merged_root),
         TEST(unresponsive_shard_delays_the_root_only_once),
+        TEST(recall_during_the_wait_for_an_unresponsive_shard_does_not_prolong_it),
         TEST(requests_that_lock_the_root_time_out_when_a_shard_is_down),
         TEST(recall_during_a_root_listing_drops_its_leases),
         TEST(statfs_uses_the_last_values_of_an_unresponsive_shard),
