@@ -15,8 +15,10 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+/* A failover may take 3.5 s at most. That covers STRETCH_MS_MAX plus an eighth for clock drift, the election, and the
+ * clients' reconnects. */
 enum {
-    STRETCH_MS_MAX = 3000,     /* a longer gap between two leases is an outage, and stretches nothing */
+    STRETCH_MS_MAX = 2500,     /* a longer gap between two leases is an outage, and stretches nothing */
     STRETCH_PERIOD_MS = 10000, /* the value falls at most once in this time */
 };
 

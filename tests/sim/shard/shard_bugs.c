@@ -52,6 +52,8 @@ bool __wrap_shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, s
 {
     if (sim_has_bug(SHARD_PROMISES_EARLY))
         shard->lease_until_ms = 0;
+    if (sim_has_bug(SHARD_OUTWAITS_STRETCH) && now_ms < shard->lease_until_ms + shard->stretch.ms / 4)
+        return false;
     return sim_has_bug(SHARD_NO_PROMISE) || __real_shard_promise(shard, epoch, now_ms, actions);
 }
 

@@ -4,7 +4,7 @@
 #include "tests/sim/shard/shard_internal.h"
 
 enum { LOAD_MS = 6000, RESTART_MS = 100, FAULT_MS = 1000, RESUME_MS = 1500 };
-enum { SLOW_MS = 8000, SLOW_PAUSE_MS = 4000, STRETCHED_FAILOVER_MS = 3700, CALM_FAILOVER_MS = 1000, EPOCHS_MAX = 2 };
+enum { SLOW_MS = 8000, SLOW_PAUSE_MS = 4000, STRETCHED_FAILOVER_MS = 3500, CALM_FAILOVER_MS = 1000, EPOCHS_MAX = 2 };
 
 static bool is_running(void) { return !sim.result->violation[0]; }
 
@@ -110,6 +110,39 @@ static void all_members_stall(void)
     expect_failover(CALM_FAILOVER_MS);
 }
 
+/* Sets the value that repeated stalls of 2 s would cause, and runs until the replicas have promised it. */
+static void stretch_to_maximum(void)
+{
+    stretch_set(&sim.nodes[sim_primary()].member.shard.stretch, STRETCH_MS_MAX, sim_clock_ms(sim_primary()));
+    sim_count_writes(FAULT_MS + sim_below(SHARD_HEARTBEAT_MS), RESUME_MS);
+    if (!has_stretched_promise())
+        sim_fail("no replica promises the stretched lease");
+}
+
+static void primary_dies_with_longest_lease(void)
+{
+    stretch_to_maximum();
+    expect_failover(STRETCHED_FAILOVER_MS);
+}
+
+/* A sentinel waits only briefly for a better candidate, and long leases may end further apart than that. It may
+ * therefore elect the member with the full disk, which must then switch over. min-in-sync keeps that member in the
+ * in-sync set, and it has the best priority. */
+static void full_disk_with_longest_lease(void)
+{
+    int primary = sim_primary(), full = next_node(primary);
+    stretch_to_maximum();
+    member_set_min_in_sync(&sim.nodes[primary].member, (uint32_t)sim.node_count);
+    sim.nodes[full].member.options.priority = 1;
+    sim_disk_limit(full, RESERVED_RECORDS - 1, HORIZON_MS);
+    sim_count_writes(RESUME_MS, RESUME_MS);
+    end_machine(primary, true, HORIZON_MS);
+    sim_count_writes(STRETCHED_FAILOVER_MS + 1, STRETCHED_FAILOVER_MS);
+    if (sim_primary() == full)
+        sim_fail("n%d stays the primary, although its disk is full", full);
+    sim_count_writes(RESUME_MS, CALM_FAILOVER_MS);
+}
+
 /* The round trip between any two machines takes 300 ms. */
 static void members_are_distant(void)
 {
@@ -124,8 +157,12 @@ static void members_are_distant(void)
 
 void sim_run_outage_check(void)
 {
-    static void (*const checks[])(void) = {network_fails_during_a_restart, primary_dies_during_a_restart,
-                                           primary_dies_beside_a_preferred_replica, all_members_stall,
+    static void (*const checks[])(void) = {network_fails_during_a_restart,
+                                           primary_dies_during_a_restart,
+                                           primary_dies_beside_a_preferred_replica,
+                                           all_members_stall,
+                                           primary_dies_with_longest_lease,
+                                           full_disk_with_longest_lease,
                                            members_are_distant};
     sim.load_ms = LOAD_MS;
     checks[sim_below(sizeof checks / sizeof *checks)]();

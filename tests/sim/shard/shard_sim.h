@@ -102,9 +102,10 @@
     X(WAITS_FOR_BACKLOG, "members", 100692, "writes wait for a joining replica, however old its backlog is")           \
     X(SHRINKS_BELOW_MINIMUM, "members", 100068, "a primary shrinks the in-sync set below min-in-sync")                 \
     X(ACCEPTS_REMOVED, "members", 100092, "a primary accepts a member that was removed")                               \
-    X(FAILS_OVER_BESIDE_LOAD, "members", 100548, "a failover makes the store wait for a member that is loading")       \
-    X(RELOADS_UNAPPLIED, "members", 100197, "a replica reloads its store to drop records that it has not applied")     \
+    X(FAILS_OVER_BESIDE_LOAD, "members", 101004, "a failover makes the store wait for a member that is loading")       \
+    X(RELOADS_UNAPPLIED, "members", 101061, "a replica reloads its store to drop records that it has not applied")     \
     X(KEEPS_SHORT_LEASE, "members", 100123, "the lease keeps lapsing while all members are slow")                      \
+    X(OUTWAITS_STRETCH, "members", 100243, "a replica waits a quarter longer than a stretched lease requires")         \
     X(HIDES_DIVERGENCE, "rollbacks", 102732, "the health check passes beside a diverged member")                       \
     X(GETS_LOCALLY, "register", 5, "a sentinel serves a get from its own vote")                                        \
     X(BREAKS_PROMISE, "register", 4, "an acceptor accepts a lower ballot than it has promised")                        \

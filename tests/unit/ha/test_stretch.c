@@ -83,7 +83,7 @@ static void outage_stretches_nothing(void **state)
 static void value_is_bounded(void **state)
 {
     (void)state;
-    run(3000, 2500, 2500);
+    run(3000, 2000, 2000);
     assert_int_equal(stretch.ms, STRETCH_MS_MAX);
     stretch_set(&stretch, INT32_MAX, now_ms);
     assert_int_equal(stretch.ms, STRETCH_MS_MAX);
