@@ -230,6 +230,123 @@ raw_client.RawClient(sys.argv[1]).expect_error("ETIMEDOUT", "", "lock", "key")' 
     wait_until is_mount_rejected
 }
 
+# start_loading NAME: restarts a node, which keeps loading until the process `lease` ends. That process has leases on the
+# node's log (F_SETLEASE in fcntl(2)), which block the node's open(2).
+start_loading() {
+    /usr/bin/python3 -c 'import fcntl, os, signal, sys
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+for path in sys.argv[1:]:
+    fcntl.fcntl(os.open(path, os.O_RDWR), fcntl.F_SETLEASE, fcntl.F_WRLCK)
+print("leased", flush=True)
+signal.pause()' "$T/$1"/log-*.aof >"$T/lease.out" 3>&- &
+    NODE_PID[lease]=$!
+    wait_until test -s "$T/lease.out"
+    launch_node "$1"
+    wait_until exits 0 '^loading:1' on "$1" info persistence
+}
+
+@test "a client finds the primary of a cluster while its only given node is loading" {
+    start_cluster 1 2
+    KV_STORE=kv://$(address_of n1a)
+    kv set key value
+    cache_node n1b key
+    cache_node n1c key
+    wait_until in_sync n1a n1b n1c
+    kill_node n1a
+    wait_until kv set key value
+    start_loading n1a
+    wait_until is value kv --timeout 2 get key
+    exits 0 '^loading:1' on n1a info persistence
+    kill_node lease
+}
+
+@test "no client uses the cached store while another store is loading at the given address" {
+    start_pair
+    cache_node b key
+    retire_a
+    rm -r "$T/a"
+    start_node a
+    on a set key other
+    kill_node a
+    start_loading a
+    wait_until exits 3 'loading its data' kv --timeout 2 get key
+    kill_node lease
+}
+
+# serve_at_a REPLY: starts a server that sends REPLY for each line that it receives.
+serve_at_a() {
+    /usr/bin/python3 -c 'import os, signal, socketserver, sys
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        for line in self.rfile:
+            self.wfile.write(sys.argv[2].encode() + b"\r\n")
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+socketserver.ThreadingTCPServer.allow_reuse_address = True
+server = socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[1])), Handler)
+print("listening", flush=True)
+server.serve_forever()' "${NODE_PORT[a]}" "$1" >"$T/server.out" 2>>"$T/server.err" 3>&- &
+    NODE_PID[server]=$!
+    wait_until test -s "$T/server.out"
+}
+
+@test "no client uses the cached store while a server of another kind is at the given address" {
+    start_pair
+    cache_node b key
+    retire_a
+    is_proxy_rejected() { restart_proxy --timeout 1s && fails on p get key && grep 'not a kvfs store' "$T/p.log"; }
+    for reply in '-ERR unknown command' 'HTTP/1.1 400 Bad Request'; do
+        rm -f "$T/server.out"
+        serve_at_a "$reply"
+        wait_until exits 4 'not a kvfs store' kv get key
+        wait_until is_proxy_rejected
+        stop_node server
+    done
+    wait_until is value kv get key
+}
+
+# replace_a ARGUMENT...: starts a new store at the address of a.
+replace_a() {
+    stop_node a
+    rm -r "$T/a"
+    start_node a "$@"
+}
+
+@test "no client uses the cached store while a given node has the wrong TLS settings" {
+    mkdir "$T/other"
+    "$KV_TOP/tests/failover/certify" "$T" 127.0.0.1 elsewhere
+    "$KV_TOP/tests/failover/certify" "$T/other" 127.0.0.1
+    local tls=(--tls-ca-cert-file "$T/ca.crt" --tls-cert-file "$T/127.0.0.1.pem")
+    export KV_TLS_CA_CERT_FILE=$T/ca.crt KV_TLS_CERT_FILE=$T/127.0.0.1.pem
+    start_node a "${tls[@]}"
+    start_node b --replica-of "$(address_of a)" "${tls[@]}"
+    KV_STORE=kvs://$(address_of a)
+    export KV_STORE
+    kv set key value
+    cache_node b key
+    wait_until kv failover
+    stop_node a
+    wait_until is value kv get key
+    rm -r "$T/a"
+    start_node a --tls-cert-file "$T/elsewhere.pem" # as a renamed member
+    wait_until is value kv get key
+    replace_a --tls-cert-file "$T/other/127.0.0.1.pem"
+    wait_until exits 4 certificate kv get key
+    replace_a --tls-cert-file "$T/127.0.0.1.pem" --tls-ca-cert-file "$T/other/ca.crt"
+    wait_until exits 4 certificate kv get key
+    replace_a
+    wait_until exits 4 'does not speak TLS' kv get key
+}
+
+@test "a client without TLS does not use the cached store while a given node requires TLS" {
+    "$KV_TOP/tests/failover/certify" "$T" 127.0.0.1
+    start_pair
+    cache_node b key
+    retire_a
+    rm -r "$T/a"
+    start_node a --tls-cert-file "$T/127.0.0.1.pem" --tls-plaintext nowhere
+    wait_until exits 4 'only connections with TLS' kv get key
+}
+
 @test "a proxy warns, and works, if it cannot use the directory" {
     start_pair
     touch "$T/file"

@@ -42,7 +42,9 @@ static void on_probed(void *user, enum probe_result result, const char *tls_erro
     struct primary_conn *link = node->link;
     const char *suffix = link->address.is_secure ? "s" : link->address.kind == ADDRESS_UNIX ? "+unix" : "";
     char reason[128] = "the peer requires TLS: use kvs:// for a kvfs store, or rediss:// for a Redis";
-    if (result != PROBE_NEEDS_TLS)
+    if (result == PROBE_OTHER_PROTOCOL)
+        snprintf(reason, sizeof reason, "the peer is not a kvfs store");
+    else if (result != PROBE_NEEDS_TLS)
         snprintf(reason, sizeof reason,
                  "the peer is a Redis, not a kvfs store; kvfs and kv import take its address as redis%s://",
                  result == PROBE_REDIS ? suffix : "");
@@ -76,7 +78,9 @@ static void start_probe(struct primary_conn *link, struct client_node *node, enu
                                           .has_received = has_received};
     protocol_probe_cancel(node->probe);
     node->probe = NULL;
-    if (machine->options.probes_protocol && node->origin == NODE_GIVEN && !machine->was_up && !machine->server.shard &&
+    /* A Redis sends no reply to hello, and must not count as unreachable (cached_nodes.c). */
+    bool needs_probe = machine->options.probes_protocol || machine->cached_cluster || machine->cached_shard;
+    if (needs_probe && node->origin == NODE_GIVEN && !machine->was_up && !machine->server.shard &&
         !machine->server.cluster && !nodes_have_shard(&machine->nodes, NULL))
         node->probe = protocol_probe_start(link->group.loop, &options, on_probed, node);
 }

@@ -117,6 +117,8 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
     } else if (!while_loading && kv_reply_field(&raw, "loading")) {
         reply.error = KV_LOADING;
         reply.is_loading = true;
+        reply.identity.shard = kv_reply_number(&raw, "loading_shard");
+        reply.identity.cluster = kv_reply_number(&raw, "cluster");
         snprintf(reply.reason, sizeof reply.reason, "the server is loading its data, %u %% done",
                  (unsigned)kv_reply_number(&raw, "loading"));
     } else {

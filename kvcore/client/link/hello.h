@@ -64,7 +64,7 @@ struct hello_reply {
     char reason[ERROR_TEXT_BYTES]; /* human-readable reason for `error` */
     enum error_cause cause;
     bool rejected;        /* the error is probably permanent */
-    bool is_loading;      /* the node is healthy, but still loading its data */
+    bool is_loading;      /* the node is healthy, but still loading its data; `identity` has only the ids */
     bool is_waiting;      /* the node would accept requests, but cannot reply to them yet; see `reason` */
     bool is_unavailable;  /* with KV_MOVED: `reason` explains why the node cannot serve */
     struct bytes primary; /* with KV_MOVED: HOST:PORT of the primary, borrowed; empty if unknown */

@@ -230,9 +230,11 @@ static void report_failure(struct link_machine *machine)
     for (struct client_node *node = TAILQ_FIRST(&machine->nodes.list), *next; node; node = next) {
         next = TAILQ_NEXT(node, list);
         node->failed = false;
-        if (node->origin == NODE_REDIRECT && node->is_cached)
+        if (node->origin != NODE_REDIRECT || node->dial != DIAL_IDLE)
+            continue;
+        if (node->is_cached)
             node->origin = NODE_CACHED;
-        else if (node->origin == NODE_REDIRECT && node->dial == DIAL_IDLE)
+        else
             attempts_remove_node(machine, node);
     }
     machine->actions->report = LINK_REPORT_FAILED;
@@ -247,6 +249,7 @@ static void advance(struct link_machine *machine)
 {
     if (machine->actions->report || machine->actions->hello || nodes_find_due(&machine->nodes))
         return;
+    cached_nodes_check_unreachable(machine);
     if (machine->state == LINK_SELECTED && link_select_is_outdated(machine))
         attempts_fail(machine, machine->current, -ETIMEDOUT, false, replaced_text);
     struct link_socket *best = machine->state == LINK_SELECTED ? NULL : link_select_best(machine);
@@ -311,7 +314,7 @@ static void query_store(struct link_machine *machine, struct link_socket *sock, 
 /* Follows the redirect that query_store has delayed. A new replica knows the cluster's id only after its full sync. */
 static void handle_store_reply(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
 {
-    bool has_id = machine->cached_cluster ? reply->identity.cluster : reply->identity.shard;
+    bool has_id = cached_nodes_can_compare(machine, &reply->identity);
     const char *reason = has_id ? cached_nodes_rejection(machine, sock->node, &reply->identity) : NULL;
     store_vote_record(&machine->nodes, sock->node, &reply->identity, reply->members);
     if (reason) {
@@ -384,7 +387,7 @@ static void handle_poll_reply(struct link_machine *machine, const struct hello_r
 
 static void handle_hello_reply(struct link_machine *machine, struct link_socket *sock, const struct hello_reply *reply)
 {
-    const struct client_node *node = sock->node;
+    struct client_node *node = sock->node;
     if (sock->state == SOCKET_UP) {
         handle_poll_reply(machine, reply);
     } else if (sock->state == SOCKET_IDLE) {
@@ -396,8 +399,8 @@ static void handle_hello_reply(struct link_machine *machine, struct link_socket 
     } else {
         handle_node(machine, sock, *reply);
     }
-    if (machine->actions->hello != sock) /* otherwise the reply to that hello names the node's store */
-        cached_nodes_handle_reply(machine, node);
+    if (!machine->was_up && machine->actions->hello != sock) /* the reply to that hello will name the node's store */
+        cached_nodes_handle_reply(machine, node, reply);
 }
 
 /* --- the step --- */
@@ -406,7 +409,7 @@ static void handle_socket_failure(struct link_machine *machine, const struct lin
 {
     struct link_socket *sock = event->socket;
     if (event->rejected && event->cause != ERROR_CAUSE_SERVER_CERT_NAME)
-        cached_nodes_handle_reply(machine, sock->node);
+        cached_nodes_handle_rejection(machine, sock->node);
     if (sock->state == SOCKET_UP) {
         reconnect(machine, event->code, event->reason);
     } else if (sock->state == SOCKET_IDLE) {
@@ -450,7 +453,7 @@ static bool handle_event(struct link_machine *machine, const struct link_event *
         return true;
     case LINK_NODE_FAILED:
         if (event->rejected)
-            cached_nodes_handle_reply(machine, event->node);
+            cached_nodes_handle_rejection(machine, event->node);
         nodes_record_error(event->node, event->code, event->rejected, event->reason);
         attempts_cancel(machine, event->node, event->code);
         attempts_schedule_retry(machine, event->node);

@@ -31,11 +31,17 @@ static inline int64_t link_redial_due_ms(const struct link_socket *sock)
 
 /* Call this when a socket has connected. */
 void cached_nodes_await_login(struct link_machine *machine, const struct client_node *node);
-/* Call this when a node has replied in any way, after its vote has been recorded. */
-void cached_nodes_handle_reply(struct link_machine *machine, const struct client_node *node);
+/* Call this with a node's last reply to `hello` in an attempt. */
+void cached_nodes_handle_reply(struct link_machine *machine, struct client_node *node, const struct hello_reply *reply);
+/* Call this when a node has failed in a way that shows a wrong configuration. */
+void cached_nodes_handle_rejection(struct link_machine *machine, const struct client_node *node);
+/* Stops waiting for the store id of each node that has reported no id and is now unreachable. */
+void cached_nodes_check_unreachable(struct link_machine *machine);
+/* Returns whether the identity has the kind of id that is cached: that of a cluster, or that of a shard. */
+bool cached_nodes_can_compare(const struct link_machine *machine, const struct identity *identity);
 /* Ends the wait of the cached nodes, because all other nodes have failed. */
 void cached_nodes_start(struct link_machine *machine);
-/* Returns why a NODE_CACHED with this identity does not belong to the cached store, or NULL. */
+/* Returns why a NODE_CACHED with this identity must not be used now, or NULL. */
 const char *cached_nodes_rejection(const struct link_machine *machine, const struct client_node *node,
                                    const struct identity *identity);
 

@@ -59,6 +59,9 @@ struct client_node {
     uint64_t primary_hash;  /* for a sentinel: hash of the primary's address in its last reply */
     uint32_t given_bit;     /* a unique bit if the node is in the user's address; otherwise 0 */
     struct store_vote vote;
+    /* The last reply (cached_nodes.c): */
+    bool is_unidentified;    /* it lacked the store's id, which the node may report later */
+    uint64_t reported_shard; /* id; 0 if none */
     /* Connection attempts: */
     enum dial_state dial;
     unsigned sockets; /* number of connecting or connected sockets */

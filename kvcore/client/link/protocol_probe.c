@@ -10,6 +10,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/resp/reply.h"
 
+#include <ctype.h>
 #include <stdlib.h>
 
 enum { INPUT_BYTES_MAX = 64 << 10 };
@@ -176,7 +177,9 @@ static void on_bytes(struct conn *conn, struct bytes bytes)
     struct protocol_probe *probe = conn->owner;
     if (probe->reply == REPLY_NONE)
         probe->reply = classify_reply(bytes);
-    if (probe->reply == REPLY_OTHER)
+    if (probe->reply == REPLY_OTHER && probe->rule->request == SEND_RPC && isalpha((unsigned char)bytes.data[0]))
+        finish(probe, PROBE_OTHER_PROTOCOL, NULL);
+    else if (probe->reply == REPLY_OTHER)
         finish(probe, PROBE_UNKNOWN, NULL);
     else if (has_expected_reply(probe) && probe->rule->confirmation != SEND_NOTHING)
         confirm(probe, bytes);

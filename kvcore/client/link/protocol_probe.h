@@ -23,6 +23,7 @@ enum probe_symptom {
 enum probe_result {
     PROBE_UNKNOWN,
     PROBE_REDIS,           /* a Redis; only for a client of kvfs */
+    PROBE_OTHER_PROTOCOL,  /* a text protocol such as HTTP; only for a kvfs client */
     PROBE_REDIS_PROXY,     /* replies to PING, but closes the connection at the greeting */
     PROBE_REDIS_LACKS_TLS, /* a Redis or its proxy, which does not use TLS although the client does */
     PROBE_NEEDS_TLS,

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-enum { KEY = 42, SOCKETS_MAX = 16 };
+enum { KEY = 42, SOCKETS_MAX = 64 };
 
 static struct address address;
 static struct link_machine machine;
@@ -85,6 +85,7 @@ static int setup(void **state)
     (void)state;
     now_ms = 1000;
     socket_count = 0;
+    memset(socket_to, 0, sizeof socket_to);
     lease_ms = unacknowledged_ms = 0;
     actions.due_ms = 0;
     assert_int_equal(address_parse("kv://a:1,b:1", &address, &errmsg), 0);
@@ -351,15 +352,64 @@ static void a_cached_node_waits_for_a_throttled_login(void **state)
     assert_in_range(actions.due_ms - now_ms, 2 * THROTTLE_LAST_MS + 1, CLIENT_CONNECT_MS - 1);
 }
 
-static void a_cached_node_is_not_used_while_a_given_node_is_loading(void **state)
+/* Runs the timer until the cached node c is tried. The given node a sends `reply`, or refuses if that is NULL. */
+static bool uses_cached_node_after(const struct hello_reply *reply)
+{
+    for (;; run_timer()) {
+        if (socket_to[0]->node && reply)
+            reply_from(0, *reply);
+        else if (socket_to[0]->node)
+            refuse(0);
+        if (socket_to[1]->node)
+            refuse(1);
+        if (socket_to[2] && socket_to[2]->node)
+            break;
+        assert_true(has_cached_node());
+    }
+    accept_in_cluster(2, CLUSTER);
+    return machine.current == socket_to[2];
+}
+
+static void a_cached_node_is_used_while_a_given_node_of_its_cluster_is_loading(void **state)
 {
     (void)state;
     cache_node_c();
-    reply_from(0, (struct hello_reply){.error = KV_LOADING});
-    refuse(1);
-    assert_false(has_cached_node());
-    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_true(uses_cached_node_after(&(struct hello_reply){.error = KV_LOADING, .identity.cluster = CLUSTER}));
+}
+
+static void a_loading_node_that_lacks_the_slot_map_allows_only_its_own_shard(void **state)
+{
+    (void)state;
+    cache_node_c();
+    assert_false(uses_cached_node_after(&(struct hello_reply){.error = KV_LOADING, .identity.shard = OTHER_CLUSTER}));
     assert_int_equal(actions.code, KV_LOADING);
+    assert_false(uses_cached_node_after(NULL));
+    assert_true(uses_cached_node_after(&(struct hello_reply){.error = KV_LOADING, .identity.shard = CLUSTER}));
+}
+
+static void a_loading_node_of_another_cluster_overrules_a_cached_node(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_LOADING, .identity.cluster = OTHER_CLUSTER});
+    assert_false(has_cached_node());
+}
+
+static void a_cached_node_waits_until_a_busy_node_is_unreachable(void **state)
+{
+    (void)state;
+    cache_node_c();
+    assert_false(uses_cached_node_after(&(struct hello_reply){.error = KV_BUSY}));
+    assert_int_equal(actions.code, KV_BUSY);
+    assert_true(uses_cached_node_after(NULL));
+}
+
+static void a_given_node_that_resets_the_connection_is_unreachable(void **state)
+{
+    (void)state;
+    cache_node_c();
+    step((struct link_event){.kind = LINK_SOCKET_FAILED, .socket = socket_to[0], .code = -ECONNRESET, .reason = ""});
+    assert_true(uses_cached_node_after(NULL));
 }
 
 static void a_failed_login_at_a_given_node_ends_the_attempt_at_a_cached_one(void **state)
@@ -560,6 +610,35 @@ static void a_failed_redirect_to_a_cached_node_keeps_it_cached(void **state)
     assert_true(has_cached_node());
 }
 
+static void the_end_of_a_round_does_not_affect_a_redirect_in_flight(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("c:1")});
+    accept_in_cluster(0, CLUSTER); /* the query for its store */
+    run_timer();
+    refuse(2);
+    while (!socket_to[2]->node)
+        run_timer();
+    reply_from(1, (struct hello_reply){.error = KV_BUSY});
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    accept_in_cluster(2, CLUSTER);
+    assert_int_equal(socket_to[2]->state, SOCKET_SELECTED);
+}
+
+static void a_failed_redirect_from_another_store_restores_no_cached_node(void **state)
+{
+    (void)state;
+    cache_node_c();
+    reply_from(0, (struct hello_reply){.error = KV_MOVED, .primary = bytes_of("c:1")});
+    accept_in_cluster(0, OTHER_CLUSTER); /* the query for its store */
+    refuse(1);
+    run_timer();
+    refuse(2);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
+    assert_false(has_cached_node());
+}
+
 static void a_given_replica_of_another_store_overrules_a_cached_node(void **state)
 {
     (void)state;
@@ -578,8 +657,7 @@ static void a_tie_is_reported_although_one_of_the_stores_is_cached(void **state)
     reply_from(0, (struct hello_reply){.identity = {.in_shard = true, .shard = CLUSTER, .cluster = CLUSTER}});
     reply_from(1, (struct hello_reply){.identity = {.in_shard = true, .shard = 1, .cluster = OTHER_CLUSTER}});
     assert_null(machine.current);
-    run_timer();
-    refuse(2);
+    assert_int_equal(actions.report, LINK_REPORT_FAILED);
     assert_string_equal(machine.last_error, "the address lists nodes of two stores; remove either a:1 or b:1");
 }
 
@@ -600,7 +678,11 @@ int main(void)
         TEST(a_new_session_under_the_same_key_does_not_count_as_resumed),
         TEST(a_cached_node_is_used_once_the_given_nodes_have_failed),
         TEST(a_cached_node_waits_for_the_first_reply_of_a_given_node),
-        TEST(a_cached_node_is_not_used_while_a_given_node_is_loading),
+        TEST(a_cached_node_is_used_while_a_given_node_of_its_cluster_is_loading),
+        TEST(a_loading_node_that_lacks_the_slot_map_allows_only_its_own_shard),
+        TEST(a_loading_node_of_another_cluster_overrules_a_cached_node),
+        TEST(a_cached_node_waits_until_a_busy_node_is_unreachable),
+        TEST(a_given_node_that_resets_the_connection_is_unreachable),
         TEST(a_cached_node_waits_for_a_throttled_login),
         TEST(a_failed_login_at_a_given_node_ends_the_attempt_at_a_cached_one),
         TEST(a_given_node_with_another_authority_overrules_a_cached_node),
@@ -619,6 +701,8 @@ int main(void)
         TEST(a_cached_node_is_used_before_an_unresponsive_node_times_out),
         TEST(a_given_node_may_redirect_to_a_new_store_at_a_cached_address),
         TEST(a_failed_redirect_to_a_cached_node_keeps_it_cached),
+        TEST(the_end_of_a_round_does_not_affect_a_redirect_in_flight),
+        TEST(a_failed_redirect_from_another_store_restores_no_cached_node),
         TEST(a_given_replica_of_another_store_overrules_a_cached_node),
     };
     return cmocka_run_group_tests_name("link_machine", tests, NULL, NULL);
