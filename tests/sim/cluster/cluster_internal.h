@@ -98,6 +98,8 @@ struct sim_shard {
     struct buf log;          /* the committed records */
     struct primary *primary; /* NULL during a failover */
     struct primary *former;  /* the most recently deposed primary */
+    struct primary *loading; /* the next primary while it loads its data, or NULL */
+    unsigned next_member;    /* which of the two addresses the next primary has */
     bool has_joined;
     struct sim_session {
         bool may_be_lost;      /* the session was discarded */
@@ -181,6 +183,7 @@ extern struct cluster_sim {
     bool loses_replies; /* connections often break after an increment, which shows if it is executed twice */
     bool opens_files;   /* the workload is that of cluster_open_files.c */
     bool has_limits;    /* the shards have memory limits */
+    bool loads_slowly;  /* half of the new primaries take time to load their data */
     const char *base;   /* the directory that has the users' paths; "" for the root */
     /* in the recovery phase, the operator sends the map, so shards need not wait for their next poll */
     bool pushes_map;
@@ -281,6 +284,15 @@ struct sim_shard *sim_shard_new(uint32_t number);
 void sim_shard_close(struct sim_shard *shard);
 /* Builds a replica's store from the shard's committed records. `watches` may be NULL. */
 void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct store *ret_store);
+/* How a primary is replaced. The first two times count from its failure. */
+struct replacement {
+    unsigned death_ms; /* until then, the old primary keeps running without a lease */
+    unsigned start_ms; /* the next primary then starts to accept connections */
+    unsigned load_ms;  /* how long it loads its data after that */
+    bool is_restart;   /* it has the address of the old primary, which therefore dies at once */
+};
+void sim_shard_replace_primary(struct sim_shard *shard, struct replacement replacement);
+/* Like sim_shard_replace_primary, with short random times. */
 void sim_shard_fail_over(struct sim_shard *shard);
 /* Makes the primary step down and become primary again, with the same store and migrator. */
 void sim_shard_resume(struct sim_shard *shard);
@@ -351,6 +363,11 @@ void faults_lose_session(struct sim_conn *conn);
 void faults_lose_reply(struct sim_conn *conn, unsigned one_in);
 /* Makes the primary fail within a few milliseconds. */
 void faults_fail_over_soon(struct sim_shard *shard);
+
+/* --- cluster_outages.c --- */
+
+/* A whole run, between sim_begin and sim_end. */
+void outages_run(void);
 
 /* --- cluster_snapshots.c --- */
 

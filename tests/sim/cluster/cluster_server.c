@@ -356,7 +356,7 @@ static void step_migrator(struct primary *primary)
 
 void primary_flush(struct primary *primary)
 {
-    if (!primary->is_dead) {
+    if (!primary->is_dead && !primary->store.role.is_loading) {
         /* a real node steps its migrator periodically */
         primary->is_migrator_due |= primary->store.runtime.map_is_stale;
         for (unpark(primary); primary->is_migrator_due; unpark(primary))

@@ -1,5 +1,6 @@
 /* A simulated shard is its committed records and a primary that appends to them. A failover commits some of the
- * uncommitted records, and builds a new store from the log.
+ * uncommitted records, and builds a new store from the log. If that takes time, the empty store meanwhile serves
+ * connections, and reports that it is loading.
  */
 #include "kvcore/base/container_of.h"
 #include "kvcore/engine/apply.h"
@@ -11,7 +12,7 @@
 #include "kvcore/store/session/session_auth.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
-enum { HISTORY_BYTES = 8 << 20 };
+enum { HISTORY_BYTES = 8 << 20, LOAD_MS_MAX = 1000 };
 
 static int64_t mono_ms(struct clock *clock)
 {
@@ -145,7 +146,7 @@ static bool is_safe(void *user, uint64_t index)
 
 /* --- primaries ---------------------------------------------------------------------------------------------------- */
 
-void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct store *ret_store)
+static void init_store(struct sim_shard *shard, struct watches *watches, struct store *ret_store)
 {
     const struct store_options options = {.memory_bytes_max = shard->memory_bytes_max,
                                           .eviction = shard->policy,
@@ -161,9 +162,13 @@ void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct sto
     tree_set_base_sequence(ret_store->state.tree, shard->first_sequence);
     role_demote(&ret_store->role, "");
     CHECK(!watches || watches_open(watches, ret_store, HISTORY_BYTES, shard->number) == 0);
+}
+
+static void replay_log(const struct sim_shard *shard, struct store *store)
+{
     for (size_t at = 0; at < shard->log.len;) {
         struct record record = record_at(&shard->log, at);
-        int rc = apply_record(&ret_store->state, &record, NULL);
+        int rc = apply_record(&store->state, &record, NULL);
         if (rc < 0) {
             cluster_violation("record %" PRIu64 " of shard %u cannot be applied: %s", record.header.index,
                               shard->number, error_text(rc));
@@ -171,6 +176,12 @@ void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct sto
         }
         at += record.length;
     }
+}
+
+void sim_shard_load(struct sim_shard *shard, struct watches *watches, struct store *ret_store)
+{
+    init_store(shard, watches, ret_store);
+    replay_log(shard, ret_store);
 }
 
 static void become_primary(struct primary *primary, bool is_first)
@@ -192,29 +203,48 @@ static void become_primary(struct primary *primary, bool is_first)
     primary_start_timers(primary, is_first);
 }
 
-static void on_elected(void *subject, uint64_t number, struct bytes bytes)
+static void on_loaded(void *subject, uint64_t number, struct bytes bytes)
 {
     struct sim_shard *shard = subject;
-    struct primary *primary = shard->primary = sim_alloc(sizeof *primary);
+    struct primary *primary = shard->primary = shard->loading;
     struct store *store = &primary->store;
     (void)number, (void)bytes;
-    primary->shard = shard;
-    primary->member = shard->former && !shard->former->member;
-    primary->storage = (struct store_storage){.admit = admit, .free_bytes = free_bytes};
-    primary->io = (struct migrator_host){send_migrate_request, call_register, is_safe, primary};
-    STAILQ_INIT(&primary->replies);
-    STAILQ_INIT(&primary->parked);
-    sim_shard_load(shard, cluster.is_measuring ? NULL : &primary->watches, store);
-    CHECK(coherence_init(&primary->coherence, SIM_LEASE_MS, shard->hash_seed, &shard->clock) == 0);
-    store->coherence = &primary->coherence;
-    store->storage = &primary->storage;
-    store->is_replicated = true;
-    store->node_id = 2 * shard->number + primary->member;
+    shard->loading = NULL;
+    replay_log(shard, store);
+    role_end_loading(&store->role);
     store_set_users(store, cluster.table);
     record_builder_open(&primary->builder, store, 0, on_record);
     CHECK((primary->migrator = migrator_new(store, &primary->io, rng_next(&cluster.rng))));
     cluster_trace("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
     become_primary(primary, true);
+}
+
+/* Starts the node that becomes the primary after `load_ms`. */
+static void on_started(void *subject, uint64_t load_ms, struct bytes bytes)
+{
+    struct sim_shard *shard = subject;
+    struct primary *primary = shard->loading = sim_alloc(sizeof *primary);
+    struct store *store = &primary->store;
+    primary->shard = shard;
+    primary->member = shard->next_member;
+    primary->storage = (struct store_storage){.admit = admit, .free_bytes = free_bytes};
+    primary->io = (struct migrator_host){send_migrate_request, call_register, is_safe, primary};
+    STAILQ_INIT(&primary->replies);
+    STAILQ_INIT(&primary->parked);
+    init_store(shard, cluster.is_measuring ? NULL : &primary->watches, store);
+    CHECK(coherence_init(&primary->coherence, SIM_LEASE_MS, shard->hash_seed, &shard->clock) == 0);
+    store->coherence = &primary->coherence;
+    store->storage = &primary->storage;
+    store->is_replicated = true;
+    store->node_id = 2 * shard->number + primary->member;
+    role_begin_loading(&store->role);
+    if (!load_ms) {
+        on_loaded(shard, 0, bytes);
+        return;
+    }
+    cluster_trace("the next primary of shard %u loads its data for %" PRIu64 " ms", shard->number, load_ms);
+    cluster.result.counts.loads++;
+    sim_later((int64_t)load_ms, on_loaded, shard);
 }
 
 static void step_down(struct primary *primary)
@@ -253,7 +283,7 @@ static void lose_last_record(struct sim_shard *shard)
     shard->log.len = last;
 }
 
-void sim_shard_fail_over(struct sim_shard *shard)
+static void depose(struct sim_shard *shard)
 {
     struct primary *primary = shard->primary;
     uint64_t committed = primary->store.committed, end = primary->store.state.index;
@@ -273,8 +303,32 @@ void sim_shard_fail_over(struct sim_shard *shard)
     shard->primary = NULL;
     cluster.result.counts.failovers++;
     sim_conns_break(primary);
-    sim_later(sim_below(2) ? 0 : sim_below(1200), on_death, primary);
-    sim_later(1 + sim_below(sim_below(2) ? 10 : 400), on_elected, shard);
+}
+
+static void schedule_replacement(struct sim_shard *shard, struct replacement replacement)
+{
+    shard->next_member = replacement.is_restart ? shard->former->member : !shard->former->member;
+    sim_later(replacement.is_restart ? 0 : replacement.death_ms, on_death, shard->former);
+    sim_post(replacement.start_ms, on_started, shard, replacement.load_ms, (struct bytes){0});
+}
+
+void sim_shard_replace_primary(struct sim_shard *shard, struct replacement replacement)
+{
+    depose(shard);
+    schedule_replacement(shard, replacement);
+}
+
+void sim_shard_fail_over(struct sim_shard *shard)
+{
+    struct replacement replacement = {0};
+    depose(shard);
+    replacement.death_ms = sim_below(2) ? 0 : sim_below(1200);
+    replacement.start_ms = 1 + sim_below(sim_below(2) ? 10 : 400);
+    if (cluster.loads_slowly && sim_below(2)) {
+        replacement.is_restart = sim_below(2);
+        replacement.load_ms = sim_below(LOAD_MS_MAX);
+    }
+    schedule_replacement(shard, replacement);
 }
 
 void sim_shard_resume(struct sim_shard *shard)
@@ -309,12 +363,14 @@ struct sim_shard *sim_shard_new(uint32_t number)
     snprintf(shard->members, sizeof shard->members, "a%u.example.org:7400 b%u.example.org:7400", number, number);
     if (cluster.is_measuring) /* these shards get their slots without a migration, which would align the values */
         shard->hash_seed = shard->first_sequence = 1000;
-    on_elected(shard, 0, (struct bytes){0});
+    on_started(shard, 0, (struct bytes){0});
     return shard;
 }
 
 void sim_shard_close(struct sim_shard *shard)
 {
+    if (shard->loading)
+        on_loaded(shard, 0, (struct bytes){0});
     on_death(shard->primary, 0, (struct bytes){0});
     on_death(shard->former, 0, (struct bytes){0});
     buf_close(&shard->log);

@@ -34,6 +34,7 @@ static void choose_parameters(uint64_t seed)
     cluster.skew_ms = sim_below(4) ? 0 : 100;
     cluster.opens_files = seed % OPEN_FILES_PERIOD == OPEN_FILES_PERIOD - 1;
     cluster.has_limits = seed % 9 < 4 && !cluster.opens_files;
+    cluster.loads_slowly = seed >= LOADING_SEED && sim_below(2);
     cluster.spreads = seed % 4 >= 2;
     cluster.base = cluster.spreads ? bases[sim_below(4)] : "";
     cluster.pause_ms /= cluster.spreads ? 2 : 1;
@@ -73,9 +74,8 @@ static void migrate_once_more(void)
                           cluster.shards[from]->primary->store.runtime.failure);
 }
 
-void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cluster_result *ret_result)
+static void run_phases(uint64_t seed)
 {
-    sim_begin(seed, bug, traces);
     choose_parameters(seed);
     checks_load_static_files(sim_shard_new(1)->primary);
     dirs_load(cluster.shards[1]->primary);
@@ -118,6 +118,22 @@ void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cl
         checks_replay(cluster.shards[number]);
     if (!sim_has_failed())
         users_check_calls();
+}
+
+static bool checks_outages(uint64_t seed)
+{
+    if (seed % OPEN_FILES_PERIOD == OPEN_FILES_PERIOD - 1)
+        return false;
+    return seed >= LOADING_SEED && seed % OUTAGES_PERIOD == 0;
+}
+
+void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cluster_result *ret_result)
+{
+    sim_begin(seed, bug, traces);
+    if (checks_outages(seed))
+        outages_run();
+    else
+        run_phases(seed);
     sim_end();
     *ret_result = cluster.result;
     ret_result->has_limits = cluster.has_limits;

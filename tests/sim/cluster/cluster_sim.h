@@ -20,6 +20,10 @@
  * loses many replies to increments, the seed 8 to `mset`, and the seed 12 renames directories with locked files.
  * If the seed is 10 modulo 11, the users instead unlink files that mounts have open (cluster_open_files.c).
  *
+ * From LOADING_SEED on, primaries also restart and take time to load their data, and every fifth seed checks the length
+ * of outages instead of running the two phases (cluster_outages.c). Lower seeds do neither, because the seeds of the
+ * rare races would otherwise give other runs.
+ *
  * Invariants:
  *
  * - All replies, including reads from caches, are consistent with a single store (cluster_model.h).
@@ -42,6 +46,7 @@
 #include <stdint.h>
 
 enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster_open_files.c */
+enum { LOADING_SEED = 10000000, OUTAGES_PERIOD = 5 };
 
 /* Injected bugs. Each breaks one guarantee that the real code relies on. The number is a seed that detects the bug;
  * `simulate_cluster --bugs` prints new seeds. */
@@ -85,6 +90,10 @@ enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster
     X(FULL_TARGET_LOSES_FILE, 46, "a source removes a file that a full target has rejected")                           \
     X(FULL_TARGET_BLOCKS, 46, "a rename that a full target has rejected never ends")                                   \
     X(FORGETS_USER, 17, "a new primary gives a user all permissions")                                                  \
+    X(BACKS_OFF_FROM_LOADING, 10000010, "a client backs off from a loading node as from a dead one")                   \
+    X(BACKS_OFF_TOO_LONG, 10000020, "a client waits 3 s between two attempts to connect")                              \
+    X(SHARES_ORDER_QUEUE, 10000005, "a request waits for earlier requests to another shard")                           \
+    X(ROOT_AWAITS_ALL, 10000005, "a mount's `stat` of the root waits for a shard that is down")                        \
     X(NO_INODE_RECLAIM, 43, "a mount does not reclaim its unlinked files at a new primary")                            \
     X(RELEASES_SECOND_HOLD, 901, "a mount releases the second hold of a file that is still open")                      \
     X(RELEASES_ONE_HOLD, 10, "a mount releases only one hold of a closed file")
@@ -154,6 +163,8 @@ struct cluster_race_info {
     X(added, "shards added")                                                                                           \
     X(removed, "shards removed")                                                                                       \
     X(failovers, "changes of primary")                                                                                 \
+    X(loads, "primaries that took time to load their data")                                                            \
+    X(outages, "outages whose length was checked")                                                                     \
     X(resent, "writes queued to be resent")                                                                            \
     X(lost_sessions, "sessions discarded")                                                                             \
     X(snapshots, "snapshots compared")                                                                                 \

@@ -1,7 +1,7 @@
 /* Connects kvcore/client to the simulated connections (cluster_conns.c), in place of kvcore/net.
  *
- * Each shard has the two members a<number> and b<number>. A member accepts connections while it is the primary, or a
- * deposed primary that still runs.
+ * Each shard has the two members a<number> and b<number>. A member accepts connections while it loads its data, while
+ * it is the primary, and while it is a deposed primary that still runs.
  */
 #include "kvcore/client/link/hello.h"
 #include "kvcore/net/dialer.h"
@@ -128,7 +128,7 @@ bool __wrap_resolver_parse_numeric(const char *host, int port, struct resolver_r
 static void on_handshake_done(void *subject, uint64_t number, struct bytes bytes)
 {
     struct sim_socket *socket = subject;
-    struct primary *primary = socket->shard->primary;
+    struct primary *primary = socket->shard->loading ? socket->shard->loading : socket->shard->primary;
     (void)number, (void)bytes;
     if (!socket->conn)
         return;

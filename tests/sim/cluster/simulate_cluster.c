@@ -108,7 +108,7 @@ static int find_seeds(uint64_t seeds, enum cluster_bug named)
     for (enum cluster_bug bug = CLUSTER_NO_BUG + 1; bug < CLUSTER_BUGS; bug++) {
         if (named && bug != named)
             continue;
-        run_all(seeds, 1, bug);
+        run_all(seeds, cluster_bug_info(bug)->seed >= LOADING_SEED ? LOADING_SEED : 1, bug);
         printf("%s: seed %" PRIu64 "; detected in %" PRIu64 " of %" PRIu64 " runs\n", cluster_bug_info(bug)->symbol,
                (uint64_t)sums->first_seed, (uint64_t)sums->violations, seeds);
         finds_all &= sums->violations > 0;

@@ -10,7 +10,8 @@
 
 #include <cmocka.h>
 
-enum { CORRECT_SEEDS = 40, BUG_SEEDS = 1000, SPREAD_BUG_SEEDS = 40, RESEND_BUG_SEEDS = 20, RACE_SEEDS_MAX = 4 };
+enum { CORRECT_SEEDS = 40, LOADING_SEEDS = 10 };
+enum { BUG_SEEDS = 1000, SPREAD_BUG_SEEDS = 40, RESEND_BUG_SEEDS = 20, OUTAGE_BUG_SEEDS = 20, RACE_SEEDS_MAX = 4 };
 
 static void a_cluster_behaves_as_one_store(void **state)
 {
@@ -20,6 +21,8 @@ static void a_cluster_behaves_as_one_store(void **state)
     (void)state;
     for (size_t i = 0; i < CORRECT_SEEDS + sizeof rare / sizeof *rare; i++) {
         uint64_t seed = i < CORRECT_SEEDS ? i + 1 : rare[i - CORRECT_SEEDS];
+        if (i < LOADING_SEEDS)
+            seed += LOADING_SEED;
         cluster_sim_run(seed, CLUSTER_NO_BUG, false, &result);
         if (result.violation[0])
             fail_msg("simulate_cluster --seed %llu: %s", (unsigned long long)seed, result.violation);
@@ -87,6 +90,8 @@ static void assert_detected(enum cluster_bug bug, uint64_t seeds)
     const struct cluster_bug_info *info = cluster_bug_info(bug);
     struct cluster_result result;
     uint64_t step = bug >= CLUSTER_EVICTS_IMPORTED && bug <= CLUSTER_FULL_TARGET_BLOCKS ? 9 : 16;
+    if (bug >= CLUSTER_BACKS_OFF_FROM_LOADING && bug <= CLUSTER_ROOT_AWAITS_ALL)
+        step = OUTAGES_PERIOD;
     if (bug >= CLUSTER_NO_INODE_RECLAIM)
         step = OPEN_FILES_PERIOD;
     for (uint64_t seed = info->seed; seed < info->seed + step * seeds; seed += step) {
@@ -105,6 +110,13 @@ static void bugs_in_the_resending_code_are_detected(void **state)
     (void)state;
     for (enum cluster_bug bug = CLUSTER_RESENDS_WITH_NEW_ID; bug <= CLUSTER_FORGETS_SESSION; bug++)
         assert_detected(bug, RESEND_BUG_SEEDS);
+}
+
+static void bugs_that_prolong_outages_are_detected(void **state)
+{
+    (void)state;
+    for (enum cluster_bug bug = CLUSTER_BACKS_OFF_FROM_LOADING; bug <= CLUSTER_ROOT_AWAITS_ALL; bug++)
+        assert_detected(bug, OUTAGE_BUG_SEEDS);
 }
 
 static void every_injected_bug_is_detected(void **state)
@@ -145,6 +157,7 @@ int main(void)
         cmocka_unit_test(a_cluster_behaves_as_one_store),
         cmocka_unit_test(seeds_of_rare_races_pass),
         cmocka_unit_test(bugs_in_the_resending_code_are_detected),
+        cmocka_unit_test(bugs_that_prolong_outages_are_detected),
         cmocka_unit_test(every_injected_bug_is_detected),
         cmocka_unit_test(messages_do_not_grow_with_the_cluster),
         cmocka_unit_test(spread_directory_costs_no_further_message),
