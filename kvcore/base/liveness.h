@@ -2,13 +2,13 @@
  *
  * Code that copies, checksums or writes an unbounded number of bytes reports them here. After every LIVENESS_STEP_BYTES
  * the thread's observer is called, which may send heartbeats. A thread that is paused, or blocked on a dead disk,
- * reports nothing, so its peers still detect the failure within their normal timeouts. A bounded wait may report.
+ * reports nothing, so its peers still detect the failure. A bounded wait may report, as in kvcore/os/blocking.h.
  *
  * The observer is thread-local, because the reports come from low-level code that has no context pointer. It runs in
  * the middle of the operation, so it must not touch the store, the log or a client's connection.
  *
- * Rejected: longer timeouts for large requests, which would also delay the detection of a real failure; and a thread
- * for heartbeats, which would have to share connections and TLS state with the event loop.
+ * Rejected: longer timeouts for large requests, which would also delay the detection of a real failure; and sending
+ * heartbeats concurrently with the event loop, which would have to share its connections and TLS state.
  */
 #ifndef KV_BASE_LIVENESS_H
 #define KV_BASE_LIVENESS_H

@@ -232,7 +232,7 @@ bool conn_can_send_together(const struct conn *conn)
 
 static bool must_pause(const struct conn *conn)
 {
-    return conn->paused_by_owner || conn->paused_by_reader ||
+    return conn->paused_by_owner || conn->paused_by_reader || conn->paused_by_writer ||
            (conn->group->paused && !conn->internal && !conn->never_pauses);
 }
 
@@ -546,6 +546,12 @@ void conn_pause(struct conn *conn, bool paused)
 void conn_pause_reader(struct conn *conn, bool paused)
 {
     conn->paused_by_reader = paused;
+    apply_pause(conn, paused);
+}
+
+void conn_pause_writer(struct conn *conn, bool paused)
+{
+    conn->paused_by_writer = paused;
     apply_pause(conn, paused);
 }
 

@@ -213,7 +213,7 @@ struct conn {
     int error;
     bool started, reading, paused, paused_by_owner, writing, closing, in_batch;
     bool detecting_tls; /* the first byte has not arrived yet */
-    bool paused_by_reader, closes_when_sent;
+    bool paused_by_reader, paused_by_writer, closes_when_sent;
     bool has_peer_timeout;
 };
 
@@ -293,6 +293,8 @@ void conn_flush_soon(struct conn *conn);
 
 /* Pauses or resumes the handling of this connection's messages. Output is still sent. */
 void conn_pause(struct conn *conn, bool paused);
+/* Like conn_pause, and independent of it. For a client that writes faster than the disk. */
+void conn_pause_writer(struct conn *conn, bool paused);
 
 /* --- for a reader --- */
 

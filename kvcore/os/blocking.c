@@ -18,40 +18,29 @@ struct observed_thread {
     pthread_t poller;
     sem_t stop;
     pthread_mutex_t running; /* held by the observed thread, except during a system call */
-    uint64_t call_count;     /* protected by `running`; identifies the call in progress */
 };
 
 /* Thread-local for the same reason as the observer in kvcore/base/liveness.h. */
 static _Thread_local struct observed_thread *current;
 
 /* Returns false if the poller must stop. */
-static bool sleep_until_next_poll(struct observed_thread *observed, int64_t *ret_now_ms)
+static bool sleep_until_next_poll(struct observed_thread *observed)
 {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     time.tv_nsec += BLOCKING_POLL_MS * NS_PER_MS;
     time.tv_sec += time.tv_nsec / NS_PER_S;
     time.tv_nsec %= NS_PER_S;
-    if (sem_clockwait(&observed->stop, CLOCK_MONOTONIC, &time) == 0)
-        return false;
-    clock_gettime(CLOCK_MONOTONIC, &time);
-    *ret_now_ms = time.tv_sec * 1000 + time.tv_nsec / NS_PER_MS;
-    return true;
+    return sem_clockwait(&observed->stop, CLOCK_MONOTONIC, &time) != 0;
 }
 
 static void *run_poller(void *user)
 {
     struct observed_thread *observed = user;
-    uint64_t seen_call = 0;
-    int64_t now_ms, seen_ms = 0;
-    while (sleep_until_next_poll(observed, &now_ms)) {
+    while (sleep_until_next_poll(observed)) {
         if (pthread_mutex_trylock(&observed->running) != 0)
             continue;
-        if (observed->call_count != seen_call) {
-            seen_call = observed->call_count;
-            seen_ms = now_ms;
-        }
-        observed->on_blocked(observed->user, now_ms - seen_ms);
+        observed->on_blocked(observed->user);
         pthread_mutex_unlock(&observed->running);
     }
     return NULL;
@@ -107,10 +96,8 @@ void blocking_observe_stop(void)
 
 void blocking_begin(void)
 {
-    if (!current)
-        return;
-    current->call_count++;
-    pthread_mutex_unlock(&current->running);
+    if (current)
+        pthread_mutex_unlock(&current->running);
 }
 
 void blocking_end(void)

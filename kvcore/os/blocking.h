@@ -10,12 +10,10 @@
 #ifndef KV_OS_BLOCKING_H
 #define KV_OS_BLOCKING_H
 
-#include <stdint.h>
-
 enum { BLOCKING_POLL_MS = 25 };
 
-/* Called every BLOCKING_POLL_MS, if the thread is in a system call. That call has taken at least `blocked_ms`. */
-typedef void blocking_observer(void *user, int64_t blocked_ms);
+/* Called every BLOCKING_POLL_MS, if the thread is in a system call. */
+typedef void blocking_observer(void *user);
 
 /* Starts to observe the calling thread, which has no observer yet. Returns -errno on failure. */
 int blocking_observe_start(blocking_observer *on_blocked, void *user);

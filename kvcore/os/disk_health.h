@@ -30,7 +30,7 @@ struct disk_monitor {
  * fail, or 0. */
 void disk_monitor_sample(struct disk_monitor *monitor, uint64_t call, int error, int64_t now_ms);
 
-/* Returns for how long a busy but healthy disk may block one call, if it still has to write `unsynced_bytes`. */
+/* Returns for how long a busy but healthy disk may block the event loop, if it still has to write `unsynced_bytes`. */
 int64_t disk_expected_wait_ms(uint64_t unsynced_bytes);
 
 enum disk_health disk_health_of_error(int error);

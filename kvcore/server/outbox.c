@@ -271,6 +271,10 @@ static void on_commit(struct commit_wait *wait, int error)
         conn_close(conn, rc);
         return;
     }
+    if (queue->reason == OUTBOX_THROTTLED) {
+        queue->outbox->throttled_bytes = 0;
+        conn_pause_writer(conn, false);
+    }
     queue->outbox->outboxes->on_release(queue->outbox, queue->reason, wait->index, error);
     wait_for_first(queue);
     conn_flush_soon(conn);
@@ -298,6 +302,8 @@ enum outbox_reason outbox_reason_of(struct outbox *outbox, const struct durabili
     case REPLY_AFTER_FLUSH:
         return OUTBOX_WRITTEN;
     case REPLY_AFTER_COMMIT:
+        if (wait->level == DURABILITY_THROTTLED)
+            return OUTBOX_THROTTLED;
         return wait->level == DURABILITY_SYNCED ? OUTBOX_SYNCED : OUTBOX_REPLICATED;
     case REPLY_READY:
         break;
@@ -394,6 +400,17 @@ int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded,
     if (rc == 0)
         rc = buf_append(target.out, encoded.data, encoded.len);
     return rc < 0 ? rc : target_end(outbox, id, wait, &target);
+}
+
+void outbox_limit_writer(struct outbox *outbox, uint64_t bytes)
+{
+    enum { THROTTLED_BYTES_MAX = 2 << 20 };
+    const struct outbox_queue *queue = outbox->queues[OUTBOX_THROTTLED];
+    if (!queue || reply_queue_count(&queue->replies) == 0)
+        return;
+    outbox->throttled_bytes += bytes;
+    if (outbox->throttled_bytes > THROTTLED_BYTES_MAX)
+        conn_pause_writer(outbox->conn, true);
 }
 
 void outbox_resume(struct outbox *outbox)

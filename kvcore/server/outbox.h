@@ -6,6 +6,7 @@
  *    replicated   The encoded reply is kept in a struct reply_queue, which waits in the commit queue for its first
  *    synced       reply, and then releases all replies that are ready. Each of the two levels has its own queue,
  *                 because a sync takes longer.
+ *    the disk     A throttled reply (write_throttle.h) has a third such queue, so that it delays no other reply.
  *    the lease    A primary without a lease must not reply, because it may have been replaced. Replies stay in a
  *                 separate queue until the lease is renewed, and then wait for their durability level.
  *
@@ -26,7 +27,14 @@ struct outbox;
 struct outbox_queue;
 
 /* What a reply waits for. Each reason before OUTBOX_WRITTEN has its own queue. */
-enum outbox_reason { OUTBOX_LEASE, OUTBOX_REPLICATED, OUTBOX_SYNCED, OUTBOX_WRITTEN, OUTBOX_NOTHING };
+enum outbox_reason {
+    OUTBOX_LEASE,
+    OUTBOX_REPLICATED,
+    OUTBOX_SYNCED,
+    OUTBOX_THROTTLED,
+    OUTBOX_WRITTEN,
+    OUTBOX_NOTHING,
+};
 
 /* State shared by the outboxes of all connections of a server. */
 struct outboxes {
@@ -48,6 +56,7 @@ struct outbox {
     struct buf unflushed;     /* array of struct unflushed_reply */
     LIST_ENTRY(outbox) list;  /* in outboxes->unflushed, if is_listed */
     bool is_listed;
+    uint64_t throttled_bytes;                    /* logged by the requests that outbox_limit_writer has counted */
     struct outbox_queue *queues[OUTBOX_NOTHING]; /* allocated on first use */
 };
 
@@ -64,6 +73,10 @@ int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply,
  * `out`, and outbox_add_encoded later copies it into the outbox. */
 int outbox_encode(struct outbox *outbox, struct buf *out, uint32_t id, struct kv_reply *reply);
 int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait);
+
+/* Call this after adding the reply to a request that has logged `bytes`. A client may send more without reading its
+ * throttled replies. After a few MiB, its connection is therefore paused until those replies are released. */
+void outbox_limit_writer(struct outbox *outbox, uint64_t bytes);
 
 /* Returns what a reply that is added now would wait for. */
 enum outbox_reason outbox_reason_of(struct outbox *outbox, const struct durability_wait *wait);

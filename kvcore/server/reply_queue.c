@@ -5,7 +5,7 @@
 #include <errno.h>
 
 static_assert(MESSAGE_BYTES_MAX < 1u << 28, "the length of a reply fits into an entry");
-static_assert(DURABILITY_SYNCED < 4, "a durability level fits into an entry");
+static_assert(DURABILITY_THROTTLED < 8, "a durability level fits into an entry");
 
 void reply_queue_close(struct reply_queue *queue)
 {
@@ -18,7 +18,7 @@ int reply_queue_add_last(struct reply_queue *queue, uint32_t id, size_t start, c
     struct reply_queue_entry entry = {.index = wait->index,
                                       .id = id,
                                       .len = (uint32_t)(queue->bytes.len - start) & ((1u << 28) - 1),
-                                      .level = wait->level & 3u,
+                                      .level = wait->level & 7u,
                                       .reads = wait->is_read};
     int rc = buf_append(&queue->entries, &entry, sizeof entry);
     if (rc < 0)

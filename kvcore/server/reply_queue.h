@@ -12,7 +12,7 @@ struct reply_queue_entry {
     uint64_t index;
     uint32_t id; /* request id */
     uint32_t len : 28;
-    uint32_t level : 2;
+    uint32_t level : 3;
     uint32_t reads : 1;
 };
 

@@ -55,14 +55,17 @@ static void apply_outcome(struct client_conn *client, const struct store_outcome
         conn_close(&((struct client_conn *)outcome->killed)->conn, 0);
 }
 
-static struct store_outcome execute_and_throttle(struct client_conn *client, const struct kv_request *request)
+/* Sets *ret_logged_bytes to the size of the request's records. */
+static struct store_outcome execute_and_throttle(struct client_conn *client, const struct kv_request *request,
+                                                 uint64_t *ret_logged_bytes)
 {
     struct server *server = client->server;
     struct aof_writer *writer = server->outboxes.writer;
-    uint64_t logged_bytes = writer ? writer->bytes : 0;
+    uint64_t earlier_bytes = writer ? writer->bytes : 0;
     struct store_outcome outcome = store_execute(server->store, client->session, request, &server->reply);
-    if (writer && writer->bytes > logged_bytes)
-        aof_writer_throttle(writer, writer->bytes - logged_bytes, &outcome.commit_wait);
+    *ret_logged_bytes = writer ? writer->bytes - earlier_bytes : 0;
+    if (*ret_logged_bytes)
+        aof_writer_throttle(writer, *ret_logged_bytes, &outcome.commit_wait);
     return outcome;
 }
 
@@ -174,7 +177,8 @@ static bool execute(struct client_conn *client, const struct message *message, b
     client->session->message = request_number(message);
     client->session->may_yield = may_yield;
     client->session->lacks_read_budget = !read_budget_begin_request(client);
-    struct store_outcome outcome = execute_and_throttle(client, &message->request);
+    uint64_t logged_bytes;
+    struct store_outcome outcome = execute_and_throttle(client, &message->request, &logged_bytes);
     apply_outcome(client, &outcome);
     /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
     if ((message->request.op == KV_OP_LOCK || client->session->locker.count) && !client->session->lease_client.joined)
@@ -196,7 +200,11 @@ static bool execute(struct client_conn *client, const struct message *message, b
             if (message->request.resp_flags & KV_RESP_EXEC)
                 redis_conn_note_exec_error(&client->redis, message->id, &server->reply);
         }
+        /* A mount limits its own writes in flight, and a pause would cost it its leases. */
+        bool may_pause = outcome.commit_wait.level == DURABILITY_THROTTLED && !client->session->lease_client.joined;
         replies_complete(client, message, &outcome, times);
+        if (may_pause && !client->conn.closing)
+            outbox_limit_writer(&client->outbox, logged_bytes);
         return false;
     }
     request_times_end_phase(times, PHASE_RUN, server_now_ns(server));

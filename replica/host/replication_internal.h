@@ -149,7 +149,7 @@ bool replication_is_check_pending(const struct replication *replication, const s
 /* The liveness observer of the event loop's thread (kvcore/base/liveness.h). `user` is the struct replication. */
 void replication_on_progress(void *user);
 /* The observer of that thread's calls to the disk (kvcore/os/blocking.h). It runs in another thread. */
-void replication_on_blocked(void *user, int64_t blocked_ms);
+void replication_on_blocked(void *user);
 /* Returns whether this replica is too slow for the in-sync set. If so, `text` names the setting to raise. */
 bool replication_explain_slow(const struct replication *replication, const struct replica_link *link,
                               char text[ERROR_TEXT_BYTES]);

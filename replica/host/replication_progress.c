@@ -18,11 +18,15 @@ void replication_on_progress(void *user)
 }
 
 /* A node that has little to write has no reason to wait. Its disk has probably failed, and a failover ends that. */
-void replication_on_blocked(void *user, int64_t blocked_ms)
+void replication_on_blocked(void *user)
 {
-    const struct aof_writer *writer = replication_aof_writer(user);
-    if (writer && writer->aof && blocked_ms < disk_expected_wait_ms(aof_unsynced_bytes(writer->aof)))
-        replication_on_progress(user);
+    struct replication *replication = user;
+    const struct aof_writer *writer = replication_aof_writer(replication);
+    if (!writer || !writer->aof)
+        return;
+    int64_t blocked_ms = clock_now_ms() - replication->member.shard.tick_ms;
+    if (blocked_ms < disk_expected_wait_ms(aof_unsynced_bytes(writer->aof)))
+        replication_on_progress(replication);
 }
 
 bool replication_explain_slow(const struct replication *replication, const struct replica_link *link,

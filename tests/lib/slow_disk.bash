@@ -30,7 +30,8 @@ set_disk() {
     mv "$T/$1.disk.new" "$T/$1.disk"
 }
 
-# set_disk_writes DISK 'MILLISECONDS|hang [large]': blocks the event loop in each write to its log.
+# set_disk_writes DISK 'MILLISECONDS|hang [large]': blocks the event loop in writes to its log, up to the first
+# large one.
 set_disk_writes() {
     echo "$2" >"$T/$1.disk.new"
     mv "$T/$1.disk.new" "$T/$1.disk.writes"

@@ -5,7 +5,7 @@
  * hangs appends the name of its file to SLOW_DISK.hung. A second word limits the setting to paths that contain it.
  *
  * The file SLOW_DISK.writes holds the duration, or `hang`, of each pwrite(2) of an event loop. The second word
- * `large` limits it to long writes.
+ * `large` limits it to long writes. The first long write removes the file.
  *
  * A thread that has waited in epoll counts as an event loop. Each of its syncs appends a line to the file named by
  * SLOW_DISK_REPORT.
@@ -115,6 +115,8 @@ ssize_t pwrite(int fd, const void *bytes, size_t length, off_t offset)
     if (is_event_loop && getenv("SLOW_DISK")) {
         snprintf(control, sizeof control, "%s.writes", getenv("SLOW_DISK"));
         wait_for_disk(control, length >= LARGE_BYTES ? "large" : "small");
+        if (length >= LARGE_BYTES)
+            unlink(control);
     }
     return syscall(SYS_pwrite64, fd, bytes, length, offset);
 }

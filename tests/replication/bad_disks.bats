@@ -36,6 +36,8 @@ monitor_members() {
     wait_until shard_is_healthy 3 s1 s2 s3
 }
 
+log_bytes_of() { on "$1" info persistence | sed -n 's/^log_bytes://p'; }
+
 slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
 
 @test "a failover ends although every sync takes longer than down-after" {
@@ -52,8 +54,8 @@ slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
     monitor_members
     local epoch
     epoch=$(on a info replication | grep -w epoch)
-    for disk in a b c; do set_disk_writes $disk '600 large'; done
-    head -c 4000000 /dev/zero | store set large
+    for disk in a b c; do set_disk_writes $disk '1200 large'; done
+    head -c 12000000 /dev/zero | store set large
     release_disks
     store set small 1
     is "$epoch" sh -c 'on a info replication | grep -w epoch'
@@ -67,17 +69,39 @@ slow_down() { for disk in a b c sentinels; do set_disk $disk 700; done; }
     local client=$!
     wait_until sh -c 'on a info persistence | grep -c -e ^log_waiting:1 -e ^disk_health:hung | grep -q 2'
     is 1 on a incr count
-    [ "$(on a info persistence | awk -F: '/^log_bytes:/ { print $NF }')" -lt 40000000 ]
+    [ "$(log_bytes_of a)" -lt 40000000 ]
     set_disk a 0
     wait $client
 }
 
-@test "a primary that blocks in a small write is replaced" {
+@test "a client that sends without reading replies cannot outrun the primary's disk" {
+    start_members
+    set_disk a hang
+    /usr/bin/python3 -c 'import socket, sys
+command = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n" + bytes(100000) + b"\r\n"
+with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as node:
+    node.sendall(command * 1000)
+    assert node.makefile("rb").read(5000) == b"+OK\r\n" * 1000' "${NODE_PORT[a]}" 3>&- &
+    local client=$!
+    wait_until exits 0 disk_health:hung on a info persistence
+    [ "$(log_bytes_of a)" -lt 40000000 ]
+    set_disk a 0
+    wait $client
+}
+
+@test "a throttled write does not wait for a replica's sync" {
+    start_members --min-in-sync 3
+    set_disk a 300
+    set_disk b hang
+    kv -s "kv://$(address_of a)" --timeout 60s bench -q -t set -c 4 -n 100 -r 10 -d 1000000 -k bulk/
+}
+
+@test "a primary that blocks in a large write permanently is replaced" {
     start_members
     monitor_members
-    set_disk_writes a hang
-    is 1 store incr count
-    is 1 on b get count
+    set_disk_writes a 'hang large'
+    head -c 12000000 /dev/zero | store set large
+    exits 0 . on b stat large
 }
 
 @test "a switchover and a promotion wait for slow disks" {

@@ -6,6 +6,7 @@
 #include "kvcore/rpc/fields.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 static void on_flush_idle(uv_idle_t *idle);
 
@@ -70,6 +71,7 @@ static void fail(struct aof_writer *writer, int error)
         writer->on_failure(writer);
     commit_queue_fail(&writer->synced, error);
     commit_queue_fail(&writer->replicated, error);
+    commit_queue_fail(&writer->throttled, error);
 }
 
 static void report_progress(struct aof_writer *writer)
@@ -130,7 +132,8 @@ void aof_writer_add_info(const struct aof_writer *writer, struct kv_fields *fiel
     fields_counter(fields, "persistence.log_writes", writer->write_times.count, "Writes to the log.");
     fields_counter(fields, "persistence.log_syncs", writer->sync_times.count, "Syncs of the log.");
     fields_gauge(fields, "persistence.log_waiting",
-                 commit_queue_count_replies(&writer->synced) + commit_queue_count_replies(&writer->replicated),
+                 commit_queue_count_replies(&writer->synced) + commit_queue_count_replies(&writer->replicated) +
+                     commit_queue_count_replies(&writer->throttled),
                  "Replies waiting for a sync or for replicas.");
     fields_counter(fields, "persistence.log_errors", writer->errors, "Errors in writing or syncing the log.");
     fields_histogram(fields, "persistence.log_write_duration", &writer->write_times, "Duration of writes to the log.");
@@ -163,10 +166,24 @@ static bool is_sync_pending(const struct aof_writer *writer) { return writer->sy
 
 static bool should_sync_now(const struct aof_writer *writer)
 {
-    return is_sync_pending(writer) || write_throttle_is_sync_due(&writer->throttle);
+    if (is_sync_pending(writer) || write_throttle_is_sync_due(&writer->throttle))
+        return true;
+    /* The limit may have grown since that reply was throttled. */
+    return writer->throttled.last && writer->throttled.last->index > writer->sync_started_index;
 }
 
-static bool has_waiters(const struct aof_writer *writer) { return writer->synced.first || writer->replicated.first; }
+static bool has_waiters(const struct aof_writer *writer)
+{
+    return writer->synced.first || writer->replicated.first || writer->throttled.first;
+}
+
+/* Returns the index up to which throttled replies may be sent. A failed log starts no sync to wait for. */
+static uint64_t unthrottled_index(const struct aof_writer *writer)
+{
+    if (!writer->aof || aof_writer_error(writer) < 0)
+        return writer->committed;
+    return MIN(writer->committed, MAX(writer->sync_started_index, aof_synced(writer->aof)));
+}
 
 /* Runs in the thread pool. */
 static void work_sync(uv_work_t *work)
@@ -187,6 +204,8 @@ static void start_sync(struct aof_writer *writer)
         return;
     write_throttle_begin_sync(&writer->throttle, (int64_t)uv_now(writer->loop));
     writer->syncing = uv_queue_work(writer->loop, &writer->work, work_sync, on_synced) == 0;
+    writer->sync_started_index = aof_written(writer->aof);
+    commit_queue_release(&writer->throttled, unthrottled_index(writer));
 }
 
 static void on_synced(uv_work_t *work, int status)
@@ -293,8 +312,8 @@ void aof_writer_throttle(struct aof_writer *writer, uint64_t bytes, struct durab
     if (!writer->is_replicated)
         return;
     bool must_wait = write_throttle_add(&writer->throttle, bytes, (int64_t)uv_now(writer->loop));
-    if (must_wait && !wait->is_read)
-        wait->level = DURABILITY_SYNCED;
+    if (must_wait && !wait->is_read && wait->level == DURABILITY_REPLICATED)
+        wait->level = DURABILITY_THROTTLED;
 }
 
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait)
@@ -302,6 +321,8 @@ enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, con
     bool synced = wait->level == DURABILITY_SYNCED;
     if (wait->index == 0)
         return REPLY_READY;
+    if (writer->is_replicated && wait->level == DURABILITY_THROTTLED)
+        return wait->index <= unthrottled_index(writer) ? REPLY_READY : REPLY_AFTER_COMMIT;
     if (writer->is_replicated)
         return wait->index <= (synced ? writer->committed_synced : writer->committed) ? REPLY_READY
                                                                                       : REPLY_AFTER_COMMIT;
@@ -319,7 +340,10 @@ void aof_writer_enqueue(struct aof_writer *writer, const struct durability_wait 
         return;
     wait->index = target->index;
     wait->reads = target->is_read;
-    commit_queue_add(target->level == DURABILITY_SYNCED ? &writer->synced : &writer->replicated, wait);
+    if (target->level == DURABILITY_THROTTLED)
+        commit_queue_add(&writer->throttled, wait);
+    else
+        commit_queue_add(target->level == DURABILITY_SYNCED ? &writer->synced : &writer->replicated, wait);
 }
 
 void aof_writer_wait(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait)
@@ -347,6 +371,7 @@ void aof_writer_set_committed(struct aof_writer *writer, uint64_t index, uint64_
     writer->committed_synced = synced;
     commit_queue_release(&writer->replicated, index);
     commit_queue_release(&writer->synced, synced);
+    commit_queue_release(&writer->throttled, unthrottled_index(writer));
 }
 
 /* Releases the replies that waited for replicas, as far as the local log allows. */
@@ -354,8 +379,10 @@ static void release_replies(struct aof_writer *writer)
 {
     if (!writer->aof)
         return;
-    if (aof_writer_flush(writer) == 0)
+    if (aof_writer_flush(writer) == 0) {
         commit_queue_release(&writer->replicated, aof_written(writer->aof));
+        commit_queue_release(&writer->throttled, aof_written(writer->aof));
+    }
     aof_writer_notify_synced(writer);
 }
 
@@ -411,6 +438,7 @@ void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user, s
     writer->user = user;
     commit_queue_fail(&writer->synced, -ECANCELED);
     commit_queue_fail(&writer->replicated, -ECANCELED);
+    commit_queue_fail(&writer->throttled, -ECANCELED);
     writer->open_handles = 2;
     uv_close((uv_handle_t *)&writer->flush_idle, on_handle_closed);
     uv_close((uv_handle_t *)&writer->timer, on_handle_closed);

@@ -15,7 +15,7 @@
  * Replication: on a shard's primary (aof_writer_set_replicated), a reply that depends on a write waits at least until
  * the shard has committed that write. With the durability `synced`, it waits until every member has synced the write.
  * The shard reports its progress with aof_writer_set_committed. If the writers are faster than the disk, some replies
- * wait for a sync at any durability (write_throttle.h).
+ * also wait for the next sync to start (write_throttle.h).
  *
  * Errors: on a full disk, a request is rejected before it executes; aof_writer_reserve keeps AOF_WRITER_RESERVE_BYTES
  * for requests that shrink the store. If a write or sync fails, the log enters the failed state: the waiting replies
@@ -60,6 +60,8 @@ struct aof_writer {
     uint64_t committed, committed_synced; /* if is_replicated: indexes that the shard has committed, and synced */
     bool error_logged;                    /* the current failure has been logged */
     struct write_throttle throttle;
+    struct commit_queue throttled; /* replies that wait for the commit, and for the start of a sync */
+    uint64_t sync_started_index;   /* the last sync that has started covers this index */
     uv_idle_t flush_idle;
     uv_timer_t timer;
     uv_work_t work;

@@ -5,8 +5,8 @@
  *
  * The records since the start of the last sync form the next batch. A batch should be synced within
  * WRITE_THROTTLE_SYNC_MS, so its limit follows the duration of the syncs. A write that finds the batch full is executed
- * as usual, but its reply waits for a sync, as with the durability `synced`. Its client thus sends no more than it has
- * in flight. A small write waits only if small writes alone fill the batch, so a bulk load delays no other client.
+ * as usual, but its reply waits until the sync of that batch starts. Its client thus sends no more than it has in
+ * flight. A small write waits only if small writes alone fill the batch, so a load of large values does not delay it.
  *
  * Rejected: delaying a write before it executes. That needs a second queue, and could stop a script halfway.
  */
@@ -32,7 +32,7 @@ struct write_throttle {
 
 void write_throttle_init(struct write_throttle *throttle);
 
-/* Adds the records of one client's write to the next batch. Returns whether the reply must wait for a sync. */
+/* Adds the records of one client's write to the next batch. Returns whether the reply must wait. */
 bool write_throttle_add(struct write_throttle *throttle, uint64_t bytes, int64_t now_ms);
 /* Returns whether a sync should start now, so that the disk works while the writers fill the next batch. */
 bool write_throttle_is_sync_due(const struct write_throttle *throttle);

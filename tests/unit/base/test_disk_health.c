@@ -74,6 +74,14 @@ static void a_full_disk_that_hangs_is_hung(void **state)
     assert_int_equal(observe(&monitor, 0, -ENOSPC, 100), DISK_FULL);
 }
 
+static void only_unsynced_data_explains_a_wait(void **state)
+{
+    (void)state;
+    assert_int_equal(disk_expected_wait_ms(200), 0);
+    assert_int_equal(disk_expected_wait_ms(4000000), 1000);
+    assert_int_equal(disk_expected_wait_ms(UINT64_MAX), DISK_HUNG_MS);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -83,6 +91,7 @@ int main(void)
         cmocka_unit_test(an_error_counts_once_it_has_lasted),
         cmocka_unit_test(brief_errors_do_not_add_up),
         cmocka_unit_test(a_full_disk_that_hangs_is_hung),
+        cmocka_unit_test(only_unsynced_data_explains_a_wait),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
