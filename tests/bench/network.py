@@ -1,4 +1,5 @@
 """Private networks for benchmarks. Each host is a network namespace that ends with its processes."""
+import contextlib
 import ctypes
 import fcntl
 import itertools
@@ -7,8 +8,9 @@ import signal
 import socket
 import statistics
 import struct
+import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -58,20 +60,28 @@ def build_relay(runner: Runner) -> str:
     return runner.build(os.path.join(TOP, "tests/bench/relay.c"), "-D_GNU_SOURCE")
 
 
+def start_relay(ends: dict[str, Host], round_trip_us: int, program: str = "") -> subprocess.Popen:
+    """Routes the packets between two hosts through relay.c. Each key of `ends` names the new device on its host."""
+    (first_device, first), (second_device, second) = ends.items()
+    # The real user ID lets the ordinary user's jobs signal the relay.
+    relay = first.runner.start(*first.enter, "setpriv", f"--ruid={UID}", program or build_relay(first.runner),
+                               str(round_trip_us))
+    if relay.stdout.readline() != "ready\n":
+        raise SystemExit("bench: the relay did not start; it needs /dev/net/tun")
+    first.ip(f"link set dev client name {first_device}",
+             f"link set dev server netns {second.holder.pid} name {second_device}")
+    # Large packets take the place of a network card's segmentation offload.
+    for device, host, other in (first_device, first, second), (second_device, second, first):
+        host.ip(f"link set dev {device} mtu 65000 up", f"route add {other.address} dev {device} src {host.address}")
+    return relay
+
+
 class DelayedLink:
     """A client host and a server host, connected by relay.c. `program` is the relay, if it is already built."""
 
     def __init__(self, runner: Runner, round_trip_us: int, program: str = "") -> None:
         self.client, self.server = Host(runner, "10.77.1.2"), Host(runner, "10.77.1.1")
-        # The real user ID lets the ordinary user's jobs signal the relay.
-        self.relay = runner.start(*self.client.enter, "setpriv", f"--ruid={UID}", program or build_relay(runner),
-                                  str(round_trip_us))
-        if self.relay.stdout.readline() != "ready\n":
-            raise SystemExit("bench: the relay did not start; it needs /dev/net/tun")
-        self.client.ip(f"link set dev server netns {self.server.holder.pid}")
-        # Large packets take the place of a network card's segmentation offload.
-        for device, host, other in ("client", self.client, self.server), ("server", self.server, self.client):
-            host.ip(f"link set dev {device} mtu 65000 up", f"route add {other.address} dev {device} src {host.address}")
+        self.relay = start_relay({"client": self.client, "server": self.server}, round_trip_us, program)
 
     def widen_tcp_windows(self) -> None:
         """Keeps TCP from limiting a later connection. With Linux's defaults, it carries at most 4 MiB per round trip."""
@@ -95,6 +105,7 @@ class DelayedLink:
     def round_trips(self) -> int:
         """Returns the number of sequential round trips so far."""
         os.kill(self.relay.pid, signal.SIGUSR1)
+        assert self.relay.stdout
         return int(self.relay.stdout.readline())
 
     def measure_ms(self) -> float:
@@ -132,6 +143,7 @@ class Network:
                        f"link set dev {name} master lan up")
             host.ip(f"addr add {host.address}/24 dev cable", "link set cable up")
         self.switch = clients.new_socket()
+        self.relays: dict[tuple[str, str], subprocess.Popen] = {}
 
     def at(self, host: str) -> tuple[str, str]:
         """Returns the command prefix that runs a command on the host, without forking."""
@@ -145,6 +157,28 @@ class Network:
     def plug(self, host: str) -> None:
         self.hosts[CLIENTS].ip(f"link set dev {host} up")
 
+    @contextlib.contextmanager
+    def delayed(self, round_trip_us: int, program: str) -> Iterator[None]:
+        """Delays the packets between the server hosts. The clients' packets are not delayed."""
+        for first, second in itertools.combinations(HOSTS, 2):
+            ends = {f"to_{second}": self.hosts[first], f"to_{first}": self.hosts[second]}
+            self.relays[first, second] = start_relay(ends, round_trip_us, program)
+        yield
+        self.runner.kill(list(self.relays.values()))  # their devices and routes disappear with them
+        self.relays.clear()
+
+    @contextlib.contextmanager
+    def isolated(self, host: str) -> Iterator[None]:
+        """Passes no packet to or from the host. Unlike with `unplug`, its link stays up, so it keeps its ARP cache."""
+        relays = [relay for pair, relay in self.relays.items() if host in pair]
+        self.hosts[CLIENTS].ip(f"link set dev {host} nomaster")
+        for relay in relays:
+            relay.send_signal(signal.SIGSTOP)
+        yield
+        for relay in relays:
+            relay.send_signal(signal.SIGCONT)
+        self.hosts[CLIENTS].ip(f"link set dev {host} master lan")
+
     def close(self) -> None:
         self.switch.close()
-        self.runner.kill([host.holder for host in self.hosts.values()])
+        self.runner.kill([*self.relays.values(), *(host.holder for host in self.hosts.values())])

@@ -27,12 +27,12 @@ LARGE_VALUE = b"v" * 1000  # a million values are 1 GB
 FOLLOW_SECONDS = 3
 
 
-def wait_until(condition, what):
+def wait_until(condition, what, pause_s=0.005):
     deadline = time.monotonic() + AWAIT_SECONDS
     while not condition():
         if time.monotonic() > deadline:
             raise SystemExit(f"bench: {what}")
-        time.sleep(0.005)
+        time.sleep(pause_s)
 
 
 # --- shards ---

@@ -52,7 +52,9 @@ class Load:
         return Outcome(float(longest_ms), int(errors), int(lost), float(resumed_s))
 
 
-class Shard(abc.ABC):
+class Deployment(abc.ABC):
+    """The processes, files and logs of one system on the network's hosts."""
+
     def __init__(self, network: Network, disk: Disk) -> None:
         self.network, self.runner = network, network.runner
         self.node_port, self.sentinel_port = next(network.ports), next(network.ports)
@@ -67,32 +69,10 @@ class Shard(abc.ABC):
     def begin(self) -> None:
         """Starts nodes and sentinels."""
 
-    @abc.abstractmethod
-    def is_healthy_at(self, host: str) -> bool:
-        """Returns whether the host's sentinel sees a primary and two replicas that could take over."""
-
-    @abc.abstractmethod
-    def primary(self) -> str:
-        """Returns the primary's HOST:PORT according to the sentinel on `b`."""
-
-    @abc.abstractmethod
-    def load_command(self, rate: int, seconds: int) -> list[str]:
-        pass
-
-    def await_healthy(self) -> None:
-        for host in HOSTS:
-            wait_until(lambda: self.is_healthy_at(host), f"the sentinel of {host} finds no three nodes in sync")
-
-    def has_first_primary(self) -> bool:
-        return self.primary() == f"{ADDRESS['a']}:{self.node_port}"
-
     def start(self, host: str, name: str, *command: str) -> Process:
         process = self.runner.start(*self.network.at(host), *command, log=f"{self.workdir}/{name}.log")
         self.processes.append(process)
         return process
-
-    def load(self, rate: int, seconds: int) -> Load:
-        return Load(self.start(CLIENTS, "load", *self.load_command(rate, seconds)), f"{self.workdir}/load.log")
 
     def output_of(self, *command: str) -> str:
         """Runs the command on the client host and returns its output, which is empty if the server is not listening
@@ -117,6 +97,30 @@ class Shard(abc.ABC):
             self.runner.unmount(subject)
         self.runner.kill(self.processes)
         shutil.rmtree(self.workdir)
+
+
+class Shard(Deployment):
+    @abc.abstractmethod
+    def is_healthy_at(self, host: str) -> bool:
+        """Returns whether the host's sentinel sees a primary and two replicas that could take over."""
+
+    @abc.abstractmethod
+    def primary(self) -> str:
+        """Returns the primary's HOST:PORT according to the sentinel on `b`."""
+
+    @abc.abstractmethod
+    def load_command(self, rate: int, seconds: int) -> list[str]:
+        pass
+
+    def await_healthy(self) -> None:
+        for host in HOSTS:
+            wait_until(lambda: self.is_healthy_at(host), f"the sentinel of {host} finds no three nodes in sync")
+
+    def has_first_primary(self) -> bool:
+        return self.primary() == f"{ADDRESS['a']}:{self.node_port}"
+
+    def load(self, rate: int, seconds: int) -> Load:
+        return Load(self.start(CLIENTS, "load", *self.load_command(rate, seconds)), f"{self.workdir}/load.log")
 
 
 class KvfsShard(Shard):
