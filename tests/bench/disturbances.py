@@ -78,7 +78,7 @@ def crash_with_priority(trial: Trial) -> None:
     host.ip(f"route add blackhole {address}")
     time.sleep(4 * WRITE_PAUSE_S)
     trial.kill_primary()
-    host.ip(f"route del blackhole {address}")
+    trial.cleanup.callback(host.ip, f"route del blackhole {address}")
 
 
 def fault_during_restart(trial: Trial) -> None:
