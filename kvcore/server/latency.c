@@ -259,9 +259,9 @@ void latency_flush_log(struct server *server)
 static enum timing_phase phase_of(const struct server *server, enum outbox_reason reason)
 {
     const struct aof_writer *writer = server->outboxes.writer;
-    if (reason == OUTBOX_THROTTLED)
-        return PHASE_DISK;
-    bool is_disk = reason == OUTBOX_SYNCED && (!writer || !writer->is_replicated || writer->is_reporting_sync);
+    if (reason != OUTBOX_SYNCED && reason != OUTBOX_THROTTLED)
+        return PHASE_REPLICA;
+    bool is_disk = !writer || !writer->is_replicated || writer->is_reporting_sync;
     return is_disk ? PHASE_DISK : PHASE_REPLICA;
 }
 

@@ -75,7 +75,7 @@ int outbox_encode(struct outbox *outbox, struct buf *out, uint32_t id, struct kv
 int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait);
 
 /* Call this after adding the reply to a request that has logged `bytes`. A client may send more without reading its
- * throttled replies. After a few MiB, its connection is therefore paused until those replies are released. */
+ * throttled replies. After a few MiB, its connection is therefore paused until the first of them is released. */
 void outbox_limit_writer(struct outbox *outbox, uint64_t bytes);
 
 /* Returns what a reply that is added now would wait for. */

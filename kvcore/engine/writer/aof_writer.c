@@ -57,6 +57,14 @@ void aof_writer_format_error(int error, char *text, size_t text_bytes)
                  error_text(error));
 }
 
+/* Returns the index up to which throttled replies may be sent. A failed log starts no sync to wait for. */
+static uint64_t unthrottled_index(const struct aof_writer *writer)
+{
+    if (!writer->aof || aof_writer_error(writer) < 0)
+        return writer->committed;
+    return MIN(writer->committed, MAX(writer->sync_started_index, aof_synced(writer->aof)));
+}
+
 /* Fails the waiting replies, and logs the error once. */
 static void fail(struct aof_writer *writer, int error)
 {
@@ -71,7 +79,8 @@ static void fail(struct aof_writer *writer, int error)
         writer->on_failure(writer);
     commit_queue_fail(&writer->synced, error);
     commit_queue_fail(&writer->replicated, error);
-    commit_queue_fail(&writer->throttled, error);
+    commit_queue_fail(&writer->throttled, error); /* queues the written ones again */
+    commit_queue_release(&writer->throttled, unthrottled_index(writer));
 }
 
 static void report_progress(struct aof_writer *writer)
@@ -168,21 +177,13 @@ static bool should_sync_now(const struct aof_writer *writer)
 {
     if (is_sync_pending(writer) || write_throttle_is_sync_due(&writer->throttle))
         return true;
-    /* The limit may have grown since that reply was throttled. */
-    return writer->throttled.last && writer->throttled.last->index > writer->sync_started_index;
+    /* The limit may have grown since a reply was throttled. */
+    return writer->throttled_index > writer->sync_started_index;
 }
 
 static bool has_waiters(const struct aof_writer *writer)
 {
     return writer->synced.first || writer->replicated.first || writer->throttled.first;
-}
-
-/* Returns the index up to which throttled replies may be sent. A failed log starts no sync to wait for. */
-static uint64_t unthrottled_index(const struct aof_writer *writer)
-{
-    if (!writer->aof || aof_writer_error(writer) < 0)
-        return writer->committed;
-    return MIN(writer->committed, MAX(writer->sync_started_index, aof_synced(writer->aof)));
 }
 
 /* Runs in the thread pool. */
@@ -205,7 +206,9 @@ static void start_sync(struct aof_writer *writer)
     write_throttle_begin_sync(&writer->throttle, (int64_t)uv_now(writer->loop));
     writer->syncing = uv_queue_work(writer->loop, &writer->work, work_sync, on_synced) == 0;
     writer->sync_started_index = aof_written(writer->aof);
+    writer->is_reporting_sync = true;
     commit_queue_release(&writer->throttled, unthrottled_index(writer));
+    writer->is_reporting_sync = false;
 }
 
 static void on_synced(uv_work_t *work, int status)
@@ -312,8 +315,10 @@ void aof_writer_throttle(struct aof_writer *writer, uint64_t bytes, struct durab
     if (!writer->is_replicated)
         return;
     bool must_wait = write_throttle_add(&writer->throttle, bytes, (int64_t)uv_now(writer->loop));
-    if (must_wait && !wait->is_read && wait->level == DURABILITY_REPLICATED)
-        wait->level = DURABILITY_THROTTLED;
+    if (!must_wait || wait->is_read || wait->level != DURABILITY_REPLICATED)
+        return;
+    wait->level = DURABILITY_THROTTLED;
+    writer->throttled_index = wait->index;
 }
 
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait)

@@ -61,6 +61,7 @@ struct aof_writer {
     bool error_logged;                    /* the current failure has been logged */
     struct write_throttle throttle;
     struct commit_queue throttled; /* replies that wait for the commit, and for the start of a sync */
+    uint64_t throttled_index;      /* of the last reply that was throttled */
     uint64_t sync_started_index;   /* the last sync that has started covers this index */
     uv_idle_t flush_idle;
     uv_timer_t timer;
