@@ -95,7 +95,7 @@ static void on_subrequest(struct route *parent, struct route *sub)
         return;
     else if (fanout_is_complete(parent, sub, router->options.for_mount && any_has_lease(router, dir)))
         finish_stat(parent, dir, lookup);
-    else if (!sub && state->relies_on_lease)
+    else if (!sub && state->relies_on_lease && !any_has_lease(router, dir))
         route_retry(parent);
 }
 
