@@ -94,6 +94,7 @@ static bool may_report_store_later(const struct link_machine *machine, const str
 void cached_nodes_handle_reply(struct link_machine *machine, struct client_node *node, const struct hello_reply *reply)
 {
     node->is_unidentified = may_report_store_later(machine, reply);
+    node->replied_to_hello = true;
     node->reported_shard = reply->identity.shard;
     if (!node->is_unidentified && !is_cached_store(machine, &reply->identity))
         cached_nodes_handle_rejection(machine, node);
@@ -103,7 +104,7 @@ void cached_nodes_check_unreachable(struct link_machine *machine)
 {
     struct client_node *node;
     TAILQ_FOREACH(node, &machine->nodes.list, list)
-        if (node->dial == DIAL_IDLE && node->failed && !node->replied && !node->reported_shard)
+        if (node->dial == DIAL_IDLE && node->failed && !node->replied_to_hello)
             node->is_unidentified = false;
 }
 

@@ -10,7 +10,7 @@
  *
  * A socket keeps the source address that it got at connect(2), and this host may get a new one just afterwards. So a
  * client with leases opens another socket every REDIAL_MS while the first one is connecting. The first one stays,
- * because the link may only be slow.
+ * because the link may only be slow. A replica does the same more often, to resume soon after a network fault.
  *
  * A TLS handshake costs a node as much as hundreds of requests, so a few clients in fast retry could saturate the next
  * primary. A TLS connection is therefore kept after MOVED and reused by the next attempts, but only for TLS_REUSE_MS,
@@ -114,7 +114,7 @@ static void redial_if_due(struct link_machine *machine)
     struct link_socket *sock, *due = NULL;
     TAILQ_FOREACH(sock, &machine->sockets, list)
         if (link_redial_due_ms(sock) <= machine->now_ms && (!due || sock->node == due->node)) {
-            sock->redial_ms = machine->now_ms + REDIAL_MS;
+            sock->redial_ms = machine->now_ms + link_redial_interval_ms(machine);
             due = sock;
         }
     machine->actions->redial = due;
@@ -130,7 +130,7 @@ void attempts_handle_timer(struct link_machine *machine)
         machine->actions->dials = true;
         node->dial = node->dial == DIAL_IDLE ? DIAL_DUE : DIAL_TIMED_OUT;
         if (node->dial == DIAL_DUE) {
-            node->replied = false;
+            node->replied = node->replied_to_hello = false;
             node->due_ms = machine->now_ms + CLIENT_CONNECT_MS;
         }
     }

@@ -469,8 +469,8 @@ static bool handle_event(struct link_machine *machine, const struct link_event *
         return true;
     case LINK_CONNECTING:
         attempts_add_socket(machine, event->socket, event->node);
-        if (machine->session.lease_ms && !event->is_redial)
-            event->socket->redial_ms = machine->now_ms + REDIAL_MS;
+        if (!event->is_redial && (machine->session.lease_ms || machine->options.is_unmonitored))
+            event->socket->redial_ms = machine->now_ms + link_redial_interval_ms(machine);
         break;
     case LINK_CONNECTED:
         send_first_hello(machine, event->socket);

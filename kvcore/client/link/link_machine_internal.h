@@ -8,6 +8,7 @@
 
 enum { FAST_RETRY_PERIOD_MS = 1000 }; /* duration of fast retry after a connection to a shard breaks */
 enum { REDIAL_MS = 750 };             /* interval of further sockets to a node whose path may have changed */
+enum { REPLICA_REDIAL_MS = 200 };     /* the same for a replica's link to its primary */
 
 /* Writes at a new primary wait for a client that holds leases, so it must follow a failover promptly even when idle. */
 static inline bool link_holds_leases(const struct link_machine *machine)
@@ -19,6 +20,12 @@ static inline bool link_holds_leases(const struct link_machine *machine)
 static inline bool link_needs_lease(const struct link_machine *machine)
 {
     return !machine->options.is_unmonitored && machine->options.mode != CONNECT_ANY_NODE;
+}
+
+/* The shard's writes may be waiting for a replica, and TCP repeats a lost SYN only after a second. */
+static inline int64_t link_redial_interval_ms(const struct link_machine *machine)
+{
+    return machine->options.is_unmonitored ? REPLICA_REDIAL_MS : REDIAL_MS;
 }
 
 /* Returns when a socket that is still connecting gets another one beside it, or INT64_MAX. */

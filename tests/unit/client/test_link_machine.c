@@ -383,8 +383,15 @@ static void a_loading_node_that_lacks_the_slot_map_allows_only_its_own_shard(voi
     cache_node_c();
     assert_false(uses_cached_node_after(&(struct hello_reply){.error = KV_LOADING, .identity.shard = OTHER_CLUSTER}));
     assert_int_equal(actions.code, KV_LOADING);
-    assert_false(uses_cached_node_after(NULL));
     assert_true(uses_cached_node_after(&(struct hello_reply){.error = KV_LOADING, .identity.shard = CLUSTER}));
+}
+
+static void a_loading_node_that_dies_is_unreachable(void **state)
+{
+    (void)state;
+    cache_node_c();
+    assert_false(uses_cached_node_after(&(struct hello_reply){.error = KV_LOADING, .identity.shard = OTHER_CLUSTER}));
+    assert_true(uses_cached_node_after(NULL));
 }
 
 static void a_loading_node_of_another_cluster_overrules_a_cached_node(void **state)
@@ -663,6 +670,24 @@ static void a_tie_is_reported_although_one_of_the_stores_is_cached(void **state)
 
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
+static void a_replica_repeats_a_connect_that_gets_no_reply(void **state)
+{
+    bool timed_out;
+    (void)state;
+    machine.options.is_unmonitored = true;
+    refuse(0);
+    now_ms = actions.due_ms;
+    step((struct link_event){.kind = LINK_TIMER});
+    struct client_node *node = link_machine_take_due(&machine, &timed_out);
+    struct link_socket *sock = &sockets[socket_count++];
+    *sock = (struct link_socket){0};
+    step((struct link_event){.kind = LINK_CONNECTING, .socket = sock, .node = node});
+    step((struct link_event){.kind = LINK_DIALED, .node = node});
+    int64_t start_ms = now_ms;
+    assert_true(await_redial());
+    assert_in_range(now_ms - start_ms, 100, 300);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -680,6 +705,7 @@ int main(void)
         TEST(a_cached_node_waits_for_the_first_reply_of_a_given_node),
         TEST(a_cached_node_is_used_while_a_given_node_of_its_cluster_is_loading),
         TEST(a_loading_node_that_lacks_the_slot_map_allows_only_its_own_shard),
+        TEST(a_loading_node_that_dies_is_unreachable),
         TEST(a_loading_node_of_another_cluster_overrules_a_cached_node),
         TEST(a_cached_node_waits_until_a_busy_node_is_unreachable),
         TEST(a_given_node_that_resets_the_connection_is_unreachable),
@@ -701,6 +727,7 @@ int main(void)
         TEST(a_cached_node_is_used_before_an_unresponsive_node_times_out),
         TEST(a_given_node_may_redirect_to_a_new_store_at_a_cached_address),
         TEST(a_failed_redirect_to_a_cached_node_keeps_it_cached),
+        TEST(a_replica_repeats_a_connect_that_gets_no_reply),
         TEST(the_end_of_a_round_does_not_affect_a_redirect_in_flight),
         TEST(a_failed_redirect_from_another_store_restores_no_cached_node),
         TEST(a_given_replica_of_another_store_overrules_a_cached_node),
