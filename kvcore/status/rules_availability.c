@@ -18,7 +18,7 @@ static const struct disk_fault *disk_fault_of(const json_t *member)
 {
     static const struct disk_fault faults[] = {
         {"hung", "its disk is hung", "Check the device or volume of its data directory, and the kernel's log."},
-        {"full", "its disk is full", "Free space on its disk, or enlarge the disk."},
+        {"full", "its disk is full", "Free space on its disk, enlarge the disk, or delete keys."},
         {"failing", "its disk is failing with I/O errors", "Repair or replace its disk."},
     };
     static const struct disk_fault other = {"", "its disk is full or failing",
@@ -33,9 +33,10 @@ void rule_disk_unhealthy(const struct rule_input *input)
 {
     const struct disk_fault *disk = disk_fault_of(input->row);
     const char *error = row_text(input->row, "log_error");
+    bool rejects = error[0] || (row_is(input->row, "disk_health", "full") && row_is(input->row, "role", "primary"));
     if (disk)
-        rule_report(input, "%s cannot write its log, because %s%s%s.\n%s", rule_title(input->shard, input->row).text,
-                    disk->cause, error[0] ? ", and rejects writes: " : "", error, disk->remedy);
+        rule_report(input, "%s cannot write its log, because %s%s%s%s.\n%s", rule_title(input->shard, input->row).text,
+                    disk->cause, rejects ? ", and rejects writes" : "", error[0] ? ": " : "", error, disk->remedy);
 }
 
 void rule_snapshot_failed(const struct rule_input *input)
@@ -47,6 +48,16 @@ void rule_snapshot_failed(const struct rule_input *input)
 }
 
 /* --- replication --- */
+
+/* Only a member that has replied reports the setting. */
+static bool has_members_setting(const json_t *shard)
+{
+    const json_t *member;
+    for (size_t i = 0; (member = json_array_get(json_object_get(shard, "members"), i)); i++)
+        if (row_flag(member, "has_members_setting"))
+            return true;
+    return false;
+}
 
 /* Such as "lags by 120 records (3.1 s) and is out of sync"; empty if the member is not behind. */
 static struct title lag_of(const json_t *member)
@@ -74,8 +85,10 @@ void rule_replica_stalls(const struct rule_input *input)
         rule_report(
             input,
             "%s keeps stalling: writes have waited for it %.0f %% of the recent time.\nCheck its host for CPU "
-            "throttling, swapping and pauses. If the other members meet min-in-sync, you can stop it meanwhile.",
-            rule_title(input->shard, input->row).text, percent);
+            "throttling, swapping and pauses. If the other members meet min-in-sync, you can stop it meanwhile.%s",
+            rule_title(input->shard, input->row).text, percent,
+            has_members_setting(input->shard) ? " That also stops its sentinel, so one more failure can stop the store."
+                                              : "");
 }
 
 void rule_replica_lags(const struct rule_input *input)
@@ -129,11 +142,8 @@ static void report_down(const struct rule_input *input)
 {
     const json_t *daemon = input->row;
     struct title title = rule_title(input->shard, daemon), lag = lag_of(daemon);
-    const char *removal = " If it is lost, remove it with `kv forget`.";
-    const json_t *member;
-    for (size_t i = 0; (member = json_array_get(json_object_get(input->shard, "members"), i)); i++)
-        if (row_flag(member, "has_members_setting"))
-            removal = " If it is lost, remove it with `kv member remove`.";
+    const char *removal = has_members_setting(input->shard) ? " If it is lost, remove it with `kv member remove`."
+                                                            : " If it is lost, remove it with `kv forget`.";
     rule_report(input, "%s is down: %s.%s%s%s\n%s%s", title.text, row_text(daemon, "error"), lag.text[0] ? " It " : "",
                 lag.text, lag.text[0] ? "." : "",
                 rule_is_cut_off(daemon)
@@ -180,6 +190,15 @@ void rule_daemon_unreachable(const struct rule_input *input)
             rule_title(input->shard, input->row).text);
 }
 
+static const char *shard_down_remedy(const json_t *shard)
+{
+    if (row_flag(shard, "monitored"))
+        return "The sentinels promote a replica if they can; `kv sentinel status` shows what they wait for.";
+    if (has_members_setting(shard))
+        return "Start the members that are down. A failover needs a majority of their sentinels.";
+    return "Start the members that are down. If the primary is lost, run `kv promote` on an in-sync replica.";
+}
+
 void rule_shard_down(const struct rule_input *input)
 {
     const json_t *shard = input->shard, *members = json_object_get(shard, "members"), *primary = rule_primary(shard);
@@ -190,11 +209,8 @@ void rule_shard_down(const struct rule_input *input)
         rule_report(input, "%s serves no clients: it is loading its data.\nWait until it has finished.",
                     rule_title(input->shard, primary).text);
     else if (json_array_size(members) != 1 || row_flag(primary, "up"))
-        rule_report(
-            input, "The shard %s%shas no serving primary%s%s.\n%s", name, name[0] ? " " : "", note[0] ? ": " : "", note,
-            row_flag(shard, "monitored")
-                ? "The sentinels promote a replica if they can; `kv sentinel status` shows what they wait for."
-                : "Start the members that are down. If the primary is lost, run `kv promote` on an in-sync replica.");
+        rule_report(input, "The shard %s%shas no serving primary%s%s.\n%s", name, name[0] ? " " : "",
+                    note[0] ? ": " : "", note, shard_down_remedy(shard));
 }
 
 void rule_store_not_found(const struct rule_input *input)

@@ -131,8 +131,8 @@ void rule_history_short(const struct rule_input *input)
     if (missing_ms > 0)
         rule_report(input,
                     "The history of %s goes back only %s instead of %s, for lack of space.\n"
-                    "If keep-history is auto, which uses at most four times maxmemory, set it to a duration. "
-                    "Otherwise free disk space, or lower keep-history.",
+                    "If its disk has been full, free disk space, or lower keep-history. Otherwise set keep-history "
+                    "to a duration, because auto uses at most four times maxmemory.",
                     input->subject, duration_format(1000 * actual_ms).text,
                     duration_format(1000 * (actual_ms + missing_ms)).text);
 }

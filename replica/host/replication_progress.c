@@ -39,11 +39,14 @@ bool replication_explain_slow(const struct replication *replication, const struc
         return false;
     int64_t advised_ms = (required_ms * 5 / 4 + 99) / 100 * 100; /* with a margin for jitter */
     bool sets_lease = times->lease_ms != times->timeout_ms || link->ack.lease_ms != times->lease_ms;
+    bool may_stretch = replication->member.shard.keeps_min_in_sync && required_ms < STRETCH_MS_MAX;
     snprintf(text, ERROR_TEXT_BYTES,
-             "too slow for the in-sync set: a heartbeat took %lld ms to return; to admit this replica, raise "
+             "too slow for the in-sync set: a heartbeat took %lld ms to return; %s raise "
              "replica-timeout%s to %lldms on every member",
-             (long long)round_trip_ms, sets_lease ? " (and primary-lease, where it is set)" : "",
-             (long long)advised_ms);
+             (long long)round_trip_ms,
+             may_stretch ? "if all replicas stay this slow, the primary lengthens its timeouts by itself; otherwise"
+                         : "to admit this replica,",
+             sets_lease ? " (and primary-lease, where it is set)" : "", (long long)advised_ms);
     return true;
 }
 

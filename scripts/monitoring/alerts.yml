@@ -171,7 +171,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The history of {{ $labels.instance }} covers less than half of keep-history'
-          description: If keep-history is auto, set it to a duration. Otherwise free disk space, or lower keep-history.
+          description: If the disk has been full, free disk space. Otherwise change keep-history from auto to a duration.
 
       - alert: KvfsDiskNearlyFull
         expr: kvfs_persistence_disk_free_bytes < 1.5 * kvfs_persistence_disk_reserved_bytes + 100e6

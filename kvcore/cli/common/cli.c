@@ -310,8 +310,9 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
         advice = diagnose_error_exdev(client_map(cli->client), cli->last_op, cli->last_options, key, to);
     if (failed.error == -ETIMEDOUT && cli->client && client_lacks_primary(cli->client))
         advice = cli_in_cluster(cli) ? CLI_SHARD_DOWN
-                                     : "no primary responds: restart it, or if it is permanently lost, run kv -s "
-                                       "kv://REPLICA promote; kv replicas shows the members";
+                                     : "no primary responds: start the members and sentinels that are down; kv "
+                                       "replicas shows the members. In a store without sentinels, replace a lost "
+                                       "primary with kv -s kv://REPLICA promote";
     if (failed.error == -ETIMEDOUT && cli->client && client_has_rejected_cluster(cli->client))
         advice = "use kv:// instead of kv+hash://";
     if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && cli->address.by_sentinels)

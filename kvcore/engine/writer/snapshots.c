@@ -89,13 +89,12 @@ static void update_oldest(struct snapshots *snapshots)
     if (!missing_history_ms(snapshots))
         snapshots->cut_span_ms = 0;
     else if (!was_short)
-        log_warning("the history goes back only %s instead of %s, for lack of space: %sfree disk space, or lower "
-                    "keep-history",
+        log_warning("the history goes back only %s instead of %s, for lack of space: %s",
                     duration_format(1000 * (double)actual_history_ms(snapshots)).text,
                     duration_format(1000 * (double)configured_history_ms(snapshots)).text,
-                    snapshots->policy.history_ms == SNAPSHOTS_HISTORY_AUTO
-                        ? "set keep-history to a duration (auto uses at most four times maxmemory), "
-                        : "");
+                    snapshots->policy.history_ms == SNAPSHOTS_HISTORY_AUTO && snapshots->retention.history_ms
+                        ? "set keep-history to a duration (auto uses at most four times maxmemory)"
+                        : "free disk space, or lower keep-history");
 }
 
 static void start_remove(struct snapshots *snapshots, struct retention_policy retention)
