@@ -220,7 +220,10 @@ static void on_sync_reply(int at, const struct message *message)
         sim_links_leave_primary(at);
         bool keeps_store = reply.mode == SYNC_TRUNCATE && node->applied_index <= reply.common.index &&
                            !sim_has_bug(SHARD_RELOADS_UNAPPLIED);
-        sim_node_load(at, keeps_store ? 0 : sim.load_ms, reload_log);
+        if (keeps_store)
+            reload_log(at);
+        else
+            sim_node_load(at, sim.load_ms, reload_log);
     } else if (!truncates && !sim_holds(message->record, common)) {
         sim.is_forked = false;
         sim_fail("n%d continues a log whose records differ from the primary's", at);

@@ -338,10 +338,9 @@ static void end_load_if_due(int at)
 
 void sim_node_load(int at, unsigned load_ms, void (*on_loaded)(int at))
 {
-    if (load_ms) {
+    if (load_ms)
         sim_trace("n%d loads its data for %u ms", at, load_ms);
-        sim.nodes[at].applied_index = sim_record_at(sim.nodes[at].disk.tail)->index;
-    }
+    sim.nodes[at].applied_index = sim_record_at(sim.nodes[at].disk.tail)->index;
     sim.nodes[at].on_loaded = on_loaded;
     sim.nodes[at].loaded_ms = sim.now_ms + load_ms;
     end_load_if_due(at);

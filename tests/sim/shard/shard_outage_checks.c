@@ -43,7 +43,6 @@ static void primary_dies_during_a_restart(void)
 static void primary_dies_beside_a_preferred_replica(void)
 {
     int primary = sim_primary(), preferred = next_node(primary);
-    sim.keeps_logs = true;
     sim.nodes[preferred].member.options.priority = 1;
     sim_cut_off(primary, preferred, preferred + 1, HORIZON_MS);
     sim_count_writes(SHARD_HEARTBEAT_MS, RESUME_MS);
@@ -165,5 +164,6 @@ void sim_run_outage_check(void)
                                            full_disk_with_longest_lease,
                                            members_are_distant};
     sim.load_ms = LOAD_MS;
+    sim.keeps_logs = true; /* a full sync would be a second fault */
     checks[sim_below(sizeof checks / sizeof *checks)]();
 }
