@@ -138,10 +138,10 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     use_product_timeouts
     start_shard a b
     kill -STOP "${NODE_PID[a]}"
-    exits 3 'restart it, or .* promote' on b --timeout 1s get key
+    exits 3 'no primary responds: .* promote' on b --timeout 1s get key
     kill_node a
-    exits 3 'restart it, or .* promote' on b --timeout 1s get key
-    exits 3 'restart it, or .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
+    exits 3 'no primary responds: .* promote' on b --timeout 1s get key
+    exits 3 'no primary responds: .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
 }
 
 @test "with two members and a dead primary, the replica may lack writes, so promote needs --force" {

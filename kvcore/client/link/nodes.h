@@ -61,7 +61,7 @@ struct client_node {
     struct store_vote vote;
     /* The last reply (cached_nodes.c): */
     bool is_unidentified;    /* it lacked the store's id, which the node may report later */
-    bool replied_to_hello;   /* it arrived in the current or last attempt */
+    bool replied_to_hello;   /* the node has replied in the current or last attempt */
     uint64_t reported_shard; /* id; 0 if none */
     /* Connection attempts: */
     enum dial_state dial;
