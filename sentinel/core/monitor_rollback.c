@@ -19,22 +19,29 @@
  */
 #include "sentinel/core/monitor_internal.h"
 
+static bool has_continued_without(const struct monitor *monitor, uint32_t i)
+{
+    return !monitor->membership.config.members[i].in_sync && monitor_is_diverged(monitor, i);
+}
+
 bool monitor_lacks_committed(const struct monitor *monitor, uint32_t i)
 {
     const struct shard_config *config = &monitor->membership.config;
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + config->count; node++)
         if (node->last.shard == monitor->membership.shard && node->last.committed.epoch == config->epoch &&
-            !monitor_is_diverged(monitor, (uint32_t)(node - monitor->nodes)) &&
+            !has_continued_without(monitor, (uint32_t)(node - monitor->nodes)) &&
             log_position_is_after(node->last.committed, monitor->nodes[i].promise.tail))
             return true;
     return false;
 }
 
+/* The in-sync set is no evidence to the contrary: this sentinel may have another one than the register, under the same
+ * version. */
 bool monitor_is_diverged(const struct monitor *monitor, uint32_t i)
 {
-    const struct shard_member *member = &monitor->membership.config.members[i];
-    return !member->in_sync && (monitor->nodes[i].last.diverged_node == member->node ||
-                                monitor->nodes[monitor_primary_index(monitor)].last.diverged_node == member->node);
+    uint64_t node = monitor->membership.config.members[i].node;
+    return monitor->nodes[i].last.diverged_node == node ||
+           monitor->nodes[monitor_primary_index(monitor)].last.diverged_node == node;
 }
 
 /* A member adopts only a later epoch, or a later version of its own epoch. A sentinel adopts only a later version. */

@@ -103,6 +103,16 @@ static void a_diverged_member_is_critical_whichever_side_reports_it(void **state
     }
 }
 
+/* A sentinel that was down during the rollback keeps its own membership, if the others have reused that version. */
+static void a_diverged_member_is_critical_although_this_sentinel_lists_it_as_in_sync(void **state)
+{
+    (void)state;
+    assert_true(f.monitor.membership.config.members[B].in_sync);
+    f.nodes[B].diverged_node = B + 1;
+    receive_status(B, 0);
+    assert_true(health_check_reports("danger", "b:1 has acknowledged writes that the primary lacks"));
+}
+
 static void a_diverged_members_commit_position_does_not_exclude_the_others(void **state)
 {
     (void)state;
@@ -211,6 +221,7 @@ int main(void)
         TEST(an_in_sync_member_that_lacks_committed_records_is_not_promoted),
         TEST(an_old_register_value_is_replaced_once_every_member_has_replied),
         TEST(a_diverged_member_is_critical_whichever_side_reports_it),
+        TEST(a_diverged_member_is_critical_although_this_sentinel_lists_it_as_in_sync),
         TEST(a_diverged_members_commit_position_does_not_exclude_the_others),
         TEST(a_membership_that_the_register_has_lost_is_critical),
         TEST(a_primary_that_fails_just_after_a_catch_up_is_replaced_in_time),
