@@ -68,7 +68,7 @@ struct write_buffer_change {
     void *user;        /* for the sender */
     /* The fields below are private. */
     struct write_buffer_file *file;
-    TAILQ_ENTRY(write_buffer_change) link;
+    TAILQ_ENTRY(write_buffer_change) link, buffer_link;
     struct buf data, groups;
     bool is_due;
     int dependency_error; /* a write that this change depends on has failed while both were in flight */
@@ -103,6 +103,7 @@ struct write_buffer {
     /* The fields below are private. */
     struct hash_set *failed_ids; /* the files that have errors in the journal */
     LIST_HEAD(, write_buffer_file) buckets[WRITE_BUFFER_BUCKETS];
+    TAILQ_HEAD(, write_buffer_change) all;   /* the changes of all files, by number */
     TAILQ_HEAD(, write_buffer_file) pending; /* files with pending changes, earliest deadline first */
     TAILQ_HEAD(, write_buffer_file) ready;   /* files whose next change can be sent */
 };
@@ -131,6 +132,11 @@ void write_buffer_flush(struct write_buffer *buffer, uint64_t id, bool with_trun
 int64_t write_buffer_expire(struct write_buffer *buffer, int64_t now_ms);
 /* Returns whether none of the file's changes up to this number is due or in flight. */
 bool write_buffer_is_flushed(const struct write_buffer *buffer, uint64_t id, uint64_t number);
+/* Returns whether the changes of all files up to this number are complete. */
+static inline bool write_buffer_is_complete(const struct write_buffer *buffer, uint64_t number)
+{
+    return TAILQ_EMPTY(&buffer->all) || TAILQ_FIRST(&buffer->all)->number > number;
+}
 
 /* Returns the next change to send, or NULL. The caller sends it, and passes the outcome to write_buffer_complete. */
 struct write_buffer_change *write_buffer_next(struct write_buffer *buffer);

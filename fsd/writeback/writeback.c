@@ -15,10 +15,18 @@
 
 enum { WAITER_IDS = 4 }; /* a rename involves two directories and two inodes */
 
+/* The changes that a request waits for. */
+enum flush_scope {
+    FLUSH_KEEPING_TRUNCATIONS, /* those of its own inodes, except for held truncations */
+    FLUSH_INODES,              /* those of its own inodes */
+    FLUSH_MOUNT,               /* those of all files; see "Barriers" in writeback.h */
+};
+
 /* A call, or an unlock that has no caller, that waits for the changes up to `number`. */
 struct writeback_waiter {
     TAILQ_ENTRY(writeback_waiter) link;
     uint64_t ids[WAITER_IDS];
+    enum flush_scope scope;
     uint64_t number;
     struct fs_call *call; /* NULL if `request` is an unlock without a caller */
     bool changes_locks;
@@ -269,26 +277,31 @@ bool writeback_add(struct kernel_request *req, const struct kv_request *request,
 
 /* --- waiting --- */
 
-static bool is_flushed(const struct writeback *writeback, const uint64_t ids[WAITER_IDS], uint64_t number)
+static bool is_flushed(const struct writeback *writeback, const uint64_t ids[WAITER_IDS], enum flush_scope scope,
+                       uint64_t number)
 {
+    if (scope == FLUSH_MOUNT)
+        return write_buffer_is_complete(&writeback->buffer, number);
     for (size_t i = 0; i < WAITER_IDS; i++)
         if (ids[i] && !write_buffer_is_flushed(&writeback->buffer, ids[i], number))
             return false;
     return true;
 }
 
-/* Returns true if a change of one of the inodes has to be waited for. */
-static bool flush(struct writeback *writeback, const uint64_t ids[WAITER_IDS], bool with_truncation)
+/* Returns true if a change has to be waited for. */
+static bool flush(struct writeback *writeback, const uint64_t ids[WAITER_IDS], enum flush_scope scope)
 {
+    if (scope == FLUSH_MOUNT)
+        write_buffer_expire(&writeback->buffer, INT64_MAX);
     for (size_t i = 0; i < WAITER_IDS; i++)
         if (ids[i])
-            write_buffer_flush(&writeback->buffer, ids[i], with_truncation);
-    return !is_flushed(writeback, ids, writeback->buffer.last_number);
+            write_buffer_flush(&writeback->buffer, ids[i], scope != FLUSH_KEEPING_TRUNCATIONS);
+    return !is_flushed(writeback, ids, scope, writeback->buffer.last_number);
 }
 
 /* Returns NULL if memory runs out. `request` may be NULL. */
 static struct writeback_waiter *add_waiter(struct writeback *writeback, const uint64_t ids[WAITER_IDS],
-                                           const struct kv_request *request)
+                                           enum flush_scope scope, const struct kv_request *request)
 {
     struct kv_request copy = request ? *request : (struct kv_request){0};
     struct bytes *parts[] = {&copy.inode.name, &copy.target.name, &copy.name, &copy.value, &copy.groups};
@@ -298,7 +311,8 @@ static struct writeback_waiter *add_waiter(struct writeback *writeback, const ui
     struct writeback_waiter *waiter = malloc(sizeof *waiter + len);
     if (!waiter)
         return NULL;
-    *waiter = (struct writeback_waiter){.number = writeback->buffer.last_number, .has_request = request};
+    *waiter =
+        (struct writeback_waiter){.scope = scope, .number = writeback->buffer.last_number, .has_request = request};
     memcpy(waiter->ids, ids, sizeof waiter->ids);
     for (size_t i = 0, at = 0; i < count; at += parts[i++]->len)
         if (parts[i]->len)
@@ -310,14 +324,16 @@ static struct writeback_waiter *add_waiter(struct writeback *writeback, const ui
 }
 
 /* Returns true if the call waits. Otherwise it has nothing to wait for, or *ret_error is set. */
-static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], bool with_truncation,
+static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], enum flush_scope scope,
                     const struct kv_request *request, int *ret_error)
 {
     struct writeback *writeback = call->fs->writeback;
-    if (!flush(writeback, ids, with_truncation))
+    /* An unlock whose changes are complete may still be queued until the timer fires. */
+    bool follows_unlock = scope == FLUSH_MOUNT && has_lock_waiter(writeback, ids[0]);
+    if (!flush(writeback, ids, scope) && !follows_unlock)
         return false;
     writeback->waits++;
-    call->waiter = add_waiter(writeback, ids, request);
+    call->waiter = add_waiter(writeback, ids, scope, request);
     if (call->waiter)
         call->waiter->call = call;
     else
@@ -380,6 +396,20 @@ static bool has_prefix(struct bytes name, const char *prefix)
     return name.len >= strlen(prefix) && memcmp(name.data, prefix, strlen(prefix)) == 0;
 }
 
+/* Returns whether the request waits for the earlier changes of all files. An unlock has its own functions. */
+static bool is_barrier(struct fs *fs, const struct kv_request *request)
+{
+    if (request->op == KV_OP_RENAME || request->op == KV_OP_UNLINK || request->op == KV_OP_RMDIR)
+        return true;
+    if (request->op != KV_OP_LOCK && request->op != KV_OP_GETLOCK)
+        return false;
+    if (has_lock_waiter(fs->writeback, request->inode.id))
+        return true; /* it must not overtake an unlock, which could then end the new lock */
+    /* A record lock can be downgraded, and every conversion of a flock(2) lock first releases it. */
+    bool may_release = request->options & KV_OPT_SHARED || !(request->options & KV_OPT_OFFSET);
+    return request->op == KV_OP_LOCK && may_release && held_locks_needs_unlock(&fs->lock_release->held, request);
+}
+
 /* The kernel and the C library query attributes between a truncation and the first write. The replies do not depend on
  * a held truncation, or have it applied. The kernel also queries security.capability, which depends on no change. */
 static bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
@@ -398,11 +428,12 @@ static bool writeback_delay(struct fs_call *call, const struct kv_request *reque
         return false; /* an unlock has waited before it was recorded */
     free_space_on_request(&call->fs->writeback->space, request);
     if (add_rewrite(call->fs->writeback, request)) {
-        if (suspend(call, ids, true, NULL, ret_error))
+        if (suspend(call, ids, FLUSH_INODES, NULL, ret_error))
             call->waiter->is_rewrite = true;
         return call->waiter;
     }
-    if (suspend(call, ids, !is_query, request, ret_error))
+    enum flush_scope scope = is_query ? FLUSH_KEEPING_TRUNCATIONS : FLUSH_INODES;
+    if (suspend(call, ids, is_barrier(call->fs, request) ? FLUSH_MOUNT : scope, request, ret_error))
         return true;
     if (!*ret_error)
         *ret_error = take_request_error(call, request);
@@ -412,7 +443,7 @@ static bool writeback_delay(struct fs_call *call, const struct kv_request *reque
 bool writeback_await_unlock(struct fs_call *call, int *ret_error)
 {
     *ret_error = 0;
-    if (!call->fs->writeback || !suspend(call, (uint64_t[WAITER_IDS]){call->id}, true, NULL, ret_error))
+    if (!call->fs->writeback || !suspend(call, (uint64_t[WAITER_IDS]){call->id}, FLUSH_MOUNT, NULL, ret_error))
         return false;
     call->waiter->changes_locks = true;
     return true;
@@ -430,9 +461,10 @@ bool writeback_delay_unlock(void *user, const struct kv_request *unlock)
 {
     struct fs *fs = user;
     const uint64_t ids[WAITER_IDS] = {unlock->inode.id};
-    if (!fs->writeback || has_lost_lock(fs, ids[0]) || !flush(fs->writeback, ids, true))
+    if (!fs->writeback || held_locks_has_lost(&fs->lock_release->held, ids[0], unlock->owner) ||
+        !flush(fs->writeback, ids, FLUSH_MOUNT))
         return false;
-    if (!add_waiter(fs->writeback, ids, unlock))
+    if (!add_waiter(fs->writeback, ids, FLUSH_MOUNT, unlock))
         log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
     run_soon(fs->writeback);
     return true;
@@ -474,7 +506,7 @@ static void stop_if_drained(struct fs *fs)
 static struct writeback_waiter *first_flushed(const struct writeback *writeback)
 {
     struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
-    while (waiter && !is_flushed(writeback, waiter->ids, waiter->number))
+    while (waiter && !is_flushed(writeback, waiter->ids, waiter->scope, waiter->number))
         waiter = TAILQ_NEXT(waiter, link);
     return waiter;
 }
@@ -549,9 +581,9 @@ void writeback_close_file(struct kernel_request *req, uint64_t id, uint64_t fh)
     if (!call)
         return;
     call->handle = fh;
-    bool with_truncation = ends_truncation(fs, id, handle_of(fh));
+    enum flush_scope scope = ends_truncation(fs, id, handle_of(fh)) ? FLUSH_INODES : FLUSH_KEEPING_TRUNCATIONS;
     int error = 0;
-    if (!suspend(call, (uint64_t[WAITER_IDS]){id}, with_truncation, NULL, &error)) {
+    if (!suspend(call, (uint64_t[WAITER_IDS]){id}, scope, NULL, &error)) {
         fs_resume(call, NULL, error);
         return;
     }

@@ -200,6 +200,20 @@ check() {
     check aborted_unlock aborted_unlock_of_mapping
 }
 
+@test "an unlock, a rename and a removal wait for the changes of other files" {
+    start_server
+    mount_writeback
+    check publishes
+    check publishes_at_release
+}
+
+@test "a lock does not overtake an unlock that waits for another file" {
+    is_long
+    start_server --cache-lease 10s
+    mount_writeback
+    check relocks
+}
+
 @test "no change is buffered under a lock that is being released" {
     is_long
     start_server --cache-lease 10s

@@ -515,6 +515,65 @@ def write_during_unlock():
     assert store.call("get", "unlocking") == b"firstsecond"
 
 
+def releases_of(path):
+    """Takes a lock in each possible way, and yields the call that releases it."""
+    def locked(lock):
+        file = os.open(path, os.O_RDWR | os.O_CREAT)
+        lock(file, fcntl.LOCK_EX)
+        return file
+
+    for lock in fcntl.flock, fcntl.lockf:
+        for operation in fcntl.LOCK_UN, fcntl.LOCK_SH:
+            file = locked(lock)
+            yield lock, file, operation
+            lock(file, fcntl.LOCK_UN)
+            os.close(file)
+    yield os.close, locked(fcntl.lockf)
+    yield os.unlink, path
+    os.mkdir(path)
+    yield os.rename, path, f"{path}.old"
+    yield os.rmdir, f"{path}.old"
+    os.mknod(path)
+    yield os.rename, path, f"{path}.old"
+
+
+def publishes():
+    """The write and the truncation are to other files than the lock, and those stay open."""
+    written, emptied = create("written"), create("emptied")
+    for number, (release, *arguments) in enumerate(releases_of(f"{M}/lock")):
+        os.pwrite(emptied, b"old", 0)
+        os.fsync(emptied)
+        os.ftruncate(emptied, 0)
+        os.pwrite(written, b"%d" % number, 0)
+        release(*arguments)
+        assert (store.call("get", "written"), store.call("get", "emptied")) == (b"%d" % number, b""), (release, number)
+
+
+def publishes_at_release():
+    """A close or an exit releases a flock(2) lock in the background."""
+    data, file, other = create("data"), create("closed.lock"), os.open(f"{OTHER}/closed.lock", os.O_RDWR)
+    fcntl.flock(file, fcntl.LOCK_EX)
+    os.write(data, b"new")
+    os.close(file)
+    fcntl.flock(other, fcntl.LOCK_EX)
+    assert store.call("get", "data") == b"new"
+
+
+def relocks():
+    """A close gives up waiting for the server. Its unlock must not end the lock that the process takes next."""
+    data, file, kept = create("guarded"), create("relocked"), create("relocked")
+    fcntl.lockf(file, fcntl.LOCK_EX)
+    with ThreadPoolExecutor(1) as pool, stopped(SERVER_PID):
+        os.write(data, b"new")
+        os.close(file)
+        waits = metric("writeback.waits")
+        relock = pool.submit(fcntl.lockf, kept, fcntl.LOCK_EX)
+        wait_until(lambda: metric("writeback.waits") > waits)
+    relock.result()
+    os.fsync(data)
+    assert store.call("locks")
+
+
 def executes():
     """execve(2) closes files while it holds a lock that some files in /proc/PID need."""
     child = os.fork()
