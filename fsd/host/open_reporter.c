@@ -13,11 +13,16 @@ static void send_report(struct open_reporter *reporter, const struct kv_ref *ref
 }
 
 void open_reporter_start(struct open_reporter *reporter, uv_loop_t *loop, const char *device, struct bytes subdir,
-                         open_reporter_list *list, open_reporter_send *send, void *user)
+                         struct bytes watched, open_reporter_list *list, open_reporter_send *send, void *user)
 {
     static const struct kv_ref root = {.kind = KV_REF_ID, .id = ROOT_ID};
-    *reporter = (struct open_reporter){
-        .state = REPORTER_IDLE, .device = device, .subdir = subdir, .list = list, .send = send, .user = user};
+    *reporter = (struct open_reporter){.state = REPORTER_IDLE,
+                                       .device = device,
+                                       .subdir = subdir,
+                                       .watched = watched,
+                                       .list = list,
+                                       .send = send,
+                                       .user = user};
     uv_timer_init(loop, &reporter->timer);
     reporter->timer.data = reporter->work.data = reporter;
     send_report(reporter, &root, subdir.len ? 1 : 0);
@@ -27,7 +32,8 @@ static void on_work(uv_work_t *work)
 {
     struct open_reporter *reporter = work->data;
     uint64_t start_us = proc_thread_cpu_us();
-    open_scan_run(reporter->device, reporter->subdir, &reporter->writers, &reporter->cancelled, &reporter->next);
+    open_scan_run(reporter->device, reporter->subdir, reporter->watched, &reporter->writers, &reporter->cancelled,
+                  &reporter->next);
     reporter->scan_cpu_ms = (proc_thread_cpu_us() - start_us + 999) / 1000;
 }
 

@@ -23,7 +23,7 @@ struct open_reporter {
     bool queried; /* a query has arrived since the last scan began */
     bool warned;  /* a truncated report has been logged */
     const char *device;
-    struct bytes subdir;
+    struct bytes subdir, watched;
     open_reporter_list *list;
     open_reporter_send *send;
     void *user;
@@ -37,10 +37,10 @@ struct open_reporter {
     uint64_t scan_cpu_ms;
 };
 
-/* Sends a first report without a scan, which tells the store that this mount can be queried. `device` and `subdir` are
- * as for open_scan_run, and are borrowed until the loop ends. */
+/* Sends a first report without a scan, which tells the store that this mount can be queried. `device`, `subdir` and
+ * `watched` are as for open_scan_run, and are borrowed until the loop ends. */
 void open_reporter_start(struct open_reporter *reporter, uv_loop_t *loop, const char *device, struct bytes subdir,
-                         open_reporter_list *list, open_reporter_send *send, void *user);
+                         struct bytes watched, open_reporter_list *list, open_reporter_send *send, void *user);
 /* Schedules a report, which is never sent from within this call. Does nothing if the reporter is stopped. */
 void open_reporter_query(struct open_reporter *reporter);
 /* Stops reporting. The struct must stay valid until the loop ends. Accepts a zeroed struct. */

@@ -4,6 +4,7 @@
 #include "kvcore/base/buf_array.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/id.h"
+#include "kvcore/base/string_list.h"
 
 #include <dirent.h>
 #include <fcntl.h>
@@ -84,18 +85,20 @@ static void scan_descriptors(struct scanner *scanner, int process_fd)
     closedir(descriptors);
 }
 
-static void on_mounted_directory(void *user, const char *path)
+/* `path` is relative to the mount point. */
+static void add_path(struct scanner *scanner, const char *path)
 {
-    struct scanner *scanner = user;
     struct bytes subdir = scanner->subdir;
     if (!add_new(&scanner->seen_keys, XXH3_64bits(path, strlen(path))))
         return;
     if (scanner->keys.len >= OPEN_INODES_KEY_BYTES_MAX)
         scanner->truncated = true;
-    else if (buf_printf(&scanner->keys, "%.*s%s ", (int)subdir.len, subdir.len ? subdir.data : "",
-                        subdir.len ? path : path + 1) == 0)
+    else if (buf_printf(&scanner->keys, "%.*s%s%s ", (int)subdir.len, subdir.len ? subdir.data : "",
+                        subdir.len ? "/" : "", path) == 0)
         scanner->keys.data[scanner->keys.len - 1] = '\0';
 }
+
+static void on_mounted_directory(void *scanner, const char *path) { add_path(scanner, path + 1); }
 
 static void scan_process(struct scanner *scanner, int proc_fd, const char *name, pid_t process)
 {
@@ -128,12 +131,15 @@ static struct open_scan finish(struct scanner *scanner)
     return (struct open_scan){.refs = scanner->dirs, .keys = scanner->keys, .truncated = scanner->truncated};
 }
 
-void open_scan_run(const char *device, struct bytes subdir, const struct buf *writers, const atomic_bool *cancelled,
-                   struct open_scan *ret_scan)
+void open_scan_run(const char *device, struct bytes subdir, struct bytes watched, const struct buf *writers,
+                   const atomic_bool *cancelled, struct open_scan *ret_scan)
 {
     struct scanner scanner = {.device = device, .subdir = subdir};
     if (subdir.len) /* the mount itself uses that directory */
         add_ref(&scanner, &scanner.dirs, kv_ref_id(ROOT_ID));
+    for (const char *path = NULL; (path = string_list_next(watched, path));)
+        if (path[0])
+            add_path(&scanner, path);
     BUF_FOREACH(const uint64_t, id, writers)
         if (add_new(&scanner.seen_ids, *id))
             add_ref(&scanner, &scanner.files, kv_ref_id(*id));

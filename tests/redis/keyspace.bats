@@ -147,23 +147,57 @@ END
     kv --json prefixes | is_json 'sorted(row["prefix"] for row in v) == ["@db1/a/", "@db1/c/", "@other/"]'
 }
 
-@test "a transient directory goes however it is emptied, unless it is in use" {
+@test "a transient directory goes when a key client or expiry empties it, unless it is in use" {
     is_long
     start
     mount_kvfs "$KV_STORE" "$T/mnt"
-    prints 'OK OK OK OK OK OK' replies 'set used/k v' 'set a/b/k v' 'set rm/k v' 'set mv/k v' 'set tree/d/k v' 'set old/k v px 1'
+    prints 'OK OK OK OK' replies 'set used/k v' 'set a/b/k v' 'mset shared/1 v shared/2 v' 'set old/k v px 1'
     is '' getfattr -d -m - "$T/mnt/a"
     exec 7<"$T/mnt/used"
     is 1 rcli del used/k
     kv del a/b/k
-    rm "$T/mnt/rm/k"
-    mv "$T/mnt/mv/k" "$T/mnt/k"
-    rm -r "$T/mnt/tree"
+    rm "$T/mnt/shared/1"
+    is 1 rcli del shared/2
     local dir
-    for dir in a rm mv old; do wait_until is_gone "$dir"; done
+    for dir in a shared old; do wait_until is_gone "$dir"; done
     [ -d "$T/mnt/used" ]
     exec 7<&-
     wait_until test ! -e "$T/mnt/used"
+}
+
+# sweep: returns when the node has removed the empty transient directories. The second round follows a whole pass.
+sweep() {
+    for _ in 1 2; do
+        prints 'OK 1' replies 'set swept/k v' 'del swept/k'
+        wait_until is_gone swept
+    done
+}
+
+@test "a directory stays if a mount empties it, and its name can still be a key" {
+    start
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    is OK rcli mset rm/k v mv/k v rmdir/d/k v tree/d/k v
+    rm "$T/mnt/rm/k"
+    mv "$T/mnt/mv/k" "$T/mnt/k"
+    rm -r "$T/mnt/rmdir/d" "$T/mnt/tree"
+    sweep
+    is $'k\nmv\nrm\nrmdir' ls "$T/mnt"
+    prints '1 0 OK v' replies dbsize 'exists rm' 'set rm v' 'get rm'
+}
+
+@test "a directory stays while a mount names it in the option notify" {
+    is_long
+    start --listen 127.0.0.1:0
+    kv mkdir app
+    mount_kvfs "$KV_STORE" "$T/mnt" -o notify=inbox,notify=/
+    mount_kvfs "$(grep -o 'kv://[^ ]*' "$T/server.out")/app" "$T/app" -o notify=jobs/new
+    prints 'OK 3' replies 'mset inbox/k v inbox/below/k v app/jobs/new/k v' 'del inbox/k inbox/below/k app/jobs/new/k'
+    sweep
+    is_gone inbox/below
+    kv stat inbox
+    kv stat app/jobs/new
+    umount_kvfs "$T/app"
+    wait_until is_gone app/jobs
 }
 
 @test "directories stay transient, and keys stay counted, after a restart and a dump" {

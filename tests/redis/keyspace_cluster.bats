@@ -61,6 +61,22 @@ is_gone() { exits 1 ENOENT kv stat "$1"; }
     kv stat "$new"
 }
 
+@test "a directory stays if a mount moves its last file to another shard" {
+    is_long
+    start_cluster 2
+    local inbox archive
+    inbox=$(key_of 1) archive=$(key_of 2)
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    mkdir "$T/mnt/$archive"
+    prints OK at n1a -c set "$inbox/k" v
+    is 1 getfattr --absolute-names --only-values -n user.kv.transient "$T/mnt/$inbox"
+    mv "$T/mnt/$inbox/k" "$T/mnt/$archive"
+    exits 1 'No such attribute' getfattr -n user.kv.transient "$T/mnt/$inbox"
+    prints 'OK' at n1a -c set "$inbox/k" v
+    prints 1 at n1a -c del "$inbox/k"
+    kv stat "$inbox"
+}
+
 # has_only_own_keys COUNT: each key is on exactly one shard, by KEYS, SCAN and DBSIZE.
 has_only_own_keys() {
     is "$1" wc -l < <({ at n1a keys '*' && at n2a keys '*'; } | grep .)

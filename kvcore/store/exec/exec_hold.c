@@ -291,12 +291,14 @@ void exec_query_cached_holds(struct exec *exec, const struct resumable_session *
     }
 }
 
-/* A directory that a client has emptied lacks nothing. */
-static void clear_incomplete_if_empty(struct exec *exec, uint64_t dir_id)
+/* A directory that a client has emptied lacks nothing. If that client is a mount, which sends the option `hold`, the
+ * directory also stays, as on a local disk. */
+static void clear_flags_if_empty(struct exec *exec, uint64_t dir_id)
 {
     struct inode *dir = tree_find(exec->tree, dir_id);
+    unsigned flags = DIR_INCOMPLETE | (exec->request->options & KV_OPT_HOLD ? DIR_TRANSIENT : 0);
     if (dir && !dir_count(inode_dir(dir)))
-        (void)exec_remove_dir_flags(exec, dir, DIR_INCOMPLETE);
+        (void)exec_remove_dir_flags(exec, dir, flags);
 }
 
 int exec_remove(struct exec *exec, struct effect *effect)
@@ -312,7 +314,7 @@ int exec_remove(struct exec *exec, struct effect *effect)
     if (rc == 0 && queries && effect->ret_held)
         query_mounts(exec, effect->ret_held);
     if (rc == 0 && exec->request && !(effect->flags & (EFFECT_EVICTED | EFFECT_EXPIRED | EFFECT_MIGRATING)))
-        clear_incomplete_if_empty(exec, effect->dir);
+        clear_flags_if_empty(exec, effect->dir);
     return rc;
 }
 

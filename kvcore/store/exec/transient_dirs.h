@@ -3,13 +3,14 @@
  *
  * A Redis command that empties such a directory removes it at once if the store has no mounts. In all other cases the
  * expiry timer does, usually within a second. The delay lets the mounts report whether a program has the
- * directory open or as its working directory (open_inodes.h), and lets `rm -r` remove the directory itself.
+ * directory open or as its working directory (open_inodes.h).
  *
  * If only the file "@value" remains (redis/key.c), the timer replaces the directory with that file. No command does so
  * at once, because the file would then move twice for each use of a lock such as `key/lock`.
  *
  * A directory stays while it is in use, locked or migrating. It stays permanently if it is spread, or once a client
- * has renamed it or set its mode, its owner or an xattr (exec_make_permanent).
+ * has renamed it or set its mode, its owner or an xattr (exec_make_permanent). It also does once a mount has removed
+ * its last entry, because programs expect unlink(2) and rename(2) to leave the directory.
  */
 #ifndef KV_STORE_EXEC_TRANSIENT_DIRS_H
 #define KV_STORE_EXEC_TRANSIENT_DIRS_H

@@ -1,6 +1,7 @@
 #include "kvcore/store/migrate/rename_source.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/message.h"
@@ -104,6 +105,16 @@ static uint64_t low_water_of(const struct slot_ownership *ownership, const struc
     return low_water;
 }
 
+/* A directory that a mount empties stays (transient_dirs.h). The intent does not record the option `hold`, so this is
+ * decided at the start, when each open intent may still remove another of the directory's entries. */
+static int keep_source_dir(struct exec *exec, struct inode *dir)
+{
+    if (!dir || !(exec->request->options & KV_OPT_HOLD))
+        return 0;
+    bool may_become_empty = dir_count(inode_dir(dir)) <= 1 + exec->store->state.ownership.intent_count;
+    return may_become_empty ? exec_make_permanent(exec, dir) : 0;
+}
+
 int rename_source_start(struct exec *exec, uint32_t to)
 {
     const struct kv_request *request = exec->request;
@@ -134,7 +145,10 @@ int rename_source_start(struct exec *exec, uint32_t to)
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.low_water = low_water_of(&store->state.ownership, &intent);
-    rc = exec_apply_ownership(exec, slot_ownership_put_intent(&record, &intent), &record);
+    rc = slot_ownership_put_intent(&record, &intent);
+    if (rc == 0)
+        rc = keep_source_dir(exec, from.dir);
+    rc = exec_apply_ownership(exec, rc, &record);
     exec_end(exec);
     if (rc < 0)
         return rc;
