@@ -77,6 +77,22 @@ is_gone() { exits 1 ENOENT kv stat "$1"; }
     kv stat "$inbox"
 }
 
+@test "each shard keeps the directories that the option notify names" {
+    is_long
+    start_cluster 2
+    local one two dir
+    one=$(key_of 1) two=$(key_of 2)
+    mount_kvfs "$KV_STORE" "$T/mnt" -o "notify=$one,notify=$two"
+    for dir in "$one" "$two"; do
+        prints OK at n1a -c set "$dir/below/k" v
+        prints 1 at n1a -c del "$dir/below/k"
+    done
+    for dir in "$one" "$two"; do
+        wait_until is_gone "$dir/below"
+        kv stat "$dir"
+    done
+}
+
 # has_only_own_keys COUNT: each key is on exactly one shard, by KEYS, SCAN and DBSIZE.
 has_only_own_keys() {
     is "$1" wc -l < <({ at n1a keys '*' && at n2a keys '*'; } | grep .)
