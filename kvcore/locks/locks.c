@@ -69,6 +69,7 @@ static struct lock_file *file_get(struct locks *locks, uint64_t inode)
         return NULL;
     }
     LIST_INSERT_HEAD(&locks->files, file, list);
+    TAILQ_INIT(&file->turn_waits);
     for (int i = 0; i < FAMILIES; i++) {
         TAILQ_INIT(&file->families[i].owners);
         TAILQ_INIT(&file->families[i].waits);
@@ -78,6 +79,8 @@ static struct lock_file *file_get(struct locks *locks, uint64_t inode)
 
 static void file_free_if_idle(struct locks *locks, struct lock_file *file)
 {
+    if (!TAILQ_EMPTY(&file->turn_waits))
+        return;
     for (int i = 0; i < FAMILIES; i++)
         if (!TAILQ_EMPTY(&file->families[i].owners) || !TAILQ_EMPTY(&file->families[i].waits))
             return;
@@ -98,9 +101,11 @@ void locks_finish_change(struct locks *locks)
     struct lock_file *file;
     while ((file = SLIST_FIRST(&locks->changed))) {
         SLIST_REMOVE_HEAD(&locks->changed, changed);
-        while (file->families[FAMILY_FLOCK].woken || file->families[FAMILY_RECORD].woken)
+        do {
             for (int i = 0; i < FAMILIES; i++)
                 lock_queue_serve(locks, &file->families[i]);
+            lock_turn_serve(locks, file);
+        } while (file->families[FAMILY_FLOCK].woken || file->families[FAMILY_RECORD].woken);
         file->is_changed = false;
         file_free_if_idle(locks, file);
     }
@@ -240,6 +245,7 @@ static void lock_insert(struct locks *locks, struct lock_owner *owner, struct lo
                         const struct lock_spec *spec)
 {
     *lock = (struct lock){.spec = *spec, .owner = owner, .process = process};
+    lock->spec.turn = LOCK_TURN_NONE; /* a copy may be acquired again, as a reclaim */
     RB_INSERT(lock_tree, &owner->locks, lock);
     index_lock(lock);
     process->count++;
@@ -381,6 +387,14 @@ static int enqueue(struct locks *locks, struct lock_file *file, const struct loc
     return locks_add(locks, file, spec, &lock);
 }
 
+static int await_turn(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock_wait *wait)
+{
+    if (lock_queue_would_deadlock(locks, file, spec))
+        return -EDEADLK;
+    lock_queue_add(locks, file, spec, wait);
+    return 1;
+}
+
 int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *spec, struct lock_wait *wait)
 {
     struct lock_file *file = file_get(locks, inode);
@@ -388,6 +402,11 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
     int rc;
     if (!file)
         return -ENOMEM;
+    bool lacks_turn = lock_turn_is_blocked(locks, file, spec);
+    if (lacks_turn && wait && spec->turn == LOCK_TURN_WAIT)
+        return await_turn(locks, file, spec, wait);
+    if (spec->turn == LOCK_TURN_WAIT)
+        wait = NULL;
     bool must_queue = wait && lock_queue_find_earlier(locks, file, spec, 0);
     if (prepare_flock(locks, inode, spec))
         return 0;
@@ -397,6 +416,10 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
         rc = -EAGAIN;
     else if (blocked && lock_queue_would_deadlock(locks, file, spec))
         rc = -EDEADLK;
+    else if (!blocked && lacks_turn)
+        rc = -EBUSY;
+    else if (!wait && lock_turn_prevents_upgrade(locks, file, spec))
+        rc = -EAGAIN;
     else if (blocked || must_queue)
         rc = enqueue(locks, file, spec, wait);
     else
@@ -485,6 +508,7 @@ void locks_clear_inode(struct locks *locks, uint64_t inode)
     struct lock_file *file = file_find(locks, inode);
     for (int i = 0; file && i < FAMILIES; i++)
         CHECK(TAILQ_EMPTY(&file->families[i].waits));
+    CHECK(!file || TAILQ_EMPTY(&file->turn_waits));
     drop_file_locks(locks, file, false);
     locks_finish_change(locks);
 }
@@ -547,7 +571,7 @@ bool locks_has_own(const struct locks *locks, uint64_t inode, const struct lock_
     return lock && lock->spec.start <= spec->last;
 }
 
-static bool record_earlier_owner(struct interval_query *query, struct interval *range)
+bool locks_record_earlier_owner(struct interval_query *query, struct interval *range)
 {
     query->rank_below = range->rank;
     query->user = ((struct lock *)range)->owner;
@@ -558,7 +582,7 @@ static bool record_earlier_owner(struct interval_query *query, struct interval *
 const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, const struct lock_spec *spec)
 {
     const struct lock_file *file = file_find(locks, inode);
-    struct interval_query query = {.accept = record_earlier_owner};
+    struct interval_query query = {.accept = locks_record_earlier_owner};
     if (file)
         locks_find_conflict(file, spec, &query);
     struct lock_owner *owner = query.user;
@@ -569,6 +593,13 @@ const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, co
         lock = next_of_owner(lock);
     lock->spec.locker = owner->set->locker;
     return &lock->spec;
+}
+
+struct locker *locks_turn_holder(const struct locks *locks, uint64_t inode)
+{
+    const struct lock_file *file = file_find(locks, inode);
+    const struct lock_owner *holder = file ? lock_turn_find_holder(file) : NULL;
+    return holder ? holder->set->locker : NULL;
 }
 
 static bool each_of_file(const struct lock_file *file, enum family family,
@@ -582,6 +613,9 @@ static bool each_of_file(const struct lock_file *file, enum family family,
             if (!on_lock(user, file->inode, &lock->spec, false))
                 return false;
     for (; wait; wait = TAILQ_NEXT(wait, of_file))
+        if (!on_lock(user, file->inode, &wait->spec, true))
+            return false;
+    for (wait = family == FAMILY_RECORD ? TAILQ_FIRST(&file->turn_waits) : NULL; wait; wait = TAILQ_NEXT(wait, of_file))
         if (!on_lock(user, file->inode, &wait->spec, true))
             return false;
     return true;

@@ -13,6 +13,11 @@
  * Deadlocks among POSIX locks are detected across sessions and files when a request is about to wait (-EDEADLK). As on
  * Linux, there is no detection for flock and OFD locks.
  *
+ * Turns: hosts do not share pages, and a mapping is written back in whole pages. So a lock on a few bytes cannot
+ * protect a file that programs use as shared memory. Such a file is called mapped, and only one session at a time gets
+ * record locks on it, whatever their ranges and modes. That session has the turn until it has released them all. The
+ * others get the turn in order of arrival.
+ *
  * Locks are attached to the inode, not to its name, and are released when their session ends. They are not persisted.
  *
  * Cost: acquiring or releasing a lock takes logarithmic time for each lock that it changes and each request that it
@@ -29,6 +34,17 @@
 #include <sys/queue.h>
 
 enum lock_kind { LOCK_FLOCK, LOCK_POSIX, LOCK_OFD };
+
+/* Marks a mapped file. A mount sets it when it writes back a mapping while a program has locked part of a page. */
+#define XATTR_MAPPED "user.kv.mapped"
+
+/* How a request for a record lock on a mapped file takes turns. The numbers are part of the protocol. */
+enum lock_turn {
+    LOCK_TURN_NONE,  /* ignores the turn: a reclaim, or a request of an older client */
+    LOCK_TURN_CHECK, /* fails if another session has the turn, or waits for it while the owner has no lock yet */
+    LOCK_TURN_WAIT,  /* waits in those cases, but not for a conflicting lock */
+    LOCK_TURN_JOIN,  /* like LOCK_TURN_CHECK, but passes the waiting sessions if its own session has the turn */
+};
 
 struct lock_set;
 struct lock_file;
@@ -49,14 +65,15 @@ struct lock_spec {
     uint64_t start, last; /* inclusive; `last` is UINT64_MAX for end of file; flock always covers the whole file */
     enum lock_kind kind;
     bool shared;
-    uint32_t pid; /* the requesting process, which is reported to other clients */
+    uint32_t pid;        /* the requesting process, which is reported to other clients */
+    enum lock_turn turn; /* LOCK_TURN_NONE in a lock that is held */
 };
 
 /* A request that is waiting for a lock. Owned by the caller, and must stay valid until on_granted or locks_cancel. */
 struct lock_wait {
     struct lock_spec spec;
-    /* Called with 0 if the lock is granted, or with -ENOLCK or -ENOMEM if it could not be stored. Must not call back
-     * into the lock table. */
+    /* Called with 0 if the lock is granted, or with -ENOLCK or -ENOMEM if it could not be stored. On a mapped file,
+     * also with -EBUSY or -EAGAIN as in locks_acquire. Must not call back into the lock table. */
     void (*on_granted)(struct lock_wait *wait, int error);
     /* The fields below are private. */
     struct lock_file *file; /* NULL once the request has stopped waiting */
@@ -77,6 +94,8 @@ struct locks {
     LIST_HEAD(, lock_set) abandoned;
     uint64_t arrivals, searches;
     uint64_t steps; /* locks and requests visited so far, for tests */
+    /* Returns whether the file has XATTR_MAPPED. May be NULL if all requests have LOCK_TURN_NONE. */
+    bool (*is_mapped)(const struct locks *locks, uint64_t inode);
 };
 
 void locks_init(struct locks *locks);
@@ -87,7 +106,8 @@ void locks_close(struct locks *locks);
  *
  *   0         the lock is granted
  *   1         the request is waiting, and the table uses `wait` until on_granted is called
- *   -EAGAIN   another owner has a conflicting lock, and `wait` is NULL
+ *   -EAGAIN   another owner has a conflicting lock, and `wait` is NULL or only for the turn
+ *   -EBUSY    no lock conflicts, but the session does not have the turn
  *   -EDEADLK  waiting would deadlock
  *   -ENOLCK   the table would exceed LOCKS_MAX
  *   -ENOMEM   out of memory
@@ -149,6 +169,9 @@ bool locks_has_own(const struct locks *locks, uint64_t inode, const struct lock_
 /* Returns the first lock that conflicts with `spec`, or NULL. The result's `locker` is NULL if the lock is abandoned.
  * If spec->locker is NULL, the locks of all owners are considered. */
 const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, const struct lock_spec *spec);
+
+/* Returns the session that has the turn at a mapped file, or NULL if there is none or its locks are abandoned. */
+struct locker *locks_turn_holder(const struct locks *locks, uint64_t inode);
 
 /* Calls on_lock for each held lock (`waits` false) and each waiting request (`waits` true), file by file, until it
  * returns false. `only` restricts the listing to one inode, unless it is 0. */

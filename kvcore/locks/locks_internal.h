@@ -1,4 +1,5 @@
-/* The data structures of a lock table, shared by locks.c (held locks) and locks_queue.c (waiting requests).
+/* The data structures of a lock table, shared by locks.c (held locks), locks_queue.c (waiting requests) and
+ * locks_turn.c (mapped files).
  *
  *   file ──> family ──> interval trees of the shared locks, the exclusive locks and the waiting requests
  *              └──────> owners, in order of arrival ──> the owner's locks, which never overlap
@@ -58,6 +59,7 @@ struct lock_file {
     bool is_changed; /* the file is in locks->changed */
     SLIST_ENTRY(lock_file) changed;
     struct lock_family families[FAMILIES];
+    TAILQ_HEAD(, lock_wait) turn_waits; /* the requests with LOCK_TURN_WAIT, which are in no family's queue */
 };
 
 static inline enum family family_of(const struct lock_spec *spec)
@@ -75,6 +77,8 @@ static inline bool is_owner_of(const struct lock_owner *owner, const struct lock
 /* Searches other owners' locks for a conflict with `spec`. Sets the query's range and skipped_rank. */
 struct lock *locks_find_conflict(const struct lock_file *file, const struct lock_spec *spec,
                                  struct interval_query *query);
+/* An `accept` function that leaves the matching owner that arrived first in query->user. */
+bool locks_record_earlier_owner(struct interval_query *query, struct interval *range);
 /* Returns whether the requesting process holds any lock in its session. */
 bool locks_process_has_any(const struct lock_spec *spec);
 /* Adds a lock that has no conflicts. Returns -ENOLCK or -ENOMEM on failure. */
@@ -95,7 +99,7 @@ struct lock_wait *lock_queue_find_earlier(struct locks *locks, const struct lock
 /* Returns whether waiting for `spec` would make its owner wait, directly or indirectly, for itself. */
 bool lock_queue_would_deadlock(struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
 
-/* Appends a request to the queue. The caller must then call lock_queue_block. */
+/* Appends a request to the queue. Unless it waits for the turn, the caller must then call lock_queue_block. */
 void lock_queue_add(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock_wait *wait);
 /* Attaches the request to a lock or earlier request that blocks it. Returns false if nothing blocks it. */
 bool lock_queue_block(struct locks *locks, struct lock_wait *wait);
@@ -108,5 +112,15 @@ void lock_queue_wake_blocked(struct locks *locks, struct lock *lock);
 void lock_queue_wake_process(struct locks *locks, struct locker *locker, uint32_t pid);
 /* Grants the family's woken requests in order of arrival, or blocks them again. */
 void lock_queue_serve(struct locks *locks, struct lock_family *family);
+
+/* --- locks_turn.c --- */
+
+/* Returns an owner of the session that has the turn if the file is mapped, or NULL if the file has no record locks. */
+struct lock_owner *lock_turn_find_holder(const struct lock_file *file);
+bool lock_turn_is_blocked(const struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
+/* Returns whether `spec` upgrades a lock that a request would share if it were not waiting for the turn. */
+bool lock_turn_prevents_upgrade(const struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
+/* Ends the waits of the requests whose turn has come. */
+void lock_turn_serve(struct locks *locks, struct lock_file *file);
 
 #endif

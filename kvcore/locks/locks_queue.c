@@ -11,6 +11,8 @@
 
 #include "kvcore/base/container_of.h"
 
+#include <errno.h>
+
 static struct lock_family *family_in(const struct lock_wait *wait)
 {
     return &wait->file->families[family_of(&wait->spec)];
@@ -155,8 +157,12 @@ void lock_queue_add(struct locks *locks, struct lock_file *file, const struct lo
                                .on_granted = wait->on_granted,
                                .range = {.start = spec->start, .last = spec->last, .rank = rank},
                                .of_locker = {.start = spec->owner, .last = spec->owner, .rank = rank}};
-    TAILQ_INSERT_TAIL(&family_in(wait)->waits, wait, of_file);
-    interval_insert(&family_in(wait)->waiting[spec->shared], &wait->range);
+    if (spec->turn == LOCK_TURN_WAIT) {
+        TAILQ_INSERT_TAIL(&file->turn_waits, wait, of_file);
+    } else {
+        TAILQ_INSERT_TAIL(&family_in(wait)->waits, wait, of_file);
+        interval_insert(&family_in(wait)->waiting[spec->shared], &wait->range);
+    }
     interval_insert(&spec->locker->waits, &wait->of_locker);
     locks->waiting++;
 }
@@ -165,8 +171,12 @@ void lock_queue_remove(struct locks *locks, struct lock_wait *wait)
 {
     detach(wait);
     wake(locks, wait->file, &wait->spec, &wait->blocked);
-    TAILQ_REMOVE(&family_in(wait)->waits, wait, of_file);
-    interval_remove(&family_in(wait)->waiting[wait->spec.shared], &wait->range);
+    if (wait->spec.turn == LOCK_TURN_WAIT) {
+        TAILQ_REMOVE(&wait->file->turn_waits, wait, of_file);
+    } else {
+        TAILQ_REMOVE(&family_in(wait)->waits, wait, of_file);
+        interval_remove(&family_in(wait)->waiting[wait->spec.shared], &wait->range);
+    }
     interval_remove(&wait->spec.locker->waits, &wait->of_locker);
     wait->file = NULL;
     locks->waiting--;
@@ -188,7 +198,7 @@ void lock_queue_serve(struct locks *locks, struct lock_family *family)
         if (lock_queue_block(locks, wait))
             continue;
         lock_queue_remove(locks, wait);
-        int rc = locks_add(locks, file, &wait->spec, &lock);
+        int rc = lock_turn_is_blocked(locks, file, &wait->spec) ? -EBUSY : locks_add(locks, file, &wait->spec, &lock);
         if (rc == 0 && blocks_all_woken(family, &lock->spec))
             heap_move(&lock->blocked, &family->woken);
         wait->on_granted(wait, rc);
@@ -233,17 +243,32 @@ static bool visit_blocker(struct interval_query *query, struct interval *range)
     return false;
 }
 
+/* Returns whether a lock that blocks `spec` closes a cycle. A wait for the turn needs every owner of the holding
+ * session to finish. If that is the request's own session, the mount soon ends the wait by itself. */
+static bool visit_blockers(const struct lock_file *file, const struct lock_spec *spec, struct interval_query *query)
+{
+    if (spec->turn != LOCK_TURN_WAIT)
+        return locks_find_conflict(file, spec, query);
+    const struct lock_owner *holder = lock_turn_find_holder(file), *owner;
+    if (!holder || holder->set->locker == spec->locker)
+        return false;
+    TAILQ_FOREACH(owner, &file->families[FAMILY_RECORD].owners, of_file)
+        if (owner->set == holder->set && visit_blocker(query, &RB_ROOT(&owner->locks)->range))
+            return true;
+    return false;
+}
+
 bool lock_queue_would_deadlock(struct locks *locks, const struct lock_file *file, const struct lock_spec *spec)
 {
     if (spec->kind != LOCK_POSIX || !spec->locker->count || !locks->waiting)
         return false;
     struct deadlock_search search = {.locks = locks, .spec = spec};
     struct interval_query query = {.pass = ++locks->searches, .accept = visit_blocker, .user = &search};
-    bool has_cycle = locks_find_conflict(file, spec, &query);
+    bool has_cycle = visit_blockers(file, spec, &query);
     while (!has_cycle && search.unvisited) {
         const struct lock_wait *wait = search.unvisited;
         search.unvisited = wait->next_unvisited;
-        has_cycle = locks_find_conflict(wait->file, &wait->spec, &query);
+        has_cycle = visit_blockers(wait->file, &wait->spec, &query);
     }
     locks->steps += query.steps;
     return has_cycle;

@@ -202,7 +202,7 @@ static void no_locks_conflict_and_no_request_waits_without_a_reason(void **state
 
 static struct lock_spec record(size_t session, uint64_t owner, uint64_t start, uint64_t last, bool shared)
 {
-    return (struct lock_spec){&f.lockers[session], owner, start, last, LOCK_POSIX, shared, 0};
+    return (struct lock_spec){&f.lockers[session], owner, start, last, LOCK_POSIX, shared, .pid = 0};
 }
 
 static void assert_linear_work(void) { assert_in_range(f.locks.steps, MANY, MANY * STEPS_EACH_MAX); }
