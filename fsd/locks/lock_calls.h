@@ -22,6 +22,7 @@
 #define KV_FSD_LOCKS_LOCK_CALLS_H
 
 #include "fsd/locks/held_locks.h"
+#include "fsd/locks/lock_turns.h"
 
 enum { LOCK_CALL_CONFLICTS_MAX = 4 };
 
@@ -34,6 +35,7 @@ struct lock_call {
     bool is_superseded;        /* the owner has unlocked or converted part of the range since the request was sent */
     bool has_unrecorded_grant; /* the store may have a lock in the range that is not recorded */
     unsigned conflicts;        /* grants that conflicted with a recorded lock */
+    struct turn_wait turn;
     /* for lock_release_should_retry */
     uint64_t released_owners; /* open_inode.released_owners when the request was sent */
     unsigned retries, queue_retries;

@@ -25,6 +25,7 @@ struct lock_release {
     struct held_locks held;
     struct lock_calls lock_calls;
     struct lock_check check;
+    struct lock_turns turns;
     struct buf deferred;           /* unlocks that wait for the notifier, as an array of struct kv_request */
     struct buf delayed;            /* likewise, those that lock_mount.delay_unlock has accepted */
     LIST_HEAD(, sent_unlock) sent; /* unlocks in flight that have no caller */

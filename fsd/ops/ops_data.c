@@ -4,6 +4,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/direct_io.h"
 #include "fsd/ops/caller.h"
+#include "fsd/ops/mapped_files.h"
 #include "fsd/ops/paged_write.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
@@ -283,6 +284,7 @@ void op_write(struct kernel_request *req, uint64_t ino, const char *data, size_t
               struct kernel_file *file)
 {
     if (file->writepage) {
+        mapped_files_mark(fs_of(req), id_of_ino(ino), (uint64_t)offset + size);
         write_mapped(req, ino, bytes_make(data, size), offset, file);
         return;
     }

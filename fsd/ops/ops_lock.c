@@ -7,6 +7,7 @@
 #include "fsd/keeper/slots.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/ops/mapped_files.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/writeback/writeback.h"
@@ -155,10 +156,13 @@ static bool is_conversion(const struct fs_call *call)
 static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
-    if (!reply->error)
+    int error;
+    if (mapped_files_continue_lock(call, reply, &error))
+        return prepare_attempt(call);
+    if (!error)
         lock_calls_record_downgrade(&fs->lock_release->lock_calls, &call->second, &fs->lock_release->held);
-    if (reply->error || !fs->recalls || inode_refresh_is_current(fs, call->id) || is_conversion(call))
-        return complete_lock(call, reply->error, NULL);
+    if (error || !fs->recalls || inode_refresh_is_current(fs, call->id) || is_conversion(call))
+        return complete_lock(call, error, NULL);
     call->finish = finish_refresh;
     call->lock.lost_leases = fs->recalls->lost;
     call->lock.stat = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(call->id)};
@@ -353,8 +357,9 @@ void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
 {
     struct kv_request request = lock_request(KV_OP_LOCK, ino, file, true);
     add_range(&request, flock);
-    request.options |= KV_OPT_PID | (flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0);
+    request.options |= KV_OPT_PID | KV_OPT_TURN | (flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0);
     request.pid = (uint32_t)flock->l_pid;
+    request.mode = LOCK_TURN_CHECK;
     if (flock->l_type == F_UNLCK)
         request = lock_release_make_unlock(&request);
     run_request(req, &request, sleep);

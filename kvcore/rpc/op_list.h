@@ -36,6 +36,8 @@
 /* With this option, a write must not change or end a directory's limit. It shares the bit and the name of `checked`,
  * because the mask of options is full. */
 #define KV_OPT_KEEP_LIMITS KV_OPT_CHECKED
+/* Of `lock`: request.mode is an enum lock_turn. For the same reason, it shares the bit and the name of `mode`. */
+#define KV_OPT_TURN KV_OPT_MODE
 
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
@@ -142,7 +144,8 @@
     X(KEEP, "keep", "k?N", 0, 0, NIL)                                                                                  \
     X(INUSE, "inuse", "?N", 0, KV_OP_I, NIL)                                                                           \
     X(RELEASE, "release", "N", 0, KV_OP_W, NIL)                                                                        \
-    X(LOCK, "lock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID | KV_OPT_LOCKED | KV_OPT_RECLAIM,  \
+    X(LOCK, "lock", "n",                                                                                               \
+      KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID | KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_TURN,       \
       KV_OP_I | KV_OP_F | KV_OP_T, NIL)                                                                                \
     X(UNLOCK, "unlock", "n", KV_LOCK_OPTIONS, KV_OP_I | KV_OP_F, NIL)                                                  \
     X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED, KV_OP_I | KV_OP_F, MAP)                                \

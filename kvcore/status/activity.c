@@ -180,7 +180,7 @@ static void add_locks(json_t *status, const json_t *locks, const char *node)
 {
     for (size_t i = 0; i < json_array_size(locks); i++) {
         const json_t *lock = json_array_get(locks, i);
-        json_t *row = append_row(status, "locks", lock, "key state kind client pid", node);
+        json_t *row = append_row(status, "locks", lock, "key state kind client pid mapped", node);
         row_set_text(row, "type", row_text(lock, "mode"));
         if (row_text(lock, "mount")[0])
             row_set_text(row, "client", row_text(lock, "mount"));

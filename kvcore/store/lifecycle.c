@@ -1,12 +1,20 @@
 #include "kvcore/store/lifecycle.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/redis/script.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role_change.h"
 #include "kvcore/store/session/session_auth.h"
+
+static bool is_mapped(const struct locks *locks, uint64_t id)
+{
+    const struct inode *inode = tree_find(container_of(locks, struct store, locks)->state.tree, id);
+    struct bytes value;
+    return inode && inode_get_xattr(inode, bytes_of(XATTR_MAPPED), &value);
+}
 
 int store_init(struct store *store, const struct store_options *options)
 {
@@ -19,6 +27,7 @@ int store_init(struct store *store, const struct store_options *options)
     store->state.last_time_ns = clock_real_ns(options->clock);
     store->expiry_clock = expiry_clock_start(store->started_ms, store->state.last_time_ns);
     locks_init(&store->locks);
+    store->locks.is_mapped = is_mapped;
     locks_init(&store->fencing.expired_locks);
     TAILQ_INIT(&store->grace_lock_requests);
     store->state.tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode,

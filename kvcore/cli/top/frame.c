@@ -88,8 +88,13 @@ static const struct table_column event_columns[] = {
     {0},
 };
 static const struct table_column lock_columns[] = {
-    {"LOCK", "key", CELL_TEXT, 0},      {"STATE", "state", CELL_STATE, 0}, {"MODE", "type", CELL_TEXT, 1},
-    {"CLIENT", "client", CELL_TEXT, 0}, {"NODE", "node", CELL_TEXT, 2},    {0},
+    {"LOCK", "key", CELL_TEXT, 0},
+    {"STATE", "state", CELL_STATE, 0},
+    {"MODE", "type", CELL_TEXT, 1},
+    {"CLIENT", "client", CELL_TEXT, 0},
+    {"NODE", "node", CELL_TEXT, 2},
+    {"MAPPED", "mapped", CELL_TEXT, 1},
+    {0},
 };
 
 struct band {

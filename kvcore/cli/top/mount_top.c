@@ -146,7 +146,7 @@ static void add_pending_notes(json_t *notes, json_t *stats)
             json_array_append_new(
                 notes,
                 json_sprintf("Still waiting: %s %s%s.", row_text(stats, name), operation,
-                             strcmp(operation, "setlkw") == 0 ? ", for a lock; `kv locks` names its holder" : ""));
+                             strncmp(operation, "setlk", 5) == 0 ? ", for a lock; `kv locks` names its holder" : ""));
     }
 }
 

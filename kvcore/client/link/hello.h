@@ -43,6 +43,7 @@ enum {
     PEER_CLOSES = 1 << 15,     /* the option `long` of watch, and the operation `close` */
     PEER_WATCHED = 1 << 16,    /* at the hello, some client was watching for closes */
     PEER_LIMITS = 1 << 17,     /* KV_OPT_KEEP_LIMITS */
+    PEER_TURNS = 1 << 18,      /* KV_OPT_TURN */
 };
 
 struct link_session {

@@ -84,6 +84,8 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
         return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_TRANSIENT ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_ENTRY)))
         return dir_policy_is_entry(exec->tree, inode) ? reply_number(exec, 1) : -ENODATA;
+    if (bytes_equal(name, bytes_of(XATTR_MAPPED)))
+        return exec->store->locks.is_mapped(&exec->store->locks, inode->id) ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_USAGE))) {
         exec_record_read_all(exec);
         file_counts_apply_deferred(exec->tree);
@@ -110,9 +112,24 @@ static int set_flags(struct exec *exec, struct inode *inode, const char *name, s
     return (dir_policy_flags(inode) & flags) == flags ? 0 : -ENOMEM;
 }
 
-/* Only XATTR_TTL, which takes a decimal number of seconds, XATTR_TRANSIENT and XATTR_ENTRY are writable. */
+/* A full store accepts the mark too, because it still accepts the writes that the mark protects. */
+static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
+{
+    if (!S_ISREG(inode->mode) || !bytes_equal(value, bytes_of("1")))
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_MAPPED " takes 1, on a regular file");
+    if (exec->store->locks.is_mapped(&exec->store->locks, inode->id))
+        return 0;
+    struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, inode);
+    effect.name = bytes_of(XATTR_MAPPED);
+    effect.value = value;
+    return exec_apply(exec, &effect);
+}
+
+/* Only XATTR_TTL, a decimal number of seconds, XATTR_MAPPED, XATTR_TRANSIENT and XATTR_ENTRY are writable. */
 static int set_virtual(struct exec *exec, struct inode *inode, struct bytes name, struct bytes value)
 {
+    if (bytes_equal(name, bytes_of(XATTR_MAPPED)))
+        return set_mapped(exec, inode, value);
     if (bytes_equal(name, bytes_of(XATTR_TRANSIENT)))
         return set_flags(exec, inode, XATTR_TRANSIENT, value, DIR_IMPLICIT | DIR_TRANSIENT);
     if (bytes_equal(name, bytes_of(XATTR_ENTRY)))

@@ -21,6 +21,7 @@ struct lock_request {
     struct store *store;
     int error;
     bool awaits_grace, waits;
+    bool has_lost_holder; /* see store_fail_shared_turn_waits */
     uint64_t id;
     struct lock_spec spec;
     TAILQ_ENTRY(lock_request) list; /* link in store->grace_lock_requests */
@@ -63,6 +64,11 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
                                  kv_op_info(request->op)->name);
         spec.last = spec.start + request->length - 1;
     }
+    if (options & KV_OPT_TURN) {
+        if (spec.kind == LOCK_FLOCK || request->mode > LOCK_TURN_JOIN || options & KV_OPT_RECLAIM)
+            return kv_reply_fail(exec->reply, -EINVAL, "lock: mode is 0 to 3, for a new lock of kind posix or ofd");
+        spec.turn = (enum lock_turn)request->mode;
+    }
     *ret_spec = spec;
     return 0;
 }
@@ -83,7 +89,33 @@ static int find_lock_id(struct exec *exec, uint64_t *ret_id)
     return rc;
 }
 
+static bool may_see_holders(const struct user *non_admin, const struct inode *inode)
+{
+    return observation_is_allowed(non_admin) ||
+           (inode && effective_perm_of_inode(non_admin, inode, PERM_ADMIN) == PERM_ADMIN);
+}
+
+/* Returns the session of `locker`, or NULL if there is none or `viewer` may not see it. */
+static const struct session *find_visible_holder(const struct store *store, const struct session *viewer, uint64_t id,
+                                                 struct locker *locker)
+{
+    const struct session *holder = locker ? container_of(locker, struct session, locker) : NULL;
+    if (holder && holder->user == viewer->user)
+        return holder;
+    return may_see_holders(viewer->non_admin, tree_find(store->state.tree, id)) ? holder : NULL;
+}
+
 /* --- lock --- */
+
+static int explain_turn(const struct store *store, uint64_t id, const struct lock_spec *spec, struct kv_reply *reply)
+{
+    struct locker *locker = locks_turn_holder(&store->locks, id);
+    const struct session *holder = find_visible_holder(store, fencing_holder_of(spec), id, locker);
+    const char *name = !holder ? "" : holder->mount[0] ? holder->mount : holder->client;
+    if (locker == spec->locker)
+        return kv_reply_fail(reply, -EBUSY, "lock: another host is waiting to use the file as shared memory");
+    return kv_reply_fail(reply, -EBUSY, "lock: %s uses the file as shared memory", name[0] ? name : "another host");
+}
 
 static void on_granted(struct lock_wait *wait, int error)
 {
@@ -100,7 +132,11 @@ static void build_reply(struct deferred *deferred, struct kv_reply *reply)
     const struct slot_ownership *ownership = &request->store->state.ownership;
     if (!request->error)
         fencing_delay_grant(request->store, &deferred->commit_wait);
-    if (request->error < 0)
+    if (request->error == -EBUSY)
+        explain_turn(request->store, request->id, &request->spec, reply);
+    else if (request->has_lost_holder)
+        kv_reply_fail(reply, request->error, "lock: the host that used the file as shared memory has failed");
+    else if (request->error < 0)
         kv_reply_fail(reply, request->error, "lock: %s", error_text(request->error));
     if (request->error != KV_MOVED || !ownership->map)
         return;
@@ -152,7 +188,7 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_spec *
         locks_cancel(locks, &request->wait);
     }
     free(request);
-    return explain_error(exec, rc);
+    return rc;
 }
 
 /* After a restart, no lock is granted until the sessions that may have held a lock on the inode have reclaimed. */
@@ -212,9 +248,9 @@ static int lock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
         return explain_error(exec, fencing_reclaim(exec, id, spec));
     if (!is_reclaiming && !store_end_grace_if_due(store) && sessions_may_reclaim_lock(&store->state.sessions, id))
         return wait_for_grace(exec, id, spec);
-    if (exec->request->options & KV_OPT_WAIT)
-        return lock_or_wait(exec, id, spec);
-    return explain_error(exec, fencing_acquire(store, id, spec, NULL));
+    bool waits = exec->request->options & KV_OPT_WAIT;
+    int rc = waits ? lock_or_wait(exec, id, spec) : fencing_acquire(store, id, spec, NULL);
+    return rc == -EBUSY ? explain_turn(store, id, spec, exec->reply) : explain_error(exec, rc);
 }
 
 int exec_LOCK(struct exec *exec)
@@ -251,6 +287,33 @@ void store_cancel_migrating_locks(struct store *store, const struct migrating_se
                 continue;
             withdraw(deferred);
             on_granted(&request->wait, KV_MOVED);
+        }
+}
+
+/* In the grace period the holder is unknown, so any session that has not reclaimed may be the one. */
+static bool may_wait_for(const struct lock_request *request, const struct session *session)
+{
+    if (request->awaits_grace)
+        return session->resumable && session->resumable->awaiting_reclaim;
+    return locks_turn_holder(&request->store->locks, request->id) == &session->locker;
+}
+
+void store_fail_shared_turn_waits(struct store *store, const struct session *lost)
+{
+    struct session *session;
+    struct deferred *deferred;
+    if (!store->locks.waiting && TAILQ_EMPTY(&store->grace_lock_requests))
+        return;
+    TAILQ_FOREACH(session, &store->all_sessions, all)
+        LIST_FOREACH(deferred, &session->deferred.all, in_session) {
+            struct lock_request *request = (struct lock_request *)deferred;
+            if (deferred->kind != &lock_kind || deferred->ready)
+                continue;
+            if (request->spec.turn != LOCK_TURN_WAIT || !request->spec.shared || !may_wait_for(request, lost))
+                continue;
+            withdraw(deferred);
+            request->has_lost_holder = true;
+            on_granted(&request->wait, -ENOLCK);
         }
 }
 
@@ -297,12 +360,6 @@ static void add_lock(struct kv_fields *fields, const struct lock_spec *spec, con
     fields_number(fields, "pid", session ? spec->pid : 0);
 }
 
-static bool may_see_holders(const struct exec *exec, const struct inode *inode)
-{
-    return observation_is_allowed(exec->user) ||
-           (inode && effective_perm_of_inode(exec->user, inode, PERM_ADMIN) == PERM_ADMIN);
-}
-
 int exec_GETLOCK(struct exec *exec)
 {
     struct lock_spec spec;
@@ -314,11 +371,8 @@ int exec_GETLOCK(struct exec *exec)
         return rc;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     const struct lock_spec *lock = locks_test(&exec->store->locks, id, &spec);
-    if (lock) {
-        bool shows_holder = lock->locker && (fencing_holder_of(lock)->user == exec->session->user ||
-                                             may_see_holders(exec, tree_find(exec->tree, id)));
-        add_lock(&fields, lock, shows_holder ? fencing_holder_of(lock) : NULL);
-    }
+    if (lock)
+        add_lock(&fields, lock, find_visible_holder(exec->store, exec->session, id, lock->locker));
     return fields_finish(&fields, exec->reply);
 }
 
@@ -336,7 +390,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     const struct inode *inode = tree_find(list->exec->tree, id);
     if (!list->left)
         return false;
-    if (!may_see_holders(list->exec, inode))
+    if (!may_see_holders(non_admin, inode))
         return true;
     int len = inode ? tree_key_of(inode, path.key) : -ENOENT;
     if (!observation_is_allowed(non_admin) && len >= 0) /* the first name may be hidden from this user */
@@ -348,6 +402,9 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     add_lock(&list->fields, spec, fencing_holder_of(spec));
     fields_number(&list->fields, "node", id);
     fields_text(&list->fields, "mount", "%s", fencing_holder_of(spec)->mount);
+    const struct locks *locks = &list->exec->store->locks;
+    if (spec->kind != LOCK_FLOCK && locks->is_mapped(locks, id)) /* other listings keep the columns of 0.4.0 */
+        fields_text(&list->fields, "mapped", "yes");
     return true;
 }
 

@@ -37,6 +37,8 @@ static void release_all(struct store *store, struct session *session, enum sessi
 {
     bool had_locks = session->locker.count || (session->resumable && session->resumable->awaiting_reclaim);
     drop_deferred(store, session);
+    if (had_locks)
+        store_fail_shared_turn_waits(store, session);
     eviction_end_reservation(&store->eviction, session->id);
     if (event == SESSION_EXPIRED && session->resumable)
         fencing_expire_locks(store, session, cleanup_limit(store));
@@ -447,6 +449,7 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
         fields_number(&fields, "resumed", result.is_resumed);
         fields_number(&fields, "rounds", 1);
         fields_number(&fields, "fencing", 1);
+        fields_number(&fields, "turns", 1);
         fields_number(&fields, "min_size", 1);
     }
     if (resumable && close_watchers_exist(store))

@@ -53,7 +53,10 @@ void fencing_explain_denial(struct exec *exec)
 
 void fencing_record_grant(struct store *store, uint64_t id, const struct lock_spec *spec)
 {
-    const struct lock_spec *expired;
+    const struct lock_spec *expired, whole = {.locker = spec->locker, .last = UINT64_MAX, .kind = LOCK_POSIX};
+    /* On a mapped file, the pages of an earlier holder are outdated whatever it has locked. */
+    if (spec->turn != LOCK_TURN_NONE && store->fencing.expired_locks.held && store->locks.is_mapped(&store->locks, id))
+        spec = &whole;
     while ((expired = locks_test(&store->fencing.expired_locks, id, spec)))
         locks_drop_on_inode(&store->fencing.expired_locks, id, expired->locker);
 }

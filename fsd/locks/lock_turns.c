@@ -1,0 +1,53 @@
+#include "fsd/locks/lock_turns.h"
+
+#include <sys/param.h>
+
+/* The owner of an OFD lock changes when the file is reopened. The pid is 0 in another PID namespace. */
+static uint64_t process_of(const struct kv_request *lock) { return lock->pid ? lock->pid : lock->owner; }
+
+static bool is_failure_of(const struct turn_failure *failure, const struct kv_request *lock)
+{
+    return failure->id == lock->inode.id && failure->process == process_of(lock);
+}
+
+/* Returns the index of the process's entry, or else that of the oldest. */
+static size_t find_entry(const struct lock_turns *turns, const struct kv_request *lock)
+{
+    size_t oldest = 0;
+    for (size_t i = 0; i < LOCK_TURNS_FAILURES; i++) {
+        if (is_failure_of(&turns->failures[i], lock))
+            return i;
+        if (turns->failures[i].failed_ms < turns->failures[oldest].failed_ms)
+            oldest = i;
+    }
+    return oldest;
+}
+
+int64_t lock_turns_plan_wait(const struct lock_turns *turns, const struct kv_request *lock, bool host_has_locks,
+                             int64_t now_ms, struct turn_wait *wait)
+{
+    const struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
+    bool is_retry = is_failure_of(failure, lock) && now_ms - failure->failed_ms < LOCK_TURNS_RETRY_MS;
+    if (!wait->end_ms)
+        *wait = is_retry ? failure->wait : (struct turn_wait){.end_ms = now_ms + LOCK_TURNS_WAIT_MS};
+    return host_has_locks ? MIN(wait->end_ms, now_ms + LOCK_TURNS_JOIN_MS) : wait->end_ms;
+}
+
+void lock_turns_end_wait(struct lock_turns *turns, const struct kv_request *lock, const struct turn_wait *wait,
+                         bool is_granted, int64_t now_ms)
+{
+    struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
+    if (!is_granted)
+        *failure = (struct turn_failure){lock->inode.id, process_of(lock), now_ms, *wait};
+    else if (is_failure_of(failure, lock))
+        *failure = (struct turn_failure){0};
+}
+
+bool lock_turns_should_log(struct lock_turns *turns, uint64_t id, int64_t now_ms)
+{
+    if (id == turns->logged_id && now_ms < turns->next_log_ms)
+        return false;
+    turns->logged_id = id;
+    turns->next_log_ms = now_ms + LOCK_TURNS_LOG_MS;
+    return true;
+}

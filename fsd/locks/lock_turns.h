@@ -1,0 +1,57 @@
+/* Decides how long a lock request waits for this host's turn at a mapped file (kvcore/locks/locks.h). Does no I/O.
+ *
+ *   CHECK ── EBUSY ──> WAIT ── the wait's end ──> JOIN ── EBUSY, and no time is left ──> ENOLCK
+ *                       ^                          │
+ *                       └───────── EBUSY ──────────┘
+ *
+ * Even F_SETLK waits, because programs expect a conflicting lock to end soon: SQLite gives up after 10 seconds, in
+ * which it tries 100 times and reopens the file. The limit therefore applies to a process's successive attempts
+ * together.
+ *
+ * While another host waits, the store also holds back new processes of the host that has the turn, so that jobs which
+ * overlap do not keep it for ever. Such a process waits only briefly, because the lock's holder may be its parent.
+ */
+#ifndef KV_FSD_LOCKS_LOCK_TURNS_H
+#define KV_FSD_LOCKS_LOCK_TURNS_H
+
+#include "kvcore/rpc/request.h"
+
+enum {
+    LOCK_TURNS_WAIT_MS = 60000,
+    LOCK_TURNS_JOIN_MS = 2000,  /* how long a new process waits while this host has the turn */
+    LOCK_TURNS_RETRY_MS = 2000, /* an attempt that follows a failure within this time continues its wait */
+    LOCK_TURNS_LOG_MS = 10000,  /* the least time between two messages about waits for the same file */
+    LOCK_TURNS_FAILURES = 256,  /* a process whose failure has been overwritten waits again */
+};
+
+/* A process's wait for one file. A zeroed struct has not started. */
+struct turn_wait {
+    int64_t end_ms;
+    bool has_logged_failure;
+};
+
+struct turn_failure {
+    uint64_t id, process;
+    int64_t failed_ms;
+    struct turn_wait wait;
+};
+
+/* A zeroed struct has no failures. */
+struct lock_turns {
+    struct turn_failure failures[LOCK_TURNS_FAILURES];
+    uint64_t logged_id;
+    int64_t next_log_ms;
+    int64_t next_mark_warning_ms; /* when a file that cannot be marked may be logged again */
+};
+
+/* Call this when the store has replied EBUSY. Starts `wait` if necessary, and returns the time at which the request
+ * must stop waiting. That is `now_ms` or earlier if the time is up. */
+int64_t lock_turns_plan_wait(const struct lock_turns *turns, const struct kv_request *lock, bool host_has_locks,
+                             int64_t now_ms, struct turn_wait *wait);
+/* Call this when a request ends whose wait has started. */
+void lock_turns_end_wait(struct lock_turns *turns, const struct kv_request *lock, const struct turn_wait *wait,
+                         bool is_granted, int64_t now_ms);
+/* Returns whether to log that a request starts to wait. */
+bool lock_turns_should_log(struct lock_turns *turns, uint64_t id, int64_t now_ms);
+
+#endif

@@ -1,0 +1,192 @@
+#include "fsd/ops/mapped_files.h"
+
+#include "fsd/cache/logged_path.h"
+#include "fsd/coherence/attr_barrier.h"
+#include "fsd/host/signals.h"
+#include "fsd/locks/lock_release.h"
+#include "fsd/request/call.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+
+#include <inttypes.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+enum { MARK_RETRY_MS = 1000, MARK_WARNING_MS = 60000 };
+
+/* --- marking --- */
+
+static void retry_mark_later(struct fs *fs, uint64_t id, const char *reason)
+{
+    struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
+    struct lock_turns *turns = &fs->lock_release->turns;
+    struct logged_path path;
+    int64_t now_ms = clock_now_ms();
+    if (!inode)
+        return;
+    inode->next_mark_ms = now_ms + MARK_RETRY_MS;
+    if (now_ms < turns->next_mark_warning_ms)
+        return;
+    turns->next_mark_warning_ms = now_ms + MARK_WARNING_MS;
+    log_warning("cannot reserve %s for one host at a time: %s; a program uses it as shared memory, so use it on this "
+                "host only, or writes can be lost",
+                logged_path_find(&fs->dentries, id, &path), reason);
+}
+
+static const struct kv_request *finish_mark(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error == -EPERM)
+        retry_mark_later(call->fs, call->id, "the server is too old, and needs an upgrade");
+    else if (reply->error && reply->error != -ECANCELED && reply->error != -ESTALE && reply->error != -ENOENT)
+        retry_mark_later(call->fs, call->id, error_text(reply->error));
+    return NULL;
+}
+
+struct lock_search {
+    uint64_t page_bytes, file_bytes;
+    bool has_partial_page;
+};
+
+static bool find_partial_page(void *user, uint64_t id, const struct lock_spec *lock, bool waits)
+{
+    struct lock_search *search = user;
+    (void)id;
+    (void)waits;
+    bool covers_end = (lock->last + 1) % search->page_bytes == 0 || lock->last + 1 >= search->file_bytes;
+    search->has_partial_page = lock->start % search->page_bytes || !covers_end;
+    return !search->has_partial_page;
+}
+
+/* The mark is sent before the page, and so before the unlock or downgrade that has caused the write-back. */
+void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
+{
+    struct open_inode *inode = fs->lock_release ? open_files_find_inode(&fs->open_files, id) : NULL;
+    if (!inode || clock_now_ms() < inode->next_mark_ms)
+        return;
+    struct lock_search search = {.page_bytes = (uint64_t)getpagesize(),
+                                 .file_bytes = MAX(attr_barrier_state(fs->barrier, id)->bytes, write_end)};
+    locks_each(&fs->lock_release->held.locks, id, find_partial_page, &search);
+    if (!search.has_partial_page)
+        return;
+    const struct kv_request mark = {
+        .op = KV_OP_SETXATTR, .inode = kv_ref_id(id), .name = bytes_of(XATTR_MAPPED), .value = bytes_of("1")};
+    struct fs_call *call = fs_call_buffered(fs, finish_mark, id);
+    inode->next_mark_ms = INT64_MAX;
+    if (call)
+        fs_submit_buffered(call, &mark);
+    else
+        retry_mark_later(fs, id, error_text(-ENOMEM));
+}
+
+/* --- waiting for the turn --- */
+
+static const char *advice_for(int error)
+{
+    if (error == -EBUSY)
+        return "end the program on that host, or give each host its own file";
+    return error == -EDEADLK ? "open the files in the same order on all hosts" : "if the program fails, run it again";
+}
+
+static void log_failure(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct logged_path path;
+    if (!call->lock.turn.has_logged_failure)
+        log_error("process %" PRIu32 " cannot lock %s (%s); %s", call->second.pid,
+                  logged_path_find(&call->fs->dentries, call->id, &path),
+                  reply->text[0] ? reply->text : error_text(reply->error), advice_for(reply->error));
+    call->lock.turn.has_logged_failure = true;
+}
+
+static void log_wait(struct fs_call *call, const struct kv_reply *reply, int64_t now_ms)
+{
+    struct logged_path path;
+    if (lock_turns_should_log(&call->fs->lock_release->turns, call->id, now_ms))
+        log_warning("process %" PRIu32 " waits up to %d s to lock %s (%s); to run such programs at the same time, use "
+                    "one host, or give each host its own file",
+                    call->second.pid, LOCK_TURNS_WAIT_MS / 1000, logged_path_find(&call->fs->dentries, call->id, &path),
+                    reply->text);
+}
+
+static bool host_has_locks(const struct fs_call *call)
+{
+    struct kv_request whole = call->second;
+    whole.options &= ~(uint64_t)KV_OPT_SHARED;
+    whole.owner = ~whole.owner;
+    whole.offset = whole.length = 0;
+    return held_locks_conflicts(&call->fs->lock_release->held, &whole);
+}
+
+static void set_turn(struct fs_call *call, enum lock_turn turn)
+{
+    call->second.mode = turn;
+    call->second.options &= ~(uint64_t)KV_OPT_WAIT;
+    if (turn == LOCK_TURN_WAIT || call->req->opcode == FUSE_SETLKW)
+        call->second.options |= KV_OPT_WAIT;
+}
+
+/* Returns false if the request fails. */
+static bool continue_after_busy(struct fs_call *call, const struct kv_reply *reply, int *error)
+{
+    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    bool has_locks = host_has_locks(call);
+    int64_t end_ms =
+        lock_turns_plan_wait(&call->fs->lock_release->turns, &call->second, has_locks, now_ms, &call->lock.turn);
+    if (call->req->is_interrupted) {
+        *error = -EINTR;
+        return false;
+    }
+    if (end_ms <= now_ms && call->second.mode == LOCK_TURN_JOIN) {
+        log_failure(call, reply);
+        *error = -ENOLCK;
+        return false;
+    }
+    if (end_ms <= now_ms) {
+        set_turn(call, LOCK_TURN_JOIN);
+        return true;
+    }
+    if (!has_locks)
+        log_wait(call, reply, now_ms);
+    set_turn(call, LOCK_TURN_WAIT);
+    call->soft_end_ms = end_ms;
+    fs_set_deadline(call, -EINTR);
+    return true;
+}
+
+/* Returns false if the reply is the request's result. */
+static bool continue_after_wait(struct fs_call *call, const struct kv_reply *reply)
+{
+    call->soft_end_ms = INT64_MAX; /* with 0, the deadline that is still set would abort a blocking request */
+    set_turn(call, LOCK_TURN_JOIN);
+    if (reply->error == -ETIMEDOUT && call->is_aborted && !call->req->is_interrupted) {
+        call->is_aborted = false;
+        call->lock.has_unrecorded_grant = true;
+        return true;
+    }
+    if (reply->error == -EDEADLK || reply->error == -ENOLCK)
+        log_failure(call, reply);
+    if (reply->error != -EAGAIN || call->req->opcode != FUSE_SETLKW || call->req->is_interrupted)
+        return false;
+    call->lock.turn = (struct turn_wait){0}; /* the wait for a conflicting lock has no limit */
+    return true;
+}
+
+bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error)
+{
+    struct turn_wait *wait = &call->lock.turn;
+    bool has_waited = call->second.mode == LOCK_TURN_WAIT;
+    *error = reply->error;
+    if (has_waited && continue_after_wait(call, reply))
+        return true;
+    if (reply->error == -EBUSY && continue_after_busy(call, reply, error))
+        return true;
+    if (!wait->end_ms)
+        return false;
+    if (*error == -EAGAIN && call->req->opcode == FUSE_SETLKW)
+        *error = -EINTR; /* a signal has kept it from waiting for the conflicting lock */
+    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    /* SQLite retries after EINTR, so a program that handles Ctrl-C would wait again. */
+    if (*error == -EINTR && signals_check_fatal(call->req->caller.pid, true) > 0)
+        *wait = (struct turn_wait){.end_ms = now_ms, .has_logged_failure = true};
+    lock_turns_end_wait(&call->fs->lock_release->turns, &call->second, wait, !*error, now_ms);
+    return false;
+}

@@ -1,0 +1,273 @@
+"""Checks that SQLite and LMDB use their shared memory on one host at a time.
+
+Usage: shared_memory.py CHECK DIRECTORY_ON_A DIRECTORY_ON_B [ARGUMENT...]
+"""
+import errno
+import fcntl
+import json
+import mmap
+import multiprocessing
+import os
+import signal
+import sqlite3
+import struct
+import subprocess
+import sys
+import time
+
+import lmdb
+
+check, A, B, *arguments = sys.argv[1:]
+
+
+class Sqlite:
+    def __init__(self, directory):
+        self.db = sqlite3.connect(f"{directory}/sqlite", timeout=30, isolation_level=None)
+        self.db.execute("pragma synchronous = normal")
+
+    @staticmethod
+    def create(directory):
+        db = sqlite3.connect(f"{directory}/sqlite")
+        db.executescript("pragma journal_mode = wal; create table t (key)")
+        db.close()
+
+    def add(self, key):
+        self.db.execute("insert into t values (?)", [key])
+
+    def keys(self):
+        assert self.db.execute("pragma integrity_check").fetchall() == [("ok",)]
+        return sorted(key for key, in self.db.execute("select key from t"))
+
+    def close(self):
+        self.db.close()
+
+
+class Lmdb:
+    def __init__(self, directory):
+        self.db = lmdb.open(f"{directory}/lmdb")
+
+    @staticmethod
+    def create(directory):
+        Lmdb(directory).close()
+
+    def add(self, key):
+        with self.db.begin(write=True) as transaction:
+            transaction.put(key.encode(), b"")
+
+    def keys(self):
+        with self.db.begin() as transaction:
+            return [key.decode() for key, _ in transaction.cursor()]
+
+    def close(self):
+        self.db.close()
+
+
+class Program:
+    """A process that opens a database, and then calls its methods on request. An error is returned as text."""
+
+    def __init__(self, kind, directory):
+        self.pipe, child = multiprocessing.Pipe()
+        self.process = multiprocessing.get_context("fork").Process(
+            target=self.serve, args=(child, kind, directory), daemon=True)
+        self.process.start()
+        child.close()
+
+    @staticmethod
+    def serve(pipe, kind, directory):
+        db = None
+        signal.signal(signal.SIGINT, lambda *_: None)
+        while True:
+            method, *values = pipe.recv()
+            try:
+                db = db or kind(directory)
+                pipe.send(getattr(db, method)(*values))
+            except Exception as error:
+                pipe.send(repr(error))
+
+    def start(self, *request):
+        self.pipe.send(request)
+        return self
+
+    def result(self, timeout_s=40):
+        assert self.pipe.poll(timeout_s), "the program still waits"
+        return self.pipe.recv()
+
+    def call(self, *request):
+        return self.start(*request).result()
+
+    def do(self, *request):
+        expect(self.call(*request), None)
+        return self
+
+
+def expect(found, expected):
+    assert found == expected, f"expected {expected!r}, found {found!r}"
+
+
+def locks(state):
+    rows = json.loads(subprocess.check_output(["kv", "--json", "locks"]))
+    return [row for row in rows if row["state"] == state]
+
+
+def await_waiting(*programs):
+    deadline = time.monotonic() + 20
+    while not {program.process.pid for program in programs} <= {row["pid"] for row in locks("waits")}:
+        for program in programs:
+            assert not program.pipe.poll(), f"the program has not waited: {program.result()}"
+        assert time.monotonic() < deadline, "no request waits"
+        time.sleep(0.02)
+
+
+def start_holders_and_waiters():
+    kinds = Sqlite, Lmdb
+    for kind in kinds:
+        kind.create(A)
+    holders = [Program(kind, A).do("add", "a1") for kind in kinds]
+    waiters = [Program(kind, B).start("add", "b") for kind in kinds]
+    await_waiting(*waiters)
+    return holders, waiters
+
+
+def turns(*commands):
+    """The second host waits until the first has closed, whatever the commands do in between."""
+    holders, waiters = start_holders_and_waiters()
+    expect({row["mapped"] for row in locks("waits")}, {"yes"})
+    for number, command in enumerate(commands):
+        subprocess.run(command, shell=True, check=True)
+        for holder in holders:
+            holder.do("add", f"a2-{number}")
+        await_waiting(*waiters)
+    for holder, waiter in zip(holders, waiters):
+        holder.do("add", "a3").do("close")
+        expect(waiter.result(), None)
+        expect(waiter.call("keys"), ["a1", *(f"a2-{number}" for number in range(len(commands))), "a3", "b"])
+
+
+def death(command, cleanup):
+    """LMDB has decided against a recovery before it waits, so its first attempt has to fail."""
+    holders, (sqlite, environment) = start_holders_and_waiters()
+    for holder in holders:
+        holder.do("add", "a2").do("add", "a3")  # LMDB finds its latest commit by parity, so an even number hides a loss
+    subprocess.run(command, shell=True, check=True)
+    try:
+        expect(sqlite.result(), None)
+        assert os.strerror(errno.ENOLCK) in environment.result()
+        environment.do("add", "b")
+        for waiter in sqlite, environment:
+            expect(waiter.call("keys"), ["a1", "a2", "a3", "b"])
+    finally:  # the holders cannot exit while their mount is stopped
+        for holder in holders:
+            holder.process.kill()
+        subprocess.run(cleanup, shell=True, check=True)
+
+
+def run_jobs(kind, directory, worker):
+    for job in range(5):
+        db = kind(directory)
+        for i in range(3):
+            db.add(f"{worker}-{job}-{i}")
+        db.close()
+
+
+def jobs():
+    for kind in Sqlite, Lmdb:
+        kind.create(A)
+        with multiprocessing.get_context("fork").Pool(4) as pool:
+            pool.starmap(run_jobs, [(kind, directory, n) for n, directory in enumerate([A, B, A, B])])
+        expect(len(kind(A).keys()), 4 * 5 * 3)
+
+
+def newcomer():
+    """A program that keeps the database open may wait for a new process on its own host."""
+    holders, waiters = start_holders_and_waiters()
+    for child in [Program(kind, A).start("add", "a2") for kind in (Sqlite, Lmdb)]:
+        expect(child.result(), None)
+    await_waiting(*waiters)
+
+
+def overlap():
+    """The second job on A arrives before the first has ended, and still has to let B go first."""
+    Sqlite.create(A)
+    first = Program(Sqlite, A).do("add", "a1")
+    other = Program(Sqlite, B).start("add", "b")
+    await_waiting(other)
+    second = Program(Sqlite, A).start("keys")
+    await_waiting(second)
+    first.do("close")
+    expect(other.result(), None)
+    other.do("close")
+    expect(second.result(), ["a1", "b"])
+
+
+def interrupt():
+    holders, (sqlite, environment) = start_holders_and_waiters()
+    environment.process.terminate()
+    environment.process.join(10)
+    expect(environment.process.exitcode, -signal.SIGTERM)
+    os.kill(sqlite.process.pid, signal.SIGINT)
+    assert "locking protocol" in sqlite.result(30)
+    expect(locks("waits"), [])
+
+
+def limit():
+    holders, (sqlite, environment) = start_holders_and_waiters()
+    assert os.strerror(errno.ENOLCK) in environment.result(100)
+    assert "locking protocol" in sqlite.result(40)
+
+
+class Mapping:
+    def __init__(self, path):
+        self.fd = os.open(path, os.O_RDWR | os.O_CREAT)
+        os.ftruncate(self.fd, 2 * mmap.PAGESIZE)
+        self.memory = mmap.mmap(self.fd, 0)
+
+    def lock(self, start, length):
+        fcntl.lockf(self.fd, fcntl.LOCK_EX | fcntl.LOCK_NB, length, start)
+
+    def flock(self):
+        fcntl.flock(self.fd, fcntl.LOCK_EX)
+
+    def test(self, start):
+        lock = struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, start, 1, 0)
+        return struct.unpack_from("h", fcntl.fcntl(self.fd, fcntl.F_GETLK, lock))[0]
+
+    def write(self):
+        self.memory[0] = 1
+        self.memory.flush()
+
+    def is_marked(self):
+        assert "user.kv.mapped" not in os.listxattr(self.fd)
+        try:
+            return os.getxattr(self.fd, "user.kv.mapped") == b"1"
+        except OSError as error:
+            expect(error.errno, errno.ENODATA)
+            return False
+
+
+def marks():
+    for name, lock in ("flock", ["flock"]), ("page", ["lock", 0, mmap.PAGESIZE]), ("file", ["lock", 0, 0]):
+        expect(Program(Mapping, f"{A}/{name}").do(*lock).do("write").call("is_marked"), False)
+    Program(Mapping, f"{B}/page").do("lock", mmap.PAGESIZE, 1)
+    expect(Program(Mapping, f"{A}/byte").do("lock", 0, 1).do("write").call("is_marked"), True)
+    other = Program(Mapping, f"{B}/byte").do("flock")
+    assert "BlockingIOError" in other.call("lock", 0, 1)
+    expect([other.call("test", 0), other.call("test", 1)], [fcntl.F_WRLCK, fcntl.F_UNLCK])
+
+
+def pause(stop, resume):
+    """A host that returns has lost its lock, although the other host has locked different bytes."""
+    other = Program(Mapping, f"{B}/byte").do("flock")
+    holder = Program(Mapping, f"{A}/byte").do("lock", 0, 1).do("write")
+    subprocess.run(stop, shell=True, check=True)
+    other.do("lock", 1, 1).process.kill()
+    subprocess.run(resume, shell=True, check=True)
+    expect(holder.call("lock", 2, 1), repr(OSError(errno.EIO, os.strerror(errno.EIO))))
+
+
+def unprotected():
+    """With an older node or mount, a lock on other bytes is granted at once."""
+    Program(Mapping, f"{A}/byte").do("lock", 0, 1).do("write")
+    Program(Mapping, f"{B}/byte").do("lock", 1, 1)
+
+
+globals()[check](*arguments)

@@ -1,0 +1,65 @@
+/* Tests how long a mount's lock requests wait for their turn. */
+#include "fsd/locks/lock_turns.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+enum { START_MS = 5000, END_MS = START_MS + LOCK_TURNS_WAIT_MS };
+
+static const struct kv_request lock = {.inode.id = 7, .pid = 100, .owner = 1};
+
+static int64_t plan_new_wait(const struct lock_turns *turns, const struct kv_request *request, int64_t now_ms)
+{
+    return lock_turns_plan_wait(turns, request, false, now_ms, &(struct turn_wait){0});
+}
+
+static void the_retries_of_a_process_share_one_limit(void **state)
+{
+    struct lock_turns turns = {0};
+    struct kv_request other_process = lock, other_file = lock;
+    int64_t now_ms = START_MS;
+    (void)state;
+    for (; now_ms < 2 * END_MS; now_ms += LOCK_TURNS_RETRY_MS / 2) {
+        struct turn_wait wait = {0};
+        assert_int_equal(lock_turns_plan_wait(&turns, &lock, false, now_ms, &wait), END_MS);
+        lock_turns_end_wait(&turns, &lock, &wait, false, now_ms);
+    }
+    other_process.pid++;
+    other_file.inode.id++;
+    assert_int_equal(plan_new_wait(&turns, &other_process, now_ms), now_ms + LOCK_TURNS_WAIT_MS);
+    assert_int_equal(plan_new_wait(&turns, &other_file, now_ms), now_ms + LOCK_TURNS_WAIT_MS);
+}
+
+static void a_pause_or_a_grant_starts_a_new_wait(void **state)
+{
+    struct lock_turns turns = {0};
+    const struct turn_wait wait = {.end_ms = END_MS};
+    (void)state;
+    lock_turns_end_wait(&turns, &lock, &wait, false, END_MS);
+    int64_t later_ms = END_MS + LOCK_TURNS_RETRY_MS;
+    assert_int_equal(plan_new_wait(&turns, &lock, later_ms), later_ms + LOCK_TURNS_WAIT_MS);
+    lock_turns_end_wait(&turns, &lock, &wait, true, END_MS);
+    assert_int_equal(plan_new_wait(&turns, &lock, END_MS), END_MS + LOCK_TURNS_WAIT_MS);
+}
+
+static void a_process_of_the_holding_host_waits_briefly(void **state)
+{
+    const struct lock_turns turns = {0};
+    struct turn_wait wait = {0};
+    (void)state;
+    assert_int_equal(lock_turns_plan_wait(&turns, &lock, true, START_MS, &wait), START_MS + LOCK_TURNS_JOIN_MS);
+    assert_int_equal(lock_turns_plan_wait(&turns, &lock, false, START_MS + LOCK_TURNS_JOIN_MS, &wait), END_MS);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_retries_of_a_process_share_one_limit),
+        cmocka_unit_test(a_pause_or_a_grant_starts_a_new_wait),
+        cmocka_unit_test(a_process_of_the_holding_host_waits_briefly),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
