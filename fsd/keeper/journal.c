@@ -16,7 +16,8 @@
 
 enum {
     MESSAGE_OFFSET = 32 << 10,
-    CHUNKS_OFFSET = 17 << 16, /* a multiple of every page size */
+    CHUNKS_OFFSET = 17 << 16,       /* a multiple of every page size */
+    SAVED_MESSAGE_BYTES = 17 << 16, /* likewise */
     STREAMS = 3,
     EXPIRE_RECENT = 1021, /* a prime */
     EXPIRE_ATTEMPTS_MAX = 4,
@@ -25,18 +26,24 @@ enum {
 static const char MAGIC[8] = {'k', 'v', 'f', 's', 'j', 'r', 'n', 'l'};
 
 static_assert(MESSAGE_OFFSET + KERNEL_MESSAGE_BYTES <= CHUNKS_OFFSET, "the request buffer precedes the chunks");
+static_assert(+KERNEL_MESSAGE_BYTES <= +SAVED_MESSAGE_BYTES, "every message can be saved");
 static_assert(sizeof(struct journal_header) <= MESSAGE_OFFSET, "the header precedes the request buffer");
 static_assert(offsetof(struct journal_header, init_flags) == 88, "the header has no padding");
 static_assert(offsetof(struct journal_header, tables) == 128, "the header has no padding");
 
 /* --- the file --- */
 
-/* Allocates the pages now, because a failure at their first use would raise SIGBUS. Exceeding the limit would raise
- * SIGXFSZ. */
-static int allocate(int fd, off_t offset, off_t bytes)
+/* Exceeding the limit would raise SIGXFSZ. */
+static bool exceeds_size_limit(off_t end)
 {
     struct rlimit limit;
-    if (getrlimit(RLIMIT_FSIZE, &limit) == 0 && (rlim_t)(offset + bytes) > limit.rlim_cur)
+    return getrlimit(RLIMIT_FSIZE, &limit) == 0 && (rlim_t)end > limit.rlim_cur;
+}
+
+/* Allocates the pages now, because a failure at their first use would raise SIGBUS. */
+static int allocate(int fd, off_t offset, off_t bytes)
+{
+    if (exceeds_size_limit(offset + bytes))
         return -EFBIG;
     while (fallocate(fd, 0, offset, bytes) < 0)
         if (errno != EINTR)
@@ -137,6 +144,32 @@ void *journal_map_chunk(struct journal *journal, unsigned stream, uint64_t index
     if (!chunk)
         journal_mark_broken(journal, rc < 0 ? rc : -ENOMEM);
     return chunk;
+}
+
+/* --- saved messages --- */
+
+static off_t message_offset(uint32_t slot)
+{
+    return chunk_offset(0, JOURNAL_LOG_CHUNKS_MAX) + (off_t)slot * SAVED_MESSAGE_BYTES;
+}
+
+int journal_save_message(struct journal *journal, uint32_t slot, const struct fuse_in_header *message)
+{
+    if (exceeds_size_limit(message_offset(slot) + message->len))
+        return -EFBIG;
+    ssize_t written = pwrite(journal->fd, message, message->len, message_offset(slot));
+    journal_step(journal);
+    return written == (ssize_t)message->len ? 0 : -ENOMEM;
+}
+
+int journal_load_message(const struct journal *journal, uint32_t slot, struct fuse_in_header *ret_message, size_t len)
+{
+    return pread(journal->fd, ret_message, len, message_offset(slot)) == (ssize_t)len ? 0 : -EIO;
+}
+
+void journal_discard_message(struct journal *journal, uint32_t slot)
+{
+    (void)fallocate(journal->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, message_offset(slot), SAVED_MESSAGE_BYTES);
 }
 
 /* --- appending --- */

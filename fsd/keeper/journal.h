@@ -1,7 +1,7 @@
 /* The memory file in which a mount's daemon keeps what its successor needs (docs/dev/restarts.md). Every
  * instruction of the daemon may be its last, so it appends a record, publishes the new end, and only then acts.
  *
- *   header | request buffer | chunk 0 of log 0, of log 1, of the slots | chunk 1 ...
+ *   header | request buffer | chunk 0 of log 0, of log 1, of the slots | chunk 1 ... | a saved message for each slot
  *
  * Only one chunk of a log is mapped, so the address space in use does not grow with the state. No mapping is part of a
  * core dump. Numbers are in the host's byte order, and the layout is the same for 32-bit and 64-bit programs.
@@ -140,6 +140,12 @@ void journal_expire(const struct journal *journal, struct kernel_conn *conn, boo
 
 /* For slots.c. Allocates and maps a chunk, or marks the journal as broken and returns NULL. */
 void *journal_map_chunk(struct journal *journal, unsigned stream, uint64_t index);
+
+/* For slots.c. Each slot has room for one whole message, which uses memory only until it is discarded. Returns a
+ * negative errno on failure, and leaves the journal usable. */
+int journal_save_message(struct journal *journal, uint32_t slot, const struct fuse_in_header *message);
+int journal_load_message(const struct journal *journal, uint32_t slot, struct fuse_in_header *ret_message, size_t len);
+void journal_discard_message(struct journal *journal, uint32_t slot);
 
 static inline void journal_step(const struct journal *journal)
 {

@@ -9,10 +9,11 @@
 #include <sys/param.h>
 
 enum { CHUNK_SLOTS = JOURNAL_CHUNK_BYTES / SLOT_BYTES, INTERRUPT_BIT = 1 };
+enum { FAILED_WRITES_MAX = KERNEL_BACKGROUND_MAX }; /* whose data stays in the journal while there is no daemon */
 
 static_assert(sizeof(struct slot) == SLOT_BYTES, "the size is part of the format");
 
-static struct slot *slot_at(const struct journal *journal, uint32_t number)
+struct slot *slots_at(const struct journal *journal, uint32_t number)
 {
     return &journal->slots[(number - 1) / CHUNK_SLOTS][(number - 1) % CHUNK_SLOTS];
 }
@@ -21,9 +22,9 @@ static void link_free_slots(struct journal *journal, uint32_t after)
 {
     journal->first_free = 0;
     for (uint32_t number = journal->slot_count; number > after; number--) {
-        if (slot_at(journal, number)->is_used)
+        if (slots_at(journal, number)->is_used)
             continue;
-        slot_at(journal, number)->next_free = journal->first_free;
+        slots_at(journal, number)->next_free = journal->first_free;
         journal->first_free = number;
     }
 }
@@ -49,9 +50,26 @@ void slots_load(struct journal *journal)
 struct slot *slots_next(const struct journal *journal, uint32_t *number)
 {
     while (*number < journal->slot_count)
-        if (slot_at(journal, ++*number)->is_used)
-            return slot_at(journal, *number);
+        if (slots_at(journal, ++*number)->is_used)
+            return slots_at(journal, *number);
     return NULL;
+}
+
+bool slots_is_mapped_write(const struct slot *slot)
+{
+    return slot->message.opcode == FUSE_WRITE && slot->write.state >= SLOT_WRITE_UNSAVED;
+}
+
+void slots_record_write(struct journal *journal, uint32_t number, const struct fuse_in_header *message,
+                        enum slot_write_state saved_state)
+{
+    const struct fuse_write_in *in = (const void *)(message + 1);
+    struct slot_write *write = &slots_at(journal, number)->write;
+    enum slot_write_state state = SLOT_WRITE_CALL;
+    if (in->write_flags & FUSE_WRITE_CACHE)
+        state = journal_save_message(journal, number, message) == 0 ? saved_state : SLOT_WRITE_UNSAVED;
+    write->version = 0;
+    atomic_store_explicit(&write->state, (uint8_t)state, memory_order_release);
 }
 
 static uint32_t fill_slot(struct journal *journal, const struct fuse_in_header *message)
@@ -63,13 +81,15 @@ static uint32_t fill_slot(struct journal *journal, const struct fuse_in_header *
         link_free_slots(journal, journal->slot_count - CHUNK_SLOTS);
     }
     uint32_t number = journal->first_free;
-    struct slot *slot = slot_at(journal, number);
+    struct slot *slot = slots_at(journal, number);
     size_t len = message->opcode == FUSE_WRITE ? 0 : message->len - sizeof *message;
     len = MIN(len, sizeof slot->body - 1);
     journal->first_free = slot->next_free;
     slot->faults = 0;
     slot->message = *message;
     *(char *)mempcpy(slot->body, message + 1, len) = '\0';
+    if (message->opcode == FUSE_WRITE)
+        slots_record_write(journal, number, message, SLOT_WRITE_SAVED);
     atomic_store_explicit(&slot->is_used, true, memory_order_release);
     return number;
 }
@@ -106,8 +126,10 @@ void slots_free(struct journal *journal, uint32_t number)
 {
     if (!number)
         return;
-    struct slot *slot = slot_at(journal, number);
+    struct slot *slot = slots_at(journal, number);
     atomic_store_explicit(&slot->is_used, false, memory_order_release);
+    if (slots_is_mapped_write(slot))
+        journal_discard_message(journal, number);
     slot->next_free = journal->first_free;
     journal->first_free = number;
     journal_step(journal);
@@ -169,6 +191,42 @@ bool slots_must_run(uint32_t opcode)
     return opcode == FUSE_SETLK || opcode == FUSE_SETLKW || opcode == FUSE_FLUSH || opcode == FUSE_RELEASE;
 }
 
+/* Frees an earlier slot with the same request, so that a program that retries cannot fill the journal. */
+static void mark_replied(struct journal *journal, struct slot *slot)
+{
+    size_t len = MIN(slot->message.len - sizeof slot->message, sizeof slot->body);
+    const struct slot *other;
+    for (uint32_t number = 0; (other = slots_next(journal, &number));)
+        if (other->is_used == SLOT_REPLIED && other->message.opcode == slot->message.opcode &&
+            other->message.nodeid == slot->message.nodeid && memcmp(other->body, slot->body, len) == 0)
+            slots_free(journal, number);
+    slot->is_used = SLOT_REPLIED;
+}
+
+static unsigned count_failed_writes(const struct journal *journal)
+{
+    const struct slot *slot;
+    unsigned count = 0;
+    for (uint32_t number = 0; (slot = slots_next(journal, &number));)
+        count += slot->is_used == SLOT_REPLIED && slots_is_mapped_write(slot);
+    return count;
+}
+
+/* The kernel discards the page, so the next daemon must repeat the write, or fence the file's locks. */
+static void fail_mapped_write(struct journal *journal, struct kernel_conn *conn, uint32_t number, int error)
+{
+    struct slot *slot = slots_at(journal, number);
+    if (count_failed_writes(journal) < FAILED_WRITES_MAX) {
+        slot->is_used = SLOT_REPLIED;
+    } else {
+        journal_discard_message(journal, number);
+        memset(slot->body, 0, sizeof slot->body);
+        slot->write.state = SLOT_WRITE_UNSAVED;
+        mark_replied(journal, slot);
+    }
+    kernel_conn_reject(conn, slot->message.unique, error);
+}
+
 /* ESTALE makes the kernel repeat a path walk, whereas another error would reach the program. */
 unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn)
 {
@@ -176,10 +234,14 @@ unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn)
     unsigned count = 0;
     for (uint32_t number = 0; (slot = slots_next(journal, &number));) {
         uint32_t opcode = slot->message.opcode;
-        if (slots_must_run(opcode))
+        if (slots_must_run(opcode) || slot->is_used == SLOT_REPLIED)
             continue;
-        kernel_conn_reject(conn, slot->message.unique, opcode == FUSE_LOOKUP ? ESTALE : EIO);
-        slots_free(journal, number);
+        if (slots_is_mapped_write(slot)) {
+            fail_mapped_write(journal, conn, number, EIO);
+        } else {
+            kernel_conn_reject(conn, slot->message.unique, opcode == FUSE_LOOKUP ? ESTALE : EIO);
+            slots_free(journal, number);
+        }
         count++;
     }
     return count;
@@ -193,27 +255,22 @@ static bool is_unlock(const struct slot *slot)
     return opcode == FUSE_FLUSH || ((opcode == FUSE_SETLK || opcode == FUSE_SETLKW) && lock.lk.type == F_UNLCK);
 }
 
-bool slots_is_failed_lock(const struct slot *slot) { return slot->is_used == SLOT_REPLIED && !is_unlock(slot); }
-
-/* Frees an earlier slot with the same request, so that a program that retries cannot fill the journal. */
-static void mark_replied(struct journal *journal, struct slot *slot)
+bool slots_is_failed_lock(const struct slot *slot)
 {
-    size_t len = MIN(slot->message.len - sizeof slot->message, sizeof slot->body);
-    const struct slot *other;
-    for (uint32_t number = 0; (other = slots_next(journal, &number));)
-        if (other->is_used == SLOT_REPLIED && other->message.opcode == slot->message.opcode &&
-            other->message.nodeid == slot->message.nodeid && memcmp(other->body, slot->body, len) == 0)
-            slots_free(journal, number);
-    slot->is_used = SLOT_REPLIED;
+    return slot->is_used == SLOT_REPLIED && slots_must_run(slot->message.opcode) && !is_unlock(slot);
 }
 
 /* A program would repeat a write after EINTR, although the last daemon may have executed it. */
 void slots_abort(struct journal *journal, struct kernel_conn *conn, uint32_t number, int error)
 {
-    struct slot *slot = slot_at(journal, number);
+    struct slot *slot = slots_at(journal, number);
     uint32_t opcode = slot->message.opcode;
     if (opcode == FUSE_RELEASE || slot->is_used == SLOT_REPLIED || is_unlock(slot))
         return;
+    if (slots_is_mapped_write(slot)) {
+        fail_mapped_write(journal, conn, number, error);
+        return;
+    }
     kernel_conn_reject(conn, slot->message.unique, error == EINTR && kernel_dispatch_is_write(opcode) ? EIO : error);
     if (slots_must_run(opcode))
         mark_replied(journal, slot);
@@ -234,7 +291,7 @@ void slots_complete_unlocks(struct journal *journal, struct kernel_conn *conn, i
 
 bool slots_has_reply(const struct journal *journal, uint32_t number)
 {
-    return slot_at(journal, number)->is_used == SLOT_REPLIED;
+    return slots_at(journal, number)->is_used == SLOT_REPLIED;
 }
 
 void slots_fail_all(struct journal *journal, struct kernel_conn *conn, int error)

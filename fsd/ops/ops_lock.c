@@ -181,6 +181,12 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
     return NULL;
 }
 
+/* The unlock takes effect, but its caller must learn that the next holder will not see its changes (fence.h). */
+static const struct kv_request *finish_unlock_of_lost_page(struct fs_call *call, const struct kv_reply *reply)
+{
+    return finish_unlock(call, reply->error == -ETIMEDOUT ? reply : &(struct kv_reply){.error = -EIO});
+}
+
 static void lock(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
     struct fs_call *call = fs_call(req, finish_lock, request->inode.id);
@@ -198,8 +204,8 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
     struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
     (void)reply;
+    call->finish = held_locks_has_lost_page(&release->held, call->id) ? finish_unlock_of_lost_page : finish_unlock;
     lock_release_record_unlock(release, request);
-    call->finish = finish_unlock;
     return request;
 }
 

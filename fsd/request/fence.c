@@ -53,8 +53,9 @@ static bool has_caller_lost(const struct fs_call *call, uint64_t id, uint64_t fh
 
 static bool is_fenced(const struct fs_call *call, const struct kv_request *request, uint64_t id)
 {
+    struct held_locks *held = &call->fs->lock_release->held;
     if (request->op == KV_OP_LOCK)
-        return held_locks_has_lost(&call->fs->lock_release->held, id, request->owner);
+        return held_locks_has_lost(held, id, request->owner) || held_locks_has_lost_page(held, id);
     return has_caller_lost(call, id, call->req->fh) ||
            (request->op == KV_OP_COPY && has_caller_lost(call, request->inode.id, call->req->source_fh));
 }
@@ -115,6 +116,15 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
     }
     lock_check_count_rejection(&call->fs->lock_release->check, fence->id, &fence->rejections);
     return &fence->request;
+}
+
+void fence_on_lost_page(struct fs *fs, uint64_t id, int error)
+{
+    struct lock_release *release = fs->lock_release;
+    if (!release || fs->conn->state != KERNEL_CONN_READY)
+        return;
+    if (held_locks_record_lost_page(&release->held, id, error))
+        release->mount.on_loss(release->mount.user, id);
 }
 
 bool fence_forbids_caching(const struct fs *fs, uint64_t id)

@@ -13,6 +13,7 @@
 enum { RECORDER_SLACK_BYTES = 512 << 10, RECORDER_STEP_INODES = 1024, RECORDER_STEP_MS = 1 };
 
 struct fs;
+struct fuse_in_header;
 struct journal;
 
 struct recorder {
@@ -21,7 +22,7 @@ struct recorder {
     void *user;
     size_t slack_bytes;     /* how far the journal may exceed twice the live state */
     size_t step_inodes;     /* the inodes that one step of a compaction saves */
-    uint32_t repeated_slot; /* set while takeover.c dispatches the request in that slot */
+    uint32_t repeated_slot; /* set during recorder_repeat */
     /* The fields below are private. */
     struct buf unsaved_ids;
     uint64_t compacted_bytes, compacted_objects;
@@ -32,6 +33,9 @@ struct recorder {
  * fs_close. */
 void recorder_start(struct fs *fs, struct journal *journal);
 void recorder_close(struct fs *fs);
+
+/* Dispatches a request that an earlier daemon has received, and that is still in the slot. */
+void recorder_repeat(struct fs *fs, uint32_t slot, const struct fuse_in_header *message);
 
 /* Schedules a compaction if one is due. */
 void recorder_poll(struct fs *fs);

@@ -15,7 +15,7 @@ struct fs;
 int takeover_restore(struct fs *fs, struct journal *journal, struct errmsg *errmsg);
 
 /* Invalidates the kernel's caches, fails the pending writes with EIO, and runs the other pending requests again.
- * Returns the number of requests that have failed. */
+ * Those include the write-backs of mappings (mapped_repeat.h). Returns the number of requests that have failed. */
 unsigned takeover_resume(struct fs *fs);
 
 #endif

@@ -10,6 +10,7 @@
 
 #include <sys/mman.h>
 
+enum { BLOCK_BYTES = 4096 };
 enum { ID = 42, OTHER_ID = 43, OWNER = 1001, COPY_BYTES = 23 << 16 /* up to the first chunk of slots */ };
 
 static struct journal journal;
@@ -58,11 +59,14 @@ static void request(uint32_t opcode, uint64_t id, const void *body, size_t len)
     kernel_dispatch(&conn, journal.message);
 }
 
+static void on_lock_loss(void *user, uint64_t id) { (void)user, (void)id; }
+
 static void start_daemon(void)
 {
     begin(NULL);
     store.backend.shared = true;
-    lock_release_init(&release, &loop, &(struct lock_mount){fs.backend, &fs.open_files, .dentries = &fs.dentries});
+    lock_release_init(&release, &loop,
+                      &(struct lock_mount){fs.backend, &fs.open_files, &fs.dentries, .on_loss = on_lock_loss});
     fs.lock_release = &release;
     writeback_init(&writeback, &loop, &fs);
     conn.send = on_kernel_message;
@@ -102,10 +106,21 @@ static void write_image(void)
     crashed_kernel = kernel;
 }
 
+/* The saved messages are far beyond the chunks, between holes. */
+static void copy_saved_messages(void)
+{
+    char block[BLOCK_BYTES];
+    for (off_t at = COPY_BYTES; (at = lseek(journal.fd, at, SEEK_DATA)) >= 0; at += sizeof block) {
+        ssize_t len = pread(journal.fd, block, sizeof block, at);
+        assert_int_equal(pwrite(crashed_fd, block, (size_t)len, at), len);
+    }
+}
+
 static void crash(void)
 {
     assert_int_equal(pread(journal.fd, image, sizeof image, 0), sizeof image);
     write_image();
+    copy_saved_messages();
 }
 
 static int restore(bool is_fault)
