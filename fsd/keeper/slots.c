@@ -127,9 +127,9 @@ void slots_free(struct journal *journal, uint32_t number)
     if (!number)
         return;
     struct slot *slot = slots_at(journal, number);
-    atomic_store_explicit(&slot->is_used, false, memory_order_release);
     if (slots_is_mapped_write(slot))
-        journal_discard_message(journal, number);
+        journal_discard_message(journal, number); /* first, because a message without a slot means a lost page */
+    atomic_store_explicit(&slot->is_used, false, memory_order_release);
     slot->next_free = journal->first_free;
     journal->first_free = number;
     journal_step(journal);
@@ -152,6 +152,22 @@ static bool has_slot(const struct journal *journal, uint64_t unique)
         if (slot->message.unique == unique)
             return true;
     return false;
+}
+
+/* A daemon may also have died while it saved a message, which the keeper has then put into another slot. */
+void slots_take_dropped_writes(struct journal *journal, void (*visit)(void *user, uint64_t ino), void *user)
+{
+    struct fuse_in_header saved;
+    for (uint32_t number = 1; number <= journal->slot_count; number++) {
+        const struct slot *slot = slots_at(journal, number);
+        if (slot->is_used && slots_is_mapped_write(slot))
+            continue;
+        if (journal_load_message(journal, number, &saved, sizeof saved) < 0 || !saved.unique)
+            continue;
+        if (!has_slot(journal, saved.unique))
+            visit(user, saved.nodeid);
+        journal_discard_message(journal, number);
+    }
 }
 
 /* The caller may repeat the recovery much later, when another process can have the thread's id. */

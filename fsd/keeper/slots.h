@@ -52,6 +52,10 @@ bool slots_is_mapped_write(const struct slot *slot);
 void slots_record_write(struct journal *journal, uint32_t number, const struct fuse_in_header *message,
                         enum slot_write_state saved_state);
 
+/* Visits the inode of each write-back whose slot a keeper of 0.4.0 or earlier has freed, and discards its message. That
+ * keeper may have failed the write. */
+void slots_take_dropped_writes(struct journal *journal, void (*visit)(void *user, uint64_t ino), void *user);
+
 /* Maps the slots that another process has used. */
 void slots_load(struct journal *journal);
 /* Advances *number, which starts at 0, to the next slot in use. Returns NULL after the last. */

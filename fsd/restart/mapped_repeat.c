@@ -14,6 +14,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+static const char LOAD_ERROR[] = "its data cannot be loaded from the journal";
+
 static void report_loss(struct fs *fs, uint64_t id, const char *reason)
 {
     struct logged_path path;
@@ -32,9 +34,10 @@ static void fail_request(struct kernel_request *req, const char *reason)
 /* Returns the slot's whole message, which the caller frees, or NULL. */
 static struct fuse_in_header *load_message(const struct fs *fs, uint32_t number)
 {
-    size_t len = slots_at(fs->journal, number)->message.len;
-    struct fuse_in_header *message = malloc(len);
-    if (message && journal_load_message(fs->journal, number, message, len) == 0)
+    const struct fuse_in_header *header = &slots_at(fs->journal, number)->message;
+    struct fuse_in_header *message = malloc(header->len);
+    if (message && journal_load_message(fs->journal, number, message, header->len) == 0 &&
+        message->unique == header->unique)
         return message;
     free(message);
     return NULL;
@@ -85,7 +88,7 @@ static const struct kv_request *finish_version_check(struct fs_call *call, const
     if (message)
         kernel_dispatch_run(req, message);
     else
-        fail_request(req, "out of memory");
+        fail_request(req, LOAD_ERROR);
     free(message);
     return NULL;
 }
@@ -113,6 +116,13 @@ bool mapped_repeat_defer(struct kernel_request *req, const struct fuse_in_header
 }
 
 /* --- the takeover --- */
+
+static void report_dropped(void *fs, uint64_t ino)
+{
+    report_loss(fs, id_of_ino(ino), "the keeper is of an earlier release, which a new mount replaces");
+}
+
+void mapped_repeat_report_dropped(struct fs *fs) { slots_take_dropped_writes(fs->journal, report_dropped, fs); }
 
 /* An earlier release records only the header of a WRITE, but the request buffer still has the last message. */
 bool mapped_repeat_inherit(struct fs *fs, uint32_t number)
@@ -147,7 +157,7 @@ bool mapped_repeat_resume(struct fs *fs, uint32_t number)
     const char *reason = find_blocked_reason(slot);
     struct fuse_in_header *message = reason ? NULL : load_message(fs, number);
     if (!message) {
-        report_loss(fs, id_of_ino(slot->message.nodeid), reason ? reason : "out of memory");
+        report_loss(fs, id_of_ino(slot->message.nodeid), reason ? reason : LOAD_ERROR);
         kernel_conn_reject(fs->conn, slot->message.unique, EIO);
         slots_free(fs->journal, number);
         return false;

@@ -29,6 +29,8 @@ struct fs;
  * it runs or fails. */
 bool mapped_repeat_defer(struct kernel_request *req, const struct fuse_in_header *message);
 
+/* Call this first in a takeover. Reports the write-backs that a keeper of an earlier release may have failed. */
+void mapped_repeat_report_dropped(struct fs *fs);
 /* Call this for each inherited slot, before the device is read. Returns whether the slot may have a write-back. */
 bool mapped_repeat_inherit(struct fs *fs, uint32_t slot);
 /* Dispatches or fails such a write-back. Returns false if it has failed. */

@@ -197,6 +197,19 @@ static void page_that_an_earlier_release_has_dropped_fences_the_locks(void **sta
     check_fenced();
 }
 
+static void page_that_an_earlier_keeper_has_failed_fences_the_locks(void **state)
+{
+    (void)state;
+    open_and_lock(F_WRLCK, 0);
+    start_write(FUSE_WRITE_CACHE);
+    kernel_conn_reject(&conn, unique, EIO);
+    kernel.completed = unique;
+    first_slot()->is_used = false;
+    restart(VERSION);
+    check_fenced();
+    assert_true(lseek(journal.fd, COPY_BYTES, SEEK_DATA) < 0);
+}
+
 static void page_that_the_journal_cannot_save_fences_the_locks(void **state)
 {
     struct rlimit limit;
@@ -251,6 +264,7 @@ int main(void)
         TEST(page_that_the_keeper_has_failed_is_repeated),
         TEST(page_that_an_earlier_keeper_has_accepted_is_repeated),
         TEST(page_that_an_earlier_release_has_dropped_fences_the_locks),
+        TEST(page_that_an_earlier_keeper_has_failed_fences_the_locks),
         TEST(page_that_the_journal_cannot_save_fences_the_locks),
         TEST(rejected_page_fails_new_locks_and_its_unlock_across_restarts),
         TEST(unlock_fails_if_the_lock_has_expired_before_the_repeat),
