@@ -66,6 +66,7 @@ help::
 	@echo 'make soak            run real programs on a full, spread cache, with failovers and migrations (SECONDS=1800)'
 	@echo '                     then kill, freeze and throttle 20 mounts in turn (SECONDS=300); ON=fleet: only that'
 	@echo '                     then run package managers on a full cache (RUNS=200, CASES=); ON=packages or ON="go cargo": only that'
+	@echo '                     then run databases on three mounts (SECONDS=600, FAULTS=, OPTIONS=); ON=databases: only that'
 	@echo '                     ON=large-fleet: instead start 1,000 simulated mounts and fail over; needs root (MOUNTS=)'
 	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
 	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
@@ -157,11 +158,12 @@ coherence: all
 stress: all
 	@KV_BIN='$(CURDIR)/$(BIN)' STRESS_SECONDS='$(or $(SECONDS),5)' tests/stress/run $(ON)
 
-# ON="joblib keys" runs some programs of the first part, ON=fleet the second part, and ON=packages or ON="go cargo" the
-# third. SECONDS applies to each of the first two parts, and RUNS to the third. ON=large-fleet needs root, so it runs
-# only if it is named.
+# ON="joblib keys" runs some programs of the first part, ON=fleet the second part, ON=packages or ON="go cargo" the
+# third, and ON=databases or ON="sqlite lmdb" the fourth. RUNS applies to the third part, and SECONDS to each of the
+# others. ON=large-fleet needs root, so it runs only if it is named.
 SOAK_TOOLS = $(filter uv go go-modcacherw cargo yarn venv conda bazel,$(ON))
-SOAK_PROGRAMS = $(filter-out fleet large-fleet packages $(SOAK_TOOLS),$(ON))
+SOAK_DATABASES = $(filter sqlite lmdb diskcache pnpm,$(ON))
+SOAK_PROGRAMS = $(filter-out fleet large-fleet packages databases $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
 soak: all $(if $(filter large-fleet,$(ON)),$(SOAK_SIMULATOR))
@@ -177,6 +179,13 @@ endif
 ifneq ($(filter packages $(SOAK_TOOLS),$(or $(ON),packages)),)
 	@$(call run_soak,packages) $(if $(RUNS),--runs '$(RUNS)') --logs '$(BUILD)/soak/packages' \
 		$(if $(SOAK_TOOLS),--programs $(SOAK_TOOLS)) $(if $(CASES),--cases $(CASES))
+endif
+ifneq ($(filter databases $(SOAK_DATABASES),$(or $(ON),databases)),)
+	@$(if $(filter pnpm,$(or $(SOAK_DATABASES),pnpm)),scripts/install pnpm)
+	@PATH='$(CURDIR)/build/pnpm/node_modules/.bin':"$$PATH" $(call run_soak,databases) $(SOAK_SECONDS) \
+		--logs '$(BUILD)/soak/databases' $(if $(SOAK_DATABASES),--programs $(SOAK_DATABASES)) \
+		$(if $(FAULTS),--faults $(filter-out none,$(FAULTS))) $(if $(MOUNTS),--mounts '$(MOUNTS)') \
+		$(if $(OPTIONS),--mount-options '$(OPTIONS)')
 endif
 
 # ROUNDS is the number of kills of each kind.

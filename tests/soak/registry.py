@@ -60,9 +60,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
         """Keeps the requests out of the report."""
 
 
+class Server(http.server.ThreadingHTTPServer):
+    request_queue_size = 1024  # the default of 5 drops the parallel connections of a large installation
+
+
 def start_registry(find=find_tarball):
     """Serves until the process exits, and returns the URL. find(path) returns the content type and the body, or None."""
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    server = Server(("127.0.0.1", 0), Handler)
     server.find = find
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return f"http://127.0.0.1:{server.server_port}"
