@@ -18,6 +18,7 @@ import argparse
 import collections
 import contextlib
 import dataclasses
+import errno
 import itertools
 import json
 import math
@@ -34,7 +35,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from database_jobs import DATABASES, WRONG_DATA_STATUS, Settings, value_of
+from database_jobs import DATABASES, LOCK_TIMEOUT_S, WRONG_DATA_STATUS, Settings, value_of
 from package_managers import BINARY, integrity, tar_archive
 from registry import start_registry
 from run import run_and_report
@@ -72,12 +73,16 @@ class Fault:
     start_s: float
     end_s: float = math.inf
 
-    def explains(self, job, message):
+    def explains(self, job, took_s, message):
         """Returns whether the fault explains the error of a job that has just ended."""
         if job.start_s > self.end_s:
             return False
         if self.kind == "daemon" and job.host == self.host:
             return True  # a write in flight fails with EIO
+        if took_s >= LOCK_TIMEOUT_S:
+            return False  # no fault blocks a lock for so long: other hosts have starved the job
+        if self.kind == "host" and os.strerror(errno.ENOLCK) in message:
+            return True  # a program that waits for a dead host's shared memory must open its database again
         return bool(LOCK_TIMEOUT.search(message))  # every fault can delay an unlock
 
 
@@ -188,7 +193,7 @@ class Trial:
             outcome = "good jobs"
         elif status == -signal.SIGKILL and job.is_killed:
             outcome = "killed jobs"
-        elif status != WRONG_DATA_STATUS and any(fault.explains(job, message) for fault in self.faults):
+        elif status != WRONG_DATA_STATUS and any(fault.explains(job, took_s, message) for fault in self.faults):
             outcome = "fault errors"
             self.results.log_line(f"{job.program}: during a fault, {' '.join(description.split())}")
         else:
