@@ -3,7 +3,8 @@
  * which outdated members are still in sync.
  *
  * The commit position: an in-sync member has every record that was committed in this epoch, unless it was rolled back.
- * A diverged member's position does not count, because the shard has already continued without its records.
+ * A diverged member's position does not count once it is out of the in-sync set, because the shard has then continued
+ * without its records.
  *
  * The register: such a majority can also overwrite the newest membership with the old one. A sentinel writes the newest
  * back once every member has replied, provided that no later epoch has begun from the old one
@@ -19,7 +20,7 @@
  */
 #include "sentinel/core/monitor_internal.h"
 
-static bool has_continued_without(const struct monitor *monitor, uint32_t i)
+static bool is_diverged_and_out_of_sync(const struct monitor *monitor, uint32_t i)
 {
     return !monitor->membership.config.members[i].in_sync && monitor_is_diverged(monitor, i);
 }
@@ -29,14 +30,14 @@ bool monitor_lacks_committed(const struct monitor *monitor, uint32_t i)
     const struct shard_config *config = &monitor->membership.config;
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + config->count; node++)
         if (node->last.shard == monitor->membership.shard && node->last.committed.epoch == config->epoch &&
-            !has_continued_without(monitor, (uint32_t)(node - monitor->nodes)) &&
+            !is_diverged_and_out_of_sync(monitor, (uint32_t)(node - monitor->nodes)) &&
             log_position_is_after(node->last.committed, monitor->nodes[i].promise.tail))
             return true;
     return false;
 }
 
-/* The in-sync set is no evidence to the contrary: this sentinel may have another one than the register, under the same
- * version. */
+/* Ignores the in-sync set. After a rollback, a failover can reuse a version, so a sentinel that was down may still list
+ * a diverged member as in sync. Until the next version, that sentinel may also elect the member. */
 bool monitor_is_diverged(const struct monitor *monitor, uint32_t i)
 {
     uint64_t node = monitor->membership.config.members[i].node;

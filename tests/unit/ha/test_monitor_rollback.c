@@ -103,14 +103,17 @@ static void a_diverged_member_is_critical_whichever_side_reports_it(void **state
     }
 }
 
-/* A sentinel that was down during the rollback keeps its own membership, if the others have reused that version. */
+/* A sentinel that was down during the rollback keeps the lost membership if a failover has reused its version. */
 static void a_diverged_member_is_critical_although_this_sentinel_lists_it_as_in_sync(void **state)
 {
     (void)state;
-    assert_true(f.monitor.membership.config.members[B].in_sync);
-    f.nodes[B].diverged_node = B + 1;
-    receive_status(B, 0);
-    assert_true(health_check_reports("danger", "b:1 has acknowledged writes that the primary lacks"));
+    for (int reporter = A; reporter <= B; reporter++) {
+        set_up(NULL);
+        assert_true(f.monitor.membership.config.members[B].in_sync);
+        f.nodes[reporter].diverged_node = B + 1;
+        receive_status(reporter, 0);
+        assert_true(health_check_reports("danger", "b:1 has acknowledged writes that the primary lacks"));
+    }
 }
 
 static void a_diverged_members_commit_position_does_not_exclude_the_others(void **state)
