@@ -16,6 +16,7 @@
 
 enum {
     MESSAGE_OFFSET = 32 << 10,
+    SAVED_START_OFFSET = MESSAGE_OFFSET - sizeof(uint64_t),
     CHUNKS_OFFSET = 17 << 16,       /* a multiple of every page size */
     SAVED_MESSAGE_BYTES = 17 << 16, /* likewise */
     STREAMS = 3,
@@ -27,23 +28,23 @@ static const char MAGIC[8] = {'k', 'v', 'f', 's', 'j', 'r', 'n', 'l'};
 
 static_assert(MESSAGE_OFFSET + KERNEL_MESSAGE_BYTES <= CHUNKS_OFFSET, "the request buffer precedes the chunks");
 static_assert(+KERNEL_MESSAGE_BYTES <= +SAVED_MESSAGE_BYTES, "every message can be saved");
-static_assert(sizeof(struct journal_header) <= MESSAGE_OFFSET, "the header precedes the request buffer");
+static_assert(sizeof(struct journal_header) <= SAVED_START_OFFSET, "the header precedes the request buffer");
 static_assert(offsetof(struct journal_header, init_flags) == 88, "the header has no padding");
 static_assert(offsetof(struct journal_header, tables) == 128, "the header has no padding");
 
 /* --- the file --- */
 
-/* Exceeding the limit would raise SIGXFSZ. */
-static bool exceeds_size_limit(off_t end)
+/* Exceeding this limit would raise SIGXFSZ. */
+static off_t size_limit(void)
 {
     struct rlimit limit;
-    return getrlimit(RLIMIT_FSIZE, &limit) == 0 && (rlim_t)end > limit.rlim_cur;
+    return getrlimit(RLIMIT_FSIZE, &limit) == 0 && limit.rlim_cur < INT64_MAX ? (off_t)limit.rlim_cur : INT64_MAX;
 }
 
 /* Allocates the pages now, because a failure at their first use would raise SIGBUS. */
 static int allocate(int fd, off_t offset, off_t bytes)
 {
-    if (exceeds_size_limit(offset + bytes))
+    if (offset + bytes > size_limit())
         return -EFBIG;
     while (fallocate(fd, 0, offset, bytes) < 0)
         if (errno != EINTR)
@@ -136,10 +137,18 @@ static off_t chunk_offset(unsigned stream, uint64_t index)
     return (off_t)(CHUNKS_OFFSET + (index * STREAMS + stream) * JOURNAL_CHUNK_BYTES);
 }
 
+/* Where the chunks end and the saved messages start. It is 0 until the first message is saved. */
+static _Atomic int64_t *saved_start(const struct journal *journal)
+{
+    return (void *)((char *)journal->header + SAVED_START_OFFSET);
+}
+
 void *journal_map_chunk(struct journal *journal, unsigned stream, uint64_t index)
 {
     uint64_t limit = stream == JOURNAL_SLOT_STREAM ? JOURNAL_SLOT_CHUNKS_MAX : JOURNAL_LOG_CHUNKS_MAX;
-    int rc = index < limit ? allocate(journal->fd, chunk_offset(stream, index), JOURNAL_CHUNK_BYTES) : -EFBIG;
+    off_t end = *saved_start(journal);
+    bool fits = index < limit && (!end || chunk_offset(stream, index) + JOURNAL_CHUNK_BYTES <= end);
+    int rc = fits ? allocate(journal->fd, chunk_offset(stream, index), JOURNAL_CHUNK_BYTES) : -EFBIG;
     void *chunk = rc < 0 ? NULL : map(journal->fd, chunk_offset(stream, index), JOURNAL_CHUNK_BYTES);
     if (!chunk)
         journal_mark_broken(journal, rc < 0 ? rc : -ENOMEM);
@@ -148,28 +157,42 @@ void *journal_map_chunk(struct journal *journal, unsigned stream, uint64_t index
 
 /* --- saved messages --- */
 
-static off_t message_offset(uint32_t slot)
+static off_t message_offset(off_t start, uint32_t slot) { return start + (off_t)(slot - 1) * SAVED_MESSAGE_BYTES; }
+
+/* The messages follow the last possible chunk, or get the upper half of a file size limit. Returns 0 if the chunks
+ * already use that half. */
+static off_t choose_saved_start(const struct journal *journal)
 {
-    return chunk_offset(0, JOURNAL_LOG_CHUNKS_MAX) + (off_t)slot * SAVED_MESSAGE_BYTES;
+    struct stat file;
+    off_t half = size_limit() / 2 / SAVED_MESSAGE_BYTES * SAVED_MESSAGE_BYTES;
+    off_t start = MIN(half, chunk_offset(0, JOURNAL_LOG_CHUNKS_MAX));
+    return fstat(journal->fd, &file) == 0 && file.st_size <= start ? start : 0;
 }
 
 int journal_save_message(struct journal *journal, uint32_t slot, const struct fuse_in_header *message)
 {
-    if (exceeds_size_limit(message_offset(slot) + message->len))
+    if (!*saved_start(journal))
+        *saved_start(journal) = choose_saved_start(journal);
+    off_t start = *saved_start(journal), offset = message_offset(start, slot);
+    if (!start || offset + message->len > size_limit())
         return -EFBIG;
-    ssize_t written = pwrite(journal->fd, message, message->len, message_offset(slot));
+    ssize_t written = pwrite(journal->fd, message, message->len, offset);
     journal_step(journal);
     return written == (ssize_t)message->len ? 0 : -ENOMEM;
 }
 
 int journal_load_message(const struct journal *journal, uint32_t slot, struct fuse_in_header *ret_message, size_t len)
 {
-    return pread(journal->fd, ret_message, len, message_offset(slot)) == (ssize_t)len ? 0 : -EIO;
+    off_t start = *saved_start(journal);
+    return start && pread(journal->fd, ret_message, len, message_offset(start, slot)) == (ssize_t)len ? 0 : -EIO;
 }
 
 void journal_discard_message(struct journal *journal, uint32_t slot)
 {
-    (void)fallocate(journal->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, message_offset(slot), SAVED_MESSAGE_BYTES);
+    off_t start = *saved_start(journal);
+    if (start)
+        (void)fallocate(journal->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, message_offset(start, slot),
+                        SAVED_MESSAGE_BYTES);
 }
 
 /* --- appending --- */

@@ -9,7 +9,6 @@
 #include <sys/param.h>
 
 enum { CHUNK_SLOTS = JOURNAL_CHUNK_BYTES / SLOT_BYTES, INTERRUPT_BIT = 1 };
-enum { FAILED_WRITES_MAX = KERNEL_BACKGROUND_MAX }; /* whose data stays in the journal while there is no daemon */
 
 static_assert(sizeof(struct slot) == SLOT_BYTES, "the size is part of the format");
 
@@ -57,19 +56,16 @@ struct slot *slots_next(const struct journal *journal, uint32_t *number)
 
 bool slots_is_mapped_write(const struct slot *slot)
 {
-    return slot->message.opcode == FUSE_WRITE && slot->write.state >= SLOT_WRITE_UNSAVED;
+    return slot->message.opcode == FUSE_WRITE && slot->write_state >= SLOT_WRITE_UNSAVED;
 }
 
-void slots_record_write(struct journal *journal, uint32_t number, const struct fuse_in_header *message,
-                        enum slot_write_state saved_state)
+void slots_record_write(struct journal *journal, uint32_t number, const struct fuse_in_header *message)
 {
     const struct fuse_write_in *in = (const void *)(message + 1);
-    struct slot_write *write = &slots_at(journal, number)->write;
     enum slot_write_state state = SLOT_WRITE_CALL;
     if (in->write_flags & FUSE_WRITE_CACHE)
-        state = journal_save_message(journal, number, message) == 0 ? saved_state : SLOT_WRITE_UNSAVED;
-    write->version = 0;
-    atomic_store_explicit(&write->state, (uint8_t)state, memory_order_release);
+        state = journal_save_message(journal, number, message) == 0 ? SLOT_WRITE_SAVED : SLOT_WRITE_UNSAVED;
+    atomic_store_explicit(&slots_at(journal, number)->write_state, (uint8_t)state, memory_order_release);
 }
 
 static uint32_t fill_slot(struct journal *journal, const struct fuse_in_header *message)
@@ -89,7 +85,7 @@ static uint32_t fill_slot(struct journal *journal, const struct fuse_in_header *
     slot->message = *message;
     *(char *)mempcpy(slot->body, message + 1, len) = '\0';
     if (message->opcode == FUSE_WRITE)
-        slots_record_write(journal, number, message, SLOT_WRITE_SAVED);
+        slots_record_write(journal, number, message);
     atomic_store_explicit(&slot->is_used, true, memory_order_release);
     return number;
 }
@@ -122,13 +118,24 @@ uint32_t slots_accept(struct journal *journal, const struct fuse_in_header *mess
     return number;
 }
 
+/* A keeper of 0.4.0 leaves the saved message behind if the daemon dies after its reply. Without an inode number, that
+ * message does not count as a failed write. */
+void slots_begin_reply(struct journal *journal, uint32_t number)
+{
+    const struct slot *slot = number ? slots_at(journal, number) : NULL;
+    if (!slot || !slots_is_mapped_write(slot) || slot->write_state != SLOT_WRITE_SAVED)
+        return;
+    const struct fuse_in_header finished = {.len = sizeof finished, .unique = slot->message.unique};
+    (void)journal_save_message(journal, number, &finished);
+}
+
 void slots_free(struct journal *journal, uint32_t number)
 {
     if (!number)
         return;
     struct slot *slot = slots_at(journal, number);
     if (slots_is_mapped_write(slot))
-        journal_discard_message(journal, number); /* first, because a message without a slot means a lost page */
+        journal_discard_message(journal, number);
     atomic_store_explicit(&slot->is_used, false, memory_order_release);
     slot->next_free = journal->first_free;
     journal->first_free = number;
@@ -164,7 +171,7 @@ void slots_take_dropped_writes(struct journal *journal, void (*visit)(void *user
             continue;
         if (journal_load_message(journal, number, &saved, sizeof saved) < 0 || !saved.unique)
             continue;
-        if (!has_slot(journal, saved.unique))
+        if (saved.nodeid && !has_slot(journal, saved.unique))
             visit(user, saved.nodeid);
         journal_discard_message(journal, number);
     }
@@ -219,27 +226,15 @@ static void mark_replied(struct journal *journal, struct slot *slot)
     slot->is_used = SLOT_REPLIED;
 }
 
-static unsigned count_failed_writes(const struct journal *journal)
-{
-    const struct slot *slot;
-    unsigned count = 0;
-    for (uint32_t number = 0; (slot = slots_next(journal, &number));)
-        count += slot->is_used == SLOT_REPLIED && slots_is_mapped_write(slot);
-    return count;
-}
-
-/* The kernel discards the page, so the next daemon must repeat the write, or fence the file's locks. */
+/* A write that has been reported as failed must never take effect later. One slot for each file remains, so that the
+ * next daemon reports the loss. */
 static void fail_mapped_write(struct journal *journal, struct kernel_conn *conn, uint32_t number, int error)
 {
     struct slot *slot = slots_at(journal, number);
-    if (count_failed_writes(journal) < FAILED_WRITES_MAX) {
-        slot->is_used = SLOT_REPLIED;
-    } else {
-        journal_discard_message(journal, number);
-        memset(slot->body, 0, sizeof slot->body);
-        slot->write.state = SLOT_WRITE_UNSAVED;
-        mark_replied(journal, slot);
-    }
+    journal_discard_message(journal, number);
+    memset(slot->body, 0, sizeof slot->body);
+    slot->write_state = SLOT_WRITE_UNSAVED;
+    mark_replied(journal, slot);
     kernel_conn_reject(conn, slot->message.unique, error);
 }
 

@@ -18,14 +18,7 @@ enum slot_write_state {
     SLOT_WRITE_CALL,    /* a system call waits for it, and gets any error */
     /* The others are the write-back of a mapping (mapped_repeat.h). */
     SLOT_WRITE_UNSAVED, /* the journal lacks the message */
-    SLOT_WRITE_SAVED,   /* the store has not applied it */
-    SLOT_WRITE_SENT,    /* saved, and the store may have applied it */
-};
-
-struct slot_write {
-    _Atomic uint8_t state; /* enum slot_write_state */
-    uint8_t padding[7];
-    uint64_t version; /* one that the file had before the write was sent, or 0 */
+    SLOT_WRITE_SAVED,
 };
 
 struct slot {
@@ -35,25 +28,24 @@ struct slot {
     struct fuse_in_header message;
     union {
         char body[SLOT_BYTES - 8 - sizeof(struct fuse_in_header)]; /* truncated, with a null byte */
-        struct slot_write write;                                   /* instead, for a WRITE */
+        _Atomic uint8_t write_state;                               /* instead, for a WRITE */
     };
 };
 
 /* Records a message that has been read. Returns its slot's number, or 0 if it needs no reply or no slot is left. */
 uint32_t slots_accept(struct journal *journal, const struct fuse_in_header *message);
+/* Call this before the reply. Ignores the number 0. */
+void slots_begin_reply(struct journal *journal, uint32_t number);
 /* Call this after the reply. Ignores the number 0. */
 void slots_free(struct journal *journal, uint32_t number);
 
 struct slot *slots_at(const struct journal *journal, uint32_t number);
 /* Returns whether the slot is known to have the write-back of a mapping. */
 bool slots_is_mapped_write(const struct slot *slot);
-/* Sets slot.write from the whole message of the slot's WRITE, and saves that if it is the write-back of a mapping.
- * `saved_state` is the state in that case. */
-void slots_record_write(struct journal *journal, uint32_t number, const struct fuse_in_header *message,
-                        enum slot_write_state saved_state);
+/* Sets write_state from the whole message of the slot's WRITE, and saves that if it is the write-back of a mapping. */
+void slots_record_write(struct journal *journal, uint32_t number, const struct fuse_in_header *message);
 
-/* Visits the inode of each write-back whose slot a keeper of 0.4.0 or earlier has freed, and discards its message. That
- * keeper may have failed the write. */
+/* Visits the inode of each write-back that a keeper of 0.4.0 or earlier has failed, and discards its message. */
 void slots_take_dropped_writes(struct journal *journal, void (*visit)(void *user, uint64_t ino), void *user);
 
 /* Maps the slots that another process has used. */
@@ -67,7 +59,7 @@ void slots_recover(struct journal *journal, struct kernel_conn *conn, bool is_fa
 /* Returns whether failing such a request could leave a lock or a handle behind. */
 bool slots_must_run(uint32_t opcode);
 /* Fails the requests for which a thread of a dead daemon may be waiting, and returns their number. Locks, FLUSH and
- * RELEASE stay. The write-back of a mapping fails, but keeps its slot. Call slots_recover first. */
+ * RELEASE stay. A failed write-back leaves a slot without its data. Call slots_recover first. */
 unsigned slots_fail_blocking(struct journal *journal, struct kernel_conn *conn);
 /* Fails a request that cannot wait for a daemon, unless it is a RELEASE or slots_complete_unlocks handles it. */
 void slots_abort(struct journal *journal, struct kernel_conn *conn, uint32_t number, int error);

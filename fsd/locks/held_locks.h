@@ -16,10 +16,10 @@ struct held_locks {
     struct locker locker;
     struct locks lost; /* stored as shared locks, because locks lost at different times may overlap */
     struct locker lost_locker;
-    struct hash_set *lost_page_ids;  /* the files in `lost` for which a write-back has failed */
-    const struct dentries *dentries; /* borrowed; provides paths for log messages */
-    struct journal *journal;         /* borrowed; may be NULL */
-    bool is_incomplete;              /* a grant could not be recorded */
+    struct hash_set *stale_mapping_ids; /* the files in `lost` for which a write-back has failed */
+    const struct dentries *dentries;    /* borrowed; provides paths for log messages */
+    struct journal *journal;            /* borrowed; may be NULL */
+    bool is_incomplete;                 /* a grant could not be recorded */
 };
 
 void held_locks_init(struct held_locks *held, const struct dentries *dentries);
@@ -32,13 +32,15 @@ void held_locks_record(struct held_locks *held, const struct kv_request *request
 void held_locks_record_conversion(struct held_locks *held, const struct kv_request *lock);
 /* Marks all locks on the file as lost, and logs them. */
 void held_locks_record_loss(struct held_locks *held, uint64_t id);
-/* Call this when the write-back of a mapping fails with the errno. Marks all locks on the file as lost, and returns
+/* Call this when a failed write-back makes a mapping stale (fence.h). Marks all locks on the file as lost, and returns
  * whether there were any. The store keeps them, because their holders may be in the middle of changing other files. */
-bool held_locks_record_lost_page(struct held_locks *held, uint64_t id, int error);
-/* Returns whether a write-back has failed, and a lost lock on the file has yet to be unlocked. */
-bool held_locks_has_lost_page(const struct held_locks *held, uint64_t id);
+bool held_locks_record_failed_write_back(struct held_locks *held, uint64_t id, int error);
+/* Returns true from such a failure until the last lost lock on the file is unlocked. */
+bool held_locks_has_stale_mapping(const struct held_locks *held, uint64_t id);
 /* Returns whether the owner has lost a lock on the file. */
 bool held_locks_has_lost(struct held_locks *held, uint64_t id, uint64_t owner);
+/* Like held_locks_has_lost, but returns false if the store may still have the lock. */
+bool held_locks_is_revoked(struct held_locks *held, uint64_t id, uint64_t owner);
 /* Returns whether the owner may hold a lock in the range of `unlock`, or has lost one there. */
 bool held_locks_needs_unlock(struct held_locks *held, const struct kv_request *unlock);
 /* Returns whether `lock` conflicts with a recorded lock of another owner. */

@@ -14,6 +14,69 @@
 
 enum { MARK_RETRY_MS = 1000, MARK_WARNING_MS = 60000 };
 
+/* --- what the mount's locks cover --- */
+
+struct lock_search {
+    uint64_t start, end, file_bytes;
+    bool has_record_lock, has_partial_page, has_exclusive_cover;
+};
+
+static bool note_lock(void *user, uint64_t id, const struct lock_spec *lock, bool waits)
+{
+    struct lock_search *search = user;
+    uint64_t page_bytes = (uint64_t)getpagesize();
+    (void)id;
+    (void)waits;
+    bool covers_end = (lock->last + 1) % page_bytes == 0 || lock->last + 1 >= search->file_bytes;
+    search->has_record_lock |= lock->kind != LOCK_FLOCK;
+    search->has_partial_page |= lock->start % page_bytes || !covers_end;
+    search->has_exclusive_cover |= !lock->shared && lock->start <= search->start && lock->last >= search->end - 1;
+    return !search->has_partial_page || search->start < search->end;
+}
+
+/* With an empty range, the search stops at the first lock on part of a page. */
+static struct lock_search search_locks(struct fs *fs, const struct locks *locks, uint64_t id, uint64_t start,
+                                       uint64_t end)
+{
+    struct lock_search search = {start, end, .file_bytes = MAX(attr_barrier_state(fs->barrier, id)->bytes, end)};
+    locks_each(locks, id, note_lock, &search);
+    return search;
+}
+
+static bool has_partial_page(struct fs *fs, const struct locks *locks, uint64_t id, uint64_t write_end)
+{
+    return search_locks(fs, locks, id, write_end, write_end).has_partial_page;
+}
+
+enum mapped_exclusion mapped_files_find_exclusion(struct fs *fs, uint64_t id, uint64_t start, uint64_t end)
+{
+    if (!fs->lock_release)
+        return MAPPED_EXCLUDES_NO_HOST;
+    struct lock_search search = search_locks(fs, &fs->lock_release->held.locks, id, start, end);
+    if (search.has_exclusive_cover)
+        return MAPPED_EXCLUDES_HOSTS;
+    return search.has_record_lock ? MAPPED_EXCLUDES_IF_MARKED : MAPPED_EXCLUDES_NO_HOST;
+}
+
+/* --- failed write-backs --- */
+
+int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t write_end, int error)
+{
+    struct lock_release *release = fs->lock_release;
+    struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
+    if (!release || !inode || fs->conn->state != KERNEL_CONN_READY)
+        return error;
+    struct held_locks *held = &release->held;
+    bool is_stale = held_locks_has_stale_mapping(held, id);
+    if (!is_stale || !inode->write_back_error)
+        inode->write_back_error = error;
+    bool must_fence = has_partial_page(fs, &held->locks, id, write_end) ||
+                      (!is_stale && has_partial_page(fs, &held->lost, id, write_end));
+    if (must_fence && held_locks_record_failed_write_back(held, id, error))
+        release->mount.on_loss(release->mount.user, id);
+    return inode->write_back_error;
+}
+
 /* --- marking --- */
 
 static void retry_mark_later(struct fs *fs, uint64_t id, const char *reason)
@@ -42,31 +105,13 @@ static const struct kv_request *finish_mark(struct fs_call *call, const struct k
     return NULL;
 }
 
-struct lock_search {
-    uint64_t page_bytes, file_bytes;
-    bool has_partial_page;
-};
-
-static bool find_partial_page(void *user, uint64_t id, const struct lock_spec *lock, bool waits)
-{
-    struct lock_search *search = user;
-    (void)id;
-    (void)waits;
-    bool covers_end = (lock->last + 1) % search->page_bytes == 0 || lock->last + 1 >= search->file_bytes;
-    search->has_partial_page = lock->start % search->page_bytes || !covers_end;
-    return !search->has_partial_page;
-}
-
 /* The mark is sent before the page, and so before the unlock or downgrade that has caused the write-back. */
 void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
 {
     struct open_inode *inode = fs->lock_release ? open_files_find_inode(&fs->open_files, id) : NULL;
     if (!inode || clock_now_ms() < inode->next_mark_ms)
         return;
-    struct lock_search search = {.page_bytes = (uint64_t)getpagesize(),
-                                 .file_bytes = MAX(attr_barrier_state(fs->barrier, id)->bytes, write_end)};
-    locks_each(&fs->lock_release->held.locks, id, find_partial_page, &search);
-    if (!search.has_partial_page)
+    if (!has_partial_page(fs, &fs->lock_release->held.locks, id, write_end))
         return;
     const struct kv_request mark = {
         .op = KV_OP_SETXATTR, .inode = kv_ref_id(id), .name = bytes_of(XATTR_MAPPED), .value = bytes_of("1")};

@@ -8,6 +8,15 @@
 /* Call this before the write-back of a mapped page is sent. Marks the file if a program has locked part of a page. */
 void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end);
 
+/* Call this when such a write-back fails. Fences the file's locks if a program has locked part of a page (fence.h).
+ * Returns the error to report, which is that of the first failure while the fence lasts. */
+int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t write_end, int error);
+
+enum mapped_exclusion { MAPPED_EXCLUDES_NO_HOST, MAPPED_EXCLUDES_IF_MARKED, MAPPED_EXCLUDES_HOSTS };
+
+/* Returns whether the mount's locks keep other hosts from a range of the file. */
+enum mapped_exclusion mapped_files_find_exclusion(struct fs *fs, uint64_t id, uint64_t start, uint64_t end);
+
 /* Call this with each reply to a lock request. Returns true if call->second has been changed and must be sent again.
  * Otherwise *error is the request's result. */
 bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error);

@@ -7,7 +7,6 @@
 #include "fsd/ops/mapped_files.h"
 #include "fsd/ops/paged_write.h"
 #include "fsd/request/call.h"
-#include "fsd/request/fence.h"
 #include "fsd/state/control_inodes.h"
 #include "fsd/writeback/writeback.h"
 #include "kvcore/base/error.h"
@@ -55,10 +54,11 @@ static const struct kv_request *finish_paged_write(struct fs_call *call, const s
 /* The write-back of a mapping neither holds the inode's lock nor changes the kernel's size. */
 static const struct kv_request *finish_mapped_write(struct fs_call *call, const struct kv_reply *reply)
 {
+    struct kv_reply result = *reply;
     if (reply->error)
-        fence_on_lost_page(call->fs, call->id, fs_errno(call, reply->error));
+        result.error = mapped_files_on_failed_write(call->fs, call->id, call->offset + call->size, reply->error);
     fs_record_write(call, reply, 0);
-    return reply_to_write(call, reply);
+    return reply_to_write(call, &result);
 }
 
 static const struct kv_request *finish_notified_write(struct fs_call *call, const struct kv_reply *reply)
@@ -277,7 +277,7 @@ static void write_mapped(struct kernel_request *req, uint64_t ino, struct bytes 
     struct buf copy = {0};
     int rc = pending_writes_apply(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, &data, &copy);
     if (rc < 0) {
-        fence_on_lost_page(fs_of(req), id_of_ino(ino), -rc);
+        (void)mapped_files_on_failed_write(fs_of(req), id_of_ino(ino), (uint64_t)offset + data.len, rc);
         kernel_reply_error(req, -rc);
     } else {
         write_data(req, ino, data.data, data.len, offset, file);

@@ -182,7 +182,7 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
 }
 
 /* The unlock takes effect, but its caller must learn that the next holder will not see its changes (fence.h). */
-static const struct kv_request *finish_unlock_of_lost_page(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_unlock_of_stale_mapping(struct fs_call *call, const struct kv_reply *reply)
 {
     return finish_unlock(call, reply->error == -ETIMEDOUT ? reply : &(struct kv_reply){.error = -EIO});
 }
@@ -204,7 +204,9 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
     struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
     (void)reply;
-    call->finish = held_locks_has_lost_page(&release->held, call->id) ? finish_unlock_of_lost_page : finish_unlock;
+    bool is_stale = held_locks_has_stale_mapping(&release->held, call->id) &&
+                    held_locks_has_lost(&release->held, call->id, request->owner);
+    call->finish = is_stale ? finish_unlock_of_stale_mapping : finish_unlock;
     lock_release_record_unlock(release, request);
     return request;
 }

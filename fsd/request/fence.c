@@ -55,7 +55,8 @@ static bool is_fenced(const struct fs_call *call, const struct kv_request *reque
 {
     struct held_locks *held = &call->fs->lock_release->held;
     if (request->op == KV_OP_LOCK)
-        return held_locks_has_lost(held, id, request->owner) || held_locks_has_lost_page(held, id);
+        return held_locks_has_lost(held, id, request->owner) ||
+               (request->options & KV_OPT_OFFSET && held_locks_has_stale_mapping(held, id));
     return has_caller_lost(call, id, call->req->fh) ||
            (request->op == KV_OP_COPY && has_caller_lost(call, request->inode.id, call->req->source_fh));
 }
@@ -116,15 +117,6 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
     }
     lock_check_count_rejection(&call->fs->lock_release->check, fence->id, &fence->rejections);
     return &fence->request;
-}
-
-void fence_on_lost_page(struct fs *fs, uint64_t id, int error)
-{
-    struct lock_release *release = fs->lock_release;
-    if (!release || fs->conn->state != KERNEL_CONN_READY)
-        return;
-    if (held_locks_record_lost_page(&release->held, id, error))
-        release->mount.on_loss(release->mount.user, id);
 }
 
 bool fence_forbids_caching(const struct fs *fs, uint64_t id)

@@ -11,9 +11,9 @@
  * it, the requests of that process through other handles are fenced too. Requests without a handle, which are a
  * truncation by path and the write-back of a mapping, fail for all processes.
  *
- * Lost pages: the kernel discards a page whose write-back has failed, and the holder of a lock does not see that error.
- * So the mount's locks on the file count as lost too. Until all of them are unlocked, those unlocks report EIO, and no
- * process on this mount gets a new lock: it would join the holders, and take the old page for their latest state.
+ * Stale mappings: the kernel discards a page whose write-back has failed. If programs use the file as shared memory
+ * (mapped_files.h), they would take the old page for their latest state. So the mount's locks on that file count as
+ * lost. Until all of them are unlocked, those unlocks report EIO, and no process on this mount gets a new record lock.
  *
  * Cached reads: the kernel is not allowed to cache the attributes of a file with a lost lock. It then sends a getattr
  * before each read(2), even if it has the pages, and that getattr fails.
@@ -36,9 +36,6 @@ void fence_call_close(struct fence_call *fence);
 const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, uint64_t *options);
 /* Call this for each reply. Returns the request to send again, or NULL if the reply is final. */
 const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply *reply);
-
-/* Call this before the write-back of a mapping fails with the errno. */
-void fence_on_lost_page(struct fs *fs, uint64_t id, int error);
 
 /* Returns whether the kernel must fetch the file's attributes at each use. */
 bool fence_forbids_caching(const struct fs *fs, uint64_t id);

@@ -4,16 +4,13 @@
  * the page, and the unlock that has caused the write-back would succeed. So the journal saves the whole message
  * (slots.h), and the successor runs it again.
  *
- * The store may have applied the first attempt, and another host may have overwritten it since. A repeat must not undo
- * that write, so it needs one of these reasons:
+ * The store may have applied the first attempt, and a repeat must not undo a later write of another host. So the write
+ * is repeated only if the store is embedded, or the mount's locks still exclude other hosts from its range. Either an
+ * exclusive lock covers that range, or the mount has a record lock on a marked file (mapped_files.h). Only the store
+ * knows whether the mark has arrived, so the successor queries it. The store rejects the repeat if the locks are lost.
  *
- *   no daemon has sent the write              this is the first attempt
- *   the store is embedded                     it has acknowledged no later write
- *   the mount's locks exclude other hosts     the store rejects the repeat if they are lost (fence.h)
- *   the file still has its earlier version    the first attempt has not arrived, and `hello` has ended its connection
- *
- * Otherwise the write fails. The mount logs the file and fences its locks, and the kernel reports the error at the next
- * msync(2), fsync(2) or close(2).
+ * Otherwise the write fails. The mount logs the file, and the kernel reports the error at the next msync(2), fsync(2)
+ * or close(2). A write that the keeper has failed is never repeated.
  *
  * Rejected: resending the request with its message id, for the store's reply cache. The successor's client would have
  * to inherit its reply slots and the route of each request.
@@ -25,8 +22,7 @@
 
 struct fs;
 
-/* Call this before a request runs. Records a write-back as sent. Returns true if its repeat needs a check, after which
- * it runs or fails. */
+/* Call this before a request runs. Returns true if it is a repeated write-back that fails, or runs after a check. */
 bool mapped_repeat_defer(struct kernel_request *req, const struct fuse_in_header *message);
 
 /* Call this first in a takeover. Reports the write-backs that a keeper of an earlier release may have failed. */

@@ -461,7 +461,7 @@ bool writeback_delay_unlock(void *user, const struct kv_request *unlock)
 {
     struct fs *fs = user;
     const uint64_t ids[WAITER_IDS] = {unlock->inode.id};
-    if (!fs->writeback || held_locks_has_lost(&fs->lock_release->held, ids[0], unlock->owner) ||
+    if (!fs->writeback || held_locks_is_revoked(&fs->lock_release->held, ids[0], unlock->owner) ||
         !flush(fs->writeback, ids, FLUSH_MOUNT))
         return false;
     if (!add_waiter(fs->writeback, ids, FLUSH_MOUNT, unlock))

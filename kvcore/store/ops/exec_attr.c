@@ -7,6 +7,7 @@
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
+#include "kvcore/store/session/exec_lock.h"
 #include "kvcore/tree/dir_policy.h"
 
 #include <stdio.h>
@@ -115,6 +116,10 @@ static int set_flags(struct exec *exec, struct inode *inode, const char *name, s
 /* A full store accepts the mark too, because it still accepts the writes that the mark protects. */
 static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
 {
+    if (bytes_equal(value, bytes_of("stale"))) {
+        store_fail_shared_turn_waits(exec->store, exec->session, inode->id);
+        return 0;
+    }
     if (!S_ISREG(inode->mode) || !bytes_equal(value, bytes_of("1")))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_MAPPED " takes 1, on a regular file");
     if (exec->store->locks.is_mapped(&exec->store->locks, inode->id))

@@ -298,7 +298,7 @@ static bool may_wait_for(const struct lock_request *request, const struct sessio
     return locks_turn_holder(&request->store->locks, request->id) == &session->locker;
 }
 
-void store_fail_shared_turn_waits(struct store *store, const struct session *lost)
+void store_fail_shared_turn_waits(struct store *store, const struct session *lost, uint64_t id)
 {
     struct session *session;
     struct deferred *deferred;
@@ -307,7 +307,7 @@ void store_fail_shared_turn_waits(struct store *store, const struct session *los
     TAILQ_FOREACH(session, &store->all_sessions, all)
         LIST_FOREACH(deferred, &session->deferred.all, in_session) {
             struct lock_request *request = (struct lock_request *)deferred;
-            if (deferred->kind != &lock_kind || deferred->ready)
+            if (deferred->kind != &lock_kind || deferred->ready || (id && request->id != id))
                 continue;
             if (request->spec.turn != LOCK_TURN_WAIT || !request->spec.shared || !may_wait_for(request, lost))
                 continue;

@@ -159,7 +159,7 @@ def mapped(interrupt, resume):
     os.pwrite(other, NEW, 0)
     shell(resume)
     assert errno_of(mapping.flush) == errno.EIO
-    assert errno_of(lock, "flock", fd, fcntl.LOCK_UN) == errno.EIO
+    lock("flock", fd, fcntl.LOCK_UN)
     mapping.close()
     errno_of(os.fsync, fd)
     assert os.pread(other, 99, 0) == NEW

@@ -182,50 +182,6 @@ check_open_files() {
     is onetwothree kv get log
 }
 
-has_received_write() { grep -q '^calls.write: [1-9]' "$M/.kvfs/stats"; }
-
-# crash_during_write_back CALL [ARGUMENT...]: the daemon crashes after a program's unlock or msync has begun to write a
-# mapped page back. The server is down meanwhile, so that it cannot apply the first attempt.
-crash_during_write_back() {
-    mount_server "${@:2}"
-    kv set file old
-    start_job timeout 60 /usr/bin/python3 -c '
-import fcntl, mmap, os, sys, time
-path, signals, call = sys.argv[1:]
-file = os.open(path, os.O_RDWR)
-if call == "unlock":
-    fcntl.flock(file, fcntl.LOCK_EX)
-page = mmap.mmap(file, 0)
-page[:] = b"new"
-os.mkdir(f"{signals}/modified")
-while not os.path.exists(f"{signals}/down"):
-    time.sleep(0.01)
-fcntl.flock(file, fcntl.LOCK_UN) if call == "unlock" else page.flush()
-' "$M/file" "$T" "$1"
-    wait_until test -e "$T/modified"
-    kill_server
-    touch "$T/down"
-    wait_until has_received_write
-    kill_daemon "$M"
-    start_server --lease 60s --cache-lease 60s --dir "$T/data"
-    wait "${JOBS[0]}"
-    is new kv get file
-}
-
-@test "an unlock writes a mapped page back although the daemon crashes" {
-    crash_during_write_back unlock
-}
-
-@test "msync writes an unlocked page back although the daemon crashes" {
-    is_long
-    crash_during_write_back msync
-}
-
-@test "a mapped page survives although the keeper fails its write to free the HTTP port" {
-    is_long
-    crash_during_write_back unlock -o http=127.0.0.1:0
-}
-
 @test "a file that loses buffered writes in a crash is logged, and cannot replace another" {
     is_long
     mount_server -o writeback

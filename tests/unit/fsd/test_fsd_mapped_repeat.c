@@ -1,25 +1,43 @@
-/* Tests that the write-back of a mapping survives a crash, or fences the file's locks. */
+/* Tests when the write-back of a mapping is repeated after a crash, and when its failure fences the file's locks. */
 #include "fsd/restart/recorder.h"
 #include "tests/support/takeover_fixture.h"
 
 #include <sys/resource.h>
 
-enum { VERSION = 7, OFFSET = 8192, DATA_BYTES = 1000 /* more than a slot holds */ };
+enum { OFFSET = 1 << 16, DATA_BYTES = 1000 /* more than a slot holds */ };
 
 static int steps_left;
+static int repeats; /* the writes that the store has received since the last restart */
 
-static struct kv_reply attr_at(uint64_t version)
+static void fill_page(char *data)
 {
-    struct kv_reply reply = attr_of(ID, S_IFREG | 0644);
-    reply.attr.version = version;
-    return reply;
+    for (int i = 0; i < DATA_BYTES; i++)
+        data[i] = (char)(i % 127);
 }
+
+static const struct kv_reply *check_and_submit(struct backend *backend, const struct kv_request *sent,
+                                               struct kv_call *call)
+{
+    char data[DATA_BYTES];
+    fill_page(data);
+    if (sent->op == KV_OP_WRITE) {
+        assert_int_equal(sent->offset, OFFSET);
+        assert_true(bytes_equal(sent->value, bytes_make(data, sizeof data)));
+        assert_true(!backend->shared || sent->options & KV_OPT_LOCKED);
+        repeats++;
+    }
+    return submit(backend, sent, call);
+}
+
+/* The mock store can defer only one reply, so the mount must not send the mark. */
+static void skip_mark(void) { open_files_find_inode(&fs.open_files, ID)->next_mark_ms = INT64_MAX; }
 
 static void open_file(void)
 {
-    store.replies[store.count] = attr_at(VERSION);
+    store.replies[store.count] = attr_of(ID, S_IFREG | 0644);
     request(FUSE_LOOKUP, ROOT_ID, "f", 2);
     request(FUSE_OPEN, ID, &(struct fuse_open_in){.flags = O_RDWR}, sizeof(struct fuse_open_in));
+    skip_mark();
 }
 
 static int set_lock(uint64_t owner, uint32_t type, uint64_t end)
@@ -44,46 +62,57 @@ static void open_and_lock(uint32_t type, uint64_t end)
 
 static void start_write(uint32_t flags)
 {
-    const struct {
+    struct {
         struct fuse_write_in in;
         char data[DATA_BYTES];
-    } body = {{.fh = 1, .offset = OFFSET, .size = DATA_BYTES, .write_flags = flags}, "new"};
+    } body = {.in = {.fh = 1, .offset = OFFSET, .size = DATA_BYTES, .write_flags = flags}};
+    fill_page(body.data);
     store.defer_replies = true;
     request(FUSE_WRITE, ID, &body, sizeof body);
 }
 
 static struct slot *first_slot(void) { return slots_next(&journal, &(uint32_t){0}); }
 
-/* The store reports `version` to the successor. */
-static void resume(uint64_t version)
+static void start_successor(void)
 {
-    store.defer_replies = false;
+    static const struct backend_ops ops = {.submit = check_and_submit, .cancel = cancel, .connected = connected};
     assert_int_equal(restore(false), 0);
-    store.replies[0] = attr_at(version);
+    store.backend.ops = &ops;
+    repeats = 0;
+    skip_mark();
+}
+
+/* The store reports that the file is marked. */
+static void resume(void)
+{
+    start_successor();
     takeover_resume(&fs);
     assert_int_equal(kernel.pending, 0);
     assert_null(first_slot());
 }
 
-static void restart(uint64_t version)
+static void restart(void)
 {
     crash();
-    resume(version);
+    resume();
 }
 
-static void check_repeated(size_t index)
+static void check_repeated(void)
 {
-    assert_int_equal(store.count, index + 1);
-    assert_int_equal(store.requests[index].op, KV_OP_WRITE);
-    assert_int_equal(store.requests[index].offset, OFFSET);
-    assert_int_equal(store.requests[index].value.len, DATA_BYTES);
+    assert_int_equal(kernel.error, 0);
+    assert_int_equal(repeats, 1);
     assert_true(lseek(journal.fd, COPY_BYTES, SEEK_DATA) < 0); /* the data is freed */
+}
+
+static void check_failed(void)
+{
+    assert_int_equal(kernel.error, EIO);
+    assert_int_equal(repeats, 0);
 }
 
 static void check_fenced(void)
 {
-    assert_int_equal(kernel.error, EIO);
-    assert_int_equal(store.count, 0);
+    check_failed();
     assert_true(held_locks_has_lost(&release.held, ID, OWNER));
 }
 
@@ -104,10 +133,8 @@ static void locked_page_is_repeated_after_a_crash_at_any_step(void **state)
         journal.on_step = NULL;
         if (steps_left > 0)
             crash();
-        resume(VERSION + 1);
-        assert_int_equal(kernel.error, 0);
-        check_repeated(0);
-        assert_true(store.requests[0].options & KV_OPT_LOCKED);
+        resume();
+        check_repeated();
         if (steps_left > 0)
             return;
         assert_int_equal(stop_daemon(state), 0);
@@ -121,34 +148,45 @@ static void page_survives_a_crash_during_its_repeat(void **state)
     open_and_lock(F_RDLCK, 0);
     start_write(FUSE_WRITE_CACHE);
     crash();
-    assert_int_equal(restore(true), 0);
+    start_successor();
     store.defer_replies = true;
     assert_int_equal(takeover_resume(&fs), 0);
-    restart(VERSION + 1);
-    assert_int_equal(kernel.error, 0);
-    check_repeated(0);
+    deliver(&(struct kv_reply){0}); /* the file is marked */
+    assert_int_equal(repeats, 1);
+    restart();
+    check_repeated();
 }
 
-static void unlocked_page_is_repeated_if_the_file_is_unchanged(void **state)
+static void unlocked_page_is_repeated_only_in_an_embedded_store(void **state)
 {
     (void)state;
     open_file();
     start_write(FUSE_WRITE_CACHE);
-    restart(VERSION);
-    assert_int_equal(kernel.error, 0);
-    check_repeated(1);
+    restart();
+    check_failed();
+    store.backend.ops = &mock_store_ops;
+    start_write(FUSE_WRITE_CACHE);
+    crash();
+    start_successor();
+    store.backend.shared = false;
+    takeover_resume(&fs);
+    check_repeated();
 }
 
-static void page_does_not_overwrite_a_host_that_shares_the_lock(void **state)
+static void lock_beside_the_page_needs_the_mark(void **state)
 {
-    (void)state;
-    open_and_lock(F_RDLCK, INT64_MAX);
-    start_write(FUSE_WRITE_CACHE);
-    restart(VERSION + 2);
-    assert_int_equal(kernel.error, EIO);
-    assert_int_equal(store.count, 1);
-    assert_int_equal(store.requests[0].op, KV_OP_STAT);
-    assert_true(held_locks_has_lost(&release.held, ID, OWNER));
+    const uint64_t ends[] = {0, OFFSET - 1, OFFSET + DATA_BYTES - 2};
+    for (size_t i = 0; i < sizeof ends / sizeof *ends; i++) {
+        open_and_lock(F_WRLCK, ends[i]);
+        start_write(FUSE_WRITE_CACHE);
+        crash();
+        start_successor();
+        store.replies[0].error = -ENODATA;
+        takeover_resume(&fs);
+        check_failed();
+        assert_int_equal(stop_daemon(state), 0);
+        begin_mount(state);
+    }
 }
 
 static void write_call_is_not_repeated_and_keeps_the_locks(void **state)
@@ -156,13 +194,13 @@ static void write_call_is_not_repeated_and_keeps_the_locks(void **state)
     (void)state;
     open_and_lock(F_WRLCK, 0);
     start_write(0);
-    restart(VERSION);
+    restart();
     assert_int_equal(kernel.error, EIO);
     assert_int_equal(store.count, 0);
     assert_false(held_locks_has_lost(&release.held, ID, OWNER));
 }
 
-static void page_that_the_keeper_has_failed_is_repeated(void **state)
+static void page_that_the_keeper_has_failed_fences_the_locks(void **state)
 {
     (void)state;
     open_and_lock(F_WRLCK, 0);
@@ -170,8 +208,8 @@ static void page_that_the_keeper_has_failed_is_repeated(void **state)
     assert_int_equal(slots_fail_blocking(&journal, &conn), 1);
     assert_int_equal(slots_fail_blocking(&journal, &conn), 0);
     kernel.completed = unique;
-    restart(VERSION);
-    check_repeated(0);
+    restart();
+    check_fenced();
 }
 
 static void page_that_an_earlier_keeper_has_accepted_is_repeated(void **state)
@@ -179,10 +217,10 @@ static void page_that_an_earlier_keeper_has_accepted_is_repeated(void **state)
     (void)state;
     open_and_lock(F_WRLCK, 0);
     start_write(FUSE_WRITE_CACHE);
-    first_slot()->write.state = SLOT_WRITE_UNKNOWN;
+    first_slot()->write_state = SLOT_WRITE_UNKNOWN;
     journal_discard_message(&journal, 1);
-    restart(VERSION);
-    check_repeated(0);
+    restart();
+    check_repeated();
 }
 
 static void page_that_an_earlier_release_has_dropped_fences_the_locks(void **state)
@@ -190,10 +228,10 @@ static void page_that_an_earlier_release_has_dropped_fences_the_locks(void **sta
     (void)state;
     open_and_lock(F_WRLCK, 0);
     start_write(FUSE_WRITE_CACHE);
-    first_slot()->write.state = SLOT_WRITE_UNKNOWN;
+    first_slot()->write_state = SLOT_WRITE_UNKNOWN;
     request(FUSE_FORGET, ROOT_ID, &(struct fuse_forget_in){0}, sizeof(struct fuse_forget_in));
     kernel.pending = first_slot()->message.unique;
-    restart(VERSION);
+    restart();
     check_fenced();
 }
 
@@ -205,37 +243,130 @@ static void page_that_an_earlier_keeper_has_failed_fences_the_locks(void **state
     kernel_conn_reject(&conn, unique, EIO);
     kernel.completed = unique;
     first_slot()->is_used = false;
-    restart(VERSION);
+    restart();
     check_fenced();
     assert_true(lseek(journal.fd, COPY_BYTES, SEEK_DATA) < 0);
 }
 
-static void page_that_the_journal_cannot_save_fences_the_locks(void **state)
+/* Acts as a keeper of 0.4.0, which frees the slot of a finished request and ignores its saved message. */
+static void crash_after_reply(void *user)
 {
-    struct rlimit limit;
+    struct slot *slot = first_slot();
+    (void)user;
+    if (kernel.pending)
+        return;
+    journal.on_step = NULL;
+    slot->is_used = false;
+    crash();
+    slot->is_used = true;
+}
+
+static void finished_page_keeps_the_locks_under_an_earlier_keeper(void **state)
+{
     (void)state;
     open_and_lock(F_WRLCK, 0);
+    start_write(FUSE_WRITE_CACHE);
+    journal.on_step = crash_after_reply;
+    deliver(&(struct kv_reply){0});
+    resume();
+    assert_false(held_locks_has_lost(&release.held, ID, OWNER));
+}
+
+static void crash_before_reply(void *user)
+{
+    (void)user;
+    journal.on_step = NULL;
+    crash();
+}
+
+static void page_survives_a_crash_just_before_its_reply(void **state)
+{
+    (void)state;
+    open_and_lock(F_WRLCK, 0);
+    start_write(FUSE_WRITE_CACHE);
+    journal.on_step = crash_before_reply;
+    deliver(&(struct kv_reply){0});
+    resume();
+    check_repeated();
+}
+
+static void restart_after_write_with_size_limit(rlim_t bytes)
+{
+    struct rlimit limit;
+    open_and_lock(F_WRLCK, 0);
     assert_int_equal(getrlimit(RLIMIT_FSIZE, &limit), 0);
-    assert_int_equal(setrlimit(RLIMIT_FSIZE, &(struct rlimit){COPY_BYTES, limit.rlim_max}), 0);
+    assert_int_equal(setrlimit(RLIMIT_FSIZE, &(struct rlimit){bytes, limit.rlim_max}), 0);
     start_write(FUSE_WRITE_CACHE);
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &limit), 0);
-    restart(VERSION);
+    restart();
+}
+
+static void page_is_repeated_under_a_file_size_limit(void **state)
+{
+    (void)state;
+    restart_after_write_with_size_limit(10 << 20);
+    check_repeated();
+    assert_null(journal_map_chunk(&journal, 0, 10)); /* it would overlap the saved messages */
+}
+
+static void page_that_the_journal_cannot_save_fences_the_locks(void **state)
+{
+    (void)state;
+    restart_after_write_with_size_limit(COPY_BYTES);
     check_fenced();
+}
+
+static void reject_page(int error)
+{
+    start_write(FUSE_WRITE_CACHE);
+    deliver(&(struct kv_reply){.error = error});
+    store.defer_replies = false;
+}
+
+static void rejected_page_keeps_a_lock_on_the_whole_file(void **state)
+{
+    (void)state;
+    open_and_lock(F_RDLCK, INT64_MAX);
+    reject_page(-EDQUOT);
+    assert_int_equal(kernel.error, EDQUOT);
+    assert_false(held_locks_has_lost(&release.held, ID, OWNER));
+    assert_int_equal(set_lock(OWNER + 1, F_RDLCK, INT64_MAX), 0);
+    assert_int_equal(set_lock(OWNER, F_UNLCK, INT64_MAX), 0);
+}
+
+static void fenced_pages_report_the_first_error(void **state)
+{
+    (void)state;
+    open_and_lock(F_RDLCK, 0);
+    reject_page(-EDQUOT);
+    start_write(FUSE_WRITE_CACHE);
+    assert_int_equal(kernel.pending, 0);
+    assert_int_equal(kernel.error, EDQUOT);
+}
+
+static void close_after_a_rejected_page_waits_for_buffered_writes(void **state)
+{
+    const struct kv_request change = {.op = KV_OP_WRITE, .inode = kv_ref_id(OTHER_ID), .value = bytes_of("new")};
+    const struct kv_request unlock = lock_release_make_posix_unlock(ID, OWNER);
+    (void)state;
+    open_and_lock(F_RDLCK, 0);
+    reject_page(-EDQUOT);
+    assert_true(write_buffer_add(&writeback.buffer, &change, 0, 0));
+    assert_true(writeback_delay_unlock(&fs, &unlock));
 }
 
 static void rejected_page_fails_new_locks_and_its_unlock_across_restarts(void **state)
 {
     (void)state;
     open_and_lock(F_RDLCK, 0);
-    start_write(FUSE_WRITE_CACHE);
-    deliver(&(struct kv_reply){.error = -ENOSPC});
-    restart(VERSION);
+    reject_page(-ENOSPC);
+    restart();
     recorder_compact_step(&fs);
-    restart(VERSION);
+    restart();
     assert_int_equal(set_lock(OWNER + 1, F_RDLCK, 0), EIO);
     assert_int_equal(set_lock(OWNER, F_UNLCK, 0), EIO);
     assert_int_equal(store.requests[store.count - 1].op, KV_OP_UNLOCK);
-    restart(VERSION);
+    restart();
     assert_int_equal(set_lock(OWNER + 1, F_RDLCK, 0), 0);
 }
 
@@ -245,11 +376,11 @@ static void unlock_fails_if_the_lock_has_expired_before_the_repeat(void **state)
     open_and_lock(F_WRLCK, 0);
     start_write(FUSE_WRITE_CACHE);
     crash();
-    assert_int_equal(restore(false), 0);
-    store.replies[0] = store.replies[1] = (struct kv_reply){.error = KV_LOCKLOST};
+    start_successor();
+    store.replies[1] = store.replies[2] = (struct kv_reply){.error = KV_LOCKLOST};
     takeover_resume(&fs);
     assert_int_equal(kernel.error, EIO);
-    restart(VERSION);
+    restart();
     assert_int_equal(set_lock(OWNER, F_UNLCK, 0), EIO);
 }
 
@@ -258,14 +389,20 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(locked_page_is_repeated_after_a_crash_at_any_step),
         TEST(page_survives_a_crash_during_its_repeat),
-        TEST(unlocked_page_is_repeated_if_the_file_is_unchanged),
-        TEST(page_does_not_overwrite_a_host_that_shares_the_lock),
+        TEST(unlocked_page_is_repeated_only_in_an_embedded_store),
+        TEST(lock_beside_the_page_needs_the_mark),
         TEST(write_call_is_not_repeated_and_keeps_the_locks),
-        TEST(page_that_the_keeper_has_failed_is_repeated),
+        TEST(page_that_the_keeper_has_failed_fences_the_locks),
         TEST(page_that_an_earlier_keeper_has_accepted_is_repeated),
         TEST(page_that_an_earlier_release_has_dropped_fences_the_locks),
         TEST(page_that_an_earlier_keeper_has_failed_fences_the_locks),
+        TEST(finished_page_keeps_the_locks_under_an_earlier_keeper),
+        TEST(page_survives_a_crash_just_before_its_reply),
+        TEST(page_is_repeated_under_a_file_size_limit),
         TEST(page_that_the_journal_cannot_save_fences_the_locks),
+        TEST(rejected_page_keeps_a_lock_on_the_whole_file),
+        TEST(fenced_pages_report_the_first_error),
+        TEST(close_after_a_rejected_page_waits_for_buffered_writes),
         TEST(rejected_page_fails_new_locks_and_its_unlock_across_restarts),
         TEST(unlock_fails_if_the_lock_has_expired_before_the_repeat),
     };

@@ -1,0 +1,205 @@
+#!/usr/bin/env bats
+# The write-back of a mapping fails, or is in flight when the daemon crashes.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/mounts
+load ../../lib/restart
+
+setup() {
+    setup_kvfs
+    needs_mount
+    skip_in sidecar "the tests start and replace kvfs themselves"
+    M=$T/mnt JOBS=()
+    mkdir "$M"
+    start_server --lease 60s --dir "$T/data"
+}
+
+teardown() {
+    [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID"
+    touch "$T/go" "$T/end"
+    if [ ${#JOBS[@]} -gt 0 ]; then
+        kill "${JOBS[@]}" 2>/dev/null || true
+        wait "${JOBS[@]}" || true
+    fi
+    teardown_kvfs
+}
+
+start_job() {
+    "$@" 3>&- &
+    JOBS+=($!)
+}
+
+start_kvfs() { TMPDIR=$T "$KV_BIN/kvfs" "$@" 2>>"$T/kvfs.log" </dev/null 3>&- & }
+
+serving_pid() { sed -n 's/^pid: //p' "$M/.kvfs/stats"; }
+
+# start_mount [ARGUMENT...]
+start_mount() {
+    start_kvfs -f "$@" "$KV_STORE" "$M"
+    wait_until grep -qs '^pid:' "$M/.kvfs/stats"
+}
+
+has_received_write() { grep -q '^calls.write: [1-9]' "$M/.kvfs/stats"; }
+
+# start_mapper LOCK CALL: a program takes a lock (file, page, byte or none), and modifies a mapping at offset 65536. Once $T/go
+# exists, it calls unlock or msync, and writes the errno to $T/result. It keeps the file open until $T/end exists.
+start_mapper() {
+    store_page old
+    start_job timeout 60 /usr/bin/python3 -c '
+import fcntl, mmap, os, sys, time
+path, signals, lock, call = sys.argv[1:]
+def wait_for(name):
+    while not os.path.exists(f"{signals}/{name}"):
+        time.sleep(0.01)
+file = os.open(path, os.O_RDWR)
+if lock == "file":
+    fcntl.flock(file, fcntl.LOCK_EX)
+elif lock == "page":
+    fcntl.lockf(file, fcntl.LOCK_EX, 65536)
+elif lock == "byte":
+    fcntl.lockf(file, fcntl.LOCK_SH, 1)
+page = mmap.mmap(file, 0)
+page[65536:] = b"new"
+os.mkdir(f"{signals}/modified")
+wait_for("go")
+result = 0
+try:
+    fcntl.flock(file, fcntl.LOCK_UN) if call == "unlock" else page.flush()
+except OSError as error:
+    result = error.errno
+with open(f"{signals}/result", "w") as out:
+    print(result, file=out)
+wait_for("end")
+' "$M/file" "$T" "$@"
+    wait_until test -e "$T/modified"
+}
+
+store_page() { printf "%65536s%s" "" "$1" | kv set file; }
+page_is() { is "$1" sh -c 'kv get file | tail -c +65537'; }
+
+# check_mapper ERRNO CONTENTS
+check_mapper() {
+    wait_until test -s "$T/result"
+    is "$1" cat "$T/result"
+    page_is "$2"
+}
+
+# The server is down during the crash, so that it cannot apply the first attempt.
+crash_during_write_back() {
+    kill_server
+    touch "$T/go"
+    wait_until has_received_write
+    kill_daemon "$M"
+    start_server --lease 60s --dir "$T/data"
+}
+
+@test "an unlock writes a mapped page back although the daemon crashes" {
+    start_mount
+    start_mapper file unlock
+    crash_during_write_back
+    check_mapper 0 new
+}
+
+@test "msync of an unlocked page fails if the daemon crashes" {
+    is_long
+    start_mount
+    start_mapper none msync
+    crash_during_write_back
+    check_mapper 5 old
+}
+
+# Another client writes after the store has applied the first attempt, whose reply the stopped daemon never reads.
+@test "a repeated write-back does not undo another client's write beside the lock" {
+    is_long
+    local daemon
+    start_mount
+    start_mapper page msync
+    daemon=$(serving_pid)
+    kill -STOP "$SERVER_PID"
+    touch "$T/go"
+    wait_until has_received_write
+    kill -STOP "$daemon"
+    kill -CONT "$SERVER_PID"
+    wait_until page_is new
+    store_page two
+    kill -KILL "$daemon"
+    check_mapper 5 two
+}
+
+start_outside_daemon() { start_mount -o "keeper=$T/k.sock,soft,timeo=1"; }
+
+# The keeper fails the write-back, because there is no daemon.
+fail_write_back() {
+    kill -KILL "$(serving_pid)"
+    touch "$T/go"
+    wait_until test -s "$T/result"
+    [ "$(cat "$T/result")" != 0 ]
+}
+
+@test "a write-back that the keeper has failed does not take effect later" {
+    is_long
+    start_kvfs --keeper "$T/k.sock"
+    start_outside_daemon
+    start_mapper none msync
+    fail_write_back
+    store_page two
+    start_outside_daemon
+    sync "$M/file" || true # reports the failure once more
+    page_is two
+}
+
+has_waiting_lock() { kv locks | grep -q waits; }
+
+@test "a host that waits for shared memory gets ENOLCK after a failed write-back" {
+    is_long
+    mkdir "$T/other"
+    M=$T/other start_mount
+    start_kvfs --keeper "$T/k.sock"
+    start_outside_daemon
+    start_mapper byte msync
+    start_job timeout 60 /usr/bin/python3 -c '
+import errno, fcntl, os, sys
+os.setxattr(sys.argv[1], "user.kv.mapped", b"1")
+try:
+    fcntl.lockf(os.open(sys.argv[1], os.O_RDWR), fcntl.LOCK_SH, 1)
+except OSError as error:
+    sys.exit(error.errno != errno.ENOLCK)
+sys.exit("the lock was granted")
+' "$T/other/file"
+    wait_until has_waiting_lock
+    fail_write_back
+    start_outside_daemon
+    touch "$T/end"
+    wait "${JOBS[1]}"
+}
+
+@test "a write-back beyond a limit reports EDQUOT, and keeps a reader's lock" {
+    is_long
+    start_mount
+    mkdir "$M/small"
+    kv policy --limit 1m small
+    timeout 60 /usr/bin/python3 -c '
+import errno, fcntl, mmap, os, sys
+def check_rejected(file):
+    os.ftruncate(file, 4 << 20)
+    with mmap.mmap(file, 0) as pages:
+        pages[:] = b"x" * len(pages)
+        try:
+            pages.flush()
+        except OSError as error:
+            assert error.errno == errno.EDQUOT, error
+        else:
+            sys.exit("msync has succeeded")
+path = sys.argv[1]
+writer, reader = os.open(path, os.O_RDWR | os.O_CREAT), os.open(path, os.O_RDONLY)
+fcntl.flock(reader, fcntl.LOCK_SH)
+check_rejected(writer)
+os.pread(reader, 1, 0)
+fcntl.flock(os.open(path, os.O_RDONLY), fcntl.LOCK_SH)
+os.truncate(path, 0)
+fcntl.flock(reader, fcntl.LOCK_UN)
+fcntl.lockf(writer, fcntl.LOCK_SH, 1)
+check_rejected(writer)
+' "$M/small/file"
+}
