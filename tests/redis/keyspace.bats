@@ -185,6 +185,16 @@ sweep() {
     prints '1 0 OK v' replies dbsize 'exists rm' 'set rm v' 'get rm'
 }
 
+@test "a directory stays if a mount leaves only its own value in it" {
+    start
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    prints 'OK OK' replies 'set q v' 'set q/1 v'
+    rm "$T/mnt/q/1"
+    sweep
+    is @value ls "$T/mnt/q"
+    is v rcli get q
+}
+
 @test "a directory stays while a mount names it in the option notify" {
     is_long
     start --listen 127.0.0.1:0

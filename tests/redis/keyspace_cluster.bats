@@ -77,6 +77,18 @@ is_gone() { exits 1 ENOENT kv stat "$1"; }
     kv stat "$inbox"
 }
 
+@test "a rename to another shard that fails leaves its directory transient" {
+    is_long
+    start_cluster 2
+    local inbox archive
+    inbox=$(key_of 1) archive=$(key_of 2)
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    mkdir -p "$T/mnt/$archive/d/full"
+    prints OK at n1a -c set "$inbox/d/k" v
+    exits 1 'not empty' mv -T "$T/mnt/$inbox/d" "$T/mnt/$archive/d"
+    is 1 getfattr --absolute-names --only-values -n user.kv.transient "$T/mnt/$inbox"
+}
+
 @test "each shard keeps the directories that the option notify names" {
     is_long
     start_cluster 2

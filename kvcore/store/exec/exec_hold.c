@@ -28,6 +28,7 @@
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
+#include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/state/effective_perm.h"
 #include "kvcore/tree/dir_policy.h"
 
@@ -296,9 +297,10 @@ void exec_query_cached_holds(struct exec *exec, const struct resumable_session *
 static void clear_flags_if_empty(struct exec *exec, uint64_t dir_id)
 {
     struct inode *dir = tree_find(exec->tree, dir_id);
-    unsigned flags = DIR_INCOMPLETE | (exec->request->options & KV_OPT_HOLD ? DIR_TRANSIENT : 0);
     if (dir && !dir_count(inode_dir(dir)))
-        (void)exec_remove_dir_flags(exec, dir, flags);
+        (void)exec_remove_dir_flags(exec, dir, DIR_INCOMPLETE);
+    if (exec->request->options & KV_OPT_HOLD)
+        transient_dirs_keep_if_emptied(exec, dir_id);
 }
 
 int exec_remove(struct exec *exec, struct effect *effect)

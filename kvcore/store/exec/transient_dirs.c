@@ -53,6 +53,14 @@ void transient_dirs_prune(struct exec *exec, struct inode *dir)
         remove_chain(exec, dir, CHAIN_MAX);
 }
 
+void transient_dirs_keep_if_emptied(struct exec *exec, uint64_t dir_id)
+{
+    struct inode *dir = tree_find(exec->tree, dir_id);
+    size_t count = dir ? dir_count(inode_dir(dir)) : SIZE_MAX;
+    if (count == 0 || (count == 1 && tree_lookup(dir, bytes_of(RESP_VALUE_NAME))))
+        (void)exec_make_permanent(exec, dir);
+}
+
 /* Returns whether a user has a permission below the path, but could not turn a file there into a directory again. */
 static bool is_needed_by_user(const struct users *users, struct bytes path)
 {

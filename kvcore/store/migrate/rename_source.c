@@ -1,11 +1,11 @@
 #include "kvcore/store/migrate/rename_source.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec/entries.h"
+#include "kvcore/store/exec/transient_dirs.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/purge.h"
@@ -105,16 +105,6 @@ static uint64_t low_water_of(const struct slot_ownership *ownership, const struc
     return low_water;
 }
 
-/* A directory that a mount empties stays (transient_dirs.h). The intent does not record the option `hold`, so this is
- * decided at the start, when each open intent may still remove another of the directory's entries. */
-static int keep_source_dir(struct exec *exec, struct inode *dir)
-{
-    if (!dir || !(exec->request->options & KV_OPT_HOLD))
-        return 0;
-    bool may_become_empty = dir_count(inode_dir(dir)) <= 1 + exec->store->state.ownership.intent_count;
-    return may_become_empty ? exec_make_permanent(exec, dir) : 0;
-}
-
 int rename_source_start(struct exec *exec, uint32_t to)
 {
     const struct kv_request *request = exec->request;
@@ -145,10 +135,7 @@ int rename_source_start(struct exec *exec, uint32_t to)
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.low_water = low_water_of(&store->state.ownership, &intent);
-    rc = slot_ownership_put_intent(&record, &intent);
-    if (rc == 0)
-        rc = keep_source_dir(exec, from.dir);
-    rc = exec_apply_ownership(exec, rc, &record);
+    rc = exec_apply_ownership(exec, slot_ownership_put_intent(&record, &intent), &record);
     exec_end(exec);
     if (rc < 0)
         return rc;
@@ -156,6 +143,7 @@ int rename_source_start(struct exec *exec, uint32_t to)
         export_withdraw(store->runtime.exporter, intent.id);
     struct rename_intent *logged = &store->state.ownership.intents[store->state.ownership.intent_count - 1];
     logged->caller = exec->session->id;
+    logged->keeps_dir = request->options & KV_OPT_HOLD;
     logged->readable_promotion = is_readable ? store->runtime.promotions + 1 : 0;
     return 0;
 }
@@ -283,7 +271,14 @@ static int remove_source(struct exec *exec, const struct rename_intent *intent, 
     int rc = inode_is_dir(inode) ? rename_tree_log_other_key(exec, new_key) : 0;
     if (rc == 0 && inode_is_dir(inode))
         rc = rename_tree_discard_contents(exec, inode);
-    return rc < 0 ? rc : exec_discard_inode(exec, intent->id, inode_first_dentry(inode), 0);
+    if (rc < 0)
+        return rc;
+    const struct dentry *name = inode_first_dentry(inode);
+    uint64_t dir_id = name && intent->keeps_dir ? name->dir->id : 0;
+    rc = exec_discard_inode(exec, intent->id, name, 0);
+    if (rc == 0 && dir_id)
+        transient_dirs_keep_if_emptied(exec, dir_id);
+    return rc;
 }
 
 static bool has_space_to_finish(struct store *store, const struct rename_intent *intent, int error)

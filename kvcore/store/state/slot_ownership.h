@@ -43,6 +43,7 @@ struct rename_intent {
     uint64_t session, message; /* identify the request; `session` is 0 unless the session is resumable */
     /* id of the session, resumable or not, on the node that started the rename; not stored */
     uint64_t caller;
+    bool keeps_dir;              /* the request has the option `hold` (transient_dirs.h); not stored */
     uint64_t readable_promotion; /* shard_runtime.promotions + 1 while rename_source_is_readable; not stored */
 };
 
