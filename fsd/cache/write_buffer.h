@@ -76,12 +76,13 @@ struct write_buffer_change {
 
 /* An open file description that may write. */
 struct write_buffer_handle {
-    uint64_t fh;           /* the FUSE handle, by which the journal refers to this one */
-    int error;             /* the first error since the file was opened or last synced, or 0 */
-    bool fails_next_write; /* `error` is from lost writes or a crash, and no write has returned it */
-    uint32_t opener;       /* the thread that opened the file */
-    bool has_truncated;    /* the last change through this handle was a truncation */
-    uint32_t truncator;    /* if so, the calling thread */
+    uint64_t fh;            /* the FUSE handle, by which the journal refers to this one */
+    int error;              /* the first error since the file was opened or last synced, or 0 */
+    bool fails_next_write;  /* `error` is from lost writes or a crash, and no write has returned it */
+    bool has_failed_unlock; /* an unlock has reported `error` */
+    uint32_t opener;        /* the thread that opened the file */
+    bool has_truncated;     /* the last change through this handle was a truncation */
+    uint32_t truncator;     /* if so, the calling thread */
     /* The fields below are private. */
     int truncation_error, gap_error;
     bool predates_loss;
@@ -132,11 +133,13 @@ void write_buffer_flush(struct write_buffer *buffer, uint64_t id, bool with_trun
 int64_t write_buffer_expire(struct write_buffer *buffer, int64_t now_ms);
 /* Returns whether none of the file's changes up to this number is due or in flight. */
 bool write_buffer_is_flushed(const struct write_buffer *buffer, uint64_t id, uint64_t number);
-/* Returns whether the changes of all files up to this number are complete. */
-static inline bool write_buffer_is_complete(const struct write_buffer *buffer, uint64_t number)
-{
-    return TAILQ_EMPTY(&buffer->all) || TAILQ_FIRST(&buffer->all)->number > number;
-}
+
+/* Like write_buffer_flush and write_buffer_is_flushed, for all files that match. */
+typedef bool write_buffer_filter(const void *user, uint64_t id);
+void write_buffer_flush_matching(struct write_buffer *buffer, write_buffer_filter *matches, const void *user,
+                                 bool with_truncations);
+bool write_buffer_are_flushed(const struct write_buffer *buffer, write_buffer_filter *matches, const void *user,
+                              uint64_t number);
 
 /* Returns the next change to send, or NULL. The caller sends it, and passes the outcome to write_buffer_complete. */
 struct write_buffer_change *write_buffer_next(struct write_buffer *buffer);

@@ -1,4 +1,4 @@
-/* What write_buffer.c and write_buffer_journal.c share. */
+/* What the files write_buffer*.c share. */
 #ifndef KV_FSD_CACHE_WRITE_BUFFER_INTERNAL_H
 #define KV_FSD_CACHE_WRITE_BUFFER_INTERNAL_H
 

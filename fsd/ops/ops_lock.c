@@ -10,6 +10,7 @@
 #include "fsd/ops/mapped_files.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
+#include "fsd/writeback/guarded_files.h"
 #include "fsd/writeback/writeback.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
@@ -182,7 +183,7 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
 }
 
 /* The unlock takes effect, but its caller must learn that the next holder will not see its changes (fence.h). */
-static const struct kv_request *finish_unlock_of_stale_mapping(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_unlock_after_loss(struct fs_call *call, const struct kv_reply *reply)
 {
     return finish_unlock(call, reply->error == -ETIMEDOUT ? reply : &(struct kv_reply){.error = -EIO});
 }
@@ -206,7 +207,8 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
     (void)reply;
     bool is_stale = held_locks_has_stale_mapping(&release->held, call->id) &&
                     held_locks_has_lost(&release->held, call->id, request->owner);
-    call->finish = is_stale ? finish_unlock_of_stale_mapping : finish_unlock;
+    bool has_loss = guarded_files_take_unlock_error(call) || is_stale;
+    call->finish = has_loss ? finish_unlock_after_loss : finish_unlock;
     lock_release_record_unlock(release, request);
     return request;
 }

@@ -5,6 +5,7 @@
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/call.h"
 #include "fsd/request/close_report.h"
+#include "fsd/writeback/guarded_files.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/client/client.h"
@@ -16,17 +17,17 @@
 enum { WAITER_IDS = 4 }; /* a rename involves two directories and two inodes */
 
 /* The changes that a request waits for. */
-enum flush_scope {
-    FLUSH_KEEPING_TRUNCATIONS, /* those of its own inodes, except for held truncations */
-    FLUSH_INODES,              /* those of its own inodes */
-    FLUSH_MOUNT,               /* those of all files; see "Barriers" in writeback.h */
+struct flush_scope {
+    uint64_t ids[WAITER_IDS]; /* its own inodes */
+    bool keeps_truncations;   /* their held truncations are not sent */
+    bool follows_locks;       /* it also waits for the earlier locks and unlocks of ids[0] */
+    struct guarded_files guarded;
 };
 
 /* A call, or an unlock that has no caller, that waits for the changes up to `number`. */
 struct writeback_waiter {
     TAILQ_ENTRY(writeback_waiter) link;
-    uint64_t ids[WAITER_IDS];
-    enum flush_scope scope;
+    struct flush_scope scope;
     uint64_t number;
     struct fs_call *call; /* NULL if `request` is an unlock without a caller */
     bool changes_locks;
@@ -208,20 +209,21 @@ static int write_error(struct writeback *writeback, const struct kv_request *req
     return error ? error : write_buffer_check_gap(&writeback->buffer, id ? id : request->inode.id, request);
 }
 
-/* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
-static bool has_lock_waiter(const struct writeback *writeback, uint64_t id)
+/* Searches the waiters before `end`, or all if that is NULL. */
+static bool has_lock_waiter(const struct writeback *writeback, uint64_t id, const struct writeback_waiter *end)
 {
     const struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
-    while (waiter && !(waiter->changes_locks && waiter->ids[0] == id))
+    while (waiter != end && !(waiter->changes_locks && waiter->scope.ids[0] == id))
         waiter = TAILQ_NEXT(waiter, link);
-    return waiter;
+    return waiter != end;
 }
 
+/* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
 static bool may_buffer(struct writeback *writeback, uint64_t id)
 {
     return writeback->fs->buffers_writes && !write_buffer_may_be_short(&writeback->buffer, id) &&
            !writeback->is_stopping && !writeback->fs->syncs_writes && !has_lost_lock(writeback->fs, id) &&
-           !has_lock_waiter(writeback, id) && !recovery_file_is_full(&writeback->recovery);
+           !has_lock_waiter(writeback, id, NULL) && !recovery_file_is_full(&writeback->recovery);
 }
 
 static bool has_space(const struct writeback *writeback, const struct kv_request *request)
@@ -277,31 +279,30 @@ bool writeback_add(struct kernel_request *req, const struct kv_request *request,
 
 /* --- waiting --- */
 
-static bool is_flushed(const struct writeback *writeback, const uint64_t ids[WAITER_IDS], enum flush_scope scope,
-                       uint64_t number)
+/* `waiter` is NULL for a request that does not wait yet. */
+static bool is_flushed(const struct writeback *writeback, const struct flush_scope *scope,
+                       const struct writeback_waiter *waiter)
 {
-    if (scope == FLUSH_MOUNT)
-        return write_buffer_is_complete(&writeback->buffer, number);
+    uint64_t number = waiter ? waiter->number : writeback->buffer.last_number;
     for (size_t i = 0; i < WAITER_IDS; i++)
-        if (ids[i] && !write_buffer_is_flushed(&writeback->buffer, ids[i], number))
+        if (scope->ids[i] && !write_buffer_is_flushed(&writeback->buffer, scope->ids[i], number))
             return false;
-    return true;
+    return guarded_files_are_flushed(writeback->fs, &scope->guarded, number) &&
+           !(scope->follows_locks && has_lock_waiter(writeback, scope->ids[0], waiter));
 }
 
-/* Returns true if a change has to be waited for. */
-static bool flush(struct writeback *writeback, const uint64_t ids[WAITER_IDS], enum flush_scope scope)
+/* Returns true if the request has to wait. */
+static bool flush(struct writeback *writeback, const struct flush_scope *scope)
 {
-    if (scope == FLUSH_MOUNT)
-        write_buffer_expire(&writeback->buffer, INT64_MAX);
     for (size_t i = 0; i < WAITER_IDS; i++)
-        if (ids[i])
-            write_buffer_flush(&writeback->buffer, ids[i], scope != FLUSH_KEEPING_TRUNCATIONS);
-    return !is_flushed(writeback, ids, scope, writeback->buffer.last_number);
+        if (scope->ids[i])
+            write_buffer_flush(&writeback->buffer, scope->ids[i], !scope->keeps_truncations);
+    return !is_flushed(writeback, scope, NULL);
 }
 
 /* Returns NULL if memory runs out. `request` may be NULL. */
-static struct writeback_waiter *add_waiter(struct writeback *writeback, const uint64_t ids[WAITER_IDS],
-                                           enum flush_scope scope, const struct kv_request *request)
+static struct writeback_waiter *add_waiter(struct writeback *writeback, const struct flush_scope *scope,
+                                           const struct kv_request *request)
 {
     struct kv_request copy = request ? *request : (struct kv_request){0};
     struct bytes *parts[] = {&copy.inode.name, &copy.target.name, &copy.name, &copy.value, &copy.groups};
@@ -312,8 +313,7 @@ static struct writeback_waiter *add_waiter(struct writeback *writeback, const ui
     if (!waiter)
         return NULL;
     *waiter =
-        (struct writeback_waiter){.scope = scope, .number = writeback->buffer.last_number, .has_request = request};
-    memcpy(waiter->ids, ids, sizeof waiter->ids);
+        (struct writeback_waiter){.scope = *scope, .number = writeback->buffer.last_number, .has_request = request};
     for (size_t i = 0, at = 0; i < count; at += parts[i++]->len)
         if (parts[i]->len)
             parts[i]->data = memcpy(waiter->bytes + at, parts[i]->data, parts[i]->len);
@@ -324,16 +324,14 @@ static struct writeback_waiter *add_waiter(struct writeback *writeback, const ui
 }
 
 /* Returns true if the call waits. Otherwise it has nothing to wait for, or *ret_error is set. */
-static bool suspend(struct fs_call *call, const uint64_t ids[WAITER_IDS], enum flush_scope scope,
-                    const struct kv_request *request, int *ret_error)
+static bool suspend(struct fs_call *call, const struct flush_scope *scope, const struct kv_request *request,
+                    int *ret_error)
 {
     struct writeback *writeback = call->fs->writeback;
-    /* An unlock whose changes are complete may still be queued until the timer fires. */
-    bool follows_unlock = scope == FLUSH_MOUNT && has_lock_waiter(writeback, ids[0]);
-    if (!flush(writeback, ids, scope) && !follows_unlock)
+    if (!flush(writeback, scope))
         return false;
     writeback->waits++;
-    call->waiter = add_waiter(writeback, ids, scope, request);
+    call->waiter = add_waiter(writeback, scope, request);
     if (call->waiter)
         call->waiter->call = call;
     else
@@ -375,6 +373,8 @@ static int take_request_error(struct fs_call *call, const struct kv_request *req
     int error = write_buffer_take_error(buffer, ids[0]);
     if (!error)
         error = write_buffer_take_error(buffer, ids[1]);
+    if (!error && request->op == KV_OP_RENAME && call->fs->buffers_writes)
+        error = guarded_files_rename_error(call);
     write_buffer_record_if_failed(buffer, ids[0]); /* after a crash, the request fails too */
     write_buffer_record_if_failed(buffer, ids[1]);
     return error == -ESTALE ? -EIO : error;
@@ -396,20 +396,6 @@ static bool has_prefix(struct bytes name, const char *prefix)
     return name.len >= strlen(prefix) && memcmp(name.data, prefix, strlen(prefix)) == 0;
 }
 
-/* Returns whether the request waits for the earlier changes of all files. An unlock has its own functions. */
-static bool is_barrier(struct fs *fs, const struct kv_request *request)
-{
-    if (request->op == KV_OP_RENAME || request->op == KV_OP_UNLINK || request->op == KV_OP_RMDIR)
-        return true;
-    if (request->op != KV_OP_LOCK && request->op != KV_OP_GETLOCK)
-        return false;
-    if (has_lock_waiter(fs->writeback, request->inode.id))
-        return true; /* it must not overtake an unlock, which could then end the new lock */
-    /* A record lock can be downgraded, and every conversion of a flock(2) lock first releases it. */
-    bool may_release = request->options & KV_OPT_SHARED || !(request->options & KV_OPT_OFFSET);
-    return request->op == KV_OP_LOCK && may_release && held_locks_needs_unlock(&fs->lock_release->held, request);
-}
-
 /* The kernel and the C library query attributes between a truncation and the first write. The replies do not depend on
  * a held truncation, or have it applied. The kernel also queries security.capability, which depends on no change. */
 static bool writeback_delay(struct fs_call *call, const struct kv_request *request, int *ret_error)
@@ -418,7 +404,7 @@ static bool writeback_delay(struct fs_call *call, const struct kv_request *reque
         *ret_error = take_request_error(call, request);
         return false;
     }
-    const uint64_t ids[WAITER_IDS] = {request->inode.id, request->target.id, call->dentry.id, call->target.id};
+    struct flush_scope scope = {.ids = {request->inode.id, request->target.id, call->dentry.id, call->target.id}};
     bool is_xattr = request->op == KV_OP_GETXATTR, is_virtual = is_xattr && has_prefix(request->name, "user.kv.");
     bool is_query = request->op == KV_OP_STAT || request->op == KV_OP_LISTXATTR || (is_xattr && !is_virtual);
     *ret_error = 0;
@@ -428,12 +414,14 @@ static bool writeback_delay(struct fs_call *call, const struct kv_request *reque
         return false; /* an unlock has waited before it was recorded */
     free_space_on_request(&call->fs->writeback->space, request);
     if (add_rewrite(call->fs->writeback, request)) {
-        if (suspend(call, ids, FLUSH_INODES, NULL, ret_error))
+        if (suspend(call, &scope, NULL, ret_error))
             call->waiter->is_rewrite = true;
         return call->waiter;
     }
-    enum flush_scope scope = is_query ? FLUSH_KEEPING_TRUNCATIONS : FLUSH_INODES;
-    if (suspend(call, ids, is_barrier(call->fs, request) ? FLUSH_MOUNT : scope, request, ret_error))
+    scope.keeps_truncations = is_query;
+    scope.follows_locks = request->op == KV_OP_LOCK || request->op == KV_OP_GETLOCK;
+    scope.guarded = guarded_files_flush(call->fs, call, request);
+    if (suspend(call, &scope, request, ret_error))
         return true;
     if (!*ret_error)
         *ret_error = take_request_error(call, request);
@@ -443,7 +431,10 @@ static bool writeback_delay(struct fs_call *call, const struct kv_request *reque
 bool writeback_await_unlock(struct fs_call *call, int *ret_error)
 {
     *ret_error = 0;
-    if (!call->fs->writeback || !suspend(call, (uint64_t[WAITER_IDS]){call->id}, FLUSH_MOUNT, NULL, ret_error))
+    if (!call->fs->writeback)
+        return false;
+    const struct flush_scope scope = {{call->id}, .guarded = guarded_files_flush(call->fs, call, &call->second)};
+    if (!suspend(call, &scope, NULL, ret_error))
         return false;
     call->waiter->changes_locks = true;
     return true;
@@ -451,6 +442,8 @@ bool writeback_await_unlock(struct fs_call *call, int *ret_error)
 
 static void writeback_cancel(struct fs_call *call)
 {
+    if (call->waiter->changes_locks)
+        run_soon(call->fs->writeback); /* a lock request may wait behind this one */
     TAILQ_REMOVE(&call->fs->writeback->waiters, call->waiter, link);
     free(call->waiter);
     call->waiter = NULL;
@@ -460,11 +453,12 @@ static void writeback_cancel(struct fs_call *call)
 bool writeback_delay_unlock(void *user, const struct kv_request *unlock)
 {
     struct fs *fs = user;
-    const uint64_t ids[WAITER_IDS] = {unlock->inode.id};
-    if (!fs->writeback || held_locks_is_revoked(&fs->lock_release->held, ids[0], unlock->owner) ||
-        !flush(fs->writeback, ids, FLUSH_MOUNT))
+    if (!fs->writeback || held_locks_is_revoked(&fs->lock_release->held, unlock->inode.id, unlock->owner))
         return false;
-    if (!add_waiter(fs->writeback, ids, FLUSH_MOUNT, unlock))
+    const struct flush_scope scope = {{unlock->inode.id}, .guarded = guarded_files_flush(fs, NULL, unlock)};
+    if (!flush(fs->writeback, &scope))
+        return false;
+    if (!add_waiter(fs->writeback, &scope, unlock))
         log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
     run_soon(fs->writeback);
     return true;
@@ -506,7 +500,7 @@ static void stop_if_drained(struct fs *fs)
 static struct writeback_waiter *first_flushed(const struct writeback *writeback)
 {
     struct writeback_waiter *waiter = TAILQ_FIRST(&writeback->waiters);
-    while (waiter && !is_flushed(writeback, waiter->ids, waiter->scope, waiter->number))
+    while (waiter && !is_flushed(writeback, &waiter->scope, waiter))
         waiter = TAILQ_NEXT(waiter, link);
     return waiter;
 }
@@ -581,9 +575,9 @@ void writeback_close_file(struct kernel_request *req, uint64_t id, uint64_t fh)
     if (!call)
         return;
     call->handle = fh;
-    enum flush_scope scope = ends_truncation(fs, id, handle_of(fh)) ? FLUSH_INODES : FLUSH_KEEPING_TRUNCATIONS;
+    const struct flush_scope scope = {{id}, .keeps_truncations = !ends_truncation(fs, id, handle_of(fh))};
     int error = 0;
-    if (!suspend(call, (uint64_t[WAITER_IDS]){id}, scope, NULL, &error)) {
+    if (!suspend(call, &scope, NULL, &error)) {
         fs_resume(call, NULL, error);
         return;
     }
@@ -598,6 +592,7 @@ int writeback_take_error(struct fs *fs, uint64_t id, uint64_t handle)
         return error;
     error = handle_of(handle)->error;
     handle_of(handle)->error = 0;
+    handle_of(handle)->has_failed_unlock = false;
     return error;
 }
 

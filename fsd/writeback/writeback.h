@@ -16,12 +16,8 @@
  *
  * Locks: a change gets the option `locked` (fence.h) when it is buffered. Every lock and unlock request waits for the
  * file's changes, and no more are buffered meanwhile. So no unlock is sent while such a change is incomplete.
- *
- * Barriers: a lock often guards other files than its own. So an unlock or downgrade waits for the changes of all files
- * that were buffered before it. So do a removal, which releases a lock file, and a rename, which publishes a directory
- * or a manifest. Later changes have higher numbers, and cannot prolong the wait. Held truncations are sent too, or they
- * could erase what the next holder writes. A change that fails ends the wait like any other: its error belongs to its
- * own file, and the caller may have nothing to do with that file.
+ * An unlock or a rename may also wait for other files (guarded_files.h). A lock request or query must not overtake an
+ * unlock of its file, which could then end the new lock.
  *
  * Failures: every change that fails or is discarded is counted, logged, and saved in the recovery file. While the store
  * is nearly full (free_space.h), writes are not buffered, so that the program gets ENOSPC from write(2).
@@ -88,8 +84,8 @@ static inline bool writeback_holds_truncation(const struct fs *fs, uint64_t id)
 /* Makes all pending changes due, and sends them. */
 void writeback_send_all(struct fs *fs);
 
-/* Flushes all files before an unlock of call->id. Returns true if the call has to wait; fs_resume is then called
- * without a request. Otherwise *ret_error is 0 or -ENOMEM. */
+/* Flushes call->id and the guarded files before the unlock call->second. Returns true if the call has to wait;
+ * fs_resume is then called without a request. Otherwise *ret_error is 0 or -ENOMEM. */
 bool writeback_await_unlock(struct fs_call *call, int *ret_error);
 
 /* Returns and clears the error of the handle, which may be 0, or else the file's error, or 0. */

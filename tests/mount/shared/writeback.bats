@@ -200,11 +200,37 @@ check() {
     check aborted_unlock aborted_unlock_of_mapping
 }
 
-@test "an unlock, a rename and a removal wait for the changes of other files" {
+@test "an exclusive unlock and a directory's rename wait for the changes of other files" {
     start_server
     mount_writeback
     check publishes
-    check publishes_at_release
+    check publishes_at_release publishes_directory publishes_for_shell publishes_at_end_of_turn
+}
+
+@test "a removal, a rename and a shared unlock do not wait for unrelated files" {
+    start_server
+    mount_writeback
+    check ignores_unrelated
+}
+
+@test "the unlock of another process does not split a rewrite" {
+    start_server
+    mount_writeback
+    check keeps_rewrite
+}
+
+@test "a directory cannot be renamed while an open file below it has lost writes" {
+    is_long
+    start_server --cache-lease 10s
+    mount_writeback
+    check rename_after_loss
+}
+
+@test "an exclusive unlock reports the lost writes of its process" {
+    is_long
+    start_server --cache-lease 10s
+    mount_writeback
+    check unlock_after_loss
 }
 
 @test "a lock does not overtake an unlock that waits for another file" {

@@ -529,12 +529,6 @@ def releases_of(path):
             lock(file, fcntl.LOCK_UN)
             os.close(file)
     yield os.close, locked(fcntl.lockf)
-    yield os.unlink, path
-    os.mkdir(path)
-    yield os.rename, path, f"{path}.old"
-    yield os.rmdir, f"{path}.old"
-    os.mknod(path)
-    yield os.rename, path, f"{path}.old"
 
 
 def publishes():
@@ -547,6 +541,100 @@ def publishes():
         os.pwrite(written, b"%d" % number, 0)
         release(*arguments)
         assert (store.call("get", "written"), store.call("get", "emptied")) == (b"%d" % number, b""), (release, number)
+
+
+def publishes_directory():
+    os.makedirs(f"{M}/draft/below")
+    written, emptied = create("draft/below/written"), create("draft/emptied")
+    os.write(emptied, b"old")
+    os.fsync(emptied)
+    os.ftruncate(emptied, 0)
+    os.write(written, b"new")
+    os.rename(f"{M}/draft", f"{M}/final")
+    assert (store.call("get", "final/below/written"), store.call("get", "final/emptied")) == (b"new", b"")
+
+
+def publishes_for_shell():
+    """The shell truncates the file, and other processes take and release the lock."""
+    for unlock in "flock -u 9", "exec 9>&-":
+        store.call("set", "emptied", b"old")
+        script = f"exec 9>{M}/shell.lock; flock 9; exec 4>{M}/emptied; {unlock}; flock {OTHER}/shell.lock kv get emptied"
+        assert subprocess.check_output(["bash", "-c", script + "; true"]).strip() == b"", unlock
+
+
+def publishes_at_end_of_turn():
+    """LMDB holds only a shared lock, and an exit closes its lock file before its data file."""
+    data, file = create("turn.data"), create("turn.lock")
+    os.ftruncate(file, 4096)
+    fcntl.lockf(file, fcntl.LOCK_SH, 1)
+    mapping = mmap.mmap(file, 4096)
+    mapping[0] = 1
+    mapping.flush()
+    os.write(data, b"new")
+    os.close(file)
+    assert store.call("get", "turn.data") == b"new"
+
+
+def ignores_unrelated():
+    """None of these calls waits for the changed file, whose shard could be unreachable."""
+    os.makedirs(f"{M}/healthy/dir")
+    os.mknod(f"{M}/healthy/file")
+    data, flocked, locked = create("unrelated"), create("flocked"), create("locked")
+    fcntl.flock(flocked, fcntl.LOCK_SH)
+    fcntl.lockf(locked, fcntl.LOCK_SH, 1)
+    fcntl.lockf(locked, fcntl.LOCK_EX, 1, 1)
+    for call, *arguments in ((os.rename, f"{M}/healthy/file", f"{M}/healthy/x"), (os.unlink, f"{M}/healthy/x"),
+                             (os.rename, f"{M}/healthy/dir", f"{M}/healthy/x"), (os.rmdir, f"{M}/healthy/x"),
+                             (fcntl.flock, flocked, fcntl.LOCK_UN), (fcntl.lockf, locked, fcntl.LOCK_UN, 1)):
+        os.write(data, b"x")
+        waits = metric("writeback.waits")
+        call(*arguments)
+        assert metric("writeback.waits") == waits, (call, arguments)
+
+
+def keeps_rewrite():
+    """Another process releases locks and renames a directory between a truncation and its write."""
+    script = f"cd {M}; flock other.lock true; exec 9>>other.lock; flock 9; flock -u 9; mkdir d; mv d e; rmdir e"
+    store.call("set", "rewritten", b"old")
+    with subprocess.Popen(["bash", "-ec", f"read -r; {script}"], stdin=subprocess.PIPE) as other, one_change():
+        file = create("rewritten", os.O_TRUNC)
+        other.communicate(b"\n")
+        assert other.returncode == 0
+        os.write(file, b"new")
+        os.close(file)
+
+
+def crash_with_changes(*files):
+    with stopped(SERVER_PID):
+        for file in files:
+            os.write(file, b"lost")
+        os.kill(MOUNT_PID, signal.SIGKILL)
+    os.statvfs(M)
+
+
+def rename_after_loss():
+    os.makedirs(f"{M}/tmp/below")
+    os.mkdir(f"{M}/unrelated")
+    file = create("tmp/below/f")
+    crash_with_changes(file)
+    os.rename(f"{M}/unrelated", f"{M}/renamed")
+    for _ in range(2):
+        assert error_of(os.rename, f"{M}/tmp", f"{M}/entry") == errno.EIO
+    assert error_of(os.fsync, file) == errno.EIO
+    os.rename(f"{M}/tmp", f"{M}/entry")
+
+
+def unlock_after_loss():
+    file, lock = create("count"), create("lock")
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    crash_with_changes(file)
+    other = f"import fcntl; f = open('{M}/other', 'w'); fcntl.flock(f, fcntl.LOCK_EX); fcntl.flock(f, fcntl.LOCK_UN)"
+    subprocess.run([sys.executable, "-c", other], check=True)
+    assert error_of(fcntl.flock, lock, fcntl.LOCK_UN) == errno.EIO
+    assert not store.call("locks")
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    fcntl.flock(lock, fcntl.LOCK_UN)
+    assert error_of(os.close, file) == errno.EIO
 
 
 def publishes_at_release():

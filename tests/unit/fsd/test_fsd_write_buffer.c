@@ -394,7 +394,14 @@ static void writes_keep_their_groups_and_merge_only_if_those_match(void **state)
     write_buffer_close(&buffer);
 }
 
-static void later_changes_do_not_delay_a_barrier(void **state)
+static bool match_all(const void *user, uint64_t id)
+{
+    (void)user;
+    (void)id;
+    return true;
+}
+
+static void later_changes_do_not_prolong_a_flush(void **state)
 {
     (void)state;
     struct write_buffer buffer;
@@ -403,15 +410,16 @@ static void later_changes_do_not_delay_a_barrier(void **state)
     assert_non_null(write_buffer_open(&buffer, FIRST_ID + 1, 1));
     add(&buffer, write_of(FIRST_ID, 0, bytes_of("a")));
     add(&buffer, write_of(FIRST_ID + 1, 0, bytes_of("b")));
-    uint64_t barrier = buffer.last_number;
-    write_buffer_expire(&buffer, INT64_MAX);
+    uint64_t number = buffer.last_number;
+    write_buffer_flush_matching(&buffer, match_all, NULL, false);
     add(&buffer, write_of(FIRST_ID, 1, bytes_of("later")));
     struct write_buffer_change *first = write_buffer_next(&buffer), *second = write_buffer_next(&buffer);
     write_buffer_complete(&buffer, first, 0);
-    assert_false(write_buffer_is_complete(&buffer, barrier));
+    assert_false(write_buffer_are_flushed(&buffer, match_all, NULL, number));
     write_buffer_complete(&buffer, second, -ENOSPC);
-    assert_true(write_buffer_is_complete(&buffer, barrier));
-    assert_false(write_buffer_is_complete(&buffer, buffer.last_number));
+    write_buffer_flush_matching(&buffer, match_all, NULL, false);
+    assert_true(write_buffer_are_flushed(&buffer, match_all, NULL, number));
+    assert_false(write_buffer_are_flushed(&buffer, match_all, NULL, buffer.last_number));
     write_buffer_close(&buffer);
 }
 
@@ -446,7 +454,7 @@ int main(void)
         cmocka_unit_test(rejected_write_permits_a_rollback_but_no_continuation),
         cmocka_unit_test(failed_write_leaves_no_gap_below_the_stored_size),
         cmocka_unit_test(writes_keep_their_groups_and_merge_only_if_those_match),
-        cmocka_unit_test(later_changes_do_not_delay_a_barrier),
+        cmocka_unit_test(later_changes_do_not_prolong_a_flush),
         cmocka_unit_test(full_buffer_rejects_a_change),
     };
     return cmocka_run_group_tests_name("fsd_write_buffer", tests, NULL, NULL);
