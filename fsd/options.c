@@ -29,7 +29,6 @@ enum { TIMEO_DEFAULT_S = 15, TIMEO_MAX_S = 86400 };
 struct parse {
     struct options *options;
     const struct setting_table *store_table;
-    bool from_mount; /* called as mount.kvfs, where -f means fake */
     struct given_option **given_tail;
     uint32_t timeo_s;
     char password_file[PATH_MAX];   /* empty if not given */
@@ -109,7 +108,7 @@ static int reject_unknown(struct parse *parse, const struct mount_option *rows, 
 /* For a user mount from fstab, mount(8) itself adds user=NAME with the caller's name, which is ignored. */
 static int parse_user(struct parse *parse, const char *name)
 {
-    const struct passwd *caller = parse->from_mount && getuid() != 0 ? getpwuid(getuid()) : NULL;
+    const struct passwd *caller = parse->options->from_mount && getuid() != 0 ? getpwuid(getuid()) : NULL;
     if (caller && strcmp(caller->pw_name, name) == 0)
         return 0;
     if ((size_t)snprintf(parse->user, sizeof parse->user, "%s", name) >= sizeof parse->user)
@@ -312,7 +311,7 @@ static int parse_arguments(struct parse *parse, int argc, char **argv)
     bool only_operands = false;
     for (int i = 1; i < argc; i++) {
         const char *argument = argv[i];
-        bool has_value = parse->from_mount && (strcmp(argument, "-N") == 0 || strcmp(argument, "-t") == 0);
+        bool has_value = parse->options->from_mount && (strcmp(argument, "-N") == 0 || strcmp(argument, "-t") == 0);
         int rc = 0;
         if (only_operands || argument[0] != '-' || !argument[1])
             rc = parse_operand(parse, argument);
@@ -528,7 +527,7 @@ static int resolve_store(struct parse *parse)
 static int resolve_at(struct parse *parse)
 {
     struct options *options = parse->options;
-    if (parse->has_rw && !(options->mount_flags & MS_RDONLY) && !parse->from_mount) /* mount(8) adds rw by default */
+    if (parse->has_rw && !(options->mount_flags & MS_RDONLY) && !options->from_mount) /* mount(8) adds rw by default */
         return errmsg_set(parse->errmsg, -EINVAL, "options at and rw conflict: an earlier state is read-only; use ro");
     size_t len = strlen(options->store.text);
     snprintf(options->store.text + len, sizeof options->store.text - len, "@%s", options->at_text);
@@ -627,10 +626,10 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
     };
     const char *slash = argc ? strrchr(argv[0], '/') : NULL;
     const char *program = slash ? slash + 1 : argc ? argv[0] : "";
+    options.from_mount = strncmp(program, "mount.", 6) == 0;
     struct parse parse = {
         .options = &options,
         .store_table = store_table,
-        .from_mount = strncmp(program, "mount.", 6) == 0,
         .given_tail = &options.given,
         .timeo_s = TIMEO_DEFAULT_S,
         .errmsg = errmsg,
@@ -655,7 +654,7 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
         return rc;
     }
     options.mount_flags |= is_read_only ? MS_RDONLY : 0;
-    options.fake = options.foreground && parse.from_mount;
+    options.fake = options.foreground && options.from_mount;
     options.foreground = (options.foreground && !options.fake) || options.debug;
     options.timeo_ms = parse.timeo_s * 1000;
     options.timeout_ms = options.soft ? options.timeo_ms : 0;

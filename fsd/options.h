@@ -56,6 +56,8 @@ struct options {
     bool soft;
     bool sloppy; /* mount -s: ignore unknown options */
     bool nonempty;
+    bool from_mount;        /* called as mount.kvfs, where -f means fake */
+    char hidden_names[512]; /* the local files that a mount from fstab hides, or ""; preflight_check sets it */
     bool allow_other;
     bool from_replica;         /* read from a replica; implies a read-only mount */
     bool submounts;            /* see struct fs */

@@ -77,6 +77,23 @@ static void warn_of_unresponsive_mount(const char *path)
                     real);
 }
 
+/* A line of fstab mounts over local files, as with NFS. Otherwise one early write would prevent the mount at every
+ * later boot, and programs would use the local disk. A typed kvfs command needs the option nonempty, because its mount
+ * point may be a mistake. */
+static bool accept_local_files(struct options *options)
+{
+    char real[PATH_MAX];
+    if (!realpath(options->mountpoint, real))
+        return false;
+    /* mount.fuse3 runs kvfs under its own name, so only fstab tells that call from a typed command. */
+    if (!options->from_mount && !mountpoint_has_fuse_line(real))
+        return options->nonempty;
+    if (!options->nonempty && mountpoint_has_file_system(real))
+        return false; /* these files are not stray writes, and programs may be using them */
+    mountpoint_list_entries(real, options->hidden_names, sizeof options->hidden_names);
+    return true;
+}
+
 static int check_mountpoint(struct options *options, struct errmsg *errmsg)
 {
     char *path = options->mountpoint;
@@ -87,7 +104,10 @@ static int check_mountpoint(struct options *options, struct errmsg *errmsg)
     warn_of_unresponsive_mount(path);
     if (!options->fake && mountpoint_detach_dead(path))
         log_warning("%s: unmounted a dead kvfs mount; restart the programs that still use it", path);
-    return mountpoint_check(path, options->nonempty, path, sizeof options->mountpoint, errmsg);
+    int rc = mountpoint_check(path, false, path, sizeof options->mountpoint, errmsg);
+    if (rc == -ENOTEMPTY && accept_local_files(options))
+        rc = mountpoint_check(path, true, path, sizeof options->mountpoint, errmsg);
+    return rc;
 }
 
 int preflight_check(struct options *options, struct errmsg *errmsg)
@@ -101,8 +121,16 @@ int preflight_check(struct options *options, struct errmsg *errmsg)
                       options->mountpoint);
 }
 
+void preflight_warn_of_hidden_files(const struct options *options)
+{
+    if (options->hidden_names[0])
+        log_warning("%s: the mount hides local files, which are not in the store: %s; unmount to move or remove them",
+                    options->mountpoint, options->hidden_names);
+}
+
 void preflight_warn(const struct options *options)
 {
+    preflight_warn_of_hidden_files(options);
     warn_of_another_mount(options);
     warn_of_request_timeout(options);
     warn_of_unknown_mountpoint(options);

@@ -7,6 +7,7 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <mntent.h>
 #include <poll.h>
 #include <spawn.h>
 #include <stdio.h>
@@ -121,16 +122,57 @@ void mountpoint_set_readahead(const char *device, unsigned kib)
     fclose(file);
 }
 
+void mountpoint_list_entries(const char *path, char *ret_names, size_t names_bytes)
+{
+    enum { NAMES_MAX = 5 };
+    struct errmsg names = {0};
+    int count = 0;
+    DIR *dir = opendir(path); /* may fail: mounting does not require read permission on the directory */
+    for (const struct dirent *entry; dir && count <= NAMES_MAX && (entry = readdir(dir));) {
+        if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0)
+            continue;
+        errmsg_append(&names, "%s%s", count ? ", " : "", count < NAMES_MAX ? entry->d_name : "...");
+        count++;
+    }
+    if (dir)
+        closedir(dir);
+    errmsg_copy(&names, ret_names, names_bytes);
+}
+
 static bool is_empty(const char *path)
 {
-    DIR *dir = opendir(path);
-    if (!dir)
-        return true; /* mounting does not require read permission on the directory */
-    const struct dirent *entry = readdir(dir);
-    while (entry && (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0))
-        entry = readdir(dir);
-    closedir(dir);
-    return !entry;
+    char names[2];
+    mountpoint_list_entries(path, names, sizeof names);
+    return !names[0];
+}
+
+/* A Btrfs subvolume has its own device but is no mount. A directory that is bound onto itself is the reverse. */
+bool mountpoint_has_file_system(const char *path)
+{
+    char parent_path[PATH_MAX + sizeof "/.."];
+    struct statx dir, parent;
+    snprintf(parent_path, sizeof parent_path, "%s/..", path);
+    if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC, 0, &dir) != 0 ||
+        statx(AT_FDCWD, parent_path, AT_STATX_DONT_SYNC, 0, &parent) != 0)
+        return true;
+    if (!(dir.stx_attributes & STATX_ATTR_MOUNT_ROOT))
+        return false;
+    return dir.stx_dev_major != parent.stx_dev_major || dir.stx_dev_minor != parent.stx_dev_minor;
+}
+
+bool mountpoint_has_fuse_line(const char *path)
+{
+    FILE *table = setmntent(_PATH_MNTTAB, "re");
+    if (!table)
+        return false;
+    bool found = false;
+    for (const struct mntent *entry; !found && (entry = getmntent(table));) {
+        char rest[PATH_MAX] = "?";
+        if (strcmp(entry->mnt_type, "fuse.kvfs") == 0 || strncmp(entry->mnt_fsname, "kvfs#", strlen("kvfs#")) == 0)
+            found = mountpoint_contains(path, entry->mnt_dir, rest) && !rest[strspn(rest, "/")];
+    }
+    endmntent(table);
+    return found;
 }
 
 /* Returns whether the mount's daemon is still running. Uses statvfs(3), because stat(2) may be served from the
