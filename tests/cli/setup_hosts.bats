@@ -264,8 +264,11 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     installs 3 'repeat this command' a client --timeout 100ms setup client '/run/a b'
     rm a/fail-restart
     installs 0 started a a.server setup server
-    on-a touch '/run/a b/mine'
+    mv sbin/mount.kvfs .
     installs 4 'mount .* failed' a client setup client '/run/a b'
+    mv mount.kvfs sbin
+    on-a touch '/run/a b/mine'
+    installs 4 'not empty.*-o nonempty' a client setup client '/run/a b'
     file_is a/fstab '# no newline'
     on-a rm '/run/a b/mine'
     installs 0 '^mounted' a client setup client '/run/a b'

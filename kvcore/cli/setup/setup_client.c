@@ -122,7 +122,7 @@ static bool is_same_store(struct setup *setup, const struct client_mount *mount,
     return shares_server(setup, entry->mnt_fsname);
 }
 
-static bool is_same_dir(const char *dir, const char *listed)
+bool setup_is_same_dir(const char *dir, const char *listed)
 {
     size_t len = strlen(dir);
     return strncmp(dir, listed, len) == 0 && !listed[len + strspn(listed + len, "/")];
@@ -130,7 +130,7 @@ static bool is_same_dir(const char *dir, const char *listed)
 
 bool setup_is_mount_point(const struct setup *setup, const char *dir, const char *listed)
 {
-    return is_same_dir(dir, listed) || is_same_dir(setup->operand, listed);
+    return setup_is_same_dir(dir, listed) || setup_is_same_dir(setup->operand, listed);
 }
 
 static bool has_same_access(struct setup *setup, const struct client_mount *mount, const struct mntent *entry)
@@ -208,7 +208,7 @@ const char *setup_escape_field(struct setup *setup, const char *text)
 
 const char *setup_format_mount_record(struct setup *setup, const char *dir)
 {
-    return setup_format(setup, "# kv setup reset removes the mount at %s from fstab.", setup_escape_field(setup, dir));
+    return setup_format(setup, SETUP_MOUNT_RECORD "%s from fstab.", setup_escape_field(setup, dir));
 }
 
 static int append_to_fstab(struct setup *setup, const struct client_mount *mount, const char *options)
@@ -230,10 +230,17 @@ static int add_fstab_entry(struct setup *setup, const struct client_mount *mount
         setup_format(setup, "_netdev,%s,tls-ca-cert-file=%s%s%s", mount->password_option,
                      setup_config_path(setup, "ca.pem"), mount->access, setup->bundle.cache ? ",lazydirtimes" : "");
     options = setup_merge_options(setup, options);
-    int rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
+    /* mount(8) accepts any directory, but a new mount point with files may be a mistake. */
+    int rc = setup_list_has(options, "nonempty") ? 0 : setup_check_empty(setup, mount->dir);
+    if (rc == 0)
+        rc = SETUP_RUN(setup, "mount", "-t", "kvfs", "-o", options, mount->store, mount->dir);
     if (rc == 0)
         rc = SETUP_RUN(setup, "umount", "--lazy", mount->dir);
-    return rc < 0 ? rc : append_to_fstab(setup, mount, options);
+    if (rc == 0)
+        rc = append_to_fstab(setup, mount, options);
+    if (rc == 0)
+        setup_protect_mount_point(setup, mount->dir);
+    return rc;
 }
 
 /* A daemon that mount(8) starts belongs to the login session, which systemd stops at shutdown without waiting for the
@@ -378,6 +385,8 @@ int setup_install_client(struct setup *setup)
         setup_report(setup, "Every user of this host has full access to %s; see --private in kv-setup(1).", scope);
     else if (setup->group)
         setup_report(setup, "The group %s has full access to %s.", setup->group, scope);
+    if (mount.is_in_fstab) /* even if the store is down */
+        setup_protect_mount_point(setup, mount.dir);
     int rc = mount_store(setup, &mount);
     if (rc == 0 && setup->is_private && !user)
         rc = open_root_to_users(setup, &mount);

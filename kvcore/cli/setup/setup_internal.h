@@ -31,6 +31,7 @@
 /* Identifies the files of kv setup on installed hosts, so it must not change. */
 #define SETUP_CONFIG_HEADER  "# Created by kv setup, which keeps your changes if this line remains."
 #define SETUP_SECOND_SETTING "second-password-file = \"" SETUP_PASSWORD_FILE ".second\""
+#define SETUP_MOUNT_RECORD   "# kv setup reset removes the mount at "
 #define SETUP_DIR_DEFAULT    "kvfs-setup"
 
 enum { SETUP_FILES_MAX = MEMBERS_MAX + 8, SETUP_DAYS_MAX = 3650 };
@@ -200,10 +201,20 @@ int setup_call(struct setup *setup, const char *store, const struct kv_request *
 const char *setup_format_mount_record(struct setup *setup, const char *dir);
 /* Escapes a field as fstab(5) requires. */
 const char *setup_escape_field(struct setup *setup, const char *text);
+/* Ignores the trailing slashes of `listed`, a path in a mount table. */
+bool setup_is_same_dir(const char *dir, const char *listed);
 /* Returns whether a path in a mount table is the command's mount point, whose real path is `dir`. */
 bool setup_is_mount_point(const struct setup *setup, const char *dir, const char *listed);
 /* Mounts a line of fstab. */
 int setup_start_mount(struct setup *setup, const char *dir);
+
+/* --- setup_mount_point.c --- */
+
+/* Sets or clears the immutable attribute of the local directory at the real path `dir`, also under a mount. */
+void setup_protect_mount_point(struct setup *setup, const char *dir);
+void setup_release_mount_point(struct setup *setup, const char *dir);
+/* Fails if a new mount would hide files. */
+int setup_check_empty(struct setup *setup, const char *dir);
 
 /* --- setup_options.c --- */
 

@@ -153,6 +153,34 @@ static int remove_mounts(struct setup *setup, const char *config)
     return rc == 0 && setup_has_systemd() ? SETUP_RUN(setup, "systemctl", "daemon-reload") : rc;
 }
 
+static bool has_fstab_line(struct setup *setup, const char *fstab, const char *dir)
+{
+    for (const char *at = fstab; *(at += strspn(at, "\n")); at = strchrnul(at, '\n')) {
+        const struct mntent *entry = setup_parse_fstab_line(setup_format(setup, "%.*s", (int)strcspn(at, "\n"), at));
+        if (entry && setup_is_same_dir(dir, entry->mnt_dir))
+            return true;
+    }
+    return false;
+}
+
+/* Follows the records in client.conf, because the user or an interrupted reset may have removed a line of fstab. */
+static int release_mount_points(struct setup *setup, const char *config)
+{
+    const char *fstab = setup_read_text(setup, SETUP_FSTAB);
+    if (!fstab)
+        return -EINVAL;
+    for (const char *at = config; (at = strstr(at, SETUP_MOUNT_RECORD));) {
+        at += strlen(SETUP_MOUNT_RECORD);
+        const struct mntent *record =
+            setup_parse_fstab_line(setup_format(setup, "%.*s\n", (int)strcspn(at, " \n"), at));
+        const char *dir =
+            record ? setup_format(setup, "%s", record->mnt_fsname) : NULL; /* the first field, unescaped */
+        if (dir && !has_fstab_line(setup, fstab, dir))
+            setup_release_mount_point(setup, dir);
+    }
+    return 0;
+}
+
 static int disable_service(struct setup *setup, const char *name)
 {
     if (!setup_has_systemd() || SETUP_RUN(setup, name, "--version") == -ENOENT) /* its package has been removed */
@@ -330,7 +358,7 @@ static int reset_host(struct setup *setup)
         return -EINVAL;
     if (!*client && !*proxy && !*server)
         setup_report(setup, "%s has no configuration from kv setup.", setup->config_dir);
-    if (*client && !setup->server_only && remove_mounts(setup, client) < 0)
+    if (*client && !setup->server_only && (remove_mounts(setup, client) < 0 || release_mount_points(setup, client) < 0))
         return -EIO;
     if (*proxy && !setup->server_only &&
         (disable_service(setup, "kvproxy") < 0 || remove_config(setup, "kvproxy.conf") < 0))
