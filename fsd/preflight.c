@@ -88,8 +88,6 @@ static bool accept_local_files(struct options *options)
     /* mount.fuse3 runs kvfs under its own name, so only fstab tells that call from a typed command. */
     if (!options->from_mount && !mountpoint_has_fuse_line(real))
         return options->nonempty;
-    if (!options->nonempty && mountpoint_has_file_system(real))
-        return false; /* these files are not stray writes, and programs may be using them */
     mountpoint_list_entries(real, options->hidden_names, sizeof options->hidden_names);
     return true;
 }

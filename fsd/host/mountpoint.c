@@ -146,20 +146,6 @@ static bool is_empty(const char *path)
     return !names[0];
 }
 
-/* A Btrfs subvolume has its own device but is no mount. A directory that is bound onto itself is the reverse. */
-bool mountpoint_has_file_system(const char *path)
-{
-    char parent_path[PATH_MAX + sizeof "/.."];
-    struct statx dir, parent;
-    snprintf(parent_path, sizeof parent_path, "%s/..", path);
-    if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC, 0, &dir) != 0 ||
-        statx(AT_FDCWD, parent_path, AT_STATX_DONT_SYNC, 0, &parent) != 0)
-        return true;
-    if (!(dir.stx_attributes & STATX_ATTR_MOUNT_ROOT))
-        return false;
-    return dir.stx_dev_major != parent.stx_dev_major || dir.stx_dev_minor != parent.stx_dev_minor;
-}
-
 bool mountpoint_has_fuse_line(const char *path)
 {
     FILE *table = setmntent(_PATH_MNTTAB, "re");

@@ -16,9 +16,6 @@ int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t pat
 /* Lists the first entries of a directory for a message, such as "a, b, c, ...". Writes "" if there are none. */
 void mountpoint_list_entries(const char *path, char *ret_names, size_t names_bytes);
 
-/* Returns whether another file system than that of the parent directory is mounted at `path`. */
-bool mountpoint_has_file_system(const char *path);
-
 /* Returns whether /etc/fstab mounts a kvfs at the canonical `path` through mount.fuse3(8). */
 bool mountpoint_has_fuse_line(const char *path);
 

@@ -58,13 +58,10 @@ while True:
         exits 0 "hides local files.*: ([a-z0-9]+, ){5}\.\.\.;" mount "$M"'
 }
 
-@test "mount(8) covers neither a kvfs nor the files of another file system, but accepts a bind mount onto itself" {
+@test "mount(8) covers the files of another file system, but not a kvfs" {
     in_namespace 'mount -t tmpfs none "$M"
         touch "$M/used"
-        exits 1 "not empty" mount -t kvfs "$T/data" "$M"
-        umount "$M"
-        mount --bind "$M" "$M"
-        exits 0 "hides local files" mount -t kvfs "$T/data" "$M"
+        exits 0 "hides local files.*: used;" mount -t kvfs "$T/data" "$M"
         touch "$M/shared"
         exits 1 "already mounted" mount -t kvfs "$T/other" "$M"
         is shared ls "$M"'
