@@ -53,7 +53,7 @@ rejects_writes() { exits 1 'not permitted' on-x mkdir "$DIR/early"; }
     installs 0 '^mounted' x client setup client /run/kv
     on-x umount /run/kv
     printf '%s\n' 'other:/ /run/a\040b/ nfs defaults 0 0' >x/fstab
-    on-x kv setup reset
+    exits 0 "$DIR stays immutable.*chattr -i" on-x kv setup reset
     on-x rmdir /run/kv
     rejects_writes
 }

@@ -213,6 +213,9 @@ int setup_start_mount(struct setup *setup, const char *dir);
 /* Sets or clears the immutable attribute of the local directory at the real path `dir`, also under a mount. */
 void setup_protect_mount_point(struct setup *setup, const char *dir);
 void setup_release_mount_point(struct setup *setup, const char *dir);
+
+/* Warns that a reset leaves `dir` immutable, because fstab still uses it. */
+void setup_warn_if_immutable(struct setup *setup, const char *dir);
 /* Fails if a new mount would hide files. */
 int setup_check_empty(struct setup *setup, const char *dir);
 

@@ -106,6 +106,19 @@ void setup_release_mount_point(struct setup *setup, const char *dir)
         close(fd);
 }
 
+void setup_warn_if_immutable(struct setup *setup, const char *dir)
+{
+    int flags = 0, fd = open_local_dir(setup, dir);
+    if (fd < 0)
+        return;
+    if (ioctl(fd, FS_IOC_GETFLAGS, &flags) == 0 && flags & FS_IMMUTABLE_FL)
+        cli_error(setup->cli,
+                  "warning: %s stays immutable, because another line of fstab uses it; to make it writable, unmount "
+                  "it and run `chattr -i` on it",
+                  dir);
+    close(fd);
+}
+
 int setup_check_empty(struct setup *setup, const char *dir)
 {
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);

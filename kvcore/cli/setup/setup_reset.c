@@ -175,7 +175,9 @@ static int release_mount_points(struct setup *setup, const char *config)
             setup_parse_fstab_line(setup_format(setup, "%.*s\n", (int)strcspn(at, " \n"), at));
         const char *dir =
             record ? setup_format(setup, "%s", record->mnt_fsname) : NULL; /* the first field, unescaped */
-        if (dir && !has_fstab_line(setup, fstab, dir))
+        if (dir && has_fstab_line(setup, fstab, dir))
+            setup_warn_if_immutable(setup, dir);
+        else if (dir)
             setup_release_mount_point(setup, dir);
     }
     return 0;
