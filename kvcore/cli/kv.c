@@ -92,7 +92,8 @@ static const struct command commands[] = {
      run_ls},
     {"keys", "[-0] [PATTERN]", "List the keys that match a pattern, as in Redis",
      "PATTERN may contain *, ? and [a-z], which also match '/'. Directories are not listed. The exit code is 1 if\n"
-     "no key matches.\n\n"
+     "no key matches. The output has paths, which the other commands accept: the Redis key a//b is a/%/b, and\n"
+     "the keys of database 1 are below @db1/.\n\n"
      "  -0, --null    end each key with a NUL byte, for xargs -0\n",
      run_keys},
     {"tree", "[--depth N] [PREFIX]", "Show a directory and its contents as a tree",
@@ -127,6 +128,7 @@ static const struct command commands[] = {
      run_mkdir},
     {"rmdir", "KEY...", "Remove empty directories", NULL, run_rmdir},
     {"rm", "[-r] [-f] KEY...", "Remove keys, or with -r whole directories",
+     "On a terminal, kv asks first if KEY is also the relative path of another key's file in a mount.\n\n"
      "  -r, --recursive    remove directories and their contents\n"
      "  -f, --force        ignore missing keys\n",
      run_rm},
@@ -466,8 +468,10 @@ static struct suggestion suggest_command(const char *word)
 static void print_help(FILE *out)
 {
     enum { HELP_COLUMN = 27 };
-    fprintf(out, "usage: kv [OPTIONS] COMMAND [ARGUMENTS]\n"
-                 "Keys are paths. For example: kv set app/color blue; kv get app/color; kv ls app\n");
+    fprintf(out,
+            "usage: kv [OPTIONS] COMMAND [ARGUMENTS]\n"
+            "Keys are paths. For example: kv set app/color blue; kv get app/color; kv ls app\n"
+            "A key starts at the store's root, even inside a mount. To name a file there, give its absolute path.\n");
     for (int i = 0; i < COMMANDS; i++)
         if (commands[i].name)
             fprintf(out, "  %-10s %s\n", commands[i].name, commands[i].summary);

@@ -127,3 +127,75 @@ teardown() { teardown_nodes; }
     exits 2 "did you mean '--recursive'" kv rm --recusive a
     exits 2 "did you mean '--store'" kv --host a ls
 }
+
+# in_directory DIRECTORY ARGUMENT...: runs kv there, and prints only its standard error.
+in_directory() { timeout 20 env -C "$1" "$KV_BIN/kv" "${@:2}" 2>&1 >/dev/null </dev/null || true; }
+
+@test "kv warns of a key that is also the relative path of another key" {
+    local pids arguments
+    start_server
+    kv mset cache/a 1 project/cache/b 2 other 3
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    ln -s mnt "$T/link"
+    for arguments in 'ls cache/' 'get cache/b' 'set cache/new/c 1' 'mget other cache' 'keys cache/*' 'rm -r cache'; do
+        read -ra arguments <<<"$arguments"
+        in_directory "$T/mnt/project" "${arguments[@]}" | grep "warning: .* is the key 'project/cache"
+    done
+    is 2 kv get project/cache/b
+    exits 1 '' kv exists cache/a
+    in_directory "$T" set link/x 1 | grep "warning: using the key 'link/x'; .* is the key 'x'"
+    [ -z "$(in_directory "$T/mnt/project" get other)" ]
+    [ -z "$(in_directory "$T/mnt/project" set new cache)" ]
+    [ -z "$(in_directory "$T/mnt/project" get "$T/mnt/project/cache/b")" ]
+    [ -z "$(in_directory "$T/mnt" get project/cache/b)" ]
+    [ -z "$(in_directory "$T" get other)" ]
+    pids=$(pids_of_mount "$T/mnt")
+    # shellcheck disable=SC2086
+    kill -STOP $pids
+    in_directory "$T" get mnt/other >"$T/warning"
+    # shellcheck disable=SC2086
+    kill -CONT $pids
+    grep "is the key 'other'" "$T/warning"
+}
+
+@test "on a terminal, kv asks before it removes an ambiguous key" {
+    start_server
+    kv mset cache/a 1 project/cache/b 2 other 3
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    on_terminal() { echo "$1" | timeout 20 env -C "$T/mnt/project" script -qec "'$KV_BIN/kv' $2" /dev/null >"$T/screen"; }
+    fails on_terminal '' 'rm -rf other cache'
+    grep -F '[y/N]' "$T/screen"
+    is 2 kv exists cache/a other
+    on_terminal n 'rm other'
+    on_terminal y 'rm -r cache'
+    is project/cache/b kv keys
+}
+
+@test "other commands accept what keys prints for the keys of a Redis client" {
+    local long pattern key
+    command -v redis-cli >/dev/null || skip 'needs redis-cli'
+    start_server
+    long=$(printf 'x%.0s' {1..300})
+    redis-cli -s "$T/s.sock" >/dev/null <<END
+mset https://example.org/a 1 /api/a 1 ./a 1 a/../b 1 end/ 1 "nul\x00\xff\n" 1 $long 1 $long/a 1 user 1 user/1 1
+mset .kvfs 1 @value 1 % 1 "" 1 -n 1
+select 1
+mset session:1 1 https://a 1
+END
+    for pattern in 'https://*' '\/api/*' './*' 'a/../*' end/ 'nul*' "$long" "$long/*" user .kvfs '@val*' '@db1/https://*'; do
+        kv keys -0 "$pattern" >"$T/keys"
+        is 1 xargs -0 kv mget -- <"$T/keys"
+    done
+    is 'https:/%/example.org/a' kv keys 'https://*'
+    exits 1 "database 1 .* '@db1/session:\*'" kv keys 'session:*'
+    exits 4 "its path is '?https:/%/example.org/a" kv get https://example.org/a
+    exits 4 "its path is '?%/api/a" kv get /api/a
+    kv keys -0 >"$T/keys"
+    while IFS= LC_ALL=C read -rd '' key; do
+        is 1 kv get -- "$key"
+        kv stat -- "$key" >/dev/null
+        kv lock -n -c true -- "$key"
+    done <"$T/keys"
+    is 17 xargs -0 kv del -- <"$T/keys"
+    exits 1 '' kv keys
+}

@@ -182,16 +182,21 @@ struct kv_request cli_request(const struct cli *cli, const struct kv_request *re
     return sent;
 }
 
+int cli_connect(struct cli *cli, enum kv_op op)
+{
+    if (cli->client)
+        return 0;
+    struct client_options options = cli_client_options(cli, op);
+    struct address address = cli->address;
+    address.by_sentinels &= !is_for_sentinels(op); /* the sentinels handle this request themselves */
+    return client_new(cli->loop, &address, &options, &cli->client);
+}
+
 const struct kv_reply *cli_call(struct cli *cli, const struct kv_request *request)
 {
-    if (!cli->client) {
-        struct client_options options = cli_client_options(cli, request->op);
-        struct address address = cli->address;
-        address.by_sentinels &= !is_for_sentinels(request->op); /* the sentinels handle this request themselves */
-        int rc = client_new(cli->loop, &address, &options, &cli->client);
-        if (rc < 0)
-            return client_error_reply(rc);
-    }
+    int rc = cli_connect(cli, request->op);
+    if (rc < 0)
+        return client_error_reply(rc);
     cli->last_op = request->op;
     cli->last_options = request->options;
     struct kv_request sent = cli_request(cli, request);

@@ -77,6 +77,9 @@ void cli_use_cached_node(struct cli *cli);
 /* Returns a copy of `request` with the global options applied. */
 struct kv_request cli_request(const struct cli *cli, const struct kv_request *request);
 
+/* Creates cli->client, unless it exists, for a first request `op`. Returns 0 or the error of client_new. */
+int cli_connect(struct cli *cli, enum kv_op op);
+
 /* Sends one request, connecting first if needed, and waits for the reply. The reply is borrowed until the next call. */
 const struct kv_reply *cli_call(struct cli *cli, const struct kv_request *request);
 

@@ -1,6 +1,7 @@
 #include "kvcore/cli/common/key_args.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/cli/common/key_ambiguity.h"
 #include "kvcore/cli/common/key_hint.h"
 #include "kvcore/cli/common/mount_path.h"
 
@@ -89,6 +90,8 @@ static void find_mount(const struct cli *cli, const char *path, struct mount_pat
     if (rc == 0)
         return;
     cli_error(cli, "%s%s", errmsg.text, rc == -ENOENT ? "; if you mean a key, omit the leading slash" : "");
+    if (rc == -ENOENT)
+        key_hint_print_path(cli, path);
     const char *name = cli->command->name; /* each command exits as for any invalid key */
     exit(strcmp(name, "cluster") == 0 ? EXIT_USAGE : strcmp(name, "watch") == 0 ? EXIT_NO : EXIT_FAILED);
 }
@@ -103,25 +106,36 @@ static void select_store(struct cli *cli, const struct mount_path *mount, bool h
 void key_args_resolve(struct cli *cli, char **operands, int count, int step)
 {
     struct mount_path mount;
-    bool has_plain_keys = false, has_paths = false;
+    bool has_paths = false;
+    unsigned flags = find_command(cli->command)->flags;
+    char **plain_keys = calloc((size_t)count + 1, sizeof *plain_keys);
+    CHECK(plain_keys);
+    int plain_count = 0;
     for (int i = 0; i < count; i += step)
-        has_plain_keys |= !is_path(operands[i]);
+        if (!is_path(operands[i]))
+            plain_keys[plain_count++] = operands[i];
     for (int i = 0; i < count; i += step) {
         if (!is_path(operands[i]))
             continue;
         find_mount(cli, operands[i], &mount);
-        if ((mount.is_mountpoint || mount.is_alias) && find_command(cli->command)->flags & REMOVES_NAMES) {
+        if ((mount.is_mountpoint || mount.is_alias) && flags & REMOVES_NAMES) {
             cli_error(cli, "cannot remove or rename '%s', which %s", operands[i],
                       mount.is_mountpoint ? "is a mount point; name the keys in it"
                                           : "ends with a dot or a local symbolic link; use the key's own path");
             exit(EXIT_USAGE);
         }
-        select_store(cli, &mount, has_plain_keys);
+        select_store(cli, &mount, plain_count > 0);
         operands[i] = keep_key(mount.key);
         has_paths = true;
     }
     if (!has_paths)
         select_store(cli, NULL, true);
+    for (int i = 0; i < plain_count; i++)
+        if (key_hint_print_path(cli, plain_keys[i]))
+            break;
+    key_ambiguity_check(cli, plain_keys, plain_count,
+                        (struct key_usage){.expects_existing = flags & EXISTING, .removes = flags & REMOVES_NAMES});
+    free(plain_keys);
 }
 
 void key_args_finish(struct cli *cli, char **operands, int count)

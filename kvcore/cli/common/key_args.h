@@ -10,7 +10,8 @@
 bool key_args_selects_store(const struct command *command);
 
 /* Selects the store, and replaces every `step`th of the `count` operands with its key. Exits if a path is outside all
- * mounts, or if the keys are in different stores. Call it before using cli->address or reading standard input. */
+ * mounts, or if the keys are in different stores. Warns of ambiguous keys (key_ambiguity.h). Call it before using
+ * cli->address or reading standard input. */
 void key_args_resolve(struct cli *cli, char **operands, int count, int step);
 
 /* Does that for a command whose keys have fixed positions, and prints a hint about a key that seems to be a pattern.

@@ -2,6 +2,8 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/resp/keymap.h"
 
 #include <stdlib.h>
 
@@ -12,6 +14,16 @@ enum { HINT_TIMEOUT_MS = 1000 };
 bool key_hint_is_pattern(const char *text)
 {
     return strpbrk(text, WILDCARDS) || (text[0] && strchr(":-_.", text[strlen(text) - 1]));
+}
+
+struct cli key_hint_probe(const struct cli *cli)
+{
+    static const struct command reader = {.name = "stat"};
+    struct cli probe = *cli;
+    probe.command = &reader;
+    probe.client = NULL;
+    probe.timeout_ms = HINT_TIMEOUT_MS;
+    return probe;
 }
 
 /* Returns whether a key starts with "KEY:". */
@@ -38,9 +50,8 @@ void key_hint_print(const struct cli *cli, const char *typed, const char *key)
     bool is_pattern = key_hint_is_pattern(typed), is_watch = strcmp(name, "watch") == 0;
     if (!key[0] || (!is_pattern && !is_watch))
         return;
-    struct cli probe = *cli;
+    struct cli probe = key_hint_probe(cli);
     struct kv_attr attr;
-    probe.timeout_ms = HINT_TIMEOUT_MS;
     bool has_hint = cli_stat(&probe, key, 0, &attr) == -ENOENT && (is_pattern || is_namespace(&probe, key));
     cli_disconnect(&probe);
     if (!has_hint)
@@ -59,4 +70,18 @@ void key_hint_print(const struct cli *cli, const char *typed, const char *key)
     fputs(is_watch ? "\nkv: to watch them, watch their directory or the whole store, and filter with grep\n" : "\n",
           stderr);
     free(pattern);
+}
+
+bool key_hint_print_path(const struct cli *cli, const char *text)
+{
+    char space[KEY_BYTES_MAX];
+    struct bytes name = bytes_of(text), path;
+    while (name.len && name.data[name.len - 1] == '/') /* commands accept this after a directory */
+        name.len--;
+    if (key_check(name, NULL) == 0 || !name.len || resp_key_to_path(bytes_of(text), 0, space, &path) < 0)
+        return false;
+    fprintf(stderr, "kv: %s: hint: if you mean a key of a Redis client, its path is ", cli->command->name);
+    output_name(stderr, path, true);
+    fputc('\n', stderr);
+    return true;
 }

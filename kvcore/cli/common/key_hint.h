@@ -7,8 +7,16 @@
 /* Returns whether the text has a wildcard, or ends with a separator. */
 bool key_hint_is_pattern(const char *text);
 
+/* Returns a context for the queries behind a hint, with its own read-only connection and a short timeout. The caller
+ * ends it with cli_disconnect. */
+struct cli key_hint_probe(const struct cli *cli);
+
 /* Prints a hint to stderr if `key`, which the user has written as `typed`, seems to be a pattern and does not exist.
  * Uses its own connection, and leaves all errors to the command. */
 void key_hint_print(const struct cli *cli, const char *typed, const char *key);
+
+/* If `text` is not a valid key, prints the path under which the store keeps the Redis key of that name, and returns
+ * true. */
+bool key_hint_print_path(const struct cli *cli, const char *text);
 
 #endif

@@ -44,14 +44,32 @@ static const struct mountinfo_entry *cross_mounts(const struct mountinfo_entry *
     return parent;
 }
 
-/* Returns the kvfs mount that shows a canonical path, or NULL. The root is "". */
-static const struct mountinfo_entry *find_kvfs(const char *path)
+/* Returns the mount that shows a canonical path, or NULL. The root is "". */
+static const struct mountinfo_entry *find_mount(const char *path)
 {
     const struct mountinfo_entry *entry = NULL;
     for (size_t len = 0, end = strlen(path); len <= end; len++)
         if (len == end || path[len] == '/')
             entry = cross_mounts(entry, path, len);
-    return entry && strcmp(entry->type, "fuse.kvfs") == 0 ? entry : NULL;
+    return entry;
+}
+
+static bool is_kvfs(const struct mountinfo_entry *entry) { return entry && strcmp(entry->type, "fuse.kvfs") == 0; }
+
+static const struct mountinfo_entry *find_kvfs(const char *path)
+{
+    const struct mountinfo_entry *entry = find_mount(path);
+    return is_kvfs(entry) ? entry : NULL;
+}
+
+/* Returns whether a lookup on this mount never waits for a server or a daemon. */
+static bool is_local(const struct mountinfo_entry *entry)
+{
+    static const char *const types[] = {"ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "tmpfs", "overlay"};
+    for (size_t i = 0; entry && i < sizeof types / sizeof types[0]; i++)
+        if (strcmp(entry->type, types[i]) == 0)
+            return true;
+    return false;
 }
 
 static bool is_trusted(const struct mountinfo_entry *entry) { return entry->owner == 0 || entry->owner == geteuid(); }
@@ -59,6 +77,7 @@ static bool is_trusted(const struct mountinfo_entry *entry) { return entry->owne
 struct path_walk {
     char real[PATH_MAX]; /* the result so far; the root is "" */
     int links;
+    bool is_local_only; /* reads symbolic links only on local file systems */
     bool is_unverified; /* `real` may be missing, or end with a symbolic link */
     bool is_alias;      /* as in struct mount_path */
 };
@@ -83,7 +102,11 @@ static int walk_path(struct path_walk *walk, const char *path)
         if (end + 1 + len >= PATH_MAX)
             return -ENAMETOOLONG;
         snprintf(real + end, PATH_MAX - end, "/%.*s", (int)len, path);
-        walk->is_unverified = find_kvfs(real) || (readlink(real, target, sizeof target - 1) < 0 && errno != EINVAL);
+        const struct mountinfo_entry *entry = find_mount(real);
+        if (is_kvfs(entry) || (walk->is_local_only && !is_local(entry)))
+            walk->is_unverified = true;
+        else
+            walk->is_unverified = readlink(real, target, sizeof target - 1) < 0 && errno != EINVAL;
         if (!target[0])
             continue;
         real[end] = '\0';
@@ -95,9 +118,9 @@ static int walk_path(struct path_walk *walk, const char *path)
     return 0;
 }
 
-int mount_path_find(const char *path, struct mount_path *ret_mount, struct errmsg *errmsg)
+static int find_path(const char *path, bool is_local_only, struct mount_path *ret_mount, struct errmsg *errmsg)
 {
-    struct path_walk walk = {0};
+    struct path_walk walk = {.is_local_only = is_local_only};
     char *real = walk.real, key[sizeof ret_mount->key];
     struct address address;
     int rc = mounts.len ? 0 : load_mounts();
@@ -130,6 +153,22 @@ int mount_path_find(const char *path, struct mount_path *ret_mount, struct errms
     ret_mount->is_alias = walk.is_alias;
     ret_mount->is_trusted = is_trusted(entry);
     return 0;
+}
+
+int mount_path_find(const char *path, struct mount_path *ret_mount, struct errmsg *errmsg)
+{
+    return find_path(path, false, ret_mount, errmsg);
+}
+
+bool mount_path_probe(const char *path, struct mount_path *ret_mount)
+{
+    struct errmsg errmsg;
+    if (!mounts.len && load_mounts() < 0)
+        return false;
+    BUF_FOREACH(const struct mountinfo_entry, entry, &mounts)
+        if (is_kvfs(entry))
+            return find_path(path, true, ret_mount, &errmsg) == 0;
+    return false;
 }
 
 const char *mount_path_find_embedded(const char *socket)

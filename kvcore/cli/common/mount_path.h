@@ -26,6 +26,10 @@ struct mount_path {
  * `errmsg`. Reads the mount table once in each process. */
 int mount_path_find(const char *path, struct mount_path *ret_mount, struct errmsg *errmsg);
 
+/* Returns whether a relative path leads into a kvfs mount. Unlike mount_path_find, it follows no symbolic link on a
+ * network or FUSE file system, because the path may be meant as a key, and that file system may be unresponsive. */
+bool mount_path_probe(const char *path, struct mount_path *ret_mount);
+
 /* Returns the trusted mount point of the whole embedded store that listens on `socket`, or NULL. */
 const char *mount_path_find_embedded(const char *socket);
 
