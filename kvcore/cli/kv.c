@@ -146,10 +146,11 @@ static const struct command commands[] = {
     {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
     {"lock", "[-s] [-n | -w DURATION] [-E CODE] KEY -- COMMAND [ARGUMENT]...", "Run a command while holding a lock",
      "Creates KEY if it is missing, and waits for the same lock that flock(1) takes on a mount. Exits with the\n"
-     "command's status. If the lock may be lost, kv stops the command and its children, and exits with 4.\n\n"
+     "command's status. If the lock may be lost, kv stops the command and its children, and exits with 4.\n"
+     "Other kv lock commands keep waiting even if KEY is replaced or removed.\n\n"
      "  -s, --shared                    take a shared lock; the default is -x, --exclusive\n"
      "  -n, --nonblock                  exit with 1 instead of waiting\n"
-     "  -w, --wait DURATION             exit with 1 after waiting this long\n"
+     "  -w, --wait DURATION             exit with 1 after waiting this long, or with 3 if no holder is known\n"
      "  -E, --conflict-exit-code CODE   exit with CODE instead of 1\n"
      "  -c, --command TEXT              run TEXT with sh -c, instead of COMMAND\n",
      run_lock},

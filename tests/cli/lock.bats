@@ -4,6 +4,8 @@
 load ../lib/common
 load ../lib/expect
 load ../lib/shard
+load ../lib/cluster
+load ../released/release
 
 setup() { setup_nodes; }
 
@@ -151,4 +153,188 @@ holder_exits() {
     exits 7 '' kv lock "$T/mnt/job" -- flock -n -E 7 "$T/mnt/job" true
     exits 1 '' flock "$T/mnt/job" kv -s "$T/data" lock -w 0.01 job -- true
     exits 4 'not a regular file' kv lock "$T/mnt" -- true
+}
+
+has_waiters() { [ "$(kv locks --json | jq '[.[] | select(.state == "waits")] | length')" -eq "$1" ]; }
+
+# hold_key KEY: holds the lock until `release`. Sets HOLDER to kv's pid.
+hold_key() {
+    rm -f "$T/held" "$T/gate"
+    mkfifo "$T/gate"
+    "$KV_BIN/kv" lock "$1" -c "touch $T/held; read line <$T/gate" 2>"$T/holder.log" 3>&- &
+    HOLDER=$!
+    wait_until test -e "$T/held"
+}
+
+release() {
+    timeout 10 sh -c "echo >$T/gate"
+    holder_exits 0
+}
+
+@test "a key that is replaced, removed or expired keeps its one holder" {
+    local change
+    start_server
+    for change in 'set --replace d/job 1' 'mv other d/job' 'rm d/job' 'expire d/job 0' 'rm -r d' 'mv d e'; do
+        kv set other 1
+        hold_key d/job
+        # shellcheck disable=SC2086
+        kv $change
+        exits 1 '' kv lock -n d/job -- true
+        exits 1 '' kv lock -sn d/job -- true
+        kv lock -n d/neighbor -- true
+        release
+        kv lock -n d/job -- true
+    done
+}
+
+@test "a waiter locks the file that has replaced the one that it waited for" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    exec 8>"$T/mnt/job"
+    flock 8
+    "$KV_BIN/kv" lock job -- flock -n -E 7 "$T/mnt/job" true 3>&- 8>&- &
+    HOLDER=$!
+    wait_until has_waiters 1
+    kv set --replace job 1
+    exec 9<"$T/mnt/job"
+    flock 9
+    exec 8>&-
+    wait_until sh -c "'$KV_BIN/kv' locks job | grep -q waits"
+    exec 9<&-
+    touch "$T/holder.log"
+    holder_exits 7
+}
+
+@test "the lock on a replaced key survives a change of the primary, and so does a waiter" {
+    local waiter
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    KV_STORE=kv://$(address_of a),$(address_of b)
+    export KV_STORE
+    hold_key d/job
+    "$KV_BIN/kv" lock -w 1m d/job -- touch "$T/second" 3>&- &
+    waiter=$!
+    wait_until has_waiters 1
+    kv rm -r d
+    kv failover
+    wait_until has_waiters 1
+    exits 1 '' kv lock -n d/job -- true
+    [ ! -e "$T/second" ]
+    release
+    wait "$waiter"
+    [ -e "$T/second" ]
+}
+
+@test "-w outlasts an outage" {
+    start_server
+    stop_server
+    exits 3 '' kv lock -n job -- true
+    exits 3 '' kv lock -w 0.2 job -- true
+    "$KV_BIN/kv" --timeout 100ms lock -w 1m job -c 'exit 7' 2>"$T/holder.log" 3>&- &
+    HOLDER=$!
+    exits 3 '' kv lock -w 0.3 job -- true # meanwhile, the first one has failed to connect
+    start_server
+    holder_exits 7
+}
+
+@test "-w ends during an outage, with the status for an unreachable store" {
+    local waiter status=0
+    start_server
+    hold_key job
+    "$KV_BIN/kv" lock -w 2 job -- true 3>&- &
+    waiter=$!
+    wait_until has_waiters 1
+    is 'job held job waits' sh -c "'$KV_BIN/kv' locks --json | jq -r '.[] | .key, .state' | xargs"
+    kill -STOP "$SERVER_PID"
+    exits 3 'not granted the lock in time' kv --timeout 0 lock -w 0.1 other -- true || touch "$T/failed"
+    wait "$waiter" || status=$?
+    kill -CONT "$SERVER_PID"
+    release
+    [ ! -e "$T/failed" ]
+    [ "$status" -eq 3 ]
+}
+
+@test "a symlink leads to the same name lock, which kv locks does not list" {
+    start_server
+    kv set d/job 1
+    kv ln -s d/job link
+    kv ln -s d dir
+    hold_key link
+    is 1 sh -c 'kv locks --json | jq length'
+    kv set --replace d/job 2
+    for key in d/job dir/job link; do exits 1 '' kv lock -n "$key" -- true; done
+    exits 1 '' kv lock -w 0.05 d/job -- true
+    release
+}
+
+@test "a command may replace its key with a file that is locked" {
+    start_server --lease 1s
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    exits 7 '' kv lock final -- kv lock draft -c "kv mv draft final; kv lock -w 0.3 final -- true || exit 7"
+    exits 7 '' kv lock job -c "kv rm job; flock $T/mnt/job kv lock -w 0.3 job -- true || exit 7"
+}
+
+@test "a user needs only the permission for the key, and keeps the name when the users change" {
+    echo secret >"$T/password"
+    chmod 600 "$T/password"
+    export KV_PASSWORD=secret
+    start_server --password-file "$T/password" --dir "$T/data"
+    echo secret | kv user add app write=d/job read=config
+    kv mset config 1 d/other 1
+    KV_USER=app hold_key d/job
+    kv rm d/job
+    echo secret | kv user add other read=config
+    exits 1 '' kv lock -n d/job -- true
+    release
+    kv --user app lock -s config -- true
+    exits 4 EACCES kv --user app lock config -- true
+}
+
+@test "a name lock needs only the key's shard, and follows a migration" {
+    is_long
+    local dir
+    start_cluster 3 0 --lease 3s
+    dir=$(key_of 2)
+    hold_key "$dir/job"
+    kv rm -r "$dir"
+    exits 1 '' kv lock -n "$dir/job" -- true
+    move_key "$dir" 3
+    wait_until exits 1 '' kv lock -n "$dir/job" -- true
+    release
+    dir=$(key_of 2)
+    hold_key "$dir"
+    kill_shard 1
+    kv rm "$dir"
+    exits 1 '' kv lock -w 3 "$dir" -- true # outlasts the lease
+    release
+    kv lock -n "$dir" -- true
+}
+
+@test "-w reports no conflict for a free key during a grace period" {
+    start_server --dir "$T/data"
+    hold_key job
+    kill -STOP "$HOLDER"
+    stop_server
+    start_server --dir "$T/data"
+    exits 3 'not granted the lock in time' kv lock -w 0.1 free -- true || touch "$T/failed"
+    kill -CONT "$HOLDER"
+    kv rm job
+    exits 1 '' kv lock -n job -- true
+    release
+    [ ! -e "$T/failed" ]
+}
+
+@test "on a node of 0.4.0, kv locks only the file, and warns if the key is replaced" {
+    is_long
+    find_release 93b7c9a9
+    KV_BIN=$OLD_BIN start_server --lease 2s
+    is '' sh -c 'kv lock job -- true 2>&1'
+    exits 0 'warning: job was replaced or removed' kv lock job -- kv rm job
+    hold_key job
+    is 1 sh -c 'kv locks --json | jq length'
+    exits 1 '' kv lock -n job -- true
+    kv set --replace job 1
+    wait_until grep 'warning: job was replaced' "$T/holder.log"
+    release
 }

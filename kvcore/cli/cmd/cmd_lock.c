@@ -2,8 +2,12 @@
  *
  * The session has leases, like a mount's. The store then keeps the lock for one lease duration after each request, also
  * across a failover (docs/dev/protocol.md, "Lost locks"). kv tests the lock ten times in that duration, and each
- * success moves the deadlines of the supervisor, which runs the command. The session never reads an inode, so no writer
- * waits for it.
+ * success moves the deadlines of the supervisor, which runs the command. The session reads inodes only by key, which
+ * takes no lease, so no writer waits for it.
+ *
+ * A flock(2) lock belongs to the inode, so a key that is replaced or removed would get a second holder. kv therefore
+ * locks the file, then the name (docs/dev/protocol.md, "Name locks"), and then checks that the key still leads to the
+ * file. Only the loss of the file's lock stops the command.
  */
 #include "kvcore/cli/cmd/commands.h"
 
@@ -31,22 +35,78 @@
 enum { TEST_PERCENT = 10, TERM_PERCENT = 75, KILL_PERCENT = 90 };
 enum { RETRY_MS = 100, UNLOCK_TIMEOUT_MS = 2000 };
 
+enum { REPLY_MIN_MS = 1000 }; /* even the shortest -w leaves the store this long to reply */
+
 struct lock_command {
     struct cli *cli;
     char *key;
-    struct kv_request request; /* locks the inode by its id */
-    int64_t wait_ms;           /* -1 for no limit */
+    struct kv_request request;  /* locks the inode by its id */
+    int64_t wait_ms;            /* -1 for no limit */
+    int64_t start_ms, reply_ms; /* when kv started to acquire the lock, and when the store last replied */
     int conflict_exit_code;
     struct kv_call call;
-    struct kv_reply reply; /* only its error and text are valid */
+    struct kv_reply reply;   /* only its error, text, count and attributes are valid */
+    struct kv_call key_call; /* see refresh_key */
     uv_timer_t timer;
     uv_poll_t poll;
-    bool is_held, is_lost;
+    bool has_file_lock, has_name_lock;
+    bool lacks_name_locks; /* the node runs 0.4.0 or earlier */
+    bool is_refreshing, has_warned;
+    bool is_held, is_lost;   /* is_held: kv has all locks, and the command may start */
     bool needs_confirmation; /* the client has reconnected since the last test */
     bool has_reply, is_due, is_finished;
 };
 
 static struct supervisor supervisor; /* for the signal handler */
+
+/* --- requests --- */
+
+static struct kv_request make_name_lock(const struct lock_command *lock)
+{
+    struct kv_request request = lock->request;
+    request.inode = cli_ref(lock->key);
+    request.options |= KV_OPT_KIND;
+    request.name = bytes_of("name");
+    return request;
+}
+
+static struct kv_request make_stat(const struct lock_command *lock)
+{
+    return (struct kv_request){.op = KV_OP_STAT, .inode = cli_ref(lock->key), .options = KV_OPT_FOLLOW};
+}
+
+static struct kv_request with_options(struct kv_request request, uint64_t options)
+{
+    request.options |= options;
+    return request;
+}
+
+/* Turns a `lock` into an `unlock` or `getlock`. */
+static struct kv_request with_op(struct kv_request request, enum kv_op op)
+{
+    request.op = op;
+    request.options &= KV_OPT_KIND;
+    return request;
+}
+
+/* Returns whether the reply to make_stat shows that the key no longer leads to the locked file. */
+static bool shows_replacement(const struct lock_command *lock, const struct kv_reply *reply)
+{
+    if (reply->error)
+        return reply->error == -ENOENT || reply->error == -ENOTDIR;
+    return reply->attr.id != lock->request.inode.id;
+}
+
+static void warn_if_replaced(struct lock_command *lock, const struct kv_reply *reply)
+{
+    if (lock->has_warned || !shows_replacement(lock, reply))
+        return;
+    lock->has_warned = true;
+    cli_error(lock->cli,
+              "warning: %s was replaced or removed, so another client can lock it too; upgrade the server, or lock "
+              "a key that stays in place",
+              lock->key);
+}
 
 /* --- events --- */
 
@@ -81,6 +141,16 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     cli_wake(lock->cli);
 }
 
+static void on_refreshed(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct lock_command *lock = container_of(call, struct lock_command, key_call);
+    lock->is_refreshing = false;
+    if (lock->lacks_name_locks)
+        warn_if_replaced(lock, reply);
+    else if (reply->error == -EINVAL) /* an older node has become the primary */
+        lock->lacks_name_locks = true;
+}
+
 static void on_lease(void *user, bool held) { (void)user, (void)held; }
 
 static void on_recall(void *user, const struct kv_recall *recall)
@@ -111,22 +181,24 @@ static void on_unlinked(void *user, const struct kv_inuse_query *query)
 static void on_restart(void *user)
 {
     const struct lock_command *lock = user;
-    struct kv_request reclaim = lock->request;
-    reclaim.options |= KV_OPT_RECLAIM;
-    if (lock->is_held)
-        client_notify(lock->cli->client, &reclaim);
-    client_notify(lock->cli->client,
-                  &(struct kv_request){.op = KV_OP_CLAIM, .inodes = &lock->request.inode, .inode_count = 1});
+    const struct kv_request file = with_options(lock->request, KV_OPT_RECLAIM);
+    const struct kv_request name = with_options(make_name_lock(lock), KV_OPT_RECLAIM);
+    if (lock->has_file_lock)
+        client_notify(lock->cli->client, &file);
+    if (lock->has_name_lock)
+        client_notify(lock->cli->client, &name);
+    const struct kv_request claim = {.op = KV_OP_CLAIM, .inodes = &file.inode, .inode_count = file.inode.id != 0};
+    client_notify(lock->cli->client, &claim);
 }
 
 static void on_connect(void *user)
 {
     struct lock_command *lock = user;
-    lock->needs_confirmation = lock->is_held;
+    lock->needs_confirmation = lock->has_file_lock;
+    if (!lock->needs_confirmation)
+        client_confirm_locks(lock->cli->client);
     if (lock->is_held)
         on_timer(&lock->timer);
-    else
-        client_confirm_locks(lock->cli->client);
 }
 
 /* --- steps --- */
@@ -154,24 +226,9 @@ static int await_reply(struct lock_command *lock, const struct kv_request *reque
     return -EINTR;
 }
 
-/* Finds or creates the file over an ordinary connection, and then starts the session for the lock. */
-static int open_file(struct lock_command *lock)
+static int start_session(struct lock_command *lock)
 {
     struct cli *cli = lock->cli;
-    const struct kv_request stat = {.op = KV_OP_STAT, .inode = cli_ref(lock->key), .options = KV_OPT_FOLLOW};
-    const struct kv_request create = {
-        .op = KV_OP_SET, .inode = stat.inode, .options = KV_OPT_NX, .value = bytes_of("")};
-    const struct kv_reply *reply = cli_call(cli, &stat);
-    if (reply->error == -ENOENT && (!(reply = cli_call(cli, &create))->error || reply->error == -EEXIST))
-        reply = cli_call(cli, &stat);
-    if (reply->error)
-        return cli_check(cli, lock->key, reply) == EXIT_UNREACHABLE ? EXIT_UNREACHABLE : EXIT_FAILED;
-    if (!S_ISREG(reply->attr.mode)) { /* the kernel does not pass other locks to the store */
-        cli_error(cli, "%s is not a regular file; name a file, which is created if it is missing", lock->key);
-        return EXIT_FAILED;
-    }
-    lock->request.inode = kv_ref_id(reply->attr.id);
-    cli_disconnect(cli);
     struct client_options options = cli_client_options(cli, KV_OP_LOCK);
     options.name = "kv lock";
     options.resumable = true;
@@ -204,11 +261,23 @@ static int64_t find_lease_ms(const struct client *client)
     return shortest_ms;
 }
 
+/* Takes the name lock again, so that it follows a slot migration. If the node has no name locks, checks the key
+ * instead. Does not wait for the reply, which must not delay the tests of the file's lock. */
+static void refresh_key(struct lock_command *lock)
+{
+    if (lock->is_refreshing)
+        return;
+    const struct kv_request request = lock->lacks_name_locks ? make_stat(lock) : make_name_lock(lock);
+    lock->is_refreshing = true;
+    const struct kv_reply *reply = backend_submit(client_backend(lock->cli->client), &request, &lock->key_call);
+    if (reply)
+        on_refreshed(&lock->key_call, reply);
+}
+
 /* Tests the lock until the supervisor has finished or the lock is lost. The first success starts the command. */
 static void hold(struct lock_command *lock)
 {
-    struct kv_request test = lock->request;
-    test.options |= KV_OPT_LOCKED | KV_OPT_RECLAIM;
+    const struct kv_request test = with_options(lock->request, KV_OPT_LOCKED | KV_OPT_RECLAIM);
     lock->is_held = true;
     for (int rejections = 0; !lock->is_finished && !lock->is_lost;) {
         int64_t sent_ms = clock_now_ms();
@@ -224,6 +293,7 @@ static void hold(struct lock_command *lock)
                 client_confirm_locks(lock->cli->client);
             lock->needs_confirmation = false;
             rejections = 0;
+            refresh_key(lock);
             await_reply(lock, NULL, MAX(0, sent_ms + lease_ms * TEST_PERCENT / 100 - clock_now_ms()));
         } else {
             await_reply(lock, NULL, RETRY_MS);
@@ -233,9 +303,170 @@ static void hold(struct lock_command *lock)
         supervisor_send(&supervisor, (struct supervisor_message){0});
 }
 
+/* --- acquiring --- */
+
+/* Returns the time that is left of -n or -w, or -1 for no limit. */
+static int64_t wait_left_ms(const struct lock_command *lock)
+{
+    return lock->wait_ms < 0 ? -1 : MAX(0, lock->wait_ms - (clock_now_ms() - lock->start_ms));
+}
+
+/* Returns how long the reply to a request may take, or -1 for no limit besides the client's. */
+static int64_t reply_timeout_ms(const struct lock_command *lock, const struct kv_request *request)
+{
+    if (lock->wait_ms == 0)
+        return lock->cli->timeout_ms ? (int64_t)lock->cli->timeout_ms : -1;
+    if (lock->wait_ms < 0 || request->options & KV_OPT_WAIT)
+        return wait_left_ms(lock);
+    return MAX(wait_left_ms(lock), lock->reply_ms + REPLY_MIN_MS - clock_now_ms());
+}
+
+/* Sends a request before the command has started. With -w, repeats it while the store is unreachable. Returns like
+ * await_reply. */
+static int call_store(struct lock_command *lock, const struct kv_request *request)
+{
+    const struct kv_request sent = cli_request(lock->cli, request);
+    lock->cli->last_op = request->op;
+    for (;;) {
+        int rc = await_reply(lock, &sent, reply_timeout_ms(lock, request));
+        if (rc == -EINTR)
+            return rc;
+        if (!cli_is_unreachable(rc) && rc != KV_UNCERTAIN) {
+            lock->reply_ms = clock_now_ms();
+            return rc;
+        }
+        if (wait_left_ms(lock) <= 0 || lock->is_finished)
+            return rc;
+        await_reply(lock, NULL, MIN(RETRY_MS, wait_left_ms(lock)));
+        if (wait_left_ms(lock) == 0)
+            return rc;
+    }
+}
+
+/* Finds the key's file, and creates it if it is missing. The attributes are then in lock->reply. Returns -ESTALE if it
+ * has been removed again. */
+static int find_file(struct lock_command *lock)
+{
+    const struct kv_request stat = make_stat(lock);
+    const struct kv_request create = {
+        .op = KV_OP_SET, .inode = cli_ref(lock->key), .options = KV_OPT_NX, .value = bytes_of("")};
+    int rc = call_store(lock, &stat);
+    if (rc != -ENOENT)
+        return rc;
+    rc = call_store(lock, &create);
+    if (rc < 0 && rc != -EEXIST)
+        return rc;
+    rc = call_store(lock, &stat);
+    if (rc != -ENOENT)
+        return rc;
+    rc = call_store(lock, &(struct kv_request){.op = KV_OP_STAT, .inode = create.inode});
+    if (rc == 0 && S_ISLNK(lock->reply.attr.mode))
+        return kv_reply_fail(&lock->reply, -EINVAL, "the target of this symbolic link is missing; create it first");
+    return rc == 0 || rc == -ENOENT ? -ESTALE : rc;
+}
+
+/* Returns whether the store reports a holder. A request also waits during an outage and a grace period. */
+static bool has_holder(struct lock_command *lock, struct kv_request request)
+{
+    const struct kv_request query = with_op(request, KV_OP_GETLOCK);
+    return client_probe(lock->cli->client) && await_reply(lock, &query, REPLY_MIN_MS) == 0 && lock->reply.count;
+}
+
+/* Sends a `lock`, and waits for as long as the options allow. Returns -EAGAIN if another client keeps the lock. */
+static int take_lock(struct lock_command *lock, struct kv_request request)
+{
+    const struct kv_request wait = with_options(request, KV_OPT_WAIT);
+    int rc = call_store(lock, &request);
+    while (rc == -EAGAIN && wait_left_ms(lock)) {
+        rc = call_store(lock, &wait);
+        if (rc == 0 && request.inode.kind == KV_REF_KEY) /* the key may have migrated to another shard meanwhile */
+            rc = call_store(lock, &request);
+    }
+    return rc == -EINTR && !lock->is_finished && has_holder(lock, request) ? -EAGAIN : rc;
+}
+
+/* Returns -ESTALE if the key has changed, or the file's lock was lost, while kv waited. */
+static int check_file(struct lock_command *lock)
+{
+    const struct kv_request test = with_options(lock->request, KV_OPT_LOCKED | KV_OPT_RECLAIM);
+    const struct kv_request stat = make_stat(lock);
+    int rc = lock->needs_confirmation ? call_store(lock, &test) : 0;
+    if (rc < 0)
+        return rc == KV_LOCKLOST ? -ESTALE : rc;
+    rc = call_store(lock, &stat);
+    return shows_replacement(lock, &lock->reply) ? -ESTALE : rc;
+}
+
+/* Makes one attempt. Returns -ESTALE or -ENOENT if it must be repeated. */
+static int lock_file_and_name(struct lock_command *lock, uint64_t id)
+{
+    lock->request.inode = kv_ref_id(id);
+    int rc = take_lock(lock, lock->request);
+    if (rc < 0)
+        return rc;
+    lock->has_file_lock = true;
+    rc = take_lock(lock, make_name_lock(lock));
+    lock->has_name_lock = rc == 0;
+    lock->lacks_name_locks = rc == -EINVAL; /* the node does not know this kind */
+    return rc < 0 && !lock->lacks_name_locks ? rc : check_file(lock);
+}
+
+/* Releases the name first, so that the next holder of the file finds it free. Returns an error only if the store has
+ * not replied. */
+static int unlock(struct lock_command *lock, bool is_exiting)
+{
+    const struct kv_request requests[] = {with_op(make_name_lock(lock), KV_OP_UNLOCK),
+                                          with_op(lock->request, KV_OP_UNLOCK)};
+    int first = lock->has_name_lock ? 0 : 1, end = lock->has_file_lock ? 2 : 1;
+    lock->has_name_lock = lock->has_file_lock = false;
+    for (int i = first; i < end; i++) {
+        int rc = is_exiting ? await_reply(lock, &requests[i], UNLOCK_TIMEOUT_MS) : call_store(lock, &requests[i]);
+        if (rc == -EINTR || cli_is_unreachable(rc))
+            return rc;
+    }
+    return 0;
+}
+
+/* Returns -EAGAIN if another client keeps the lock, -EINTR if the time is over for another reason, and -EBADF if the
+ * key is not a regular file. Other errors are in lock->reply. */
+static int lock_in_store(struct lock_command *lock)
+{
+    for (;;) {
+        int rc = find_file(lock);
+        if (rc < 0 && rc != -ESTALE)
+            return rc;
+        if (rc == 0 && !S_ISREG(lock->reply.attr.mode)) /* the kernel does not pass other locks to the store */
+            return -EBADF;
+        if (rc == 0)
+            rc = lock_file_and_name(lock, lock->reply.attr.id);
+        if (rc != -ESTALE && rc != -ENOENT)
+            return rc;
+        if (lock->wait_ms >= 0 && clock_now_ms() - lock->start_ms - lock->wait_ms >= REPLY_MIN_MS)
+            return -EINTR; /* the key changes faster than it can be locked */
+        if ((rc = unlock(lock, false)) < 0)
+            return rc;
+    }
+}
+
+/* Returns a descriptor with the kernel's lock on the file that `path` names, or -errno. */
+static int try_flock(const char *path, bool is_shared)
+{
+    struct stat locked, named;
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0 && errno == ENOENT)
+        fd = open(path, O_RDONLY | O_CREAT | O_CLOEXEC, 0644);
+    if (fd < 0)
+        return -errno;
+    if (flock(fd, (is_shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0 && fstat(fd, &locked) == 0 &&
+        stat(path, &named) == 0 && locked.st_ino == named.st_ino)
+        return fd;
+    close(fd);
+    return -EAGAIN;
+}
+
 /* The mount of an embedded store keeps its locks in the kernel, so kv takes that lock too. The supervisor shares it,
  * because the command outlives a killed kv. Returns like await_reply. */
-static int lock_in_kernel(struct lock_command *lock, int64_t start_ms)
+static int lock_in_kernel(struct lock_command *lock)
 {
     const struct cli *cli = lock->cli;
     const struct primary_conn *link = client_link(cli->client, 0);
@@ -248,17 +479,15 @@ static int lock_in_kernel(struct lock_command *lock, int64_t start_ms)
     }
     char *path;
     CHECK(asprintf(&path, "%s/%s", mountpoint, lock->key) > 0);
-    int fd = open(path, O_RDONLY | O_CLOEXEC), error = errno;
-    free(path);
-    if (fd < 0)
-        return kv_reply_fail(&lock->reply, -EIO, "cannot open the file in %s: %s", mountpoint, strerror(error));
-    while (flock(fd, (lock->request.options & KV_OPT_SHARED ? LOCK_SH : LOCK_EX) | LOCK_NB) < 0) {
-        if (lock->is_finished || (lock->wait_ms >= 0 && clock_now_ms() - start_ms >= lock->wait_ms)) {
-            close(fd);
-            return -EAGAIN;
-        }
+    bool is_shared = lock->request.options & KV_OPT_SHARED;
+    int fd;
+    while ((fd = try_flock(path, is_shared)) == -EAGAIN && !lock->is_finished && wait_left_ms(lock))
         await_reply(lock, NULL, RETRY_MS);
-    }
+    free(path);
+    if (fd == -EAGAIN)
+        return fd;
+    if (fd < 0)
+        return kv_reply_fail(&lock->reply, -EIO, "cannot open the file in %s: %s", mountpoint, strerror(-fd));
     int rc = supervisor_share_fd(&supervisor, fd);
     return rc < 0 ? kv_reply_fail(&lock->reply, -EIO, "cannot pass the lock to the supervisor: %s", strerror(-rc)) : 0;
 }
@@ -267,32 +496,31 @@ static int lock_in_kernel(struct lock_command *lock, int64_t start_ms)
 static int acquire(struct lock_command *lock)
 {
     struct cli *cli = lock->cli;
-    int64_t start_ms = clock_now_ms();
-    int rc;
-    do { /* the file may be removed before it is locked */
-        cli_disconnect(cli);
-        int exit_code = open_file(lock);
-        if (exit_code != EXIT_OK)
-            return exit_code;
-        forward_signals();
-        struct kv_request wait = lock->request;
-        wait.options |= KV_OPT_WAIT;
-        rc = await_reply(lock, &lock->request, -1);
-        if (rc == -EAGAIN && lock->wait_ms)
-            rc = await_reply(lock, &wait, lock->wait_ms);
-    } while (rc == -ESTALE || rc == -ENOENT);
+    lock->start_ms = lock->reply_ms = clock_now_ms();
+    if (start_session(lock) != EXIT_OK)
+        return EXIT_FAILED;
+    forward_signals();
+    int rc = lock_in_store(lock);
     if (rc == 0)
-        rc = lock_in_kernel(lock, start_ms);
+        rc = lock_in_kernel(lock);
     if (lock->is_finished)
         return -1;
-    if (rc == -EAGAIN || rc == -EINTR) {
+    if (rc == -EBADF) {
+        cli_error(cli, "%s is not a regular file; name a file, which is created if it is missing", lock->key);
+        return EXIT_FAILED;
+    }
+    if (rc == -EINTR) {
+        cli_error(cli, "cannot lock %s: %s has not granted the lock in time; check the store with `kv ready`",
+                  lock->key, cli->address.text);
+        return EXIT_UNREACHABLE;
+    }
+    if (rc == -EAGAIN) {
         if (isatty(STDERR_FILENO)) /* like flock(1), cause no mail from cron */
             cli_error(cli, "%s is locked; `kv locks` shows the holder", lock->key);
         return lock->conflict_exit_code;
     }
-    cli->last_op = KV_OP_LOCK;
     if (rc < 0)
-        return cli_check(cli, lock->key, &lock->reply);
+        return cli_check(cli, lock->key, &lock->reply) == EXIT_UNREACHABLE ? EXIT_UNREACHABLE : EXIT_FAILED;
     if (!find_lease_ms(cli->client)) {
         cli_error(cli, "this server cannot report a lost lock; upgrade it, or use flock(1) on a mount");
         return EXIT_FAILED;
@@ -320,20 +548,6 @@ static int report_result(const struct lock_command *lock, int status)
 }
 
 /* --- the command --- */
-
-/* `flock mnt/job` and `kv lock mnt/job` both succeed without excluding each other, which is hard to notice. If the
- * current directory is inside a mount, every key would look like such a path. */
-static void warn_if_path_differs(const struct lock_command *lock, const char *typed)
-{
-    struct mount_path mount;
-    struct errmsg errmsg;
-    if (typed[0] != '/' && mount_path_find(".", &mount, &errmsg) < 0 && mount_path_find(typed, &mount, &errmsg) == 0 &&
-        strcmp(mount.key, lock->key) != 0)
-        cli_error(lock->cli,
-                  "warning: locking the key '%s'; the file of that name is the key '%s', so give its "
-                  "absolute path to lock the file",
-                  lock->key, mount.key);
-}
 
 /* Returns the command and its arguments. */
 static char **parse_arguments(struct lock_command *lock, int argc, char **argv)
@@ -367,10 +581,8 @@ static char **parse_arguments(struct lock_command *lock, int argc, char **argv)
     args_expect(&args, shell[2] ? 1 : first + 1, shell[2] ? 1 : -1);
     if (lock->cli->replica)
         args_fail(&args, "only the primary grants locks: omit --replica");
-    const char *typed = args.operands[0];
     key_args_resolve(lock->cli, args.operands, 1, 1);
     lock->key = args_directory(args.operands[0]);
-    warn_if_path_differs(lock, typed);
     args.operands[args.count] = NULL;
     return shell[2] ? shell : args.operands + first;
 }
@@ -381,7 +593,8 @@ int run_lock(struct cli *cli, int argc, char **argv)
                                 .request = {.op = KV_OP_LOCK, .options = KV_OPT_PID, .pid = (uint32_t)getpid()},
                                 .wait_ms = -1,
                                 .conflict_exit_code = EXIT_NO,
-                                .call.on_reply = on_reply};
+                                .call.on_reply = on_reply,
+                                .key_call.on_reply = on_refreshed};
     int rc = supervisor_start(&supervisor, parse_arguments(&lock, argc, argv));
     if (rc < 0) {
         cli_error(cli, "cannot supervise the command: %s",
@@ -398,7 +611,10 @@ int run_lock(struct cli *cli, int argc, char **argv)
         exit_code = report_result(&lock, status);
     if (lock.is_held && status >= 0) { /* so that the lock is free when kv exits */
         lock.is_held = lock.is_finished = false;
-        await_reply(&lock, &(struct kv_request){.op = KV_OP_UNLOCK, .inode = lock.request.inode}, UNLOCK_TIMEOUT_MS);
+        const struct kv_request stat = make_stat(&lock);
+        if (lock.lacks_name_locks && await_reply(&lock, &stat, UNLOCK_TIMEOUT_MS) != -EINTR)
+            warn_if_replaced(&lock, &lock.reply);
+        unlock(&lock, true);
     }
     uv_close((uv_handle_t *)&lock.timer, NULL);
     cli_disconnect(cli);

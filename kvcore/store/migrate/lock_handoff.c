@@ -14,6 +14,7 @@
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
+#include "kvcore/store/session/name_lock.h"
 #include "kvcore/topology/peer_codec.h"
 
 /* Iterates over the names below the inode `id`, starting with a `name` of NULL. Returns NULL at the end. */
@@ -89,7 +90,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
 {
     struct lock_scan *scan = user;
     const struct session *session = container_of(spec->locker, struct session, locker);
-    if (waits || !store_is_migrating(scan->store, scan->migrating, id))
+    if (waits || name_lock_matches(id, spec) || !store_is_migrating(scan->store, scan->migrating, id))
         return true;
     if (!session->resumable)
         scan->blocker = session;

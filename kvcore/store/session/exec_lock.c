@@ -6,6 +6,7 @@
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/fencing.h"
+#include "kvcore/store/session/name_lock.h"
 #include "kvcore/store/state/effective_perm.h"
 
 #include <stdlib.h>
@@ -30,11 +31,13 @@ struct lock_request {
 static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
 {
     struct bytes name = exec->request->options & KV_OPT_KIND ? exec->request->name : bytes_of(kinds[LOCK_FLOCK]);
+    if (name_lock_is_requested(exec->request))
+        name = bytes_of(kinds[LOCK_OFD]);
     int kind = 0;
     while (kind < KINDS && !bytes_equal(bytes_of(kinds[kind]), name))
         kind++;
     if (kind == KINDS)
-        return kv_reply_fail(exec->reply, -EINVAL, "%s: kind is flock, posix or ofd, not '%.*s'",
+        return kv_reply_fail(exec->reply, -EINVAL, "%s: kind is flock, posix, ofd or name, not '%.*s'",
                              kv_op_info(exec->request->op)->name, name.len < 32 ? (int)name.len : 32, name.data);
     *ret_kind = (enum lock_kind)kind;
     return 0;
@@ -53,6 +56,8 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
         .pid = options & KV_OPT_PID ? request->pid : 0,
     };
     int rc = read_kind(exec, &spec.kind);
+    if (rc == 0 && name_lock_is_requested(request))
+        rc = name_lock_set_range(exec, &spec);
     if (rc < 0)
         return rc;
     if (spec.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
@@ -73,6 +78,14 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
     return 0;
 }
 
+static int find_lock_inode(struct exec *exec, struct inode **ret_inode)
+{
+    if (!name_lock_is_requested(exec->request))
+        return exec_find_inode(exec, &exec->request->inode, ret_inode);
+    *ret_inode = exec->tree->root;
+    return 0;
+}
+
 /* Finds the id of the inode that the request names. An id that still has locks is accepted even if the inode has been
  * freed. */
 static int find_lock_id(struct exec *exec, uint64_t *ret_id)
@@ -83,7 +96,7 @@ static int find_lock_id(struct exec *exec, uint64_t *ret_id)
         *ret_id = ref->id;
         return 0;
     }
-    int rc = exec_find_inode(exec, ref, &inode);
+    int rc = find_lock_inode(exec, &inode);
     if (rc == 0)
         *ret_id = inode->id;
     return rc;
@@ -260,7 +273,7 @@ int exec_LOCK(struct exec *exec)
     struct lock_spec spec;
     int rc = read_spec(exec, &spec);
     if (rc == 0)
-        rc = exec_find_inode(exec, &exec->request->inode, &inode);
+        rc = find_lock_inode(exec, &inode);
     if (rc == 0)
         rc = exec_scope_add_lock(exec, inode->id, &scope_wait);
     if (rc < 0)
@@ -324,7 +337,7 @@ void store_cancel_unauthorized_locks(struct store *store, struct session *sessio
         return;
     LIST_FOREACH(deferred, &session->deferred.all, in_session) {
         struct lock_request *request = (struct lock_request *)deferred;
-        if (deferred->kind != &lock_kind || deferred->ready ||
+        if (deferred->kind != &lock_kind || deferred->ready || name_lock_matches(request->id, &request->spec) ||
             fencing_may_lock(store, session, request->id, request->spec.shared))
             continue;
         withdraw(deferred);
@@ -384,6 +397,8 @@ struct lock_list {
 
 static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
+    if (name_lock_matches(id, spec))
+        return true;
     struct lock_list *list = user;
     const struct user *non_admin = list->exec->user;
     struct key_builder path;

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/name_lock.h"
 #include "kvcore/store/state/effective_perm.h"
 
 /* --- requests under a lock --- */
@@ -200,6 +201,8 @@ static bool on_held(void *user, uint64_t id, const struct lock_spec *spec, bool 
 {
     struct unauthorized_locks *found = user;
     const struct held_lock lock = {id, *spec};
+    if (name_lock_matches(id, spec)) /* it needs no permission for the root, and its key is not stored */
+        return true;
     if (!waits && fencing_holder_of(spec)->non_admin &&
         !fencing_may_lock(found->store, fencing_holder_of(spec), id, spec->shared))
         found->rc = buf_append(&found->locks, &lock, sizeof lock);

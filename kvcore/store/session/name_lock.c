@@ -1,0 +1,47 @@
+#include "kvcore/store/session/name_lock.h"
+
+#include "kvcore/containers/key.h"
+#include "kvcore/store/state/effective_perm.h"
+
+#include <xxhash.h>
+
+#define OFFSET_MIN (UINT64_C(1) << 63)
+
+bool name_lock_is_requested(const struct kv_request *request)
+{
+    return request->options & KV_OPT_KIND && bytes_equal(request->name, bytes_of("name"));
+}
+
+/* Builds the key that a lookup has reached, including the components below a missing directory. */
+static void build_key(const struct lookup_result *lookup, struct key_builder *ret_path)
+{
+    struct bytes rest = lookup->rest, name;
+    key_builder_init(ret_path);
+    if (!lookup->dir)
+        return;
+    (void)key_builder_init_at(ret_path, lookup->dir); /* cannot fail: a key has led to the directory */
+    key_builder_push(ret_path, lookup->name);
+    while (key_next(&rest, &name))
+        if (name.len && !bytes_equal(name, bytes_of("."))) /* the target of a symlink may have these */
+            key_builder_push(ret_path, name);
+}
+
+int name_lock_set_range(struct exec *exec, struct lock_spec *spec)
+{
+    const struct kv_request *request = exec->request;
+    struct lookup_result lookup;
+    struct key_builder path;
+    if (request->inode.kind != KV_REF_KEY || request->options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
+        return kv_reply_fail(exec->reply, -EINVAL, "%s: a lock of kind name takes a key, and no offset or length",
+                             kv_op_info(request->op)->name);
+    int rc = exec_lookup(exec, &request->inode, true, &lookup);
+    if (rc < 0)
+        return rc;
+    build_key(&lookup, &path);
+    /* The seed is secret, so a user cannot choose a key that blocks the key of another user. */
+    uint64_t hash = XXH3_64bits_withSeed(path.key, path.len, exec->tree->hash_seed);
+    spec->start = spec->last = OFFSET_MIN + (hash >> 2);
+    return 0;
+}
+
+bool name_lock_matches(uint64_t id, const struct lock_spec *spec) { return id == ROOT_ID && spec->start >= OFFSET_MIN; }
