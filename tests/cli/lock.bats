@@ -40,7 +40,7 @@ holder_exits() {
     is shared flock -s "$T/mnt/job" kv lock -sn job -c 'echo shared'
     exits 127 'cannot run' kv lock job -- "$T/missing"
     exits 2 'put --' kv lock job ls -n
-    exits 0 "the file of that name is the key 'job'" env -C "$T" "$KV_BIN/kv" lock mnt/job -- true
+    exits 0 "for the file here, use $T/mnt/job" env -C "$T" "$KV_BIN/kv" lock mnt/job -- true
     mkdir "$T/mnt/dir"
     is '' env -C "$T/mnt/dir" sh -c "'$KV_BIN/kv' lock job -- true 2>&1"
 }

@@ -128,8 +128,14 @@ teardown() { teardown_nodes; }
     exits 2 "did you mean '--store'" kv --host a ls
 }
 
-# in_directory DIRECTORY ARGUMENT...: runs kv there, and prints only its standard error.
-in_directory() { timeout 20 env -C "$1" "$KV_BIN/kv" "${@:2}" 2>&1 >/dev/null </dev/null || true; }
+# in_directory DIRECTORY STATUS PATTERN ARGUMENT...: runs kv there, and checks it as `exits` does.
+in_directory() { exits "$2" "$3" env -C "$1" "$KV_BIN/kv" "${@:4}"; }
+
+# has_no_warning DIRECTORY ARGUMENT...: kv succeeds there, and prints nothing to standard error.
+has_no_warning() { timeout 20 env -C "$1" "$KV_BIN/kv" "${@:2}" 2>"$T/stderr" >/dev/null && [ ! -s "$T/stderr" ]; }
+
+# on_terminal REPLY ARGUMENTS: runs kv on a terminal in mnt/project, and leaves its output in $T/screen.
+on_terminal() { echo "$1" | timeout 20 env -C "$T/mnt/project" script -qec "'$KV_BIN/kv' $2" /dev/null >"$T/screen"; }
 
 @test "kv warns of a key that is also the relative path of another key" {
     local pids arguments
@@ -137,34 +143,81 @@ in_directory() { timeout 20 env -C "$1" "$KV_BIN/kv" "${@:2}" 2>&1 >/dev/null </
     kv mset cache/a 1 project/cache/b 2 other 3
     mount_kvfs "$KV_STORE" "$T/mnt"
     ln -s mnt "$T/link"
-    for arguments in 'ls cache/' 'get cache/b' 'set cache/new/c 1' 'mget other cache' 'keys cache/*' 'rm -r cache'; do
+    for arguments in 'ls cache/' 'set cache/new/c 1' 'exists other cache' 'keys cache/*' 'lock cache/a -- true' \
+        'rm -r cache'; do
         read -ra arguments <<<"$arguments"
-        in_directory "$T/mnt/project" "${arguments[@]}" | grep "warning: .* is the key 'project/cache"
+        in_directory "$T/mnt/project" 0 "warning: .* use $T/mnt/project/cache" "${arguments[@]}"
     done
+    in_directory "$T/mnt/project" 1 "warning: 'cache/b' is the key in the store's root" get cache/b
     is 2 kv get project/cache/b
     exits 1 '' kv exists cache/a
-    in_directory "$T" set link/x 1 | grep "warning: using the key 'link/x'; .* is the key 'x'"
-    [ -z "$(in_directory "$T/mnt/project" get other)" ]
-    [ -z "$(in_directory "$T/mnt/project" set new cache)" ]
-    [ -z "$(in_directory "$T/mnt/project" get "$T/mnt/project/cache/b")" ]
-    [ -z "$(in_directory "$T/mnt" get project/cache/b)" ]
-    [ -z "$(in_directory "$T" get other)" ]
+    in_directory "$T" 0 "warning: 'link/x' .* use $T/link/x" set link/x 1
+    has_no_warning "$T/mnt/project" get other
+    has_no_warning "$T/mnt/project" set new cache
+    has_no_warning "$T/mnt/project" get "$T/mnt/project/cache/b"
+    has_no_warning "$T/mnt" get project/cache/b
+    has_no_warning "$T" get other
     pids=$(pids_of_mount "$T/mnt")
     # shellcheck disable=SC2086
     kill -STOP $pids
-    in_directory "$T" get mnt/other >"$T/warning"
+    in_directory "$T" 1 "use $T/mnt/other" get mnt/other || touch "$T/failed"
     # shellcheck disable=SC2086
     kill -CONT $pids
-    grep "is the key 'other'" "$T/warning"
+    [ ! -e "$T/failed" ]
+}
+
+@test "a path with dots gets its absolute path as a hint" {
+    start_server
+    kv set project/cache/b 2
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    in_directory "$T/mnt/project" 4 "hint: .* use $T/mnt/project/cache$" rm -r ./cache
+    fails grep Redis "$T/last.out"
+    in_directory "$T/mnt/project" 4 "hint: .* use $T/mnt/cache$" rm -r ../cache
+    in_directory "$T" 4 'its path is' get ./cache
+}
+
+@test "the check for an ambiguous key uses the command's connection" {
+    local command
+    command -v strace >/dev/null || skip 'needs strace'
+    start_server
+    kv mset cache 1 project/cache 2
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    for command in 'get cache' 'lock cache -- true' 'rm cache'; do
+        # shellcheck disable=SC2086
+        ASAN_OPTIONS=detect_leaks=0 exits 0 warning env -C "$T/mnt/project" strace -o "$T/trace" -e trace=connect \
+            "$KV_BIN/kv" $command
+        is 1 grep -c s.sock "$T/trace"
+    done
+}
+
+@test "on a terminal, a failed check lets no removal pass" {
+    local status=0
+    echo secret >"$T/password"
+    chmod 600 "$T/password"
+    export KV_PASSWORD=secret
+    start_server --password-file "$T/password" --dir "$T/data"
+    echo secret | kv user add app write=cache
+    kv mset cache/a 1 project/cache/b 2
+    mount_kvfs "$KV_STORE" "$T/mnt" -o "password-file=$T/password"
+    fails on_terminal n '--user app rm -r cache'
+    grep -F '[y/N]' "$T/screen"
+    cd "$T/mnt/project"
+    kill -STOP "$SERVER_PID"
+    echo y | timeout 20 script -qec "'$KV_BIN/kv' --timeout 100ms rm -r cache" /dev/null >"$T/screen" || status=$?
+    kill -CONT "$SERVER_PID"
+    cd "$T"
+    [ "$status" -eq 3 ]
+    grep 'warning: ' "$T/screen"
+    is 1 kv get cache/a
 }
 
 @test "on a terminal, kv asks before it removes an ambiguous key" {
     start_server
     kv mset cache/a 1 project/cache/b 2 other 3
     mount_kvfs "$KV_STORE" "$T/mnt"
-    on_terminal() { echo "$1" | timeout 20 env -C "$T/mnt/project" script -qec "'$KV_BIN/kv' $2" /dev/null >"$T/screen"; }
     fails on_terminal '' 'rm -rf other cache'
     grep -F '[y/N]' "$T/screen"
+    fails on_terminal n 'expire cache 0'
     is 2 kv exists cache/a other
     on_terminal n 'rm other'
     on_terminal y 'rm -r cache'

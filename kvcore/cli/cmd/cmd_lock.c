@@ -16,6 +16,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/supervisor.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/key_ambiguity.h"
 #include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/mount_path.h"
 #include "kvcore/client/link/primary_conn.h"
@@ -241,6 +242,8 @@ static int start_session(struct lock_command *lock)
     int rc = client_new(cli->loop, &cli->address, &options, &cli->client);
     if (rc < 0)
         cli_error(cli, "cannot connect: %s", uv_strerror(rc));
+    else
+        key_ambiguity_start(cli);
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
 }
 

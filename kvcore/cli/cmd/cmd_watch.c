@@ -8,6 +8,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/key_ambiguity.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/client/watch/events.h"
 #include "kvcore/client/watch/watch_cursor.h"
@@ -130,6 +131,7 @@ static int connect_to(struct watch_command *watch, int64_t timeout_ms)
         cli_error(cli, "cannot connect: %s", uv_strerror(rc));
         return EXIT_FAILED;
     }
+    key_ambiguity_start(cli);
     uv_signal_init(cli->loop, &watch->interrupt);
     uv_timer_init(cli->loop, &watch->timer);
     watch->timer.data = watch;

@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/diagnose_error.h"
+#include "kvcore/cli/common/key_ambiguity.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/client/address_cache.h"
 
@@ -189,7 +190,10 @@ int cli_connect(struct cli *cli, enum kv_op op)
     struct client_options options = cli_client_options(cli, op);
     struct address address = cli->address;
     address.by_sentinels &= !is_for_sentinels(op); /* the sentinels handle this request themselves */
-    return client_new(cli->loop, &address, &options, &cli->client);
+    int rc = client_new(cli->loop, &address, &options, &cli->client);
+    if (rc == 0 && !is_node_op(op))
+        key_ambiguity_start(cli);
+    return rc;
 }
 
 const struct kv_reply *cli_call(struct cli *cli, const struct kv_request *request)
@@ -375,6 +379,7 @@ struct kv_ref *cli_refs_new(char **operands, int count, int step)
 
 void cli_disconnect(struct cli *cli)
 {
+    key_ambiguity_finish(cli);
     if (cli->client)
         client_free(cli->client, NULL, NULL);
     cli->client = NULL;

@@ -1,33 +1,39 @@
 #include "kvcore/cli/common/key_ambiguity.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/batch.h"
-#include "kvcore/cli/common/key_hint.h"
 #include "kvcore/cli/common/mount_path.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/os/clock.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
-enum { CANDIDATES_MAX = 256, WARNINGS_MAX = 5 };
+enum { IN_FLIGHT_MAX = 256, WARNINGS_MAX = 5 };
+enum { QUERY_WAIT_MS = 1000 }; /* the queries keep a finished command running until this long after their start */
 
 /* An operand that names another key if it is read as a path. */
 struct candidate {
+    struct kv_call call;
     char *key;
-    char *file_key;
-    char *evidence; /* the operand is ambiguous if this key exists, or if this is NULL */
+    char *queried_key; /* the operand is ambiguous if this key exists, or if this is NULL */
+    bool is_ambiguous;
 };
 
-struct ambiguity_check {
-    const struct cli *cli;
-    struct cli probe;
+/* A process runs one command, so it has one check. */
+static struct {
+    struct cli *cli;
+    struct cli *sender; /* whose connection carries the queries, or NULL */
     struct key_usage usage;
-    bool may_ask, must_ask, has_failed;
-    size_t count, warnings;
-    struct candidate candidates[CANDIDATES_MAX];
-};
+    struct candidate *candidates;
+    size_t count, sent, in_flight, warnings;
+    bool has_started;
+    int64_t deadline_ms;
+    uv_timer_t timer;
+    struct kv_reply failure; /* the last reply that shows an unreachable store */
+} check;
 
 /* A background job would be stopped if it read from the terminal. */
 static bool is_interactive(void)
@@ -46,10 +52,10 @@ static char *copy_text(const char *text)
 }
 
 /* Returns the key whose existence shows that the user may have meant the file, or NULL if the path itself shows it. */
-static char *find_evidence(const char *key, const char *file_key, struct key_usage usage)
+static char *find_queried_key(const char *key, const char *file_key)
 {
     struct mount_path mount;
-    if (usage.expects_existing)
+    if (check.usage.expects_existing)
         return copy_text(file_key);
     char *first = copy_text(key); /* the rest of the path may be about to be created */
     first[strcspn(first, "/")] = '\0';
@@ -58,56 +64,73 @@ static char *find_evidence(const char *key, const char *file_key, struct key_usa
     return is_inside ? copy_text(mount.key) : NULL;
 }
 
-static void add_if_candidate(struct ambiguity_check *check, const char *operand)
+static void warn(struct candidate *candidate)
+{
+    char dir[PATH_MAX];
+    candidate->is_ambiguous = true;
+    if (++check.warnings > WARNINGS_MAX)
+        return;
+    if (!getcwd(dir, sizeof dir) || !dir[1])
+        dir[0] = '\0';
+    cli_error(check.cli, "warning: '%s' is the key in the store's root; for the file here, use %s/%s", candidate->key,
+              dir, candidate->key);
+}
+
+/* A removal cannot be undone, so there a failed query counts as a file that exists. */
+static void record_reply(struct candidate *candidate, const struct kv_reply *reply)
+{
+    bool is_missing = reply->error == -ENOENT || reply->error == -ENOTDIR;
+    if (cli_is_unreachable(reply->error))
+        check.failure = *reply;
+    if (!reply->error || (check.usage.removes && !is_missing))
+        warn(candidate);
+}
+
+static void send_queries(void)
+{
+    while (check.sender && !check.failure.error && check.sent < check.count && check.in_flight < IN_FLIGHT_MAX) {
+        struct candidate *candidate = &check.candidates[check.sent++];
+        if (!candidate->queried_key)
+            continue;
+        const struct kv_request stat = {.op = KV_OP_STAT, .inode = cli_ref(candidate->queried_key)};
+        const struct kv_reply *reply = backend_submit(client_backend(check.sender->client), &stat, &candidate->call);
+        if (reply)
+            record_reply(candidate, reply);
+        else
+            check.in_flight++;
+    }
+}
+
+static void on_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    check.in_flight--;
+    record_reply(container_of(call, struct candidate, call), reply);
+    send_queries();
+    if (check.sender)
+        cli_wake(check.sender);
+}
+
+static void on_deadline(uv_timer_t *timer)
+{
+    (void)timer;
+    check.deadline_ms = 0;
+    cli_wake(check.sender);
+}
+
+static void add_if_candidate(const char *operand)
 {
     struct mount_path mount;
     char *key = args_directory(copy_text(operand));
     bool is_key = key[0] && key_check(bytes_of(key), NULL) == 0;
-    if (is_key && mount_path_probe(key, &mount) && !mount.is_redis && strcmp(mount.key, key) != 0)
-        check->candidates[check->count++] =
-            (struct candidate){key, copy_text(mount.key), find_evidence(key, mount.key, check->usage)};
-    else
+    if (!is_key || !mount_path_probe(key, &mount) || mount.is_redis || strcmp(mount.key, key) == 0) {
         free(key);
-}
-
-static void warn(struct ambiguity_check *check, const struct candidate *candidate)
-{
-    struct kv_attr attr;
-    if (++check->warnings <= WARNINGS_MAX)
-        cli_error(check->cli,
-                  "warning: using the key '%s'; the file of that name is the key '%s', so give its absolute path to "
-                  "use the file",
-                  candidate->key, candidate->file_key[0] ? candidate->file_key : "/");
-    if (check->may_ask && !check->must_ask)
-        check->must_ask = cli_stat(&check->probe, candidate->key, 0, &attr) != -ENOENT;
-}
-
-/* Looks up the evidence of all candidates in one round trip, and empties the list. */
-static void check_candidates(struct ambiguity_check *check)
-{
-    struct batch batch;
-    CHECK(batch_init(&batch, &check->probe, CANDIDATES_MAX) == 0);
-    for (size_t i = 0; i < check->count; i++) {
-        const char *evidence = check->candidates[i].evidence;
-        if (evidence && !check->has_failed)
-            check->has_failed = cli_connect(&check->probe, KV_OP_STAT) < 0;
-        if (evidence && !check->has_failed)
-            batch_submit(&batch, i, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref(evidence)});
+        return;
     }
-    batch_wait(&batch);
-    bool has_replies = !check->has_failed;
-    for (size_t i = 0; i < check->count; i++) {
-        struct candidate *candidate = &check->candidates[i];
-        int error = candidate->evidence && has_replies ? batch_reply(&batch, i)->error : -ENOENT;
-        if (!candidate->evidence || error == 0)
-            warn(check, candidate);
-        check->has_failed |= cli_is_unreachable(error);
-        free(candidate->key);
-        free(candidate->file_key);
-        free(candidate->evidence);
-    }
-    batch_close(&batch);
-    check->count = 0;
+    struct candidate *candidate = &check.candidates[check.count++];
+    *candidate =
+        (struct candidate){.call.on_reply = on_reply, .key = key, .queried_key = find_queried_key(key, mount.key)};
+    if (!candidate->queried_key)
+        warn(candidate);
 }
 
 static bool is_confirmed(const struct cli *cli)
@@ -119,24 +142,65 @@ static bool is_confirmed(const struct cli *cli)
     return strcasecmp(line, "y\n") == 0 || strcasecmp(line, "yes\n") == 0;
 }
 
-void key_ambiguity_check(const struct cli *cli, char *const *operands, int count, struct key_usage usage)
+/* Returns whether the command would remove an ambiguous key. Exits if the store is unreachable. */
+static bool removes_ambiguous_key(struct cli *cli)
 {
-    struct ambiguity_check check = {
-        .cli = cli, .probe = key_hint_probe(cli), .usage = usage, .may_ask = usage.removes && is_interactive()};
-    if (usage.removes) /* a slow store must not let a removal pass unnoticed */
-        check.probe.timeout_ms = cli->timeout_ms;
-    for (int i = 0; i < count; i++) {
-        add_if_candidate(&check, operands[i]);
-        if (check.count == CANDIDATES_MAX)
-            check_candidates(&check);
-    }
-    if (check.count)
-        check_candidates(&check);
-    cli_disconnect(&check.probe);
-    if (check.warnings > WARNINGS_MAX)
-        cli_error(cli, "warning: the same applies to %zu more keys", check.warnings - WARNINGS_MAX);
-    if (check.must_ask && !is_confirmed(cli)) {
+    struct kv_attr attr;
+    if (cli_connect(cli, KV_OP_STAT) < 0)
+        return true;
+    while (check.in_flight)
+        cli_wait(cli);
+    if (check.failure.error)
+        exit(cli_check(cli, NULL, &check.failure));
+    for (size_t i = 0; i < check.count; i++)
+        if (check.candidates[i].is_ambiguous && cli_stat(cli, check.candidates[i].key, 0, &attr) != -ENOENT)
+            return true;
+    return false;
+}
+
+void key_ambiguity_check(struct cli *cli, char *const *operands, int count, struct key_usage usage)
+{
+    if (!count || check.candidates)
+        return;
+    check.cli = cli;
+    check.usage = usage;
+    check.candidates = calloc((size_t)count, sizeof *check.candidates);
+    CHECK(check.candidates);
+    for (int i = 0; i < count; i++)
+        add_if_candidate(operands[i]);
+    if (!check.count || !usage.removes || !is_interactive() || !removes_ambiguous_key(cli))
+        return;
+    cli_disconnect(cli); /* the loop does not run while the user reads the prompt */
+    if (!is_confirmed(cli)) {
         cli_error(cli, "nothing was changed");
         exit(EXIT_NO);
     }
+}
+
+void key_ambiguity_start(struct cli *cli)
+{
+    if (!check.count || check.has_started)
+        return;
+    check.has_started = true;
+    check.sender = cli;
+    check.deadline_ms = clock_now_ms() + QUERY_WAIT_MS;
+    send_queries();
+}
+
+void key_ambiguity_finish(struct cli *cli)
+{
+    if (cli != check.sender)
+        return;
+    int64_t left_ms = check.deadline_ms - clock_now_ms();
+    if (check.in_flight && left_ms > 0) {
+        uv_update_time(cli->loop);
+        uv_timer_init(cli->loop, &check.timer);
+        uv_timer_start(&check.timer, on_deadline, (uint64_t)left_ms, 0);
+        while (check.in_flight && check.deadline_ms)
+            cli_wait(cli);
+        uv_close((uv_handle_t *)&check.timer, NULL);
+    }
+    check.sender = NULL;
+    if (check.warnings > WARNINGS_MAX)
+        cli_error(check.cli, "warning: the same applies to %zu more keys", check.warnings - WARNINGS_MAX);
 }

@@ -13,6 +13,7 @@ enum {
     PAIRS = 4,          /* with ALL: only every second one */
     EXISTING = 8,       /* the keys are expected to exist */
     REMOVES_NAMES = 16, /* acts on the last component of a path itself */
+    EXPIRES = 32,       /* removes the keys, now or later */
 };
 
 /* A command without flags calls key_args_resolve itself. */
@@ -41,7 +42,7 @@ static const struct key_command {
     {"rm", ALL | EXISTING | REMOVES_NAMES},
     {"mv", ALL | REMOVES_NAMES},
     {"readlink", FIRST | EXISTING},
-    {"expire", FIRST | EXISTING},
+    {"expire", FIRST | EXISTING | EXPIRES},
     {"ttl", FIRST | EXISTING},
     {"persist", FIRST | EXISTING},
     {"policy", FIRST | EXISTING},
@@ -131,10 +132,10 @@ void key_args_resolve(struct cli *cli, char **operands, int count, int step)
     if (!has_paths)
         select_store(cli, NULL, true);
     for (int i = 0; i < plain_count; i++)
-        if (key_hint_print_path(cli, plain_keys[i]))
+        if (key_hint_print_absolute(cli, plain_keys[i]) || key_hint_print_path(cli, plain_keys[i]))
             break;
-    key_ambiguity_check(cli, plain_keys, plain_count,
-                        (struct key_usage){.expects_existing = flags & EXISTING, .removes = flags & REMOVES_NAMES});
+    const struct key_usage usage = {.expects_existing = flags & EXISTING, .removes = flags & (REMOVES_NAMES | EXPIRES)};
+    key_ambiguity_check(cli, plain_keys, plain_count, usage);
     free(plain_keys);
 }
 

@@ -1,11 +1,13 @@
 #include "kvcore/cli/common/key_hint.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/cli/common/mount_path.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/resp/keymap.h"
 
 #include <stdlib.h>
+#include <unistd.h>
 
 #define WILDCARDS "*?["
 
@@ -70,6 +72,32 @@ void key_hint_print(const struct cli *cli, const char *typed, const char *key)
     fputs(is_watch ? "\nkv: to watch them, watch their directory or the whole store, and filter with grep\n" : "\n",
           stderr);
     free(pattern);
+}
+
+bool key_hint_print_absolute(const struct cli *cli, const char *text)
+{
+    char dir[PATH_MAX], *path;
+    struct mount_path mount;
+    const char *rest = text;
+    if (text[0] != '.' || !getcwd(dir, sizeof dir) || dir[0] != '/')
+        return false;
+    if (!dir[1])
+        dir[0] = '\0';
+    /* The working directory has no symlinks, so ".." removes its last component. */
+    for (size_t len; (len = strcspn(rest, "/")) && len <= 2 && strspn(rest, ".") == len;) {
+        if (len == 2 && dir[0])
+            *strrchr(dir, '/') = '\0';
+        rest += len + strspn(rest + len, "/");
+    }
+    CHECK(asprintf(&path, "%s%s%s", dir, rest[0] ? "/" : "", rest) >= 0);
+    bool has_hint = rest != text && path[0] && mount_path_probe(path, &mount);
+    if (has_hint) {
+        fprintf(stderr, "kv: %s: hint: for the file in the mount, use ", cli->command->name);
+        output_name(stderr, bytes_of(path), true);
+        fputc('\n', stderr);
+    }
+    free(path);
+    return has_hint;
 }
 
 bool key_hint_print_path(const struct cli *cli, const char *text)

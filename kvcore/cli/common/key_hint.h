@@ -15,6 +15,9 @@ struct cli key_hint_probe(const struct cli *cli);
  * Uses its own connection, and leaves all errors to the command. */
 void key_hint_print(const struct cli *cli, const char *typed, const char *key);
 
+/* If `text` starts with "./" or "../" and leads into a mount, prints its absolute path, and returns true. */
+bool key_hint_print_absolute(const struct cli *cli, const char *text);
+
 /* If `text` is not a valid key, prints the path under which the store keeps the Redis key of that name, and returns
  * true. */
 bool key_hint_print_path(const struct cli *cli, const char *text);
