@@ -252,3 +252,15 @@ END
     is 17 xargs -0 kv del -- <"$T/keys"
     exits 1 '' kv keys
 }
+
+@test "keys ignores extra slashes after the directory, and rejects an invalid directory" {
+    start_server
+    kv mset a/x 1 a/%/y 2 user/@value 3 user/1 4
+    is $'a/%/y\na/x' kv keys 'a//*'
+    is a/x kv keys 'a///x'
+    exits 4 EINVAL kv keys './a/*'
+    exits 4 EINVAL kv keys 'a/../a/*'
+    exits 1 '' kv keys 'b//*'
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    is "$T/mnt/user/@value" kv keys "$T/mnt/user"
+}

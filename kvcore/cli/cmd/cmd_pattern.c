@@ -23,26 +23,35 @@
 struct key_search {
     struct cli *cli;
     struct resp_glob glob;
-    struct buf path; /* of the current key; it starts with the mount point if the pattern does */
+    const struct resp_glob *excluded; /* matches the keys that an earlier search has printed; may be NULL */
+    struct buf path;                  /* of the current key; it starts with the mount point if the pattern does */
     bool uses_null;
     bool is_probe; /* prints nothing, and ends at the first match */
     uint64_t matches;
 };
 
-/* Returns whether the pattern matches the current path or its Redis key. A key in database 1 counts as "@db1/KEY". */
-static bool is_match(const struct key_search *search)
+/* Returns whether the pattern matches a path or its Redis key. A key in database 1 counts as "@db1/KEY". */
+static bool matches_path(const struct resp_glob *glob, struct bytes path)
 {
     char space[KEY_BYTES_MAX], text[2 * KEY_BYTES_MAX];
-    struct bytes path = buf_bytes(&search->path), key;
+    struct bytes key, name, parent = key_parent(path, &name);
     unsigned db;
-    if (resp_glob_match(&search->glob, path))
+    if (resp_glob_match(glob, path))
         return true;
-    if (path.data[0] == '/' || !resp_path_to_key(path, space, &db, &key) || key.data == path.data)
+    if (path.data[0] == '/') /* inside a mount */
+        return bytes_equal(name, bytes_of(RESP_VALUE_NAME)) && resp_glob_match(glob, parent);
+    if (!resp_path_to_key(path, space, &db, &key) || key.data == path.data)
         return false;
     size_t prefix_len = db ? resp_db_name(db).len + 1 : 0;
     memcpy(text, path.data, prefix_len);
     memcpy(text + prefix_len, key.data, key.len);
-    return resp_glob_match(&search->glob, bytes_make(text, prefix_len + key.len));
+    return resp_glob_match(glob, bytes_make(text, prefix_len + key.len));
+}
+
+static bool is_match(const struct key_search *search)
+{
+    struct bytes path = buf_bytes(&search->path);
+    return matches_path(&search->glob, path) && !(search->excluded && matches_path(search->excluded, path));
 }
 
 static bool is_done(const struct key_search *search)
@@ -155,6 +164,39 @@ static int search_store(struct key_search *search, const char *pattern)
     return search_with_escapes(search, kv_ref_key(dir), start);
 }
 
+/* Searches for a pattern that a user has typed. A literal directory that is no valid path has two meanings. It may
+ * start a Redis key. Otherwise its extra final slashes are ignored, as in other commands, and any other fault is an
+ * error. */
+static int search_typed(struct key_search *search, const char *pattern)
+{
+    struct bytes start;
+    size_t dir_len = split_pattern(pattern, &start), len = dir_len;
+    int exit_code = search_store(search, pattern);
+    while (len && pattern[len - 1] == '/')
+        len--;
+    struct bytes dir = bytes_make(pattern, len);
+    if (exit_code != EXIT_OK || !len)
+        return exit_code;
+    if (key_check(dir, NULL) < 0) {
+        if (search->matches)
+            return EXIT_OK;
+        key_hint_print_absolute(search->cli, pattern);
+        return search_directory(search, kv_ref_key(dir), start); /* the store reports the fault */
+    }
+    if (len + 1 == dir_len)
+        return EXIT_OK;
+    const struct resp_glob typed = search->glob;
+    char *trimmed;
+    CHECK(asprintf(&trimmed, "%.*s/%s", (int)len, pattern, pattern + dir_len) > 0);
+    CHECK(resp_glob_compile(&search->glob, bytes_of(trimmed)) == 0); /* only the literal prefix differs */
+    search->excluded = &typed;
+    exit_code = search_store(search, trimmed);
+    search->excluded = NULL;
+    search->glob = typed;
+    free(trimmed);
+    return exit_code;
+}
+
 /* Applications often use another database than 0, and their keys then do not start as the user expects. */
 static void hint_at_database(const struct cli *cli, const char *pattern)
 {
@@ -219,8 +261,8 @@ int run_keys(struct cli *cli, int argc, char **argv)
                          "clients that start with a slash, write \\/");
     if (!is_path)
         select_store(cli, pattern);
-    int exit_code = is_path ? search_mount(&search, pattern) : search_store(&search, pattern);
-    if (exit_code == EXIT_OK && !search.matches && !is_path)
+    int exit_code = is_path ? search_mount(&search, pattern) : search_typed(&search, pattern);
+    if (exit_code != EXIT_UNREACHABLE && !search.matches && !is_path)
         hint_at_database(cli, pattern);
     if (cli->json && exit_code == EXIT_OK)
         puts(search.matches ? "\n]" : "[]");
