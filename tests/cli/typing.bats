@@ -253,14 +253,13 @@ END
     exits 1 '' kv keys
 }
 
-@test "keys ignores extra slashes after the directory, and rejects an invalid directory" {
+@test "keys matches two slashes only in a Redis key, and rejects an invalid directory" {
     start_server
     kv mset a/x 1 a/%/y 2 user/@value 3 user/1 4
-    is $'a/%/y\na/x' kv keys 'a//*'
-    is a/x kv keys 'a///x'
+    is a/%/y kv keys 'a//*'
     exits 4 EINVAL kv keys './a/*'
     exits 4 EINVAL kv keys 'a/../a/*'
-    exits 1 '' kv keys 'b//*'
+    exits 1 'two slashes' kv keys 'user//*'
     mount_kvfs "$KV_STORE" "$T/mnt"
     is "$T/mnt/user/@value" kv keys "$T/mnt/user"
 }

@@ -23,8 +23,7 @@
 struct key_search {
     struct cli *cli;
     struct resp_glob glob;
-    const struct resp_glob *excluded; /* matches the keys that an earlier search has printed; may be NULL */
-    struct buf path;                  /* of the current key; it starts with the mount point if the pattern does */
+    struct buf path; /* of the current key; it starts with the mount point if the pattern does */
     bool uses_null;
     bool is_probe; /* prints nothing, and ends at the first match */
     uint64_t matches;
@@ -46,12 +45,6 @@ static bool matches_path(const struct resp_glob *glob, struct bytes path)
     memcpy(text, path.data, prefix_len);
     memcpy(text + prefix_len, key.data, key.len);
     return resp_glob_match(glob, bytes_make(text, prefix_len + key.len));
-}
-
-static bool is_match(const struct key_search *search)
-{
-    struct bytes path = buf_bytes(&search->path);
-    return matches_path(&search->glob, path) && !(search->excluded && matches_path(search->excluded, path));
 }
 
 static bool is_done(const struct key_search *search)
@@ -93,7 +86,7 @@ static int search_directory(struct key_search *search, struct kv_ref dir, struct
         if (S_ISDIR(entry->attr.mode)) {
             CHECK(buf_append(&search->path, "/", 1) == 0);
             exit_code = search_directory(search, kv_ref_id(entry->attr.id), bytes_of(""));
-        } else if (is_match(search)) {
+        } else if (matches_path(&search->glob, buf_bytes(&search->path))) {
             if (!search->is_probe)
                 print_match(search);
             search->matches++;
@@ -165,8 +158,8 @@ static int search_store(struct key_search *search, const char *pattern)
 }
 
 /* Searches for a pattern that a user has typed. A literal directory that is no valid path has two meanings. It may
- * start a Redis key. Otherwise its extra final slashes are ignored, as in other commands, and any other fault is an
- * error. */
+ * start a Redis key, or be a mistake. Extra final slashes are not ignored: "site/$unset/" must not select all of `site`
+ * for a removal. */
 static int search_typed(struct key_search *search, const char *pattern)
 {
     struct bytes start;
@@ -183,18 +176,9 @@ static int search_typed(struct key_search *search, const char *pattern)
         key_hint_print_absolute(search->cli, pattern);
         return search_directory(search, kv_ref_key(dir), start); /* the store reports the fault */
     }
-    if (len + 1 == dir_len)
-        return EXIT_OK;
-    const struct resp_glob typed = search->glob;
-    char *trimmed;
-    CHECK(asprintf(&trimmed, "%.*s/%s", (int)len, pattern, pattern + dir_len) > 0);
-    CHECK(resp_glob_compile(&search->glob, bytes_of(trimmed)) == 0); /* only the literal prefix differs */
-    search->excluded = &typed;
-    exit_code = search_store(search, trimmed);
-    search->excluded = NULL;
-    search->glob = typed;
-    free(trimmed);
-    return exit_code;
+    if (len + 1 < dir_len && !search->matches)
+        fputs("kv: keys: hint: two slashes match only the keys of Redis clients that have both\n", stderr);
+    return EXIT_OK;
 }
 
 /* Applications often use another database than 0, and their keys then do not start as the user expects. */
