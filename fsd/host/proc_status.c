@@ -33,6 +33,8 @@ static void parse_line(struct proc_status *status, struct buf *groups, const cha
             *sets[i].set |= strtoull(line + 7, NULL, 16);
     if (strncmp(line, "Tgid:", 5) == 0)
         status->process = (pid_t)strtol(line + 5, NULL, 10);
+    if (strncmp(line, "PPid:", 5) == 0)
+        status->parent = (pid_t)strtol(line + 5, NULL, 10);
     if (strncmp(line, "Uid:\t", 5) == 0)
         status->fsuid = (uid_t)strtoul(strrchr(line, '\t'), NULL, 10);
     if (strncmp(line, "State:\t", 7) == 0)

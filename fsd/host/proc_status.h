@@ -9,6 +9,7 @@
 
 struct proc_status {
     pid_t process;         /* the process that the thread belongs to */
+    pid_t parent;          /* of that process; 0 if it is in another PID namespace */
     uid_t fsuid;           /* the user id for file access */
     char name[16];         /* the thread's name, which for the main thread is the program's */
     char state;            /* the letter that ps(1) shows */

@@ -81,13 +81,28 @@ static bool is_holder(const struct lock_holder *holder, uint32_t thread)
     return false;
 }
 
+/* A holder's descendants act under its lock too, as in `server >log &`. */
+static bool acts_for_holder(const struct lock_holder *holder, uint32_t thread)
+{
+    enum { GENERATIONS_MAX = 32 };
+    struct proc_status status;
+    for (int i = 0; i < GENERATIONS_MAX; i++) {
+        if (is_holder(holder, thread))
+            return true;
+        if (proc_status_read((pid_t)thread, &status, NULL) < 0 || !status.parent)
+            return false;
+        thread = (uint32_t)status.parent;
+    }
+    return false;
+}
+
 static void flush_truncations(struct fs *fs, const struct lock_holder *holder)
 {
     const struct open_file *file;
     LIST_FOREACH(file, &fs->open_files.writers, writer_link) {
         const struct write_buffer_handle *handle = handle_of(file->writeback);
         if (handle && handle->has_truncated && writeback_holds_truncation(fs, file->inode->id) &&
-            is_holder(holder, handle->truncator))
+            acts_for_holder(holder, handle->truncator))
             write_buffer_flush(&fs->writeback->buffer, file->inode->id, true);
     }
 }

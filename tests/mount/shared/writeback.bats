@@ -204,7 +204,7 @@ check() {
     start_server
     mount_writeback
     check publishes
-    check publishes_at_release publishes_directory publishes_for_shell publishes_at_end_of_turn
+    check publishes_at_release publishes_directory publishes_for_shell publishes_for_child publishes_at_end_of_turn
 }
 
 @test "a removal, a rename and a shared unlock do not wait for unrelated files" {

@@ -562,6 +562,18 @@ def publishes_for_shell():
         assert subprocess.check_output(["bash", "-c", script + "; true"]).strip() == b"", unlock
 
 
+def publishes_for_child():
+    """The holder's child has truncated a file, and keeps it open."""
+    store.call("set", "child.log", b"old")
+    lock = create("child.lock")
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    script = f"import sys; f = open('{M}/child.log', 'w'); print(flush=True); sys.stdin.read()"
+    with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        fcntl.flock(lock, fcntl.LOCK_UN)
+        assert store.call("get", "child.log") == b""
+
+
 def publishes_at_end_of_turn():
     """LMDB holds only a shared lock, and an exit closes its lock file before its data file."""
     data, file = create("turn.data"), create("turn.lock")
