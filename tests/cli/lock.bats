@@ -21,6 +21,8 @@ start_holder() {
     CHILD=$(<"$T/child")
 }
 
+has_lock_waiter() { kv info locks | grep -Eq '^waiting: *1$'; }
+
 holder_exits() {
     local status=0
     wait "$HOLDER" || status=$?
@@ -273,6 +275,36 @@ release() {
     mount_kvfs "$KV_STORE" "$T/mnt"
     exits 7 '' kv lock final -- kv lock draft -c "kv mv draft final; kv lock -w 0.3 final -- true || exit 7"
     exits 7 '' kv lock job -c "kv rm job; flock $T/mnt/job kv lock -w 0.3 job -- true || exit 7"
+}
+
+@test "a waiter for the name leaves the new file to the holder's command" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    hold_key job
+    kv rm job
+    kv lock job -- touch "$T/second" 3>&- &
+    local waiter=$!
+    wait_until has_lock_waiter
+    flock -n "$T/mnt/job" true
+    [ ! -e "$T/second" ]
+    release
+    wait "$waiter"
+    [ -e "$T/second" ]
+}
+
+@test "a stopped holder delays no other key after a failover" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    KV_STORE=kv://$(address_of a),$(address_of b)
+    export KV_STORE
+    hold_key jobs/a
+    kill -STOP "$HOLDER"
+    kv failover
+    kv lock -w 3 other/b -- true || touch "$T/failed"
+    kill -CONT "$HOLDER"
+    release
+    [ ! -e "$T/failed" ]
 }
 
 @test "a user needs only the permission for the key, and keeps the name when the users change" {

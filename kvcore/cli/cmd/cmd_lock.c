@@ -7,7 +7,8 @@
  *
  * A flock(2) lock belongs to the inode, so a key that is replaced or removed would get a second holder. kv therefore
  * locks the file, then the name (docs/dev/protocol.md, "Name locks"), and then checks that the key still leads to the
- * file. Only the loss of the file's lock stops the command.
+ * file. It waits for the name only without the file, which the name's holder may want to lock. Only the loss of the
+ * file's lock stops the command.
  */
 #include "kvcore/cli/cmd/commands.h"
 
@@ -368,11 +369,10 @@ static int find_file(struct lock_command *lock)
     return rc == 0 || rc == -ENOENT ? -ESTALE : rc;
 }
 
-/* Returns whether the store reports a holder. A request also waits during an outage and a grace period. */
-static bool has_holder(struct lock_command *lock, struct kv_request request)
+static bool is_responsive(struct lock_command *lock, struct kv_request request)
 {
     const struct kv_request query = with_op(request, KV_OP_GETLOCK);
-    return client_probe(lock->cli->client) && await_reply(lock, &query, REPLY_MIN_MS) == 0 && lock->reply.count;
+    return client_probe(lock->cli->client) && await_reply(lock, &query, REPLY_MIN_MS) == 0;
 }
 
 /* Sends a `lock`, and waits for as long as the options allow. Returns -EAGAIN if another client keeps the lock. */
@@ -380,12 +380,15 @@ static int take_lock(struct lock_command *lock, struct kv_request request)
 {
     const struct kv_request wait = with_options(request, KV_OPT_WAIT);
     int rc = call_store(lock, &request);
+    bool had_conflict = rc == -EAGAIN;
     while (rc == -EAGAIN && wait_left_ms(lock)) {
         rc = call_store(lock, &wait);
         if (rc == 0 && request.inode.kind == KV_REF_KEY) /* the key may have migrated to another shard meanwhile */
             rc = call_store(lock, &request);
     }
-    return rc == -EINTR && !lock->is_finished && has_holder(lock, request) ? -EAGAIN : rc;
+    if (rc != -EINTR || lock->is_finished || !is_responsive(lock, request))
+        return rc;
+    return had_conflict || lock->reply.count ? -EAGAIN : rc; /* a request also waits during a grace period */
 }
 
 /* Returns -ESTALE if the key has changed, or the file's lock was lost, while kv waited. */
@@ -400,34 +403,43 @@ static int check_file(struct lock_command *lock)
     return shows_replacement(lock, &lock->reply) ? -ESTALE : rc;
 }
 
-/* Makes one attempt. Returns -ESTALE or -ENOENT if it must be repeated. */
+/* Releases the name first, so that the next holder of the file finds it free. */
+static void unlock_at_exit(struct lock_command *lock)
+{
+    const struct kv_request name = with_op(make_name_lock(lock), KV_OP_UNLOCK);
+    const struct kv_request file = with_op(lock->request, KV_OP_UNLOCK);
+    int rc = lock->has_name_lock ? await_reply(lock, &name, UNLOCK_TIMEOUT_MS) : 0;
+    if (lock->has_file_lock && rc != -EINTR && !cli_is_unreachable(rc))
+        await_reply(lock, &file, UNLOCK_TIMEOUT_MS);
+}
+
+/* Returns an error only if the store has not replied. */
+static int unlock_file(struct lock_command *lock)
+{
+    const struct kv_request unlock = with_op(lock->request, KV_OP_UNLOCK);
+    bool had_lock = lock->has_file_lock;
+    lock->has_file_lock = false;
+    int rc = had_lock ? call_store(lock, &unlock) : 0;
+    return rc == -EINTR || cli_is_unreachable(rc) ? rc : 0;
+}
+
+/* Makes one attempt. Returns -ESTALE or -ENOENT if it must be repeated. The name stays locked for the next one. */
 static int lock_file_and_name(struct lock_command *lock, uint64_t id)
 {
     lock->request.inode = kv_ref_id(id);
+    const struct kv_request name = make_name_lock(lock);
     int rc = take_lock(lock, lock->request);
     if (rc < 0)
         return rc;
     lock->has_file_lock = true;
-    rc = take_lock(lock, make_name_lock(lock));
-    lock->has_name_lock = rc == 0;
+    rc = call_store(lock, &name);
+    if (rc == -EAGAIN && (rc = unlock_file(lock)) == 0)
+        rc = take_lock(lock, name);
+    lock->has_name_lock |= rc == 0;
     lock->lacks_name_locks = rc == -EINVAL; /* the node does not know this kind */
-    return rc < 0 && !lock->lacks_name_locks ? rc : check_file(lock);
-}
-
-/* Releases the name first, so that the next holder of the file finds it free. Returns an error only if the store has
- * not replied. */
-static int unlock(struct lock_command *lock, bool is_exiting)
-{
-    const struct kv_request requests[] = {with_op(make_name_lock(lock), KV_OP_UNLOCK),
-                                          with_op(lock->request, KV_OP_UNLOCK)};
-    int first = lock->has_name_lock ? 0 : 1, end = lock->has_file_lock ? 2 : 1;
-    lock->has_name_lock = lock->has_file_lock = false;
-    for (int i = first; i < end; i++) {
-        int rc = is_exiting ? await_reply(lock, &requests[i], UNLOCK_TIMEOUT_MS) : call_store(lock, &requests[i]);
-        if (rc == -EINTR || cli_is_unreachable(rc))
-            return rc;
-    }
-    return 0;
+    if (rc < 0 && !lock->lacks_name_locks)
+        return rc;
+    return lock->has_file_lock ? check_file(lock) : -ESTALE;
 }
 
 /* Returns -EAGAIN if another client keeps the lock, -EINTR if the time is over for another reason, and -EBADF if the
@@ -446,7 +458,7 @@ static int lock_in_store(struct lock_command *lock)
             return rc;
         if (lock->wait_ms >= 0 && clock_now_ms() - lock->start_ms - lock->wait_ms >= REPLY_MIN_MS)
             return -EINTR; /* the key changes faster than it can be locked */
-        if ((rc = unlock(lock, false)) < 0)
+        if ((rc = unlock_file(lock)) < 0)
             return rc;
     }
 }
@@ -513,8 +525,10 @@ static int acquire(struct lock_command *lock)
         return EXIT_FAILED;
     }
     if (rc == -EINTR) {
-        cli_error(cli, "cannot lock %s: %s has not granted the lock in time; check the store with `kv ready`",
-                  lock->key, cli->address.text);
+        const struct primary_conn *link = client_link(cli->client, 0);
+        const char *reason = link && !primary_conn_is_up(link) ? link->machine.last_error : "";
+        cli_error(cli, "cannot lock %s: %s has not granted the lock in time%s%s; check the store with `kv ready`",
+                  lock->key, cli->address.text, reason[0] ? ": " : "", reason);
         return EXIT_UNREACHABLE;
     }
     if (rc == -EAGAIN) {
@@ -617,7 +631,7 @@ int run_lock(struct cli *cli, int argc, char **argv)
         const struct kv_request stat = make_stat(&lock);
         if (lock.lacks_name_locks && await_reply(&lock, &stat, UNLOCK_TIMEOUT_MS) != -EINTR)
             warn_if_replaced(&lock, &lock.reply);
-        unlock(&lock, true);
+        unlock_at_exit(&lock);
     }
     uv_close((uv_handle_t *)&lock.timer, NULL);
     cli_disconnect(cli);

@@ -90,7 +90,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
 {
     struct lock_scan *scan = user;
     const struct session *session = container_of(spec->locker, struct session, locker);
-    if (waits || name_lock_matches(id, spec) || !store_is_migrating(scan->store, scan->migrating, id))
+    if (waits || name_lock_matches(id) || !store_is_migrating(scan->store, scan->migrating, id))
         return true;
     if (!session->resumable)
         scan->blocker = session;

@@ -56,8 +56,6 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
         .pid = options & KV_OPT_PID ? request->pid : 0,
     };
     int rc = read_kind(exec, &spec.kind);
-    if (rc == 0 && name_lock_is_requested(request))
-        rc = name_lock_set_range(exec, &spec);
     if (rc < 0)
         return rc;
     if (spec.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
@@ -78,27 +76,31 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
     return 0;
 }
 
-static int find_lock_inode(struct exec *exec, struct inode **ret_inode)
-{
-    if (!name_lock_is_requested(exec->request))
-        return exec_find_inode(exec, &exec->request->inode, ret_inode);
-    *ret_inode = exec->tree->root;
-    return 0;
-}
-
-/* Finds the id of the inode that the request names. An id that still has locks is accepted even if the inode has been
- * freed. */
-static int find_lock_id(struct exec *exec, uint64_t *ret_id)
+/* Finds the id of the inode that the request names. With `accepts_freed`, an id that still has locks is accepted even
+ * if the inode has been freed. */
+static int find_lock_id(struct exec *exec, bool accepts_freed, uint64_t *ret_id)
 {
     struct inode *inode;
     const struct kv_ref *ref = &exec->request->inode;
-    if (ref->kind == KV_REF_ID && locks_has(&exec->store->locks, ref->id)) {
+    if (accepts_freed && ref->kind == KV_REF_ID && locks_has(&exec->store->locks, ref->id)) {
         *ret_id = ref->id;
         return 0;
     }
-    int rc = find_lock_inode(exec, &inode);
+    int rc = exec_find_inode(exec, ref, &inode);
     if (rc == 0)
         *ret_id = inode->id;
+    return rc;
+}
+
+static int read_target(struct exec *exec, bool accepts_freed, struct lock_spec *ret_spec, uint64_t *ret_id)
+{
+    int rc = read_spec(exec, ret_spec);
+    if (rc < 0)
+        return rc;
+    if (!name_lock_is_requested(exec->request))
+        return find_lock_id(exec, accepts_freed, ret_id);
+    rc = name_lock_find(exec, ret_id, &ret_spec->start);
+    ret_spec->last = ret_spec->start;
     return rc;
 }
 
@@ -269,19 +271,17 @@ static int lock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 int exec_LOCK(struct exec *exec)
 {
     struct durability_wait scope_wait = {.is_read = true};
-    struct inode *inode;
     struct lock_spec spec;
-    int rc = read_spec(exec, &spec);
+    uint64_t id = 0;
+    int rc = read_target(exec, false, &spec, &id);
     if (rc == 0)
-        rc = find_lock_inode(exec, &inode);
-    if (rc == 0)
-        rc = exec_scope_add_lock(exec, inode->id, &scope_wait);
+        rc = exec_scope_add_lock(exec, id, &scope_wait);
     if (rc < 0)
         return rc;
     fencing_delay_grant(exec->store, &scope_wait);
     if (exec->read_version) /* otherwise the reply waits for all records */
         exec_record_read(exec, state_version(&exec->store->state, scope_wait.index));
-    rc = lock(exec, inode->id, &spec);
+    rc = lock(exec, id, &spec);
     if (exec->outcome->deferred && scope_wait.index)
         exec->outcome->deferred->commit_wait = scope_wait;
     return rc;
@@ -337,7 +337,7 @@ void store_cancel_unauthorized_locks(struct store *store, struct session *sessio
         return;
     LIST_FOREACH(deferred, &session->deferred.all, in_session) {
         struct lock_request *request = (struct lock_request *)deferred;
-        if (deferred->kind != &lock_kind || deferred->ready || name_lock_matches(request->id, &request->spec) ||
+        if (deferred->kind != &lock_kind || deferred->ready || name_lock_matches(request->id) ||
             fencing_may_lock(store, session, request->id, request->spec.shared))
             continue;
         withdraw(deferred);
@@ -351,9 +351,7 @@ int exec_UNLOCK(struct exec *exec)
 {
     struct lock_spec spec;
     uint64_t id = 0;
-    int rc = read_spec(exec, &spec);
-    if (rc == 0)
-        rc = find_lock_id(exec, &id);
+    int rc = read_target(exec, true, &spec, &id);
     if (rc == 0)
         rc = locks_release_some(&exec->store->locks, id, &spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
     return rc > 0 ? -EINPROGRESS : explain_error(exec, rc);
@@ -377,9 +375,7 @@ int exec_GETLOCK(struct exec *exec)
 {
     struct lock_spec spec;
     uint64_t id = 0;
-    int rc = read_spec(exec, &spec);
-    if (rc == 0)
-        rc = find_lock_id(exec, &id);
+    int rc = read_target(exec, true, &spec, &id);
     if (rc < 0)
         return rc;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
@@ -397,7 +393,7 @@ struct lock_list {
 
 static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
-    if (name_lock_matches(id, spec))
+    if (name_lock_matches(id))
         return true;
     struct lock_list *list = user;
     const struct user *non_admin = list->exec->user;
@@ -430,7 +426,7 @@ int exec_LOCKS(struct exec *exec)
     struct lock_list list = {.exec = exec, .left = limit};
     bool one = request->inode.kind != KV_REF_KEY || request->inode.name.len;
     uint64_t only = 0;
-    int rc = one ? find_lock_id(exec, &only) : 0;
+    int rc = one ? find_lock_id(exec, true, &only) : 0;
     if (rc < 0)
         return rc;
     list.fields = exec_fields(exec, (struct bytes){0});

@@ -201,7 +201,7 @@ static bool on_held(void *user, uint64_t id, const struct lock_spec *spec, bool 
 {
     struct unauthorized_locks *found = user;
     const struct held_lock lock = {id, *spec};
-    if (name_lock_matches(id, spec)) /* it needs no permission for the root, and its key is not stored */
+    if (name_lock_matches(id)) /* its key is not stored */
         return true;
     if (!waits && fencing_holder_of(spec)->non_admin &&
         !fencing_may_lock(found->store, fencing_holder_of(spec), id, spec->shared))

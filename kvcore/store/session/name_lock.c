@@ -1,11 +1,11 @@
 #include "kvcore/store/session/name_lock.h"
 
+#include "kvcore/base/id.h"
+#include "kvcore/base/slot.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/state/effective_perm.h"
 
 #include <xxhash.h>
-
-#define OFFSET_MIN (UINT64_C(1) << 63)
 
 bool name_lock_is_requested(const struct kv_request *request)
 {
@@ -26,7 +26,7 @@ static void build_key(const struct lookup_result *lookup, struct key_builder *re
             key_builder_push(ret_path, name);
 }
 
-int name_lock_set_range(struct exec *exec, struct lock_spec *spec)
+int name_lock_find(struct exec *exec, uint64_t *ret_id, uint64_t *ret_offset)
 {
     const struct kv_request *request = exec->request;
     struct lookup_result lookup;
@@ -39,9 +39,9 @@ int name_lock_set_range(struct exec *exec, struct lock_spec *spec)
         return rc;
     build_key(&lookup, &path);
     /* The seed is secret, so a user cannot choose a key that blocks the key of another user. */
-    uint64_t hash = XXH3_64bits_withSeed(path.key, path.len, exec->tree->hash_seed);
-    spec->start = spec->last = OFFSET_MIN + (hash >> 2);
+    *ret_offset = XXH3_64bits_withSeed(path.key, path.len, exec->tree->hash_seed) >> 2;
+    *ret_id = id_make(key_slot(bytes_make(path.key, path.len)), ID_SEQUENCE_MAX);
     return 0;
 }
 
-bool name_lock_matches(uint64_t id, const struct lock_spec *spec) { return id == ROOT_ID && spec->start >= OFFSET_MIN; }
+bool name_lock_matches(uint64_t id) { return id_sequence(id) == ID_SEQUENCE_MAX; }
