@@ -36,6 +36,7 @@ struct lock_call {
     bool has_unrecorded_grant; /* the store may have a lock in the range that is not recorded */
     unsigned conflicts;        /* grants that conflicted with a recorded lock */
     struct turn_wait turn;
+    struct turn_attempt attempt;
     /* for lock_release_should_retry */
     uint64_t released_owners; /* open_inode.released_owners when the request was sent */
     unsigned retries, queue_retries;

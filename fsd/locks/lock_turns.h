@@ -30,6 +30,12 @@ struct turn_wait {
     bool has_logged_failure;
 };
 
+/* A request in the state WAIT. */
+struct turn_attempt {
+    int64_t end_ms;
+    bool is_withdrawn;
+};
+
 struct turn_failure {
     uint64_t id, process;
     int64_t failed_ms;

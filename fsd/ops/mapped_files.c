@@ -169,6 +169,20 @@ static void set_turn(struct fs_call *call, enum lock_turn turn)
         call->second.options |= KV_OPT_WAIT;
 }
 
+/* A request that is only cancelled stays in the store's queue, and would get the turn for a process that has ended. */
+static void on_check(struct fs_call *call)
+{
+    struct turn_attempt *attempt = &call->lock.attempt;
+    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    fs_set_deadline(call, -EINTR);
+    if (call->second.mode != LOCK_TURN_WAIT || call->waiter || call->awaits_kernel || attempt->is_withdrawn)
+        return;
+    if (now_ms < attempt->end_ms)
+        return;
+    attempt->is_withdrawn = true;
+    backend_withdraw(call->fs->backend, &call->call);
+}
+
 /* Returns false if the request fails. */
 static bool continue_after_busy(struct fs_call *call, const struct kv_reply *reply, int *error)
 {
@@ -192,7 +206,9 @@ static bool continue_after_busy(struct fs_call *call, const struct kv_reply *rep
     if (!has_locks)
         log_wait(call, reply, now_ms);
     set_turn(call, LOCK_TURN_WAIT);
-    call->soft_end_ms = end_ms;
+    call->lock.attempt = (struct turn_attempt){.end_ms = end_ms};
+    call->soft_end_ms = 0; /* the store has replied */
+    call->on_check = on_check;
     fs_set_deadline(call, -EINTR);
     return true;
 }
@@ -200,11 +216,9 @@ static bool continue_after_busy(struct fs_call *call, const struct kv_reply *rep
 /* Returns false if the reply is the request's result. */
 static bool continue_after_wait(struct fs_call *call, const struct kv_reply *reply)
 {
-    call->soft_end_ms = INT64_MAX; /* with 0, the deadline that is still set would abort a blocking request */
     set_turn(call, LOCK_TURN_JOIN);
-    if (reply->error == -ETIMEDOUT && call->is_aborted && !call->req->is_interrupted) {
-        call->is_aborted = false;
-        call->lock.has_unrecorded_grant = true;
+    if (reply->error == -EINTR && call->lock.attempt.is_withdrawn && !call->req->is_interrupted) {
+        call->lock.has_unrecorded_grant = true; /* a disconnected client withdraws without the store's reply */
         return true;
     }
     if (reply->error == -EDEADLK || reply->error == -ENOLCK)

@@ -183,6 +183,7 @@ def newcomer():
     for child in [Program(kind, A).start("add", "a2") for kind in (Sqlite, Lmdb)]:
         expect(child.result(), None)
     await_waiting(*waiters)
+    expect(sorted(row["pid"] for row in locks("waits")), sorted(waiter.process.pid for waiter in waiters))
 
 
 def overlap():
@@ -210,9 +211,14 @@ def interrupt():
 
 
 def limit():
+    """LMDB requests a second lock when its first has failed. Both must end within the same minute."""
     holders, (sqlite, environment) = start_holders_and_waiters()
     assert os.strerror(errno.ENOLCK) in environment.result(100)
     assert "locking protocol" in sqlite.result(40)
+    expect(locks("waits"), [])
+    for kind, holder in zip((Sqlite, Lmdb), holders):
+        holder.do("close")
+        expect(Program(kind, A).call("keys"), ["a1"])
 
 
 class Mapping:
