@@ -23,13 +23,26 @@ static size_t find_entry(const struct lock_turns *turns, const struct kv_request
     return oldest;
 }
 
+static const struct turn_failure *find_recent(const struct lock_turns *turns, const struct kv_request *lock,
+                                              int64_t now_ms)
+{
+    if (now_ms >= turns->retries_end_ms)
+        return NULL;
+    const struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
+    return is_failure_of(failure, lock) && now_ms - failure->failed_ms < LOCK_TURNS_RETRY_MS ? failure : NULL;
+}
+
+bool lock_turns_has_waited(const struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms)
+{
+    return find_recent(turns, lock, now_ms);
+}
+
 int64_t lock_turns_plan_wait(const struct lock_turns *turns, const struct kv_request *lock, bool host_has_locks,
                              int64_t now_ms, struct turn_wait *wait)
 {
-    const struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
-    bool is_retry = is_failure_of(failure, lock) && now_ms - failure->failed_ms < LOCK_TURNS_RETRY_MS;
+    const struct turn_failure *failure = find_recent(turns, lock, now_ms);
     if (!wait->end_ms)
-        *wait = is_retry ? failure->wait : (struct turn_wait){.end_ms = now_ms + LOCK_TURNS_WAIT_MS};
+        *wait = failure ? failure->wait : (struct turn_wait){.end_ms = now_ms + LOCK_TURNS_WAIT_MS};
     return host_has_locks ? MIN(wait->end_ms, now_ms + LOCK_TURNS_JOIN_MS) : wait->end_ms;
 }
 
@@ -37,10 +50,12 @@ void lock_turns_end_wait(struct lock_turns *turns, const struct kv_request *lock
                          bool is_granted, int64_t now_ms)
 {
     struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
-    if (!is_granted)
+    if (!is_granted) {
         *failure = (struct turn_failure){lock->inode.id, process_of(lock), now_ms, *wait};
-    else if (is_failure_of(failure, lock))
+        turns->retries_end_ms = now_ms + LOCK_TURNS_RETRY_MS;
+    } else if (is_failure_of(failure, lock)) {
         *failure = (struct turn_failure){0};
+    }
 }
 
 bool lock_turns_should_log(struct lock_turns *turns, uint64_t id, int64_t now_ms)

@@ -10,6 +10,9 @@
  *
  * While another host waits, the store also holds back new processes of the host that has the turn, so that jobs which
  * overlap do not keep it for ever. Such a process waits only briefly, because the lock's holder may be its parent.
+ *
+ * A process that has just waited without success starts with JOIN. If it has met a lock of its own host, it concludes
+ * that the shared memory is in use and valid. That is true only until the turn passes on, so it must not queue again.
  */
 #ifndef KV_FSD_LOCKS_LOCK_TURNS_H
 #define KV_FSD_LOCKS_LOCK_TURNS_H
@@ -45,11 +48,14 @@ struct turn_failure {
 /* A zeroed struct has no failures. */
 struct lock_turns {
     struct turn_failure failures[LOCK_TURNS_FAILURES];
+    int64_t retries_end_ms; /* from then on, all failures are too old to count */
     uint64_t logged_id;
     int64_t next_log_ms;
     int64_t next_mark_warning_ms; /* when a file that cannot be marked may be logged again */
 };
 
+/* Returns whether the process has just waited for the file without getting a lock. */
+bool lock_turns_has_waited(const struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms);
 /* Call this when the store has replied EBUSY. Starts `wait` if necessary, and returns the time at which the request
  * must stop waiting. That is `now_ms` or earlier if the time is up. */
 int64_t lock_turns_plan_wait(const struct lock_turns *turns, const struct kv_request *lock, bool host_has_locks,

@@ -229,6 +229,14 @@ static bool continue_after_wait(struct fs_call *call, const struct kv_reply *rep
     return true;
 }
 
+void mapped_files_begin_lock(struct fs_call *call)
+{
+    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    if (call->second.options & KV_OPT_TURN &&
+        lock_turns_has_waited(&call->fs->lock_release->turns, &call->second, now_ms))
+        call->second.mode = LOCK_TURN_JOIN;
+}
+
 bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error)
 {
     struct turn_wait *wait = &call->lock.turn;

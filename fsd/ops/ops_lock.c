@@ -195,6 +195,7 @@ static void lock(struct kernel_request *req, const struct kv_request *request, b
         return;
     call->second = *request;
     call->second.options |= waits ? KV_OPT_WAIT : 0;
+    mapped_files_begin_lock(call);
     lock_release_begin_call(call->fs->lock_release, call->id, &call->lock);
     fs_submit(call, prepare_attempt(call));
 }
@@ -401,7 +402,8 @@ void op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
 {
     struct kv_request request = lock_request(KV_OP_GETLOCK, ino, file, true);
     add_range(&request, flock);
-    request.options |= flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0;
+    request.options |= KV_OPT_TURN | (flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0);
+    request.mode = LOCK_TURN_CHECK;
     struct fs_call *call = fs_call(req, finish_getlk, id_of_ino(ino));
     if (!call)
         return;

@@ -127,6 +127,13 @@ static struct lock_owner *first_on_inode(const struct locker *locker, uint64_t i
     return owner && owner->inode == inode ? owner : NULL;
 }
 
+struct lock_owner *locks_find_record_owner(struct lock_set *set, const struct lock_file *file)
+{
+    struct lock_owner key = {.inode = file->inode, .family = FAMILY_RECORD};
+    struct lock_owner *owner = set ? RB_NFIND(owner_tree, &set->owners, &key) : NULL;
+    return owner && owner->file == file ? owner : NULL;
+}
+
 static struct lock_owner *owner_get(struct locks *locks, struct lock_file *file, const struct lock_spec *spec)
 {
     struct locker *locker = spec->locker;
@@ -157,6 +164,8 @@ static void owner_free_if_idle(struct lock_owner *owner)
         return;
     TAILQ_REMOVE(&owner->file->families[owner->family].owners, owner, of_file);
     RB_REMOVE(owner_tree, &set->owners, owner);
+    if (owner->file->turn == set && !locks_find_record_owner(set, owner->file))
+        owner->file->turn = NULL;
     free(owner);
     if (!RB_EMPTY(&set->owners))
         return;
@@ -348,7 +357,10 @@ static int apply(struct locks *locks, struct lock_owner *owner, const struct loc
 int locks_add(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock **ret_lock)
 {
     struct lock_owner *owner = owner_get(locks, file, spec);
-    return owner ? apply(locks, owner, spec, ret_lock) : -ENOMEM;
+    int rc = owner ? apply(locks, owner, spec, ret_lock) : -ENOMEM;
+    if (rc == 0)
+        lock_turn_record_grant(locks, owner, spec);
+    return rc;
 }
 
 /* Releases up to `max` of the owner's locks, and returns their number. */
@@ -402,9 +414,13 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
     int rc;
     if (!file)
         return -ENOMEM;
+    if (spec->turn == LOCK_TURN_WAIT || spec->turn == LOCK_TURN_JOIN)
+        lock_turn_record_wait(locks, file, spec);
     bool lacks_turn = lock_turn_is_blocked(locks, file, spec);
     if (lacks_turn && wait && spec->turn == LOCK_TURN_WAIT)
         return await_turn(locks, file, spec, wait);
+    if (lacks_turn && !lock_turn_has_foreign_writer(file, spec))
+        return -EBUSY;
     if (spec->turn == LOCK_TURN_WAIT)
         wait = NULL;
     bool must_queue = wait && lock_queue_find_earlier(locks, file, spec, 0);
@@ -416,10 +432,6 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
         rc = -EAGAIN;
     else if (blocked && lock_queue_would_deadlock(locks, file, spec))
         rc = -EDEADLK;
-    else if (!blocked && lacks_turn)
-        rc = -EBUSY;
-    else if (!wait && lock_turn_prevents_upgrade(locks, file, spec))
-        rc = -EAGAIN;
     else if (blocked || must_queue)
         rc = enqueue(locks, file, spec, wait);
     else
@@ -513,6 +525,45 @@ void locks_clear_inode(struct locks *locks, uint64_t inode)
     locks_finish_change(locks);
 }
 
+static void abort_turn(struct locks *locks, struct lock_file *file, const struct locker *locker,
+                       void (*on_revoked)(struct locks *locks, struct locker *locker))
+{
+    if (!lock_turn_fail_waits(locks, file, locker))
+        return;
+    for (int i = 0; i < FAMILIES; i++) /* flock first, while the record locks still identify the sessions */
+        for (struct lock_owner *owner = TAILQ_FIRST(&file->families[i].owners), *next; owner; owner = next) {
+            struct locker *other = owner->set->locker;
+            next = TAILQ_NEXT(owner, of_file);
+            if (!other || other == locker || !locks_find_record_owner(owner->set, file))
+                continue;
+            drop_owner_locks(locks, owner, SIZE_MAX);
+            on_revoked(locks, other);
+        }
+}
+
+void locks_abort_turns(struct locks *locks, struct locker *locker, uint64_t only,
+                       void (*on_revoked)(struct locks *locks, struct locker *locker))
+{
+    struct lock_owner *owner = locker->set && !only ? RB_MIN(owner_tree, &locker->set->owners) : NULL;
+    struct lock_file *file = only ? file_find(locks, only) : NULL;
+    if (file)
+        abort_turn(locks, file, locker, on_revoked);
+    for (; owner; owner = next_of_set(owner)) {
+        if (owner->file != file)
+            abort_turn(locks, owner->file, locker, on_revoked);
+        file = owner->file;
+    }
+    locks_finish_change(locks);
+}
+
+void locks_end_turns(struct locks *locks, uint64_t inode)
+{
+    struct lock_file *file = file_find(locks, inode);
+    if (file)
+        locks_mark_changed(locks, file);
+    locks_finish_change(locks);
+}
+
 size_t locks_move(struct locks *locks, uint64_t inode, const struct locker *from, struct locks *target,
                   struct locker *to, size_t max)
 {
@@ -600,6 +651,13 @@ struct locker *locks_turn_holder(const struct locks *locks, uint64_t inode)
     const struct lock_file *file = file_find(locks, inode);
     const struct lock_owner *holder = file ? lock_turn_find_holder(file) : NULL;
     return holder ? holder->set->locker : NULL;
+}
+
+bool locks_is_turn_of_other(const struct locks *locks, uint64_t inode, const struct lock_spec *spec)
+{
+    const struct lock_file *file = spec->turn != LOCK_TURN_NONE ? file_find(locks, inode) : NULL;
+    const struct lock_owner *holder = file && locks->is_mapped(locks, inode) ? lock_turn_find_holder(file) : NULL;
+    return holder && holder->set->locker != spec->locker;
 }
 
 static bool each_of_file(const struct lock_file *file, enum family family,

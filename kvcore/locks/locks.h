@@ -16,12 +16,14 @@
  * Turns: hosts do not share pages, and a mapping is written back in whole pages. So a lock on a few bytes cannot
  * protect a file that programs use as shared memory. Such a file is called mapped, and only one session at a time gets
  * record locks on it, whatever their ranges and modes. That session has the turn until it has released them all. The
- * others get the turn in order of arrival.
+ * others get the turn in order of arrival. Until then they see only exclusive locks. So a program that tests for other
+ * users of the memory finds none at the start of a turn, and rebuilds what a failed host may have left half-written.
  *
  * Locks are attached to the inode, not to its name, and are released when their session ends. They are not persisted.
  *
  * Cost: acquiring or releasing a lock takes logarithmic time for each lock that it changes and each request that it
- * wakes. Deadlock detection visits each lock and request at most once.
+ * wakes. Deadlock detection visits each lock and request at most once. On a mapped file, a change also visits each
+ * request that waits for the turn, and a request that lacks the turn visits its session's locks in its range.
  */
 #ifndef KV_LOCKS_LOCKS_H
 #define KV_LOCKS_LOCKS_H
@@ -35,7 +37,7 @@
 
 enum lock_kind { LOCK_FLOCK, LOCK_POSIX, LOCK_OFD };
 
-/* Marks a mapped file. A mount sets it when it writes back a mapping while a program has locked part of a page. */
+/* 1 on a mapped file. A mount sets it when it writes back a mapping while a program has locked part of a page. */
 #define XATTR_MAPPED "user.kv.mapped"
 
 /* How a request for a record lock on a mapped file takes turns. The numbers are part of the protocol. */
@@ -73,7 +75,7 @@ struct lock_spec {
 struct lock_wait {
     struct lock_spec spec;
     /* Called with 0 if the lock is granted, or with -ENOLCK or -ENOMEM if it could not be stored. On a mapped file,
-     * also with -EBUSY or -EAGAIN as in locks_acquire. Must not call back into the lock table. */
+     * also with -EBUSY or -EAGAIN as in locks_acquire, or with -EOWNERDEAD. Must not call back into the lock table. */
     void (*on_granted)(struct lock_wait *wait, int error);
     /* The fields below are private. */
     struct lock_file *file; /* NULL once the request has stopped waiting */
@@ -94,7 +96,7 @@ struct locks {
     LIST_HEAD(, lock_set) abandoned;
     uint64_t arrivals, searches;
     uint64_t steps; /* locks and requests visited so far, for tests */
-    /* Returns whether the file has XATTR_MAPPED. May be NULL if all requests have LOCK_TURN_NONE. */
+    /* Returns whether XATTR_MAPPED is 1. May be NULL if all requests have LOCK_TURN_NONE. */
     bool (*is_mapped)(const struct locks *locks, uint64_t inode);
 };
 
@@ -107,7 +109,7 @@ void locks_close(struct locks *locks);
  *   0         the lock is granted
  *   1         the request is waiting, and the table uses `wait` until on_granted is called
  *   -EAGAIN   another owner has a conflicting lock, and `wait` is NULL or only for the turn
- *   -EBUSY    no lock conflicts, but the session does not have the turn
+ *   -EBUSY    the request must wait for the turn, and no exclusive lock of another session conflicts
  *   -EDEADLK  waiting would deadlock
  *   -ENOLCK   the table would exceed LOCKS_MAX
  *   -ENOMEM   out of memory
@@ -172,6 +174,19 @@ const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, co
 
 /* Returns the session that has the turn at a mapped file, or NULL if there is none or its locks are abandoned. */
 struct locker *locks_turn_holder(const struct locks *locks, uint64_t inode);
+
+/* Returns whether `spec` takes turns, and another session has the turn. */
+bool locks_is_turn_of_other(const struct locks *locks, uint64_t inode, const struct lock_spec *spec);
+
+/* Call this if the session that has the turn may have left the memory half-written. Other programs may have seen its
+ * locks, and concluded that the memory is valid. So the waiting requests for shared locks fail with -EOWNERDEAD. Other
+ * sessions that have record locks lose their requests and locks on the file, and are passed to on_revoked, which must
+ * not call back into the table. `only` selects one file, or is 0 for all at which `locker` has the turn. */
+void locks_abort_turns(struct locks *locks, struct locker *locker, uint64_t only,
+                       void (*on_revoked)(struct locks *locks, struct locker *locker));
+
+/* Call this when a file is no longer mapped. Serves the requests that wait for the turn. */
+void locks_end_turns(struct locks *locks, uint64_t inode);
 
 /* Calls on_lock for each held lock (`waits` false) and each waiting request (`waits` true), file by file, until it
  * returns false. `only` restricts the listing to one inode, unless it is 0. */

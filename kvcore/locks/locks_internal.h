@@ -60,6 +60,7 @@ struct lock_file {
     SLIST_ENTRY(lock_file) changed;
     struct lock_family families[FAMILIES];
     TAILQ_HEAD(, lock_wait) turn_waits; /* the requests with LOCK_TURN_WAIT, which are in no family's queue */
+    struct lock_set *turn;              /* the session known to have the turn, while it has record locks; or NULL */
 };
 
 static inline enum family family_of(const struct lock_spec *spec)
@@ -79,6 +80,8 @@ struct lock *locks_find_conflict(const struct lock_file *file, const struct lock
                                  struct interval_query *query);
 /* An `accept` function that leaves the matching owner that arrived first in query->user. */
 bool locks_record_earlier_owner(struct interval_query *query, struct interval *range);
+/* Returns one of the set's owners of record locks on the file, or NULL. `set` may be NULL. */
+struct lock_owner *locks_find_record_owner(struct lock_set *set, const struct lock_file *file);
 /* Returns whether the requesting process holds any lock in its session. */
 bool locks_process_has_any(const struct lock_spec *spec);
 /* Adds a lock that has no conflicts. Returns -ENOLCK or -ENOMEM on failure. */
@@ -118,8 +121,14 @@ void lock_queue_serve(struct locks *locks, struct lock_family *family);
 /* Returns an owner of the session that has the turn if the file is mapped, or NULL if the file has no record locks. */
 struct lock_owner *lock_turn_find_holder(const struct lock_file *file);
 bool lock_turn_is_blocked(const struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
-/* Returns whether `spec` upgrades a lock that a request would share if it were not waiting for the turn. */
-bool lock_turn_prevents_upgrade(const struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
+/* Returns whether an exclusive lock of another session conflicts with `spec`. */
+bool lock_turn_has_foreign_writer(const struct lock_file *file, const struct lock_spec *spec);
+/* Call this when `owner` has been granted `spec`. */
+void lock_turn_record_grant(const struct locks *locks, const struct lock_owner *owner, const struct lock_spec *spec);
+/* Call this first for a request that has been refused the turn before. */
+void lock_turn_record_wait(struct locks *locks, struct lock_file *file, const struct lock_spec *spec);
+/* Fails the requests that locks_abort_turns describes. Returns false if `locker` has no turn at the file. */
+bool lock_turn_fail_waits(struct locks *locks, struct lock_file *file, const struct locker *locker);
 /* Ends the waits of the requests whose turn has come. */
 void lock_turn_serve(struct locks *locks, struct lock_file *file);
 

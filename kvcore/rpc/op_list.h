@@ -36,7 +36,7 @@
 /* With this option, a write must not change or end a directory's limit. It shares the bit and the name of `checked`,
  * because the mask of options is full. */
 #define KV_OPT_KEEP_LIMITS KV_OPT_CHECKED
-/* Of `lock`: request.mode is an enum lock_turn. For the same reason, it shares the bit and the name of `mode`. */
+/* Of `lock` and `getlock`: request.mode is an enum lock_turn. Likewise, it shares the bit and the name of `mode`. */
 #define KV_OPT_TURN KV_OPT_MODE
 
 #define KV_OP_LIST(X)                                                                                                  \
@@ -148,7 +148,7 @@
       KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID | KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_TURN,       \
       KV_OP_I | KV_OP_F | KV_OP_T, NIL)                                                                                \
     X(UNLOCK, "unlock", "n", KV_LOCK_OPTIONS, KV_OP_I | KV_OP_F, NIL)                                                  \
-    X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED, KV_OP_I | KV_OP_F, MAP)                                \
+    X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_TURN, KV_OP_I | KV_OP_F, MAP)                  \
     X(LOCKS, "locks", "?n", KV_OPT_LIMIT, KV_OP_I | KV_OP_F, ROWS)                                                     \
     X(GETXATTR, "getxattr", "nx", 0, KV_OP_I, BYTES)                                                                   \
     X(SETXATTR, "setxattr", "nxv",                                                                                     \

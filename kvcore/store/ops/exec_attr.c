@@ -117,7 +117,7 @@ static int set_flags(struct exec *exec, struct inode *inode, const char *name, s
 static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
 {
     if (bytes_equal(value, bytes_of("stale"))) {
-        store_fail_shared_turn_waits(exec->store, exec->session, inode->id);
+        store_abort_turns(exec->store, exec->session, inode->id);
         return 0;
     }
     if (!S_ISREG(inode->mode) || !bytes_equal(value, bytes_of("1")))

@@ -22,7 +22,6 @@ struct lock_request {
     struct store *store;
     int error;
     bool awaits_grace, waits;
-    bool has_lost_holder; /* see store_fail_shared_turn_waits */
     uint64_t id;
     struct lock_spec spec;
     TAILQ_ENTRY(lock_request) list; /* link in store->grace_lock_requests */
@@ -149,8 +148,8 @@ static void build_reply(struct deferred *deferred, struct kv_reply *reply)
         fencing_delay_grant(request->store, &deferred->commit_wait);
     if (request->error == -EBUSY)
         explain_turn(request->store, request->id, &request->spec, reply);
-    else if (request->has_lost_holder)
-        kv_reply_fail(reply, request->error, "lock: the host that used the file as shared memory has failed");
+    else if (request->error == -EOWNERDEAD)
+        kv_reply_fail(reply, -ENOLCK, "lock: the host that used the file as shared memory has failed");
     else if (request->error < 0)
         kv_reply_fail(reply, request->error, "lock: %s", error_text(request->error));
     if (request->error != KV_MOVED || !ownership->map)
@@ -303,31 +302,62 @@ void store_cancel_migrating_locks(struct store *store, const struct migrating_se
         }
 }
 
-/* In the grace period the holder is unknown, so any session that has not reclaimed may be the one. */
-static bool may_wait_for(const struct lock_request *request, const struct session *session)
+static void on_revoked(struct locks *locks, struct locker *locker)
 {
-    if (request->awaits_grace)
-        return session->resumable && session->resumable->awaiting_reclaim;
-    return locks_turn_holder(&request->store->locks, request->id) == &session->locker;
+    fencing_record_revocation(container_of(locks, struct store, locks), container_of(locker, struct session, locker));
 }
 
-void store_fail_shared_turn_waits(struct store *store, const struct session *lost, uint64_t id)
+/* An owner that has a lock is refused the turn only if another session has it. */
+static bool was_refused_turn(const struct store *store, uint64_t id, const struct locker *locker)
 {
-    struct session *session;
-    struct deferred *deferred;
-    if (!store->locks.waiting && TAILQ_EMPTY(&store->grace_lock_requests))
-        return;
-    TAILQ_FOREACH(session, &store->all_sessions, all)
-        LIST_FOREACH(deferred, &session->deferred.all, in_session) {
-            struct lock_request *request = (struct lock_request *)deferred;
-            if (deferred->kind != &lock_kind || deferred->ready || (id && request->id != id))
-                continue;
-            if (request->spec.turn != LOCK_TURN_WAIT || !request->spec.shared || !may_wait_for(request, lost))
-                continue;
-            withdraw(deferred);
-            request->has_lost_holder = true;
-            on_granted(&request->wait, -ENOLCK);
-        }
+    const struct lock_request *request;
+    TAILQ_FOREACH(request, &store->grace_lock_requests, list) {
+        struct lock_spec whole = request->spec;
+        whole.start = 0;
+        whole.last = UINT64_MAX;
+        bool is_retry = whole.turn == LOCK_TURN_WAIT || whole.turn == LOCK_TURN_JOIN;
+        if (request->id == id && whole.locker == locker && is_retry && locks_has_own(&store->locks, id, &whole))
+            return true;
+    }
+    return false;
+}
+
+/* The locks of a session that has not reclaimed them are unknown. It may have had the turn at any file in its scope,
+ * unless another session has reclaimed a lock there and may have the turn itself. */
+static bool may_wait_for(const struct lock_request *request, const struct resumable_session *lost)
+{
+    const struct locks *locks = &request->store->locks;
+    if (request->spec.turn == LOCK_TURN_NONE || !lease_scope_has(&lost->lock_scope, request->id))
+        return false;
+    const struct locker *holder = locks_turn_holder(locks, request->id);
+    return locks->is_mapped(locks, request->id) && (!holder || was_refused_turn(request->store, request->id, holder));
+}
+
+/* Does what locks_abort_turns would have done before the failover. */
+static void abort_unreclaimed_turns(struct store *store, const struct resumable_session *lost)
+{
+    struct lock_request *request, *next;
+    TAILQ_FOREACH(request, &store->grace_lock_requests, list) {
+        bool has_locks = locks_is_held_by(&store->locks, request->id, request->spec.locker);
+        if ((request->spec.shared || has_locks) && may_wait_for(request, lost))
+            request->error = -EOWNERDEAD;
+    }
+    for (request = TAILQ_FIRST(&store->grace_lock_requests); request; request = next) {
+        next = TAILQ_NEXT(request, list);
+        if (request->error != -EOWNERDEAD)
+            continue;
+        withdraw(&request->deferred);
+        on_granted(&request->wait, -EOWNERDEAD);
+        if (locks_drop_some_on_inode(&store->locks, request->id, request->spec.locker, SIZE_MAX))
+            on_revoked(&store->locks, request->spec.locker);
+    }
+}
+
+void store_abort_turns(struct store *store, struct session *lost, uint64_t only)
+{
+    locks_abort_turns(&store->locks, &lost->locker, only, on_revoked);
+    if (!only && lost->resumable && lost->resumable->awaiting_reclaim)
+        abort_unreclaimed_turns(store, lost->resumable);
 }
 
 void store_cancel_unauthorized_locks(struct store *store, struct session *session)
@@ -379,6 +409,8 @@ int exec_GETLOCK(struct exec *exec)
     if (rc < 0)
         return rc;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
+    if (locks_is_turn_of_other(&exec->store->locks, id, &spec))
+        spec.shared = true; /* hides the shared locks, which will have ended when the turn comes */
     const struct lock_spec *lock = locks_test(&exec->store->locks, id, &spec);
     if (lock)
         add_lock(&fields, lock, find_visible_holder(exec->store, exec->session, id, lock->locker));

@@ -16,10 +16,8 @@ exec_handler exec_LOCK, exec_UNLOCK, exec_GETLOCK, exec_LOCKS;
 
 /* Fails the session's waiting lock requests with EACCES where its user has lost the permission. */
 void store_cancel_unauthorized_locks(struct store *store, struct session *session);
-/* Call this before a session loses its locks. Fails the shared requests that wait for the turn at its mapped files.
- * Their programs have seen the session's locks, and have concluded that the shared memory needs no recovery. `id`
- * selects one file, or is 0. */
-void store_fail_shared_turn_waits(struct store *store, const struct session *lost, uint64_t id);
+/* Call this before a session loses its locks. See locks_abort_turns; the requests fail with ENOLCK. */
+void store_abort_turns(struct store *store, struct session *lost, uint64_t only);
 /* Fails the waiting lock requests for migrating inodes with KV_MOVED. Their clients resend them, and they are then
  * parked. */
 void store_cancel_migrating_locks(struct store *store, const struct migrating_set *migrating);

@@ -38,7 +38,7 @@ static void release_all(struct store *store, struct session *session, enum sessi
     bool had_locks = session->locker.count || (session->resumable && session->resumable->awaiting_reclaim);
     drop_deferred(store, session);
     if (had_locks)
-        store_fail_shared_turn_waits(store, session, 0);
+        store_abort_turns(store, session, 0);
     eviction_end_reservation(&store->eviction, session->id);
     if (event == SESSION_EXPIRED && session->resumable)
         fencing_expire_locks(store, session, cleanup_limit(store));

@@ -1,7 +1,8 @@
 /* Fences a session that has lost a lock, so that it can neither write under the lock nor reclaim it. Does no I/O.
  * Internal to the store.
  *
- * A session loses locks when it expires, when it is killed, and when its user loses the permission for them.
+ * A session loses locks when it expires, when it is killed, and when its user loses the permission for them. It also
+ * loses those on a mapped file if the session that has the turn there is lost (locks_abort_turns).
  *
  * Requests in flight: a request with the option `locked` fails with KV_LOCKLOST unless its session holds a lock on the
  * file. The check needs no history, so it also works for a request that is resent to a new primary or to another shard.

@@ -144,6 +144,29 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     check death "kill -STOP $STOPPED; $FAILOVER" "kill -CONT $STOPPED"
 }
 
+@test "a host keeps its turn although another has an older lock" {
+    is_long
+    two_nodes
+    mount_both
+    check earlier_locks "$FAILOVER" "$FAILOVER"
+}
+
+@test "other hosts lose their older locks when the host that has the turn dies" {
+    is_long
+    single_node --lease 1s
+    mount_both
+    STOPPED=$(daemon_of "$A")
+    check earlier_locks_after_death "kill -STOP $STOPPED" "kill -CONT $STOPPED"
+}
+
+@test "other hosts lose their older locks when the host that has the turn dies during a failover" {
+    is_long
+    two_nodes --lease 2s
+    mount_both
+    STOPPED=$(daemon_of "$A")
+    check earlier_locks_after_death "kill -STOP $STOPPED; $FAILOVER" "kill -CONT $STOPPED"
+}
+
 @test "a paused host loses its locks once another has had the turn" {
     is_long
     single_node --lease 1s

@@ -2,6 +2,7 @@
 
 Usage: shared_memory.py CHECK DIRECTORY_ON_A DIRECTORY_ON_B [ARGUMENT...]
 """
+import contextlib
 import errno
 import fcntl
 import json
@@ -104,6 +105,10 @@ def expect(found, expected):
     assert found == expected, f"expected {expected!r}, found {found!r}"
 
 
+def error_text(code):
+    return repr(OSError(code, os.strerror(code)))
+
+
 def locks(state):
     rows = json.loads(subprocess.check_output(["kv", "--json", "locks"]))
     return [row for row in rows if row["state"] == state]
@@ -115,6 +120,13 @@ def await_waiting(*programs):
         for program in programs:
             assert not program.pipe.poll(), f"the program has not waited: {program.result()}"
         assert time.monotonic() < deadline, "no request waits"
+        time.sleep(0.02)
+
+
+def await_no_lock(state, programs):
+    deadline = time.monotonic() + 20
+    while {program.process.pid for program in programs} & {row["pid"] for row in locks(state)}:
+        assert time.monotonic() < deadline, locks(state)
         time.sleep(0.02)
 
 
@@ -143,22 +155,35 @@ def turns(*commands):
         expect(waiter.call("keys"), ["a1", *(f"a2-{number}" for number in range(len(commands))), "a3", "b"])
 
 
-def death(command, cleanup):
-    """LMDB has decided against a recovery before it waits, so its first attempt has to fail."""
-    holders, (sqlite, environment) = start_holders_and_waiters()
-    for holder in holders:
-        holder.do("add", "a2").do("add", "a3")  # LMDB finds its latest commit by parity, so an even number hides a loss
+@contextlib.contextmanager
+def stopped_host(holders, command, cleanup):
     subprocess.run(command, shell=True, check=True)
     try:
-        expect(sqlite.result(), None)
-        assert os.strerror(errno.ENOLCK) in environment.result()
-        environment.do("add", "b")
-        for waiter in sqlite, environment:
-            expect(waiter.call("keys"), ["a1", "a2", "a3", "b"])
+        yield
     finally:  # the holders cannot exit while their mount is stopped
         for holder in holders:
             holder.process.kill()
         subprocess.run(cleanup, shell=True, check=True)
+
+
+def death(command, cleanup):
+    """The programs rebuild their shared memory, although their requests are not queued when the holder dies."""
+    holders, waiters = start_holders_and_waiters()
+    for holder in holders:
+        holder.do("add", "a2").do("add", "a3")  # LMDB finds its latest commit by parity, so an even number hides a loss
+    for waiter in waiters:
+        os.kill(waiter.process.pid, signal.SIGSTOP)
+    try:
+        await_no_lock("waits", waiters)
+        with stopped_host(holders, command, cleanup):
+            subprocess.run(["flock", f"{B}/lmdb/data.mdb", "true"], check=True)  # outlasts a grace period
+            await_no_lock("held", holders)
+    finally:
+        for waiter in waiters:
+            os.kill(waiter.process.pid, signal.SIGCONT)
+    for waiter in waiters:
+        expect(waiter.result(), None)
+        expect(waiter.call("keys"), ["a1", "a2", "a3", "b"])
 
 
 def run_jobs(kind, directory, worker):
@@ -230,6 +255,12 @@ class Mapping:
     def lock(self, start, length):
         fcntl.lockf(self.fd, fcntl.LOCK_EX | fcntl.LOCK_NB, length, start)
 
+    def share(self, start):
+        fcntl.lockf(self.fd, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, start)
+
+    def unlock(self):
+        fcntl.lockf(self.fd, fcntl.LOCK_UN)
+
     def flock(self):
         fcntl.flock(self.fd, fcntl.LOCK_EX)
 
@@ -254,10 +285,42 @@ def marks():
     for name, lock in ("flock", ["flock"]), ("page", ["lock", 0, mmap.PAGESIZE]), ("file", ["lock", 0, 0]):
         expect(Program(Mapping, f"{A}/{name}").do(*lock).do("write").call("is_marked"), False)
     Program(Mapping, f"{B}/page").do("lock", mmap.PAGESIZE, 1)
-    expect(Program(Mapping, f"{A}/byte").do("lock", 0, 1).do("write").call("is_marked"), True)
+    holder = Program(Mapping, f"{A}/byte").do("lock", 0, 1).do("share", 1).do("write")
+    expect(holder.call("is_marked"), True)
+    expect(Program(Mapping, f"{A}/byte").call("test", 1), fcntl.F_RDLCK)
     other = Program(Mapping, f"{B}/byte").do("flock")
     assert "BlockingIOError" in other.call("lock", 0, 1)
     expect([other.call("test", 0), other.call("test", 1)], [fcntl.F_WRLCK, fcntl.F_UNLCK])
+
+
+def start_earlier_holders():
+    """Both hosts lock a byte before the first write-back, as SQLite does. B is first, but A gets the turn."""
+    other = Program(Mapping, f"{B}/byte").do("share", 0)
+    holder = Program(Mapping, f"{A}/byte").do("share", 0).do("lock", 1, 1).do("write").do("share", 1)
+    await_waiting(other.start("lock", 2, 1))
+    return holder, other
+
+
+def earlier_locks(*commands):
+    """A keeps the turn while any of its processes has a lock."""
+    first, other = start_earlier_holders()
+    for command in commands:
+        subprocess.run(command, shell=True, check=True)
+        await_waiting(other)
+    second = Program(Mapping, f"{A}/byte").do("share", 0)
+    first.do("unlock")
+    second.do("lock", 1, 1)
+    await_waiting(other)
+    second.do("unlock")
+    expect(other.result(), None)
+
+
+def earlier_locks_after_death(command, cleanup):
+    """B must not continue on memory that A may have left half-written."""
+    holder, other = start_earlier_holders()
+    with stopped_host([holder], command, cleanup):
+        assert other.result() in (error_text(errno.ENOLCK), error_text(errno.EIO))
+        expect(other.call("lock", 2, 1), error_text(errno.EIO))
 
 
 def pause(stop, resume):
@@ -267,7 +330,7 @@ def pause(stop, resume):
     subprocess.run(stop, shell=True, check=True)
     other.do("lock", 1, 1).process.kill()
     subprocess.run(resume, shell=True, check=True)
-    expect(holder.call("lock", 2, 1), repr(OSError(errno.EIO, os.strerror(errno.EIO))))
+    expect(holder.call("lock", 2, 1), error_text(errno.EIO))
 
 
 def unprotected():

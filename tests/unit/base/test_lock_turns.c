@@ -23,7 +23,7 @@ static struct {
     struct locks locks;
     struct locker lockers[SESSIONS];
     struct process processes[SESSIONS][OWNERS];
-    bool is_mapped;
+    bool is_mapped, is_revoked[SESSIONS];
     uint64_t inode;
 } f;
 
@@ -96,7 +96,9 @@ static void other_sessions_are_excluded_only_from_a_mapped_file(void **state)
     assert_int_equal(try_read(A, 1, 0), 0);
     assert_int_equal(try_read(B, 0, 0), -EBUSY);
     assert_int_equal(try_write(B, 0, 1), -EBUSY);
-    assert_int_equal(try_write(B, 0, 0), -EAGAIN);
+    assert_int_equal(try_write(B, 0, 0), -EBUSY);
+    assert_int_equal(try_write(A, 0, 2), 0);
+    assert_int_equal(try_read(B, 0, 2), -EAGAIN);
     assert_int_equal(request(C, 0, 0, true, LOCK_TURN_NONE, false), 0);
     f.is_mapped = false;
     assert_int_equal(try_read(B, 0, 0), 0);
@@ -146,26 +148,73 @@ static void a_blocked_request_does_not_pass_the_mark(void **state)
     assert_int_equal(f.processes[B][0].result, -EBUSY);
 }
 
-static void a_waiting_reader_prevents_an_upgrade(void **state)
+static void a_waiting_reader_does_not_prevent_an_upgrade(void **state)
 {
     (void)state;
     assert_int_equal(try_read(A, 0, 0), 0);
     assert_int_equal(await_read(B, 0, 0), WAITING);
-    assert_int_equal(try_write(A, 0, 0), -EAGAIN);
-    assert_int_equal(request(A, 0, 0, false, LOCK_TURN_CHECK, true), 0);
+    assert_int_equal(try_write(A, 0, 0), 0);
 }
 
-static void of_earlier_holders_a_writer_continues_and_then_the_oldest(void **state)
+/* Gives each session a lock from before the file is mapped, in the order B, A, C. */
+static void lock_before_mapping(void)
+{
+    f.is_mapped = false;
+    assert_int_equal(try_read(B, 0, 0), 0);
+    assert_int_equal(try_read(A, 0, 0), 0);
+    assert_int_equal(try_read(C, 0, 0), 0);
+}
+
+static void of_earlier_holders_a_writer_gets_the_turn_and_its_session_keeps_it(void **state)
+{
+    (void)state;
+    lock_before_mapping();
+    assert_int_equal(try_write(A, 0, 1), 0);
+    f.is_mapped = true;
+    assert_int_equal(await_read(B, 0, 2), WAITING);
+    assert_int_equal(request(A, 1, 0, true, LOCK_TURN_JOIN, false), 0);
+    unlock(A, 0);
+    assert_int_equal(f.processes[B][0].result, WAITING);
+    unlock(A, 1);
+    assert_int_equal(f.processes[B][0].result, 0);
+}
+
+static void a_waiting_session_does_not_get_the_turn_by_reclaiming_first(void **state)
+{
+    (void)state;
+    lock_before_mapping();
+    f.is_mapped = true;
+    assert_int_equal(request(B, 0, 2, true, LOCK_TURN_JOIN, false), -EBUSY);
+    assert_int_equal(await_read(B, 0, 2), WAITING);
+    assert_int_equal(try_read(A, 0, 2), 0);
+}
+
+static void on_revoked(struct locks *locks, struct locker *locker)
+{
+    (void)locks;
+    f.is_revoked[locker - f.lockers] = true;
+}
+
+static void an_aborted_turn_ends_what_relies_on_the_memory(void **state)
 {
     (void)state;
     f.is_mapped = false;
-    assert_int_equal(try_read(A, 0, 0), 0);
-    assert_int_equal(try_write(B, 0, 1), 0);
+    assert_int_equal(try_write(A, 0, 1), 0);
+    assert_int_equal(try_read(B, 0, 0), 0);
     f.is_mapped = true;
-    assert_int_equal(await_read(A, 0, 2), WAITING);
-    assert_int_equal(try_read(B, 0, 1), 0);
-    assert_int_equal(f.processes[A][0].result, 0);
-    assert_int_equal(try_read(B, 0, 3), -EBUSY);
+    assert_int_equal(request(B, 0, 2, false, LOCK_TURN_WAIT, true), WAITING);
+    assert_int_equal(await_read(C, 0, 0), WAITING);
+    assert_int_equal(request(C, 1, 1, true, LOCK_TURN_CHECK, true), WAITING);
+    assert_int_equal(request(C, 2, 0, false, LOCK_TURN_WAIT, true), WAITING);
+    locks_abort_turns(&f.locks, &f.lockers[B], 0, on_revoked);
+    assert_int_equal(f.locks.waiting, 4);
+    locks_abort_turns(&f.locks, &f.lockers[A], 0, on_revoked);
+    locks_drop_all(&f.locks, &f.lockers[A]);
+    assert_true(!f.is_revoked[A] && f.is_revoked[B] && !f.is_revoked[C]);
+    assert_int_equal(f.processes[B][0].result, -EOWNERDEAD);
+    assert_int_equal(f.processes[C][0].result, -EOWNERDEAD);
+    assert_int_equal(f.processes[C][1].result, -EOWNERDEAD);
+    assert_int_equal(f.processes[C][2].result, 0);
 }
 
 static void two_files_in_opposite_order_are_a_deadlock(void **state)
@@ -224,8 +273,11 @@ int main(void)
         cmocka_unit_test_setup_teardown(sessions_get_the_turn_in_order_of_arrival, setup, teardown),
         cmocka_unit_test_setup_teardown(a_new_process_of_the_holder_queues_until_it_joins, setup, teardown),
         cmocka_unit_test_setup_teardown(a_blocked_request_does_not_pass_the_mark, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_waiting_reader_prevents_an_upgrade, setup, teardown),
-        cmocka_unit_test_setup_teardown(of_earlier_holders_a_writer_continues_and_then_the_oldest, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_waiting_reader_does_not_prevent_an_upgrade, setup, teardown),
+        cmocka_unit_test_setup_teardown(of_earlier_holders_a_writer_gets_the_turn_and_its_session_keeps_it, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_waiting_session_does_not_get_the_turn_by_reclaiming_first, setup, teardown),
+        cmocka_unit_test_setup_teardown(an_aborted_turn_ends_what_relies_on_the_memory, setup, teardown),
         cmocka_unit_test_setup_teardown(two_files_in_opposite_order_are_a_deadlock, setup, teardown),
         cmocka_unit_test_setup_teardown(random_requests_keep_the_rule, setup, teardown),
     };
