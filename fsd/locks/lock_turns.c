@@ -46,23 +46,25 @@ int64_t lock_turns_plan_wait(const struct lock_turns *turns, const struct kv_req
     return host_has_locks ? MIN(wait->end_ms, now_ms + LOCK_TURNS_JOIN_MS) : wait->end_ms;
 }
 
-void lock_turns_end_wait(struct lock_turns *turns, const struct kv_request *lock, const struct turn_wait *wait,
-                         bool is_granted, int64_t now_ms)
+void lock_turns_record_failure(struct lock_turns *turns, const struct kv_request *lock, const struct turn_wait *wait,
+                               int64_t now_ms)
 {
-    struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
-    if (!is_granted) {
-        *failure = (struct turn_failure){lock->inode.id, process_of(lock), now_ms, *wait};
-        turns->retries_end_ms = now_ms + LOCK_TURNS_RETRY_MS;
-    } else if (is_failure_of(failure, lock)) {
-        *failure = (struct turn_failure){0};
-    }
+    turns->failures[find_entry(turns, lock)] = (struct turn_failure){lock->inode.id, process_of(lock), now_ms, *wait};
+    turns->retries_end_ms = now_ms + LOCK_TURNS_RETRY_MS;
 }
 
-bool lock_turns_should_log(struct lock_turns *turns, uint64_t id, int64_t now_ms)
+void lock_turns_record_grant(struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms)
 {
-    if (id == turns->logged_id && now_ms < turns->next_log_ms)
+    if (find_recent(turns, lock, now_ms))
+        turns->failures[find_entry(turns, lock)] = (struct turn_failure){0};
+}
+
+bool lock_turns_should_log(struct lock_turns *turns, struct turn_wait *wait, int64_t now_ms)
+{
+    int64_t start_ms = wait->end_ms - LOCK_TURNS_WAIT_MS;
+    if (wait->has_logged_wait || now_ms - start_ms < LOCK_TURNS_QUIET_MS || now_ms < turns->next_log_ms)
         return false;
-    turns->logged_id = id;
+    wait->has_logged_wait = true;
     turns->next_log_ms = now_ms + LOCK_TURNS_LOG_MS;
     return true;
 }

@@ -23,20 +23,22 @@ enum {
     LOCK_TURNS_WAIT_MS = 60000,
     LOCK_TURNS_JOIN_MS = 2000,  /* how long a new process waits while this host has the turn */
     LOCK_TURNS_RETRY_MS = 2000, /* an attempt that follows a failure within this time continues its wait */
-    LOCK_TURNS_LOG_MS = 10000,  /* the least time between two messages about waits for the same file */
+    LOCK_TURNS_QUIET_MS = 2000, /* shorter waits are not logged */
+    LOCK_TURNS_LOG_MS = 10000,  /* the least time between two of the mount's messages about waits */
     LOCK_TURNS_FAILURES = 256,  /* a process whose failure has been overwritten waits again */
 };
 
 /* A process's wait for one file. A zeroed struct has not started. */
 struct turn_wait {
     int64_t end_ms;
-    bool has_logged_failure;
+    bool has_logged_wait, has_logged_failure;
 };
 
 /* A request in the state WAIT. */
 struct turn_attempt {
     int64_t end_ms;
     bool is_withdrawn;
+    char reason[ERROR_TEXT_BYTES]; /* from the store's EBUSY, which names the holder */
 };
 
 struct turn_failure {
@@ -49,7 +51,6 @@ struct turn_failure {
 struct lock_turns {
     struct turn_failure failures[LOCK_TURNS_FAILURES];
     int64_t retries_end_ms; /* from then on, all failures are too old to count */
-    uint64_t logged_id;
     int64_t next_log_ms;
     int64_t next_mark_warning_ms; /* when a file that cannot be marked may be logged again */
 };
@@ -60,10 +61,12 @@ bool lock_turns_has_waited(const struct lock_turns *turns, const struct kv_reque
  * must stop waiting. That is `now_ms` or earlier if the time is up. */
 int64_t lock_turns_plan_wait(const struct lock_turns *turns, const struct kv_request *lock, bool host_has_locks,
                              int64_t now_ms, struct turn_wait *wait);
-/* Call this when a request ends whose wait has started. */
-void lock_turns_end_wait(struct lock_turns *turns, const struct kv_request *lock, const struct turn_wait *wait,
-                         bool is_granted, int64_t now_ms);
-/* Returns whether to log that a request starts to wait. */
-bool lock_turns_should_log(struct lock_turns *turns, uint64_t id, int64_t now_ms);
+/* Call this when a request fails whose wait has started. */
+void lock_turns_record_failure(struct lock_turns *turns, const struct kv_request *lock, const struct turn_wait *wait,
+                               int64_t now_ms);
+/* Call this for every grant, so that the process's next wait gets a new limit. */
+void lock_turns_record_grant(struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms);
+/* Call this periodically during a wait. Returns whether to log it now. */
+bool lock_turns_should_log(struct lock_turns *turns, struct turn_wait *wait, int64_t now_ms);
 
 #endif

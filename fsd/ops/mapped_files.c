@@ -9,6 +9,7 @@
 #include "kvcore/base/log.h"
 
 #include <inttypes.h>
+#include <stdio.h>
 #include <sys/param.h>
 #include <unistd.h>
 
@@ -132,24 +133,31 @@ static const char *advice_for(int error)
     return error == -EDEADLK ? "open the files in the same order on all hosts" : "if the program fails, run it again";
 }
 
+/* Returns the store's message without the name of the operation. */
+static const char *reason_of(const struct kv_reply *reply)
+{
+    static const char prefix[] = "lock: ";
+    const char *text = reply->text[0] ? reply->text : error_text(reply->error);
+    return strncmp(text, prefix, strlen(prefix)) == 0 ? text + strlen(prefix) : text;
+}
+
 static void log_failure(struct fs_call *call, const struct kv_reply *reply)
 {
     struct logged_path path;
     if (!call->lock.turn.has_logged_failure)
         log_error("process %" PRIu32 " cannot lock %s (%s); %s", call->second.pid,
-                  logged_path_find(&call->fs->dentries, call->id, &path),
-                  reply->text[0] ? reply->text : error_text(reply->error), advice_for(reply->error));
+                  logged_path_find(&call->fs->dentries, call->id, &path), reason_of(reply), advice_for(reply->error));
     call->lock.turn.has_logged_failure = true;
 }
 
-static void log_wait(struct fs_call *call, const struct kv_reply *reply, int64_t now_ms)
+static void log_wait(struct fs_call *call, int64_t now_ms)
 {
     struct logged_path path;
-    if (lock_turns_should_log(&call->fs->lock_release->turns, call->id, now_ms))
+    if (lock_turns_should_log(&call->fs->lock_release->turns, &call->lock.turn, now_ms))
         log_warning("process %" PRIu32 " waits up to %d s to lock %s (%s); to run such programs at the same time, use "
                     "one host, or give each host its own file",
                     call->second.pid, LOCK_TURNS_WAIT_MS / 1000, logged_path_find(&call->fs->dentries, call->id, &path),
-                    reply->text);
+                    call->lock.attempt.reason);
 }
 
 static bool host_has_locks(const struct fs_call *call)
@@ -177,8 +185,10 @@ static void on_check(struct fs_call *call)
     fs_set_deadline(call, -EINTR);
     if (call->second.mode != LOCK_TURN_WAIT || call->waiter || call->awaits_kernel || attempt->is_withdrawn)
         return;
-    if (now_ms < attempt->end_ms)
+    if (now_ms < attempt->end_ms) {
+        log_wait(call, now_ms);
         return;
+    }
     attempt->is_withdrawn = true;
     backend_withdraw(call->fs->backend, &call->call);
 }
@@ -203,10 +213,9 @@ static bool continue_after_busy(struct fs_call *call, const struct kv_reply *rep
         set_turn(call, LOCK_TURN_JOIN);
         return true;
     }
-    if (!has_locks)
-        log_wait(call, reply, now_ms);
     set_turn(call, LOCK_TURN_WAIT);
     call->lock.attempt = (struct turn_attempt){.end_ms = end_ms};
+    snprintf(call->lock.attempt.reason, sizeof call->lock.attempt.reason, "%s", reason_of(reply));
     call->soft_end_ms = 0; /* the store has replied */
     call->on_check = on_check;
     fs_set_deadline(call, -EINTR);
@@ -246,14 +255,16 @@ bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *rep
         return true;
     if (reply->error == -EBUSY && continue_after_busy(call, reply, error))
         return true;
-    if (!wait->end_ms)
+    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    if (!*error)
+        lock_turns_record_grant(&call->fs->lock_release->turns, &call->second, now_ms);
+    if (!*error || !wait->end_ms)
         return false;
     if (*error == -EAGAIN && call->req->opcode == FUSE_SETLKW)
         *error = -EINTR; /* a signal has kept it from waiting for the conflicting lock */
-    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
     /* SQLite retries after EINTR, so a program that handles Ctrl-C would wait again. */
     if (*error == -EINTR && signals_check_fatal(call->req->caller.pid, true) > 0)
         *wait = (struct turn_wait){.end_ms = now_ms, .has_logged_failure = true};
-    lock_turns_end_wait(&call->fs->lock_release->turns, &call->second, wait, !*error, now_ms);
+    lock_turns_record_failure(&call->fs->lock_release->turns, &call->second, wait, now_ms);
     return false;
 }

@@ -54,8 +54,8 @@ FAILOVER='until kv failover; do sleep 0.1; done'
 @test "SQLite and LMDB wait until the other host has closed the database" {
     single_node
     mount_both
-    check turns "kv top -n 1 -i 100ms >$T/top"
-    grep -E "waits up to 60 s to lock .*sqlite-shm \(lock: .*:$A uses the file as shared memory" "$B.log"
+    check turns "kv top -n 1 -i 100ms >$T/top; until grep -q 'waits up to' $B.log; do sleep 0.1; done"
+    is 1 grep -cE "waits up to 60 s to lock [^ ]* \([^ ]*:$A uses the file as shared memory" "$B.log"
     grep -E 'sqlite-shm +waits .* yes' "$T/top"
 }
 

@@ -25,7 +25,7 @@ static void the_retries_of_a_process_share_one_limit(void **state)
     for (; now_ms < 2 * END_MS; now_ms += LOCK_TURNS_RETRY_MS / 2) {
         struct turn_wait wait = {0};
         assert_int_equal(lock_turns_plan_wait(&turns, &lock, false, now_ms, &wait), END_MS);
-        lock_turns_end_wait(&turns, &lock, &wait, false, now_ms);
+        lock_turns_record_failure(&turns, &lock, &wait, now_ms);
     }
     other_process.pid++;
     other_file.inode.id++;
@@ -38,10 +38,12 @@ static void a_pause_or_a_grant_starts_a_new_wait(void **state)
     struct lock_turns turns = {0};
     const struct turn_wait wait = {.end_ms = END_MS};
     (void)state;
-    lock_turns_end_wait(&turns, &lock, &wait, false, END_MS);
+    lock_turns_record_failure(&turns, &lock, &wait, END_MS);
+    assert_true(lock_turns_has_waited(&turns, &lock, END_MS));
     int64_t later_ms = END_MS + LOCK_TURNS_RETRY_MS;
     assert_int_equal(plan_new_wait(&turns, &lock, later_ms), later_ms + LOCK_TURNS_WAIT_MS);
-    lock_turns_end_wait(&turns, &lock, &wait, true, END_MS);
+    lock_turns_record_grant(&turns, &lock, END_MS);
+    assert_false(lock_turns_has_waited(&turns, &lock, END_MS));
     assert_int_equal(plan_new_wait(&turns, &lock, END_MS), END_MS + LOCK_TURNS_WAIT_MS);
 }
 
@@ -54,12 +56,26 @@ static void a_process_of_the_holding_host_waits_briefly(void **state)
     assert_int_equal(lock_turns_plan_wait(&turns, &lock, false, START_MS + LOCK_TURNS_JOIN_MS, &wait), END_MS);
 }
 
+static void long_waits_are_logged_once_and_at_a_limited_rate(void **state)
+{
+    struct lock_turns turns = {0};
+    struct turn_wait first = {.end_ms = END_MS}, second = first;
+    int64_t due_ms = START_MS + LOCK_TURNS_QUIET_MS, next_ms = due_ms + LOCK_TURNS_LOG_MS;
+    (void)state;
+    assert_false(lock_turns_should_log(&turns, &first, due_ms - 1));
+    assert_true(lock_turns_should_log(&turns, &first, due_ms));
+    assert_false(lock_turns_should_log(&turns, &second, next_ms - 1));
+    assert_false(lock_turns_should_log(&turns, &first, next_ms));
+    assert_true(lock_turns_should_log(&turns, &second, next_ms));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_retries_of_a_process_share_one_limit),
         cmocka_unit_test(a_pause_or_a_grant_starts_a_new_wait),
         cmocka_unit_test(a_process_of_the_holding_host_waits_briefly),
+        cmocka_unit_test(long_waits_are_logged_once_and_at_a_limited_rate),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
