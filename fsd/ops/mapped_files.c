@@ -99,6 +99,8 @@ static void retry_mark_later(struct fs *fs, uint64_t id, const char *reason)
 
 static const struct kv_request *finish_mark(struct fs_call *call, const struct kv_reply *reply)
 {
+    if (reply->error == -EEXIST)
+        return NULL;
     if (reply->error == -EPERM)
         retry_mark_later(call->fs, call->id, "the server is too old, and needs an upgrade");
     else if (reply->error && reply->error != -ECANCELED && reply->error != -ESTALE && reply->error != -ENOENT)
@@ -114,8 +116,11 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
         return;
     if (!has_partial_page(fs, &fs->lock_release->held.locks, id, write_end))
         return;
-    const struct kv_request mark = {
-        .op = KV_OP_SETXATTR, .inode = kv_ref_id(id), .name = bytes_of(XATTR_MAPPED), .value = bytes_of("1")};
+    const struct kv_request mark = {.op = KV_OP_SETXATTR,
+                                    .options = KV_OPT_NX, /* keeps a user's 0 */
+                                    .inode = kv_ref_id(id),
+                                    .name = bytes_of(XATTR_MAPPED),
+                                    .value = bytes_of("1")};
     struct fs_call *call = fs_call_buffered(fs, finish_mark, id);
     inode->next_mark_ms = INT64_MAX;
     if (call)

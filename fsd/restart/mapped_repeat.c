@@ -64,12 +64,13 @@ static const struct kv_request *finish_mark_check(struct fs_call *call, const st
         return NULL;
     }
     struct fuse_in_header *message = load_message(call->fs, req->slot);
+    bool is_mapped = !reply->error && !bytes_equal(kv_reply_bytes(reply), bytes_of("0"));
     kernel_request_set_interrupt(req, NULL, NULL);
     if (!message)
         fail_request(req, LOAD_ERROR);
     else if (reply->error && reply->error != -ENODATA)
         fail_request(req, error_text(reply->error));
-    else if (reply->error || find_exclusion(call->fs, message) == MAPPED_EXCLUDES_NO_HOST)
+    else if (!is_mapped || find_exclusion(call->fs, message) == MAPPED_EXCLUDES_NO_HOST)
         fail_request(req, UNLOCKED_ERROR);
     else
         kernel_dispatch_run(req, message);

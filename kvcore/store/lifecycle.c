@@ -13,7 +13,7 @@ static bool is_mapped(const struct locks *locks, uint64_t id)
 {
     const struct inode *inode = tree_find(container_of(locks, struct store, locks)->state.tree, id);
     struct bytes value;
-    return inode && inode_get_xattr(inode, bytes_of(XATTR_MAPPED), &value);
+    return inode && inode_get_xattr(inode, bytes_of(XATTR_MAPPED), &value) && bytes_equal(value, bytes_of("1"));
 }
 
 int store_init(struct store *store, const struct store_options *options)

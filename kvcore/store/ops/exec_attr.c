@@ -85,8 +85,9 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
         return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_TRANSIENT ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_ENTRY)))
         return dir_policy_is_entry(exec->tree, inode) ? reply_number(exec, 1) : -ENODATA;
+    struct bytes value;
     if (bytes_equal(name, bytes_of(XATTR_MAPPED)))
-        return exec->store->locks.is_mapped(&exec->store->locks, inode->id) ? reply_number(exec, 1) : -ENODATA;
+        return inode_get_xattr(inode, name, &value) ? exec_reply_bytes(exec, value) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_USAGE))) {
         exec_record_read_all(exec);
         file_counts_apply_deferred(exec->tree);
@@ -113,21 +114,29 @@ static int set_flags(struct exec *exec, struct inode *inode, const char *name, s
     return (dir_policy_flags(inode) & flags) == flags ? 0 : -ENOMEM;
 }
 
-/* A full store accepts the mark too, because it still accepts the writes that the mark protects. */
+/* A full store accepts the attribute too, because it still accepts the writes that the attribute protects. */
 static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
 {
     if (bytes_equal(value, bytes_of("stale"))) {
         store_abort_turns(exec->store, exec->session, inode->id);
         return 0;
     }
-    if (!S_ISREG(inode->mode) || !bytes_equal(value, bytes_of("1")))
-        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_MAPPED " takes 1, on a regular file");
-    if (exec->store->locks.is_mapped(&exec->store->locks, inode->id))
+    struct bytes old;
+    if (!S_ISREG(inode->mode) || (!bytes_equal(value, bytes_of("0")) && !bytes_equal(value, bytes_of("1"))))
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_MAPPED " takes 0 or 1, on a regular file");
+    bool exists = inode_get_xattr(inode, bytes_of(XATTR_MAPPED), &old);
+    if (exists && exec->request->options & KV_OPT_NX)
+        return -EEXIST;
+    if (exists && bytes_equal(old, value))
         return 0;
     struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, inode);
+    uint64_t id = inode->id;
     effect.name = bytes_of(XATTR_MAPPED);
     effect.value = value;
-    return exec_apply(exec, &effect);
+    int rc = exec_apply(exec, &effect);
+    if (rc == 0 && bytes_equal(value, bytes_of("0")))
+        locks_end_turns(&exec->store->locks, id);
+    return rc;
 }
 
 /* Only XATTR_TTL, a decimal number of seconds, XATTR_MAPPED, XATTR_TRANSIENT and XATTR_ENTRY are writable. */

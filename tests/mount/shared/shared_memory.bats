@@ -65,6 +65,12 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     check marks
 }
 
+@test "user.kv.mapped=0 lets hosts lock a mapped file together" {
+    single_node
+    mount_both
+    check opt_out
+}
+
 @test "short jobs on two hosts all succeed" {
     single_node
     mount_both

@@ -333,6 +333,19 @@ def pause(stop, resume):
     expect(holder.call("lock", 2, 1), error_text(errno.EIO))
 
 
+def opt_out():
+    """The value 0 ends a wait, and later write-backs keep it."""
+    Program(Mapping, f"{A}/byte").do("lock", 0, 1).do("write")
+    other = Program(Mapping, f"{B}/byte").start("lock", mmap.PAGESIZE, 1)
+    await_waiting(other)
+    os.setxattr(f"{A}/byte", "user.kv.mapped", b"0")
+    expect(other.result(), None)
+    expect(other.do("write").call("is_marked"), False)
+    Program(Mapping, f"{A}/byte").do("lock", 1, 1)
+    os.setxattr(f"{A}/byte", "user.kv.mapped", b"1")
+    await_waiting(other.start("lock", 2, 1))
+
+
 def unprotected():
     """With an older node or mount, a lock on other bytes is granted at once."""
     Program(Mapping, f"{A}/byte").do("lock", 0, 1).do("write")

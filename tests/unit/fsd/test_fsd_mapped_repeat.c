@@ -176,12 +176,13 @@ static void unlocked_page_is_repeated_only_in_an_embedded_store(void **state)
 static void lock_beside_the_page_needs_the_mark(void **state)
 {
     const uint64_t ends[] = {0, OFFSET - 1, OFFSET + DATA_BYTES - 2};
+    const struct bytes off = bytes_of("0");
     for (size_t i = 0; i < sizeof ends / sizeof *ends; i++) {
         open_and_lock(F_WRLCK, ends[i]);
         start_write(FUSE_WRITE_CACHE);
         crash();
         start_successor();
-        store.replies[0].error = -ENODATA;
+        store.replies[0] = i ? (struct kv_reply){.error = -ENODATA} : (struct kv_reply){.pieces = &off, .count = 1};
         takeover_resume(&fs);
         check_failed();
         assert_int_equal(stop_daemon(state), 0);
