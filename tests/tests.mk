@@ -160,10 +160,11 @@ stress: all
 
 # ON="joblib keys" runs some programs of the first part, ON=fleet the second part, ON=packages or ON="go cargo" the
 # third, and ON=databases or ON="sqlite lmdb" the fourth. RUNS applies to the third part, and SECONDS to each of the
-# others. ON=large-fleet needs root, so it runs only if it is named.
+# others. ON=lock-timeout waits out the minute for which a host may wait for shared memory. ON=large-fleet needs root,
+# so it runs only if it is named.
 SOAK_TOOLS = $(filter uv go go-modcacherw cargo yarn venv conda bazel,$(ON))
 SOAK_DATABASES = $(filter sqlite lmdb diskcache pnpm,$(ON))
-SOAK_PROGRAMS = $(filter-out fleet large-fleet packages databases $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
+SOAK_PROGRAMS = $(filter-out fleet large-fleet packages databases lock-timeout $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
 soak: all $(if $(filter large-fleet,$(ON)),$(SOAK_SIMULATOR))
@@ -186,6 +187,10 @@ ifneq ($(filter databases $(SOAK_DATABASES),$(or $(ON),databases)),)
 		--logs '$(BUILD)/soak/databases' $(if $(SOAK_DATABASES),--programs $(SOAK_DATABASES)) \
 		$(if $(FAULTS),--faults $(filter-out none,$(FAULTS))) $(if $(MOUNTS),--mounts '$(MOUNTS)') \
 		$(if $(OPTIONS),--mount-options '$(OPTIONS)')
+endif
+ifneq ($(filter lock-timeout,$(or $(ON),lock-timeout)),)
+	@KV_SOAK=yes ONLY='the wait for a turn fails after a minute' $(MAKE) --no-print-directory check \
+		TESTS=tests/mount/shared/shared_memory.bats
 endif
 
 # ROUNDS is the number of kills of each kind.

@@ -84,6 +84,13 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     check jobs
 }
 
+@test "three hosts get the turn in order of arrival" {
+    single_node
+    mount_both
+    mount_with_log "$T/three"
+    check three_hosts "$T/three/$DIR"
+}
+
 @test "a new process of the host that has the turn does not wait for the other host" {
     is_long
     single_node
@@ -106,7 +113,7 @@ FAILOVER='until kv failover; do sleep 0.1; done'
 }
 
 @test "the wait for a turn fails after a minute" {
-    is_long
+    [ -n "${KV_SOAK:-}" ] || skip "takes over a minute: make soak ON=lock-timeout runs it"
     single_node
     mount_both
     check limit

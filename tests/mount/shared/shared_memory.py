@@ -202,6 +202,25 @@ def jobs():
         expect(len(kind(A).keys()), 4 * 5 * 3)
 
 
+def three_hosts(third):
+    """Hosts get the turn in order of arrival. Two processes of one host share it, although another host waits."""
+    for kind in Sqlite, Lmdb:
+        kind.create(A)
+        first = Program(kind, A).do("add", "a")
+        waiters = []
+        for directory, key in (B, "b1"), (third, "c"), (B, "b2"):
+            waiters.append(Program(kind, directory).start("add", key))
+            await_waiting(waiters[-1])
+        b1, c, b2 = waiters
+        first.do("close")
+        expect([b1.result(), b2.result()], [None, None])
+        b1.do("close")
+        await_waiting(c)
+        b2.do("close")
+        expect(c.result(), None)
+        expect(c.call("keys"), ["a", "b1", "b2", "c"])
+
+
 def newcomer():
     """A program that keeps the database open may wait for a new process on its own host."""
     holders, waiters = start_holders_and_waiters()
