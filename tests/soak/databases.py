@@ -82,7 +82,7 @@ class Fault:
         if took_s >= LOCK_TIMEOUT_S:
             return False  # no fault blocks a lock for so long: other hosts have starved the job
         if self.kind == "host" and os.strerror(errno.ENOLCK) in message:
-            return True  # a program that waits for a dead host's shared memory must open its database again
+            return True  # rare: the job met an exclusive lock, and was waiting for a shared one when the host died
         return bool(LOCK_TIMEOUT.search(message))  # every fault can delay an unlock
 
 
