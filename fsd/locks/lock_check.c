@@ -21,11 +21,11 @@ void lock_check_close(struct lock_check *check)
 }
 
 /* The round starts from the loop, since the caller is inside a callback of the client. */
-void lock_check_start(struct lock_check *check, void (*on_done)(void *user), void *user)
+void lock_check_start(struct lock_check *check, void (*on_checked)(void *user, uint64_t id), void *user)
 {
     if (uv_is_closing((uv_handle_t *)&check->timer))
         return;
-    check->on_done = on_done;
+    check->on_checked = on_checked;
     check->user = user;
     check->is_running = true;
     uv_timer_start(&check->timer, on_timer, 0, 0);
@@ -78,7 +78,7 @@ static void advance(struct lock_check *check)
     }
     check->is_running = false;
     buf_close(&check->ids);
-    check->on_done(check->user);
+    check->on_checked(check->user, 0);
 }
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
@@ -86,6 +86,8 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     struct lock_probe *probe = (struct lock_probe *)call;
     struct lock_check *check = probe->check;
     bool counts = check->is_running && probe->round == check->round;
+    if (counts && !reply->error && !uv_is_active((uv_handle_t *)&check->timer))
+        check->on_checked(check->user, probe->id);
     /* EACCES comes from a router that searches the shards for the file. A user without any permission holds no lock. */
     if (counts && (lock_check_is_rejection(reply->error) || reply->error == -EACCES)) {
         lock_check_count_rejection(check, probe->id, &probe->rejections);

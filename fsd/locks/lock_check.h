@@ -43,7 +43,7 @@ struct lock_check {
     uv_timer_t timer; /* starts a round */
     bool is_running;
     bool has_failed; /* a file of this round could not be checked */
-    void (*on_done)(void *user);
+    void (*on_checked)(void *user, uint64_t id);
     void *user;
 };
 
@@ -53,8 +53,9 @@ void lock_check_init(struct lock_check *check, uv_loop_t *loop, const struct loc
 /* Probes in flight must stay in memory until the backend is closed. The loop must run once more. */
 void lock_check_close(struct lock_check *check);
 
-/* Starts or restarts the check. on_done is called when every file has been checked since the last start. */
-void lock_check_start(struct lock_check *check, void (*on_done)(void *user), void *user);
+/* Starts or restarts the check. on_checked is called for each file whose locks the store still has, and with an id of 0
+ * when every file has been checked since the last start. */
+void lock_check_start(struct lock_check *check, void (*on_checked)(void *user, uint64_t id), void *user);
 
 /* Returns whether this error, from a request with `locked`, means that the session has no lock on the file. */
 bool lock_check_is_rejection(int error);

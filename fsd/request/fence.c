@@ -2,13 +2,14 @@
 
 #include "fsd/host/proc_status.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/request/holder_fence.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/error.h"
 
 void fence_call_close(struct fence_call *fence)
 {
     buf_close(&fence->bytes);
-    fence->id = 0;
+    fence->id = fence->changed_id = 0;
 }
 
 /* Returns the file whose contents the request accesses or locks, or 0. */
@@ -86,7 +87,10 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
     struct lock_release *release = call->fs->lock_release;
     bool is_retry = fence->id;
     uint64_t id = release && call->req ? file_of(call, request) : 0;
+    int rc = holder_fence_prepare(call, request);
     fence->id = 0;
+    if (rc < 0)
+        return rc == KV_LOCKLOST ? &lost : &no_memory;
     if (!id)
         return NULL;
     if (is_fenced(call, request, id))
@@ -111,6 +115,7 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
 {
     struct fence_call *fence = &call->fence;
     bool may_be_source = fence->request.op == KV_OP_COPY && reply->error == -ESTALE;
+    fence->changed_id = 0;
     if (!fence->id || !lock_check_is_rejection(reply->error) || may_be_source || call->is_aborted) {
         fence->id = 0;
         return NULL;

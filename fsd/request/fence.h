@@ -1,5 +1,5 @@
 /* Fences a process that has lost a lock: its reads and writes of the file fail with EIO until it unlocks or closes the
- * file. kvcore/store/session/fencing.h describes the store's side.
+ * file. kvcore/store/session/fencing.h describes the store's side, and holder_fence.h covers other files.
  *
  *   a request ──> the caller has lost a lock on the file ──> EIO
  *             ──> the mount holds locks on the file ──> sent with `locked` ──> rejected twice ──> the locks are lost

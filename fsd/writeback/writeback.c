@@ -5,6 +5,7 @@
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/call.h"
 #include "fsd/request/close_report.h"
+#include "fsd/request/holder_fence.h"
 #include "fsd/writeback/guarded_files.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -254,9 +255,9 @@ bool writeback_add(struct kernel_request *req, const struct kv_request *request,
     struct fs *fs = fs_of(req);
     struct writeback *writeback = fs->writeback;
     uint64_t id = request->inode.id;
-    if (!writeback || !may_buffer(writeback, id))
-        return false;
     uint32_t thread = (uint32_t)req->caller.pid;
+    if (!writeback || !may_buffer(writeback, id) || holder_fence_rejects(fs, thread, id))
+        return false;
     bool truncates = request->options & KV_OPT_SIZE;
     if (write_error(writeback, request))
         return false; /* writeback_delay rejects it */
@@ -413,7 +414,8 @@ static bool writeback_delay(struct fs_call *call, const struct kv_request *reque
     if (request->op == KV_OP_UNLOCK || (is_xattr && has_prefix(request->name, "security.")))
         return false; /* an unlock has waited before it was recorded */
     free_space_on_request(&call->fs->writeback->space, request);
-    if (add_rewrite(call->fs->writeback, request)) {
+    bool is_fenced = holder_fence_rejects(call->fs, (uint32_t)call->req->caller.pid, request->inode.id);
+    if (!is_fenced && add_rewrite(call->fs->writeback, request)) {
         if (suspend(call, &scope, NULL, ret_error))
             call->waiter->is_rewrite = true;
         return call->waiter;

@@ -11,6 +11,7 @@
 #include "kvcore/client/route/router.h"
 
 struct channel;
+struct hash_set;
 
 struct channel_events {
     /* Returns a static message that explains why a candidate node is rejected, or NULL to accept it. */
@@ -34,6 +35,7 @@ struct channel_options {
     struct link_options link;     /* only the options that do not follow from `client` */
     const struct channel_events *events;
     const struct primary_conn *inherits; /* see primary_conn_inherit; borrowed for the call */
+    struct hash_set *const *held_ids;    /* see write_hold.h; borrowed, and may be NULL */
 };
 
 /* Like client_new, client_abort and client_free. */

@@ -7,9 +7,9 @@
 #include "kvcore/client/pending.h"
 #include "kvcore/os/boottime_timer.h"
 
-/* Two invariants hold between loop iterations. While connected, a request stays unsent only if may_send or `flow` holds
- * it. A failed request whose callback has not fired is in table.ending, and callback_timer is active; so no callback
- * fires inside submit or cancel. */
+/* Two invariants hold between loop iterations. While connected, a request stays unsent only if may_send, `held_ids` or
+ * `flow` holds it. A failed request whose callback has not fired is in table.ending, and callback_timer is active; so
+ * no callback fires inside submit or cancel. */
 enum reported_state { REPORTED_NONE, REPORTED_DOWN, REPORTED_UP };
 
 struct channel {
@@ -21,6 +21,7 @@ struct channel {
     uint64_t root; /* see subtree_root.h; 0 for the store's root */
     struct primary_conn link;
     struct pending_table table;
+    struct hash_set *const *held_ids; /* as in channel_options */
     struct bulk_flow flow;
     struct read_window read_window;
     struct kv_call probe; /* the ping for `flow`; in flight while is_probing */
@@ -54,6 +55,15 @@ struct channel {
     void (*on_closed)(void *user);
     void *on_closed_user;
 };
+
+/* --- channel.c --- */
+
+/* Appends the waiting requests to the connection, within the bounds on requests in flight. */
+void channel_send_waiting(struct channel *channel);
+
+/* --- write_hold.c --- */
+
+bool write_hold_applies(const struct hash_set *held_ids, const struct pending_request *pending);
 
 /* --- channel_announce.c --- */
 

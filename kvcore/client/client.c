@@ -1,5 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/hash_set.h"
 #include "kvcore/client/address_cache.h"
 #include "kvcore/client/bulk_flow.h"
 #include "kvcore/client/client_internal.h"
@@ -341,6 +342,7 @@ static void client_discard(struct client *client)
 {
     router_free(client->router);
     buf_close(&client->inuse);
+    hash_set_free(&client->held_ids);
     reply_copy_close(&client->result);
     free(client->name);
     free(client);

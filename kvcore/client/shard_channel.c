@@ -387,6 +387,7 @@ static int shard_channel_new(struct client *client, const struct address *addres
     options.client.on_late_reply = on_late_reply;
     options.client.user = conn;
     options.events = &events;
+    options.held_ids = &client->held_ids;
     conn->client = client;
     int rc = channel_new(client->loop, address, &options, &conn->channel);
     if (rc < 0) {

@@ -1,11 +1,20 @@
 #include "kvcore/client/route/order_queue.h"
 
 #include "kvcore/client/route/route_request.h"
+#include "kvcore/locks/locks.h"
 
 static uint16_t index_of(const struct spread_table *spreads, const struct kv_ref *ref)
 {
     int slot = ref_slot(spreads, ref);
     return slot < 0 ? (uint16_t)(SLOTS + (ref->id * 0x9e3779b97f4a7c15ull >> 40) % SLOTS) : (uint16_t)slot;
+}
+
+/* A mount holds writes until these have their replies (write_hold.h), so they must not wait behind a write. */
+static bool checks_lock(const struct kv_request *request)
+{
+    if (request->op == KV_OP_GETXATTR)
+        return !request->options && bytes_equal(request->name, bytes_of(XATTR_MAPPED));
+    return request->op == KV_OP_STAT && (request->options & ~(uint64_t)KV_OPT_MAP) == KV_OPT_LOCKED;
 }
 
 /* A request that may block joins no queue, because it would delay the others. Neither does a request for the root,
@@ -16,7 +25,7 @@ void order_queue_assign(struct order_queue_set *set, const struct spread_table *
     const struct kv_ref *inode = route_inode(request), *target = route_target(request);
     set->count = 0;
     if (!inode || route_may_block(request->op, request->options) || request->op == KV_OP_KEEP ||
-        request->op == KV_OP_RELEASE)
+        request->op == KV_OP_RELEASE || checks_lock(request))
         return;
     for (size_t i = 0; i < request->inode_count; i++)
         set->indexes[set->count++] = kv_op_is_resp(request->op)
