@@ -49,12 +49,15 @@ static bool may_end_turn(const struct fs *fs, const struct kv_request *request)
 static bool find_holder(const struct fs *fs, const struct fs_call *call, const struct kv_request *request,
                         struct lock_holder *ret_holder)
 {
-    struct lock_search search = {request, may_end_turn(fs, request), ret_holder};
+    const struct held_locks *held = &fs->lock_release->held;
+    /* The locks on a stale mapping count as lost and as shared, but the store still has them. */
+    bool is_stale = held_locks_has_stale_mapping(held, request->inode.id);
+    struct lock_search search = {request, is_stale || may_end_turn(fs, request), ret_holder};
     ret_holder->count = 0;
     if (request->op != KV_OP_UNLOCK && !(request->op == KV_OP_LOCK && request->options & KV_OPT_SHARED))
         return false;
-    locks_each(&fs->lock_release->held.locks, request->inode.id, match_lock, &search);
-    if (!ret_holder->count && !fs->lock_release->held.is_incomplete)
+    locks_each(is_stale ? &held->lost : &held->locks, request->inode.id, match_lock, &search);
+    if (!ret_holder->count && !held->is_incomplete)
         return false;
     if (call)
         ret_holder->threads[ret_holder->count++] = (uint32_t)call->req->caller.pid;
