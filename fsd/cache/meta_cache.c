@@ -129,6 +129,13 @@ struct cached_inode *meta_cache_find_entry(struct meta_cache *cache, uint64_t di
 
 /* --- directories --- */
 
+void meta_cache_reset_read_ahead(struct read_ahead *ahead)
+{
+    buf_close(&ahead->files);
+    hash_set_free(&ahead->read);
+    *ahead = (struct read_ahead){0};
+}
+
 static void drop_dir(struct meta_cache *cache, struct cached_dir *dir)
 {
     if (!dir)
@@ -225,8 +232,7 @@ void meta_cache_set_enabled(struct meta_cache *cache, bool enabled)
 {
     drop_all(cache);
     cache->enabled = enabled;
-    cache->prefetch.penalty = 0;
-    cache->prefetch.lacks_peek = false; /* the server may have been upgraded */
+    meta_cache_notify(cache, (struct meta_cache_event){.kind = META_CACHE_EMPTIED});
 }
 
 void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change)
@@ -244,17 +250,15 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
         lru_table_clear(&cache->entries);
     struct cached_inode *inode = lru_table_find(&cache->inodes, change->id);
     struct cached_dir *dir = lru_table_find(&cache->dirs, change->id);
+    meta_cache_notify(cache,
+                      (struct meta_cache_event){META_CACHE_RECALLED, .inode = inode, .dir = dir, .change = change});
     if (change->kind == KV_INVAL_ATTR)
         meta_cache_retain_value(cache, inode);
     if (inode && !(has_name && inode->lazy_until_ms))
         drop_inode(cache, inode);
-    meta_cache_prefetch_on_recall(cache, dir);
     drop_dir(cache, dir);
-    if (change->kind == KV_INVAL_DATA && change->id == ROOT_ID) { /* the kernel drops its listing */
-        cache->refetch.was_root_listed = cache->is_root_listed;
+    if (change->kind == KV_INVAL_DATA && change->id == ROOT_ID) /* the kernel drops its listing */
         cache->is_root_listed = cache->root_readdirs > 0;
-        meta_cache_reset_misses(cache, ROOT_ID);
-    }
 }
 
 /* --- requests --- */
@@ -301,12 +305,9 @@ static void begin_write(struct meta_cache *cache, const struct kv_request *reque
     count_write(cache, sent, true);
 }
 
-void meta_cache_add_stat_options(struct meta_cache *cache, uint32_t thread, struct kv_request *request)
+void meta_cache_add_lazy_option(struct meta_cache *cache, struct kv_request *request)
 {
-    if (request->op != KV_OP_STAT)
-        return;
-    meta_cache_add_value_option(cache, thread, request);
-    if (!cache->has_lazy_dir_times || request->options & KV_OPT_PARENT)
+    if (request->op != KV_OP_STAT || !cache->has_lazy_dir_times || request->options & KV_OPT_PARENT)
         return;
     uint64_t id = request->inode.id;
     if (request->inode.kind == KV_REF_NAME) {
@@ -362,7 +363,7 @@ static bool is_rejection(int error)
 static void apply_error(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
     if (sent->op == KV_OP_STAT && sent->dir && reply->error == -ENOENT) {
-        meta_cache_count_miss(cache, sent->dir);
+        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_NAME_ABSENT, .id = sent->dir});
         if (reply->leased)
             set_entry(cache, sent, sent->dir, sent->name, NULL);
     }
@@ -401,7 +402,7 @@ static struct cached_inode *apply_entry(struct meta_cache *cache, const struct m
         return NULL;
     inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
     if (is_new)
-        meta_cache_count_new_entry(cache, sent, inode);
+        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_INODE_ADDED, .inode = inode, .sent = sent});
     set_entry(cache, sent, dir, meta_cache_entry_key(cache, dir, entry->name), inode);
     return inode;
 }
@@ -412,18 +413,17 @@ static void apply_page(struct meta_cache *cache, const struct meta_cache_request
     bool is_current = is_newest(cache, sent, sent->dir);
     for (size_t i = 0; i < reply->count; i++)
         apply_entry(cache, sent, sent->dir, &reply->entries[i]);
-    meta_cache_track_attrs(cache, sent, reply);
     struct cached_dir *dir = is_current ? meta_cache_open_dir(cache, sent->dir) : NULL;
-    if (!dir)
-        return;
-    if (!add_page(cache, dir, sent, reply)) {
+    if (dir && !add_page(cache, dir, sent, reply)) {
         drop_dir(cache, dir);
-        return;
+        dir = NULL;
     }
-    if (meta_cache_is_listable(cache, sent->dir))
+    if (dir && meta_cache_is_listable(cache, sent->dir))
         meta_cache_fill_listing(dir, sent->cookie, reply);
-    meta_cache_prefetch_on_page(cache, dir, sent, reply);
-    meta_cache_account_dir(cache, dir);
+    meta_cache_notify(cache,
+                      (struct meta_cache_event){META_CACHE_PAGE_ARRIVED, .dir = dir, .sent = sent, .reply = reply});
+    if (dir)
+        meta_cache_account_dir(cache, dir);
 }
 
 /* Like update_attr, for a directory under a permission lease. A program may have listed it in the meantime. */
@@ -460,9 +460,9 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
     struct cached_inode *inode = sent->is_lazy && S_ISDIR(reply->attr.mode) ? update_lazy_attr(cache, sent, reply->attr)
                                                                             : update_attr(cache, sent, &reply->attr);
     if (sent->op == KV_OP_STAT && sent->dir) {
-        meta_cache_count_lookup(cache, sent->dir, inode, false);
-        if (!lru_table_find(&cache->entries, sent->name))
-            meta_cache_count_uncached_name(cache, sent->dir);
+        bool has_entry = lru_table_find(&cache->entries, sent->name);
+        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_NAME_FOUND, .has_entry = has_entry,
+                                                           .id = sent->dir, .inode = inode});
     }
     if (!inode)
         return;
@@ -517,10 +517,6 @@ static void apply_write(struct meta_cache *cache, const struct meta_cache_reques
 
 void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
-    if (sent->op == KV_OP_MGET) {
-        meta_cache_prefetch_on_values(cache, sent, reply);
-        return;
-    }
     if (lists_root(sent))
         cache->root_readdirs--;
     if (sent->is_write)
@@ -547,7 +543,7 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 {
     struct cached_inode *inode = meta_cache_find_inode(cache, id);
     bool is_hit = inode && (!inode->lazy_until_ms || inode->lazy_until_ms > clock_mono_ms(cache->clock));
-    meta_cache_count_use(cache, id, 0, is_hit);
+    meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_ATTR_NEEDED, .is_hit = is_hit, .id = id});
     if (!is_hit)
         return NULL;
     cache->hits++;
@@ -595,18 +591,21 @@ static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, str
     uint64_t key = meta_cache_entry_key(cache, ref->id, ref->name);
     const struct cached_entry *entry = lru_table_find(&cache->entries, key);
     const struct kv_attr *attr = entry && entry->id ? meta_cache_attr(cache, entry->id) : NULL;
-    meta_cache_count_use(cache, ref->id, key, attr || (entry && !entry->id));
+    bool is_hit = attr || (entry && !entry->id);
+    meta_cache_notify(cache,
+                      (struct meta_cache_event){META_CACHE_ATTR_NEEDED, .is_hit = is_hit, .id = ref->id, .name = key});
     if (attr) {
         *ret_reply = (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = *attr};
         struct cached_inode *inode = lru_table_find(&cache->inodes, entry->id);
         if (!inode->is_looked_up)
-            meta_cache_count_lookup(cache, ref->id, inode, true);
+            meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_NAME_FOUND, .is_hit = true, .has_entry = true,
+                                                               .id = ref->id, .inode = inode});
         inode->is_looked_up = true;
         return true;
     }
-    if (!entry || entry->id) {
-        cache->prefetch.attrs_dir = ref->id;
-        cache->prefetch.is_name_uncached = !entry;
+    if (!is_hit) {
+        meta_cache_notify(cache,
+                          (struct meta_cache_event){META_CACHE_LOOKUP_MISSED, .has_entry = entry, .id = ref->id});
         return false;
     }
     *ret_reply = (struct kv_reply){.error = -ENOENT, .leased = true};

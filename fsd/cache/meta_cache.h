@@ -18,8 +18,8 @@
  *                program lists a directory, the last pages are cached too (meta_cache_listing.c).
  *   values       Blocks of the files that are read through direct handles or read ahead (block_prefetcher.h), and of
  *                small files that this mount has written or has fetched in advance (meta_cache_values.c,
- *                meta_cache_prefetch.c). A file's blocks are served only under its lease, but may outlast a recall of
- *                its attributes.
+ *                prefetch.h). A file's blocks are served only under its lease, but may outlast a recall of its
+ *                attributes.
  *
  * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
  * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
@@ -40,6 +40,7 @@
 #include "kvcore/rpc/request.h"
 
 struct clock;
+struct meta_cache_event;
 
 enum {
     META_CACHE_INODES = 1 << 17,    /* about 28 MiB */
@@ -52,26 +53,17 @@ enum {
     META_CACHE_OVERTAKEN_SLOTS = 4096,
     META_CACHE_LISTED_MS = 10000,        /* how long a directory counts as listed by a program */
     META_CACHE_STAT_BYTES_MAX = 4 << 10, /* the largest file that is fetched with any stat */
-    META_CACHE_MISS_COUNTERS = 64,
     META_CACHE_WRITE_COUNTERS = 1024,
-    META_CACHE_READERS = 64,
-    META_CACHE_RECALLED_SLOTS = 2048,
     META_CACHE_PAGE = 64,          /* names per prefetch request; the store's minimum page size */
     META_CACHE_LISTED_MAX = 65536, /* the names of a larger directory are not prefetched */
     META_CACHE_ROOT_MISSES = 16,   /* lookups of absent names in the mount point before its listing is prefetched */
     META_CACHE_WRITTEN_BYTES_MAX = 256 << 10, /* the largest file that is kept after a write */
     META_CACHE_FETCHED_BYTES_MAX = 64 << 10,  /* the largest file that is read ahead, or fetched with its lookup */
-    META_CACHE_BATCH_FILES = 256,             /* files per read-ahead request */
     META_CACHE_BATCH_BYTES = 1 << 20,
     META_CACHE_BLOCK_BYTES = 64 << 10,
     META_CACHE_READ_BLOCKS = 17,         /* the blocks that an unaligned read of 1 MiB touches */
     META_CACHE_REPORT_FILES = 1024,      /* files per report of use */
     META_CACHE_REWRITES_PER_REPORT = 17, /* a prime, so that a few files that are written in turn all get reports */
-};
-
-/* The number of recent lookups of absent names in one directory. */
-struct meta_cache_misses {
-    uint64_t dir, count;
 };
 
 /* A name for which meta_cache_is_absent has recently returned true. */
@@ -103,38 +95,6 @@ struct meta_cache_values {
     struct kv_ref report[META_CACHE_REPORT_FILES];
 };
 
-/* The state of prefetching. Private. */
-struct meta_cache_prefetch {
-    uint64_t names_dir;    /* the directory whose next page of names should be prefetched, or 0 */
-    uint64_t attrs_dir;    /* the directory whose next page of attributes should be prefetched, or 0 */
-    uint64_t files_dir;    /* the directory whose next files may be read ahead, or 0 */
-    bool is_name_uncached; /* the lookup that has set attrs_dir found no entry, not even one with a recalled inode */
-    int attrs_credit; /* pays for pages of attributes in the directories that the kernel lists from its own cache */
-    uint64_t attrs_request; /* the number of the last request for a page of attributes */
-    struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
-    uint32_t readers[META_CACHE_READERS];        /* threads that have opened or read a file since their last lookup */
-    struct kv_ref batch[META_CACHE_BATCH_FILES]; /* the files of the read-ahead request in flight */
-    size_t batch_count;
-    unsigned penalty; /* rises with each unused value, and falls with each read */
-    bool lacks_peek;  /* the server has rejected the option `peek` */
-};
-
-/* The state of fetching again after a recall (meta_cache_refetch.c). Private. */
-struct meta_cache_refetch {
-    struct meta_cache_recalled {
-        uint64_t key;     /* an inode's id, or the complement of a directory's id for its entries */
-        uint64_t name;    /* the key of the entry that was recalled last, or 0 for an inode */
-        uint64_t request; /* the number of the last fetch */
-        uint16_t skips;   /* how many more uses cause no fetch */
-        uint8_t wastes;   /* consecutive fetches that saved no request */
-        enum __attribute__((packed)) { RECALLED_UNUSED, RECALLED_FETCHED, RECALLED_USED } state;
-        bool is_trusted; /* the last fetch has saved a request */
-        bool is_read;    /* a program has read the value since the recall */
-    } slots[META_CACHE_RECALLED_SLOTS];
-    int debt;             /* of the fetches that are not trusted */
-    bool was_root_listed; /* when it was last recalled */
-};
-
 struct meta_cache {
     uint64_t hits;           /* requests served without the server */
     size_t locking_writes;   /* writes in flight whose caller may hold a directory's lock */
@@ -142,9 +102,10 @@ struct meta_cache {
     struct meta_cache_values values;
     /* Returns whether to keep an inode beyond META_CACHE_INODES, up to twice that number. May be NULL. */
     bool (*is_pinned)(void *user, const struct kv_attr *attr);
-    /* Returns whether the kernel can list the directory without a request. May be NULL. */
-    bool (*has_kernel_listing)(void *user, uint64_t dir);
     void *user;
+    /* Tells prefetching what programs use (meta_cache_internal.h). May be NULL. */
+    void (*on_event)(void *observer, const struct meta_cache_event *event);
+    void *observer;
     /* The fields below are private. */
     bool enabled;
     struct clock *clock;
@@ -159,8 +120,6 @@ struct meta_cache {
     struct buf page; /* the struct kv_entry array of the last page that was served */
     struct meta_cache_negative negatives[META_CACHE_NEGATIVES];
     struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
-    struct meta_cache_prefetch prefetch;
-    struct meta_cache_refetch refetch;
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
      * cache a reply that arrives after the recall. */
     bool is_root_listed;
@@ -197,11 +156,6 @@ void meta_cache_close(struct meta_cache *cache);
 void meta_cache_set_enabled(struct meta_cache *cache, bool enabled);
 /* Drops what one item of a recall covers. */
 void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change);
-/* Call this for each item of a recall, after meta_cache_recall has had all of them. Returns true if the caller must
- * send the stat in *ret_request next, which borrows the item's name. The stat fetches a value of at most
- * `value_bytes_max`. With 0, the item is only recorded. */
-bool meta_cache_plan_refetch(struct meta_cache *cache, const struct kv_invalidation *change, uint32_t value_bytes_max,
-                             struct kv_request *ret_request);
 /* Returns whether the daemon or the kernel may have cached a listing of the mount point. If not, a traversal lease is
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
@@ -229,10 +183,8 @@ bool meta_cache_has_block(struct meta_cache *cache, uint64_t id, uint64_t start)
 void meta_cache_drop_blocks(struct meta_cache *cache, uint64_t id, uint64_t start, uint64_t end, bool is_direct);
 /* Returns false if the file is not cached. *ret_lease changes when the cache drops the file and adds it again. */
 bool meta_cache_find_file(struct meta_cache *cache, uint64_t id, uint64_t *ret_bytes, uint64_t *ret_lease);
-/* Adds the options `value`, `long` and `short` to a stat, where they will probably save requests. */
-void meta_cache_add_stat_options(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
-/* Call this when a thread opens a file for reading. */
-void meta_cache_on_open(struct meta_cache *cache, uint32_t thread);
+/* Adds the option `short` to the stat of a busy directory, under lazydirtimes. */
+void meta_cache_add_lazy_option(struct meta_cache *cache, struct kv_request *request);
 /* Call this when a program requests a page of a listing, and when it gets one. Returns true if the caller must
  * invalidate the kernel's attributes of the directory, because their times may lag. */
 bool meta_cache_on_listing(struct meta_cache *cache, uint64_t id);
@@ -245,8 +197,6 @@ void meta_cache_keep_page(struct meta_cache *cache, const struct meta_cache_requ
                           const struct kv_reply *reply);
 /* Call this when a program has reached the end of a listing. */
 void meta_cache_drop_pages(struct meta_cache *cache, uint64_t id);
-/* Call this when a thread gets a regular file from a lookup. */
-void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread);
 
 /* Call meta_cache_on_request before sending any request to the server, and meta_cache_on_reply for every reply,
  * including errors. */
@@ -259,9 +209,6 @@ bool meta_cache_is_current(struct meta_cache *cache, const struct meta_cache_req
  * from the reply to `sent`, or from the cache if that is NULL. */
 int64_t meta_cache_lazy_ms(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_attr *attr);
 
-/* Returns whether a directory page or a batch of values should be prefetched. If so, the caller sends *ret_request like
- * any other request, and calls this function again only after its reply. */
-bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request);
 /* Call this when a program may read a file from the kernel's page cache. */
 void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id);
 /* Returns the number of files whose use the server has yet to learn of. Hits beyond META_CACHE_REPORT_FILES are not

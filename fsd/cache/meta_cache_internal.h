@@ -1,4 +1,5 @@
-/* The records and functions that the files of the mount's cache share. See meta_cache.h. */
+/* The records and functions that the files of the mount's cache share with each other, and with prefetching. See
+ * meta_cache.h and prefetch.h. */
 #ifndef KV_FSD_CACHE_META_CACHE_INTERNAL_H
 #define KV_FSD_CACHE_META_CACHE_INTERNAL_H
 
@@ -86,6 +87,39 @@ struct dir_history {
     uint64_t lookups;       /* of existing names, since the last page of attributes */
 };
 
+enum meta_cache_event_kind {
+    META_CACHE_EMPTIED,       /* the leases have begun or ended */
+    META_CACHE_RECALLED,      /* `change` is about to drop the records `inode` and `dir`, which may be NULL */
+    META_CACHE_ATTR_NEEDED,   /* a program needs the attributes of `id`, or its entry with the key `name` */
+    META_CACHE_LOOKUP_MISSED, /* a lookup in the directory `id` must go to the server */
+    META_CACHE_NAME_FOUND,    /* the server, or for the first time the cache, has found `inode` (or NULL) in `id` */
+    META_CACHE_NAME_ABSENT,   /* the server has not found a name in the directory `id` */
+    META_CACHE_INODE_ADDED,   /* the reply to `sent` has added `inode`, although no program has looked it up */
+    META_CACHE_PAGE_ARRIVED,  /* `reply` is a page of a listing; `dir` is NULL unless its names were cached */
+    META_CACHE_FILE_READ,     /* `thread` starts to read `inode`, which this mount has not just written */
+    META_CACHE_VALUE_UNUSED,  /* the fetched value of `inode` is dropped before any read */
+};
+
+/* The pointers are borrowed. The observer drops no record, apart from those of directories at META_CACHE_FILE_READ. */
+struct meta_cache_event {
+    enum meta_cache_event_kind kind;
+    bool is_hit;    /* the cache has served the program */
+    bool has_entry; /* the cache had the name, although perhaps not its inode */
+    uint32_t thread;
+    uint64_t id, name;
+    struct cached_inode *inode;
+    struct cached_dir *dir;
+    const struct kv_invalidation *change;
+    const struct meta_cache_request *sent;
+    const struct kv_reply *reply;
+};
+
+static inline void meta_cache_notify(const struct meta_cache *cache, struct meta_cache_event event)
+{
+    if (cache->on_event)
+        cache->on_event(cache->observer, &event);
+}
+
 static inline uint64_t meta_cache_mix(uint64_t id)
 {
     id = (id ^ id >> 32) * 0x9e3779b97f4a7c15ull;
@@ -133,6 +167,7 @@ bool meta_cache_is_listable(struct meta_cache *cache, uint64_t id);
 struct cached_dir *meta_cache_open_dir(struct meta_cache *cache, uint64_t id);
 /* Call this after a directory's record has grown or shrunk. May drop any directory, including this one. */
 void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir);
+void meta_cache_reset_read_ahead(struct read_ahead *ahead);
 
 /* meta_cache_history.c */
 
@@ -153,12 +188,6 @@ size_t meta_cache_listing_bytes(const struct cached_dir *dir);
 void meta_cache_fill_listing(struct cached_dir *dir, uint64_t cookie, const struct kv_reply *reply);
 bool meta_cache_serve_listing(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply);
 
-/* meta_cache_refetch.c */
-
-/* Records that a program needs the attributes of `id`, or with the key of an entry in `name`, that entry of `id`. */
-void meta_cache_count_use(struct meta_cache *cache, uint64_t id, uint64_t name, bool is_hit);
-void meta_cache_refetch_on_read(struct meta_cache *cache, const struct cached_inode *inode);
-
 /* meta_cache_values.c */
 
 void meta_cache_drop_value(struct meta_cache *cache, struct cached_inode *inode);
@@ -173,33 +202,10 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
 /* Caches the value from the reply to `sent`, which must be no older than the inode's record. */
 void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode, const struct meta_cache_request *sent,
                            struct bytes value);
+/* Likewise for the reply to an `mget` of these files, which may be an error. */
+void meta_cache_fill_values(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_ref *files,
+                            size_t count, const struct kv_reply *reply);
 bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                            struct kv_reply *ret_reply);
-
-/* meta_cache_prefetch.c */
-
-void meta_cache_count_miss(struct meta_cache *cache, uint64_t dir);
-void meta_cache_reset_misses(struct meta_cache *cache, uint64_t dir);
-/* Records that a thread starts to read a file that this mount has not just written. */
-void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *inode, uint32_t thread);
-void meta_cache_count_unused(struct meta_cache *cache, const struct cached_inode *inode);
-/* Records the lookup of an existing name. `inode` may be NULL. */
-void meta_cache_count_lookup(struct meta_cache *cache, uint64_t dir, struct cached_inode *inode, bool is_hit);
-/* Records that the server has found a name of which the cache had no entry. */
-void meta_cache_count_uncached_name(struct meta_cache *cache, uint64_t dir);
-/* Records that a reply has added the inode's record, although no program has looked it up. */
-void meta_cache_count_new_entry(struct meta_cache *cache, const struct meta_cache_request *sent,
-                                struct cached_inode *inode);
-void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
-/* Call this before a recall drops the directory's record, which may be NULL. */
-void meta_cache_prefetch_on_recall(struct meta_cache *cache, const struct cached_dir *dir);
-/* Records which entries of a listing the mount has without attributes. */
-void meta_cache_track_attrs(struct meta_cache *cache, const struct meta_cache_request *sent,
-                            const struct kv_reply *reply);
-void meta_cache_prefetch_on_page(struct meta_cache *cache, struct cached_dir *dir,
-                                 const struct meta_cache_request *sent, const struct kv_reply *reply);
-void meta_cache_prefetch_on_values(struct meta_cache *cache, const struct meta_cache_request *sent,
-                                   const struct kv_reply *reply);
-void meta_cache_reset_read_ahead(struct read_ahead *ahead);
 
 #endif

@@ -54,8 +54,10 @@ static struct cached_block *find_block(struct meta_cache *cache, const struct ca
 
 static void discard_fetched(struct meta_cache *cache, struct cached_inode *inode)
 {
-    if (inode->is_fetched)
-        meta_cache_count_unused(cache, inode);
+    if (!inode->is_fetched)
+        return;
+    cache->values.unused++;
+    meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_VALUE_UNUSED, .inode = inode});
     inode->is_fetched = false;
 }
 
@@ -243,6 +245,16 @@ void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode,
     cache->values.fetched += inode->is_fetched;
 }
 
+void meta_cache_fill_values(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_ref *files,
+                            size_t count, const struct kv_reply *reply)
+{
+    for (size_t i = 0; !reply->error && i < MIN(reply->count, count); i++) {
+        struct cached_inode *inode = meta_cache_find_inode(cache, files[i].id);
+        if (inode && inode->added_at < sent->number && reply->entries[i].present)
+            meta_cache_fill_value(cache, inode, sent, reply->entries[i].name);
+    }
+}
+
 bool meta_cache_accepts_blocks(struct meta_cache *cache, uint64_t id, const struct meta_cache_request *sent)
 {
     const struct cached_inode *inode = meta_cache_find_inode(cache, id);
@@ -347,7 +359,7 @@ static bool serve_blocks(struct meta_cache *cache, const struct kv_request *read
     bool is_hit = inode && !meta_cache_writes_of(cache, inode->attr.id)->in_flight &&
                   find_range(cache, inode, read, &range) && (range.was_read || !is_locked);
     if (inode && !is_locked && (is_hit ? inode->is_fetched : read->offset == 0))
-        meta_cache_count_read(cache, inode, thread);
+        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_FILE_READ, .thread = thread, .inode = inode});
     if (!is_hit) {
         values->misses++;
         return false;

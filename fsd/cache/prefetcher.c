@@ -3,18 +3,20 @@
 #include "fsd/cache/detached_call.h"
 #include "kvcore/base/check.h"
 
-static void on_prefetched(struct kv_call *call, const struct kv_reply *reply)
-{
-    struct prefetcher *prefetcher = (struct prefetcher *)call;
-    prefetcher->in_flight = false;
-    meta_cache_on_reply(prefetcher->cache, &prefetcher->sent, reply);
-    if (!reply->error)
-        prefetcher_run(prefetcher);
-}
+#include <errno.h>
+#include <stdlib.h>
+
+struct prefetch_call {
+    struct kv_call call; /* must be first */
+    struct prefetcher *prefetcher;
+    struct prefetch_sent sent;
+};
 
 void prefetcher_init(struct prefetcher *prefetcher, uv_loop_t *loop, struct meta_cache *cache, struct backend *backend)
 {
-    *prefetcher = (struct prefetcher){.call.on_reply = on_prefetched, .cache = cache, .backend = backend};
+    *prefetcher = (struct prefetcher){.cache = cache, .backend = backend};
+    prefetch_init(&prefetcher->policy, cache);
+    block_prefetcher_init(&prefetcher->blocks, cache, backend);
     CHECK(uv_timer_init(loop, &prefetcher->report_timer) == 0);
     prefetcher->report_timer.data = prefetcher;
 }
@@ -26,18 +28,48 @@ void prefetcher_stop(struct prefetcher *prefetcher)
     prefetcher->is_stopped = true;
 }
 
-void prefetcher_close(struct prefetcher *prefetcher) { uv_close((uv_handle_t *)&prefetcher->report_timer, NULL); }
+void prefetcher_close(struct prefetcher *prefetcher)
+{
+    block_prefetcher_close(&prefetcher->blocks);
+    prefetch_close(&prefetcher->policy);
+    uv_close((uv_handle_t *)&prefetcher->report_timer, NULL);
+}
+
+static void on_prefetched(struct kv_call *kv_call, const struct kv_reply *reply)
+{
+    struct prefetch_call *call = (struct prefetch_call *)kv_call;
+    prefetch_on_reply(&call->prefetcher->policy, &call->sent, reply);
+    if (!reply->error)
+        prefetcher_run(call->prefetcher);
+    free(call);
+}
+
+/* Returns the reply if it is available at once, which is then an error. */
+static const struct kv_reply *send_prefetch(struct prefetcher *prefetcher, const struct kv_request *request,
+                                            const struct prefetch_sent *sent)
+{
+    static const struct kv_reply no_memory = {.error = -ENOMEM};
+    struct prefetch_call *call = malloc(sizeof *call);
+    if (!call)
+        return &no_memory;
+    *call = (struct prefetch_call){.call.on_reply = on_prefetched, .prefetcher = prefetcher, .sent = *sent};
+    const struct kv_reply *reply = backend_submit(prefetcher->backend, request, &call->call);
+    if (reply)
+        free(call);
+    return reply;
+}
 
 void prefetcher_run(struct prefetcher *prefetcher)
 {
     struct kv_request request;
-    if (prefetcher->in_flight || prefetcher->is_stopped || !meta_cache_next_prefetch(prefetcher->cache, &request))
-        return;
-    prefetcher->sent = meta_cache_on_request(prefetcher->cache, &request);
-    const struct kv_reply *reply = backend_submit(prefetcher->backend, &request, &prefetcher->call);
-    prefetcher->in_flight = !reply;
-    if (reply)
-        meta_cache_on_reply(prefetcher->cache, &prefetcher->sent, reply);
+    struct prefetch_sent sent;
+    while (!prefetcher->is_stopped && prefetch_next(&prefetcher->policy, &request, &sent)) {
+        const struct kv_reply *reply = send_prefetch(prefetcher, &request, &sent);
+        if (reply) {
+            prefetch_on_reply(&prefetcher->policy, &sent, reply);
+            return;
+        }
+    }
 }
 
 void prefetcher_report(struct prefetcher *prefetcher)

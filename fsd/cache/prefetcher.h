@@ -1,10 +1,11 @@
-/* Sends the requests that the mount's cache suggests and that no program waits for: prefetches, one at a time, and
- * reports of the files that programs have used from the cache (meta_cache.h).
+/* Owns the mount's prefetching, and sends the requests that no program waits for: the prefetches of names and small
+ * values (prefetch.h), and reports of the files that programs have used from the cache (meta_cache.h).
  */
 #ifndef KV_FSD_CACHE_PREFETCHER_H
 #define KV_FSD_CACHE_PREFETCHER_H
 
-#include "fsd/cache/meta_cache.h"
+#include "fsd/cache/block_prefetcher.h"
+#include "fsd/cache/prefetch.h"
 #include "kvcore/rpc/backend.h"
 
 #include <uv.h>
@@ -12,11 +13,11 @@
 enum { PREFETCHER_REPORT_MS = 1000 }; /* the longest delay of a report */
 
 struct prefetcher {
-    struct kv_call call; /* must be first */
+    struct prefetch policy;
+    struct block_prefetcher blocks; /* the read-ahead of large files */
+    /* The fields below are private. */
     struct meta_cache *cache;
     struct backend *backend;
-    struct meta_cache_request sent;
-    bool in_flight;
     bool is_stopped;
     uv_timer_t report_timer;
 };
@@ -25,10 +26,10 @@ struct prefetcher {
 void prefetcher_init(struct prefetcher *prefetcher, uv_loop_t *loop, struct meta_cache *cache, struct backend *backend);
 /* Call this before the backend is closed. Sends the last report. Accepts a zeroed struct. */
 void prefetcher_stop(struct prefetcher *prefetcher);
-/* The loop must run once more afterwards. */
+/* Call this after the backend is closed, and before the cache is. The loop must run once more afterwards. */
 void prefetcher_close(struct prefetcher *prefetcher);
 
-/* Sends the next prefetch, if the cache suggests one and none is in flight. */
+/* Sends the prefetches that are due. */
 void prefetcher_run(struct prefetcher *prefetcher);
 /* Sends the pending report now. */
 void prefetcher_report(struct prefetcher *prefetcher);

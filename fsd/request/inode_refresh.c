@@ -146,7 +146,7 @@ void inode_refresh_on_recall(struct inode_refresh *refresh, const struct kv_reca
     struct kv_request request;
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_invalidation *change = &recall->invalidations[i];
-        if (!meta_cache_plan_refetch(&fs->meta_cache, change, refetch_bytes_max(refresh, change->id), &request))
+        if (!prefetch_recalled_plan(&fs->prefetcher.policy, change, refetch_bytes_max(refresh, change->id), &request))
             continue;
         struct fs_call *call = fs_call_buffered(fs, finish_refetch, 0);
         if (!call)

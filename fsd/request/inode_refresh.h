@@ -8,7 +8,7 @@
  * subscription instead of a lease, so that no writer waits for an idle descriptor. The next read takes a lease.
  *
  * Other recalled inodes and entries are fetched only into the mount's cache, and only if a program will probably use
- * them (meta_cache_refetch.c).
+ * them (prefetch_recalled.c).
  */
 #ifndef KV_FSD_REQUEST_INODE_REFRESH_H
 #define KV_FSD_REQUEST_INODE_REFRESH_H

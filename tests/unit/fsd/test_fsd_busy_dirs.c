@@ -1,5 +1,5 @@
 /* Tests which requests the mount's cache saves while other clients write, with scripted replies and virtual time. */
-#include "fsd/cache/meta_cache.h"
+#include "fsd/cache/prefetch.h"
 #include "kvcore/base/id.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/notifications.h"
@@ -16,6 +16,7 @@ static const struct kv_reply dir_reply = {.kind = KV_REPLY_ATTR,
 static const struct kv_reply file_reply = {
     .kind = KV_REPLY_ATTR, .attr = {FILE_ID, .mode = S_IFREG, .size = 1, .leased = true, .no_xattrs = true}};
 static struct meta_cache cache;
+static struct prefetch prefetch;
 static int64_t now_ms;
 
 static int64_t read_clock(struct clock *clock)
@@ -30,6 +31,7 @@ static int setup(void **state)
     (void)state;
     now_ms = 1;
     meta_cache_init(&cache, 5, &clock);
+    prefetch_init(&prefetch, &cache);
     cache.values.bytes_max = 1 << 20;
     cache.has_lazy_dir_times = true;
     meta_cache_set_enabled(&cache, true);
@@ -39,6 +41,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+    prefetch_close(&prefetch);
     meta_cache_close(&cache);
     return 0;
 }
@@ -46,7 +49,8 @@ static int teardown(void **state)
 static struct meta_cache_request send_stat(struct kv_ref ref)
 {
     struct kv_request stat = {.op = KV_OP_STAT, .inode = ref};
-    meta_cache_add_stat_options(&cache, 0, &stat);
+    prefetch_dir_extend_stat(&prefetch, 0, &stat);
+    meta_cache_add_lazy_option(&cache, &stat);
     return meta_cache_on_request(&cache, &stat);
 }
 
@@ -112,7 +116,7 @@ static void unused_value_of_a_stat_does_not_pause_read_ahead(void **state)
     receive(send_stat(kv_ref_id(FILE_ID)), reply);
     recall(FILE_ID, KV_INVAL_DATA, "");
     assert_int_equal(cache.values.unused, 1);
-    assert_int_equal(cache.prefetch.penalty, 0);
+    assert_int_equal(prefetch.penalty, 0);
 }
 
 /* Looks up absent names in a directory with `size` entries. Returns the number of prefetched pages. */
@@ -120,17 +124,18 @@ static int count_pages(uint64_t size, int misses)
 {
     struct kv_entry entries[META_CACHE_PAGE];
     struct kv_request page;
+    struct prefetch_sent sent;
     uint64_t step = INT64_MAX / size;
     int pages = 0;
     receive(send_stat(kv_ref_id(DIR_ID)), dir_reply);
     while (misses--) {
         receive(send_stat(kv_ref_name(DIR_ID, bytes_of("absent"))), (struct kv_reply){.error = -ENOENT});
-        for (size_t count; meta_cache_next_prefetch(&cache, &page); pages++) {
+        for (size_t count; prefetch_next(&prefetch, &page, &sent); pages++) {
             for (count = 0; count < META_CACHE_PAGE && page.cookie / step + count < size; count++)
                 entries[count] = (struct kv_entry){bytes_make(&entries[count].cookie, sizeof(uint64_t)),
                                                    .cookie = page.cookie + (count + 1) * step, .attr.id = OTHER_ID};
-            receive(meta_cache_on_request(&cache, &page),
-                    (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = count});
+            prefetch_on_reply(&prefetch, &sent,
+                              &(struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = count});
         }
     }
     return pages;
@@ -201,7 +206,7 @@ static bool prefetches_attrs(uint64_t dir, uint64_t names)
     recall(dir, KV_INVAL_DATA, "");
     request.inode.name = entry.name;
     assert_false(meta_cache_serve(&cache, &request, 0, &(struct kv_reply){0}));
-    return meta_cache_next_prefetch(&cache, &request);
+    return prefetch_next(&prefetch, &request, &(struct prefetch_sent){0});
 }
 
 static void repeated_lookups_of_one_name_prefetch_no_attributes(void **state)

@@ -2,7 +2,7 @@
  * random requests, and replies and recalls are delayed. Every cache hit must be at least as new as the last write that
  * has completed, that is, whose client has received its reply.
  */
-#include "fsd/cache/meta_cache.h"
+#include "fsd/cache/prefetch.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/os/clock.h"
@@ -49,8 +49,8 @@ struct naming {
 /* A request of the mount. As in the kernel, it holds the locks of up to two directories until its reply arrives. */
 struct pending_request {
     bool open;
-    struct meta_cache_request cache_request;
-    uint64_t index; /* the log index of the write; 0 if nothing was modified */
+    struct prefetch_sent sent; /* unless is_prefetch is set, only `request` */
+    uint64_t index;            /* the log index of the write; 0 if nothing was modified */
     uint64_t locked[2];
     uint64_t options;
     bool is_prefetch;
@@ -64,6 +64,7 @@ static struct simulation {
     struct session mount, other;
     struct wait *mount_waits, *other_waits;
     struct meta_cache cache;
+    struct prefetch prefetch;
     struct decoder *decoder;
     struct pending_request pending[PENDING_MAX];
     struct buf queue[QUEUE]; /* messages in flight to the mount */
@@ -78,7 +79,6 @@ static struct simulation {
     struct naming *namings;
     size_t naming_count;
     bool *completed; /* indexed by log index */
-    bool is_prefetching;
     size_t attr_hits, negative_hits, no_xattr_hits, prefetches;
     size_t entry_hits, absent_hits, last_page_hits, batches, lookup_values;
 } sim;
@@ -288,18 +288,25 @@ static void send_coherence(void)
     }
 }
 
+static void end_request(struct pending_request *pending, const struct kv_reply *reply)
+{
+    if (pending->is_prefetch)
+        prefetch_on_reply(&sim.prefetch, &pending->sent, reply);
+    else
+        meta_cache_on_reply(&sim.cache, &pending->sent.request, reply);
+    complete_write(pending->index);
+    pending->open = false;
+}
+
 static void on_response(const struct message *message)
 {
     struct pending_request *pending = &sim.pending[message->id];
     struct kv_reply reply;
     assert_true(pending->open);
-    assert_int_equal(decode_result(sim.decoder, pending->cache_request.op, pending->options, &reply), 0);
-    meta_cache_on_reply(&sim.cache, &pending->cache_request, &reply);
-    complete_write(pending->index);
-    pending->open = false;
-    sim.is_prefetching &= !pending->is_prefetch;
+    assert_int_equal(decode_result(sim.decoder, pending->sent.request.op, pending->options, &reply), 0);
+    end_request(pending, &reply);
     sim.lookup_values += reply.kind == KV_REPLY_ATTR && reply.count;
-    if (pending->cache_request.op == KV_OP_MKDIR && !reply.error && reply.attr.id % 2)
+    if (pending->sent.request.op == KV_OP_MKDIR && !reply.error && reply.attr.id % 2)
         switch_dir(reply.attr.id / 2 % DIRS, reply.attr.id);
 }
 
@@ -441,13 +448,13 @@ static void run_mount_request(struct rng *rng)
         pending++;
     if (pending == sim.pending + PENDING_MAX)
         return;
-    bool is_prefetch = !sim.is_prefetching && meta_cache_next_prefetch(&sim.cache, &request);
+    struct prefetch_sent sent = {0};
+    bool is_prefetch = prefetch_next(&sim.prefetch, &request, &sent);
     if (!is_prefetch && rng_below(rng, 16) == 0)
         list_dir(rng, &request);
-    sim.is_prefetching |= is_prefetch;
     sim.prefetches += is_prefetch;
     sim.batches += request.op == KV_OP_MGET;
-    meta_cache_add_stat_options(&sim.cache, THREAD, &request);
+    prefetch_dir_extend_stat(&sim.prefetch, THREAD, &request);
     uint64_t dir = request.inode.kind == KV_REF_NAME ? request.inode.id : 0;
     uint64_t to_dir = request.target.kind == KV_REF_NAME ? request.target.id : 0;
     if (request.op == KV_OP_STAT) /* the kernel revalidates a name without the directory's lock */
@@ -456,11 +463,10 @@ static void run_mount_request(struct rng *rng)
         return;
     if (request.op != KV_OP_READDIR)
         request.options |= kv_op_info(request.op)->options & KV_OPT_LEASE;
-    *pending = (struct pending_request){.open = true,
-                                        .cache_request = meta_cache_on_request(&sim.cache, &request),
-                                        .locked = {dir, to_dir},
-                                        .options = request.options,
-                                        .is_prefetch = is_prefetch};
+    if (!is_prefetch)
+        sent.request = meta_cache_on_request(&sim.cache, &request);
+    *pending = (struct pending_request){
+        .open = true, .sent = sent, .locked = {dir, to_dir}, .options = request.options, .is_prefetch = is_prefetch};
     struct wait *wait;
     pending->index = execute(&sim.mount, &request, &reply, &wait);
     struct buf encoded = {0};
@@ -484,13 +490,9 @@ static void lose_session(void)
     wait_disown_all(&sim.mount_waits);
     send_coherence();
     sim.first = sim.last;
-    sim.is_prefetching = false;
     for (size_t i = 0; i < PENDING_MAX; i++)
-        if (sim.pending[i].open) {
-            meta_cache_on_reply(&sim.cache, &sim.pending[i].cache_request, &uncertain);
-            complete_write(sim.pending[i].index);
-            sim.pending[i].open = false;
-        }
+        if (sim.pending[i].open)
+            end_request(&sim.pending[i], &uncertain);
     assert_int_equal(coherence_join(&sim.coherence, &sim.mount.lease_client), 0);
     meta_cache_set_enabled(&sim.cache, true);
 }
@@ -527,6 +529,7 @@ static int setup(void **state)
     sim.modifications = calloc(MODIFICATIONS_MAX, sizeof *sim.modifications);
     sim.namings = calloc(MODIFICATIONS_MAX, sizeof *sim.namings);
     meta_cache_init(&sim.cache, 5, &sim.clock);
+    prefetch_init(&sim.prefetch, &sim.cache);
     sim.cache.values.bytes_max = CACHE_BYTES;
     meta_cache_set_enabled(&sim.cache, true);
     make_top("one", 0);
@@ -538,6 +541,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+    prefetch_close(&sim.prefetch);
     meta_cache_close(&sim.cache);
     store_session_end(&sim.store, &sim.mount);
     store_session_end(&sim.store, &sim.other);
@@ -599,6 +603,13 @@ static struct kv_reply call(struct kv_request request)
     assert_null(store_execute(&sim.store, &sim.mount, &request, &reply).recalls);
     meta_cache_on_reply(&sim.cache, &sent, &reply);
     return reply;
+}
+
+static void call_prefetch(const struct kv_request *request, const struct prefetch_sent *sent)
+{
+    struct kv_reply reply;
+    assert_null(store_execute(&sim.store, &sim.mount, request, &reply).recalls);
+    prefetch_on_reply(&sim.prefetch, sent, &reply);
 }
 
 static uint64_t write_file(uint64_t dir, struct bytes name)
@@ -704,17 +715,17 @@ static void read_ahead_stops_if_the_server_rejects_peek(void **state)
     (void)state;
     uint64_t ids[100];
     struct kv_request request;
+    struct prefetch_sent sent;
     size_t rejected = 0;
     make_files(0, ids, 100);
     for (size_t i = 0; i < 100; i++) {
         assert_false(is_served(KV_OP_READ, kv_ref_id(ids[i]), 0));
-        while (meta_cache_next_prefetch(&sim.cache, &request)) {
+        while (prefetch_next(&sim.prefetch, &request, &sent)) {
             if (request.op == KV_OP_READDIR) {
-                call(request);
+                call_prefetch(&request, &sent);
                 continue;
             }
-            struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &request);
-            meta_cache_on_reply(&sim.cache, &sent, &(struct kv_reply){.error = -EINVAL});
+            prefetch_on_reply(&sim.prefetch, &sent, &(struct kv_reply){.error = -EINVAL});
             rejected++;
         }
     }
@@ -727,17 +738,17 @@ static void delayed_read_ahead_is_discarded_after_a_recall(void **state)
     const struct kv_entry old = {.name = bytes_of("stale"), .present = true};
     uint64_t ids[3];
     struct kv_request request;
+    struct prefetch_sent sent;
     make_files(0, ids, 3);
     is_served(KV_OP_READ, kv_ref_id(ids[0]), 0);
     is_served(KV_OP_READ, kv_ref_id(ids[1]), 0);
-    while (meta_cache_next_prefetch(&sim.cache, &request) && request.op == KV_OP_READDIR)
-        call(request);
+    while (prefetch_next(&sim.prefetch, &request, &sent) && request.op == KV_OP_READDIR)
+        call_prefetch(&request, &sent);
     assert_int_equal(request.op, KV_OP_MGET);
-    struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &request);
 
     meta_cache_recall(&sim.cache, &(struct kv_invalidation){.id = ids[2], .kind = KV_INVAL_DATA});
     call((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(ids[2])});
-    meta_cache_on_reply(&sim.cache, &sent, &(struct kv_reply){.kind = KV_REPLY_VALUES, .entries = &old, .count = 1});
+    prefetch_on_reply(&sim.prefetch, &sent, &(struct kv_reply){.kind = KV_REPLY_VALUES, .entries = &old, .count = 1});
 
     assert_false(is_served(KV_OP_READ, kv_ref_id(ids[2]), 0));
 }
@@ -749,13 +760,14 @@ static void random_reads_in_a_large_store_fetch_little(void **state)
     static uint64_t ids[DIR_COUNT][FILES];
     struct rng rng = rng_start(__func__);
     struct kv_request request;
+    struct prefetch_sent sent;
     sim.cache.values.bytes_max = 1000;
     for (unsigned dir = 0; dir < DIR_COUNT; dir++)
         make_files(dir, ids[dir], FILES);
     for (size_t i = 0; i < READS; i++) {
         is_served(KV_OP_READ, kv_ref_id(ids[rng_below(&rng, DIR_COUNT)][rng_below(&rng, FILES)]), 0);
-        while (meta_cache_next_prefetch(&sim.cache, &request))
-            call(request);
+        while (prefetch_next(&sim.prefetch, &request, &sent))
+            call_prefetch(&request, &sent);
     }
     assert_in_range(sim.cache.values.fetched, FILES, READS / 2);
 }

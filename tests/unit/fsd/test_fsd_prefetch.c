@@ -1,5 +1,5 @@
 /* Counts the requests that the mount's cache saves by fetching in advance, with a scripted server and virtual time. */
-#include "fsd/cache/meta_cache.h"
+#include "fsd/cache/prefetch.h"
 #include "kvcore/base/id.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/notifications.h"
@@ -13,6 +13,7 @@
 enum { UNLISTED_ID = 6, DIR_ID = 7, FIRST_COOKIE = 100, REPLY_ENTRIES_MAX = 4096, ROUND_TRIP_MS = 300 };
 
 static struct meta_cache cache;
+static struct prefetch prefetch;
 static int64_t now_ms;
 
 /* Each directory has `size` files. A file's name is its cookie. */
@@ -35,6 +36,7 @@ static int setup(void **state)
     now_ms = 1;
     memset(&server, 0, sizeof server);
     meta_cache_init(&cache, 5, &clock);
+    prefetch_init(&prefetch, &cache);
     cache.values.bytes_max = 1 << 20;
     meta_cache_set_enabled(&cache, true);
     return 0;
@@ -43,6 +45,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+    prefetch_close(&prefetch);
     meta_cache_close(&cache);
     return 0;
 }
@@ -73,7 +76,7 @@ static struct kv_reply read_page(const struct kv_request *request)
     return (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = count};
 }
 
-static struct kv_reply receive(const struct meta_cache_request *sent, const struct kv_request *request)
+static struct kv_reply execute(const struct kv_request *request)
 {
     struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr = attr_of(request->inode.id)};
     if (request->op == KV_OP_READDIR)
@@ -85,6 +88,12 @@ static struct kv_reply receive(const struct meta_cache_request *sent, const stru
     }
     server.requests++;
     now_ms += ROUND_TRIP_MS;
+    return reply;
+}
+
+static struct kv_reply receive(const struct meta_cache_request *sent, const struct kv_request *request)
+{
+    struct kv_reply reply = execute(request);
     meta_cache_on_reply(&cache, sent, &reply);
     return reply;
 }
@@ -216,11 +225,14 @@ static bool look_up(uint64_t dir, uint64_t file)
 {
     uint64_t cookie = FIRST_COOKIE + file;
     struct kv_request page, stat = {.op = KV_OP_STAT, .inode = kv_ref_name(dir, bytes_make(&cookie, sizeof cookie))};
-    cache.has_kernel_listing = has_kernel_listing;
+    struct prefetch_sent sent;
+    prefetch.has_kernel_listing = has_kernel_listing;
     if (meta_cache_serve(&cache, &stat, 0, &(struct kv_reply){0}))
         return true;
-    if (meta_cache_next_prefetch(&cache, &page))
-        fetch(page);
+    if (prefetch_next(&prefetch, &page, &sent)) {
+        const struct kv_reply reply = execute(&page);
+        prefetch_on_reply(&prefetch, &sent, &reply);
+    }
     fetch(stat);
     return false;
 }
@@ -285,7 +297,7 @@ static bool change(uint64_t id, enum kv_invalidation_kind kind)
     if (!meta_cache_has_inode(&cache, id))
         return false;
     recall(id, kind);
-    if (meta_cache_plan_refetch(&cache, &(struct kv_invalidation){.id = id, .kind = kind}, UINT32_MAX, &request))
+    if (prefetch_recalled_plan(&prefetch, &(struct kv_invalidation){.id = id, .kind = kind}, UINT32_MAX, &request))
         fetch(request);
     return true;
 }
@@ -340,7 +352,7 @@ static void program_that_comes_before_the_reply_causes_few_fetches(void **state)
     const struct kv_invalidation item = {.id = DIR_ID, .kind = KV_INVAL_DATA};
     unsigned fetches = 0;
     for (unsigned i = 0; i < 300; i++) {
-        fetches += meta_cache_plan_refetch(&cache, &item, UINT32_MAX, &(struct kv_request){0});
+        fetches += prefetch_recalled_plan(&prefetch, &item, UINT32_MAX, &(struct kv_request){0});
         assert_null(meta_cache_attr(&cache, DIR_ID));
     }
     assert_in_range(fetches, 2, 15);
@@ -356,7 +368,7 @@ static void root_is_fetched_again_only_if_it_was_not_listed(void **state)
             fetch((struct kv_request){.op = KV_OP_READDIR, .inode = kv_ref_id(ROOT_ID), .limit = 64});
         meta_cache_attr(&cache, ROOT_ID);
         meta_cache_recall(&cache, &item);
-        assert_int_equal(meta_cache_plan_refetch(&cache, &item, UINT32_MAX, &request), i == 2);
+        assert_int_equal(prefetch_recalled_plan(&prefetch, &item, UINT32_MAX, &request), i == 2);
     }
     assert_true(request.options & KV_OPT_TRAVERSE);
 }

@@ -1,0 +1,73 @@
+#include "fsd/cache/prefetch_internal.h"
+
+#include <errno.h>
+#include <sys/param.h>
+
+enum { PAUSE_MS = 1000 };
+
+static void pause_if_wasted(struct meta_cache *cache, const struct cached_dir *dir)
+{
+    struct dir_history *history = dir && dir->savings < 0 ? meta_cache_open_history(cache, dir->lru.key) : NULL;
+    if (history)
+        history->paused_until_ms = clock_mono_ms(cache->clock) + PAUSE_MS;
+}
+
+static void lower_penalty(struct prefetch *prefetch, const struct cached_inode *inode)
+{
+    bool was_predicted = inode->is_fetched && !inode->is_incidental;
+    if (prefetch_is_small(prefetch, inode))
+        prefetch->penalty -= MIN(was_predicted ? PENALTY_STEP : 1u, prefetch->penalty);
+}
+
+static void on_event(void *user, const struct meta_cache_event *event)
+{
+    struct prefetch *prefetch = user;
+    switch (event->kind) {
+    case META_CACHE_EMPTIED:
+        prefetch->penalty = 0;
+        prefetch->lacks_peek = false; /* the server may have been upgraded */
+        break;
+    case META_CACHE_RECALLED:
+        pause_if_wasted(prefetch->cache, event->dir);
+        break;
+    case META_CACHE_FILE_READ:
+        lower_penalty(prefetch, event->inode);
+        break;
+    case META_CACHE_VALUE_UNUSED:
+        if (!event->inode->is_incidental && prefetch->penalty < PENALTY_MAX)
+            prefetch->penalty += PENALTY_STEP;
+        break;
+    default:
+        break;
+    }
+    prefetch_recalled_on_event(prefetch, event);
+    prefetch_dir_on_event(prefetch, event);
+}
+
+void prefetch_init(struct prefetch *prefetch, struct meta_cache *cache)
+{
+    *prefetch = (struct prefetch){.cache = cache};
+    cache->on_event = on_event;
+    cache->observer = prefetch;
+}
+
+void prefetch_close(struct prefetch *prefetch) { prefetch->cache->on_event = NULL; }
+
+bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
+{
+    if (!prefetch_dir_next(prefetch, ret_request, ret_sent))
+        return false;
+    ret_sent->request = meta_cache_on_request(prefetch->cache, ret_request);
+    return true;
+}
+
+void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent, const struct kv_reply *reply)
+{
+    if (sent->batch) {
+        prefetch->lacks_peek |= reply->error == -EINVAL;
+        meta_cache_fill_values(prefetch->cache, &sent->request, sent->batch->files, sent->batch->count, reply);
+    } else {
+        meta_cache_on_reply(prefetch->cache, &sent->request, reply);
+    }
+    prefetch->dir.is_in_flight = false;
+}

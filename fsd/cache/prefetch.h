@@ -1,0 +1,102 @@
+/* Decides what the mount fetches before a program asks for it. No I/O: prefetcher.h sends the requests.
+ *
+ * The mount's cache reports what programs use (struct meta_cache_event), and knows nothing of this module. The replies
+ * enter only that cache, like those to any other request, so prefetching adds no rule of coherence.
+ *
+ *   prefetch_dir.c       names, attributes and small values within one directory
+ *   prefetch_recalled.c  what a recall has just dropped
+ */
+#ifndef KV_FSD_CACHE_PREFETCH_H
+#define KV_FSD_CACHE_PREFETCH_H
+
+#include "fsd/cache/meta_cache.h"
+
+enum {
+    PREFETCH_MISS_COUNTERS = 64,
+    PREFETCH_READERS = 64,
+    PREFETCH_RECALLED_SLOTS = 2048,
+    PREFETCH_BATCH_FILES = 256, /* files per request for values */
+};
+
+/* The files of one request for values. */
+struct prefetch_batch {
+    struct kv_ref files[PREFETCH_BATCH_FILES];
+    size_t count;
+};
+
+/* The number of recent lookups of absent names in one directory. */
+struct prefetch_misses {
+    uint64_t dir, count;
+};
+
+struct prefetch_dir {
+    uint64_t names_dir;    /* the directory whose next page of names should be prefetched, or 0 */
+    uint64_t attrs_dir;    /* the directory whose next page of attributes should be prefetched, or 0 */
+    uint64_t files_dir;    /* the directory whose next files may be read ahead, or 0 */
+    bool is_name_uncached; /* the lookup that has set attrs_dir found no entry, not even one with a recalled inode */
+    int attrs_credit; /* pays for pages of attributes in the directories that the kernel lists from its own cache */
+    uint64_t attrs_request; /* the number of the last request for a page of attributes */
+    struct prefetch_misses misses[PREFETCH_MISS_COUNTERS];
+    uint32_t readers[PREFETCH_READERS]; /* threads that have opened or read a file since their last lookup */
+    struct prefetch_batch batch;
+    bool is_in_flight; /* this rule has one request at a time */
+};
+
+struct prefetch_recalled {
+    struct recalled_slot {
+        uint64_t key;     /* an inode's id, or the complement of a directory's id for its entries */
+        uint64_t name;    /* the key of the entry that was recalled last, or 0 for an inode */
+        uint64_t request; /* the number of the last fetch */
+        uint16_t skips;   /* how many more uses cause no fetch */
+        uint8_t wastes;   /* consecutive fetches that saved no request */
+        enum __attribute__((packed)) { RECALLED_UNUSED, RECALLED_FETCHED, RECALLED_USED } state;
+        bool is_trusted; /* the last fetch has saved a request */
+        bool is_read;    /* a program has read the value since the recall */
+    } slots[PREFETCH_RECALLED_SLOTS];
+    int debt;             /* of the fetches that are not trusted */
+    bool was_root_listed; /* when it was last recalled */
+};
+
+struct prefetch {
+    /* Returns whether the kernel can list the directory without a request. May be NULL. */
+    bool (*has_kernel_listing)(void *user, uint64_t dir);
+    void *user;
+    /* The fields below are private. */
+    struct meta_cache *cache;
+    struct prefetch_dir dir;
+    struct prefetch_recalled recalled;
+    unsigned penalty; /* rises with each unused value, and falls with each read */
+    bool lacks_peek;  /* the server has rejected the option `peek` */
+};
+
+/* The state to keep for a prefetch until its reply arrives. */
+struct prefetch_sent {
+    struct meta_cache_request request;
+    struct prefetch_batch *batch; /* NULL for a page of a listing */
+};
+
+/* Borrows the cache, and subscribes to its events. */
+void prefetch_init(struct prefetch *prefetch, struct meta_cache *cache);
+/* Call this before the cache is closed. */
+void prefetch_close(struct prefetch *prefetch);
+
+/* Returns whether a page of a listing or a batch of values should be fetched now. If so, the caller must send
+ * *ret_request, and pass its reply or error to prefetch_on_reply. These two functions inform the cache. */
+bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
+void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent, const struct kv_reply *reply);
+
+/* Adds the options `value` and `long` to a stat, where they will probably save requests. `thread` is the calling
+ * thread, or 0 if unknown. */
+void prefetch_dir_extend_stat(struct prefetch *prefetch, uint32_t thread, struct kv_request *request);
+/* Call this when a thread opens a file for reading. */
+void prefetch_dir_on_open(struct prefetch *prefetch, uint32_t thread);
+/* Call this when a thread gets a regular file from a lookup. */
+void prefetch_dir_on_file_lookup(struct prefetch *prefetch, uint32_t thread);
+
+/* Call this for each item of a recall, after meta_cache_recall has had all of them. Returns true if the caller must
+ * send the stat in *ret_request next, which borrows the item's name. The stat fetches a value of at most
+ * `value_bytes_max`. With 0, the item is only recorded. */
+bool prefetch_recalled_plan(struct prefetch *prefetch, const struct kv_invalidation *change, uint32_t value_bytes_max,
+                            struct kv_request *ret_request);
+
+#endif

@@ -1,0 +1,63 @@
+/* What the rules of prefetching share. See prefetch.h. */
+#ifndef KV_FSD_CACHE_PREFETCH_INTERNAL_H
+#define KV_FSD_CACHE_PREFETCH_INTERNAL_H
+
+#include "fsd/cache/meta_cache_internal.h"
+#include "fsd/cache/prefetch.h"
+#include "kvcore/base/id.h"
+#include "kvcore/os/clock.h"
+
+enum {
+    /* A miss lowers the penalty by 1. An unused value raises it by PENALTY_STEP, and a used one lowers it as much. */
+    PENALTY_STEP = 8,
+    PENALTY_PAUSE = PREFETCH_BATCH_FILES * PENALTY_STEP,
+    PENALTY_MAX = 4 * PENALTY_PAUSE,
+};
+
+/* Random reads in a store that exceeds the cache would multiply the traffic. So no batches are fetched while many
+ * values are dropped unread. */
+static inline bool prefetch_may_fetch_values(const struct prefetch *prefetch)
+{
+    return !prefetch->lacks_peek && prefetch->penalty <= PENALTY_PAUSE;
+}
+
+/* Returns whether a recall has recently discarded prefetching in this directory before it had paid off. */
+static inline bool prefetch_is_paused(const struct prefetch *prefetch, uint64_t dir)
+{
+    const struct dir_history *history = lru_table_find(&prefetch->cache->histories, dir);
+    return history && clock_mono_ms(prefetch->cache->clock) < history->paused_until_ms;
+}
+
+/* A listing of the mount point would make every new top-level key wait for this mount. */
+static inline bool prefetch_may_list(const struct prefetch *prefetch, uint64_t dir)
+{
+    return dir != ROOT_ID || meta_cache_is_root_listed(prefetch->cache);
+}
+
+static inline bool prefetch_is_small(const struct prefetch *prefetch, const struct cached_inode *inode)
+{
+    return inode->attr.size &&
+           inode->attr.size <= meta_cache_value_bytes_max(prefetch->cache, META_CACHE_FETCHED_BYTES_MAX);
+}
+
+static inline struct kv_request prefetch_leased_page(uint64_t dir, uint64_t cookie, uint32_t limit)
+{
+    return (struct kv_request){.op = KV_OP_READDIR,
+                               .options = KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG,
+                               .inode = kv_ref_id(dir),
+                               .cookie = cookie,
+                               .limit = limit};
+}
+
+static inline struct kv_request prefetch_batch_request(const struct prefetch_batch *batch)
+{
+    return (struct kv_request){
+        .op = KV_OP_MGET, .options = KV_OPT_PEEK, .inodes = batch->files, .inode_count = batch->count};
+}
+
+void prefetch_dir_on_event(struct prefetch *prefetch, const struct meta_cache_event *event);
+bool prefetch_dir_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
+
+void prefetch_recalled_on_event(struct prefetch *prefetch, const struct meta_cache_event *event);
+
+#endif
