@@ -56,6 +56,7 @@ static void finish_fetch(struct root_xattrs *xattrs)
         xattrs->fetched[item] = (struct buf){0};
     }
     xattrs->root = xattrs->fetched_root;
+    xattrs->lease = xattrs->fetched_lease;
 }
 
 /* After an error the old values stay, and the next refresh starts over. */
@@ -91,16 +92,18 @@ static bool is_usable(const struct root_xattrs *xattrs, const struct kv_attr *ro
 }
 
 void root_xattrs_refresh(struct root_xattrs *xattrs, struct backend *backend, const struct kv_attr *root,
-                         int64_t now_ms)
+                         uint64_t lease, int64_t now_ms)
 {
     const struct kv_request request = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(ROOT_ID)};
-    bool may_keep = xattrs->root.ctime_ns == root->ctime_ns || now_ms < xattrs->due_ms;
+    bool is_unchanged = lease ? lease == xattrs->lease : xattrs->root.ctime_ns == root->ctime_ns;
+    bool may_keep = is_unchanged || now_ms < xattrs->due_ms;
     bool backs_off = xattrs->has_failed && now_ms < xattrs->due_ms;
     if (!root->version || xattrs->backend || (!root->no_xattrs && (backs_off || (may_keep && is_usable(xattrs, root)))))
         return;
     for (enum root_xattr item = 0; item < ROOT_XATTRS; item++)
         xattrs->fetched[item].len = 0;
     xattrs->fetched_root = *root;
+    xattrs->fetched_lease = root->no_xattrs ? 0 : lease; /* `root` may be older than the lease */
     if (root->no_xattrs) {
         finish_fetch(xattrs);
         return;
@@ -118,6 +121,15 @@ void root_xattrs_invalidate(struct root_xattrs *xattrs, struct kv_attr *root)
 {
     xattrs->root.id = xattrs->fetched_root.id = 0;
     root->no_xattrs = false;
+}
+
+bool root_xattrs_are_current(const struct root_xattrs *xattrs, const struct kv_attr *root, uint64_t lease)
+{
+    struct bytes acl = buf_bytes(&xattrs->values[ROOT_XATTR_ACCESS_ACL]);
+    if (!lease || lease != xattrs->lease || !is_usable(xattrs, root))
+        return false;
+    /* The mount's own chmod changes the ACL without ending the lease, and may have overlapped the fetch. */
+    return !acl.len || (acl_check(acl) == 0 && acl_mode(acl) == (root->mode & 0777));
 }
 
 bool root_xattrs_get(const struct root_xattrs *xattrs, const struct kv_attr *root, enum root_xattr item,

@@ -4,8 +4,10 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
+#include "fsd/ops/setattr.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
+#include "kvcore/base/acl.h"
 #include "kvcore/base/error.h"
 
 #include <linux/capability.h>
@@ -44,7 +46,7 @@ static bool is_hidden(struct kernel_request *req, struct bytes name)
     return starts_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
 }
 
-/* --- the mount point during an outage (root_xattrs.h) --- */
+/* --- the mount point (root_xattrs.h) --- */
 
 /* An error in place of an unknown access ACL fails a path walk, unless the caller is root or owns the directory. So
  * other users wait for it, as they do in fs_may_use_last_known_root. */
@@ -56,6 +58,16 @@ static bool has_fallback(struct kernel_request *req, uint64_t ino, enum root_xat
         return false;
     return item != ROOT_XATTR_ACCESS_ACL || root_xattrs_get(&fs->root_xattrs, &fs->root, item, &value) ||
            !req->caller.uid || req->caller.uid == (fs->view.has_uid ? fs->view.uid : fs->root.uid);
+}
+
+static bool has_current_xattrs(struct fs *fs)
+{
+    const struct kv_attr *leased = fs_is_dirty(fs, ROOT_ID) ? NULL : fs_cached_attr(fs, ROOT_ID, false);
+    if (!leased)
+        return false;
+    fs->root = *leased;
+    fs_refresh_root_xattrs(fs);
+    return root_xattrs_are_current(&fs->root_xattrs, &fs->root, fs_root_lease(fs));
 }
 
 static void reply_names(struct kernel_request *req, size_t size, struct bytes all)
@@ -103,8 +115,10 @@ static const struct kv_request *finish_with_fallback(struct fs_call *call, const
 static void run_read(struct kernel_request *req, fs_finish *finish, const struct kv_request *request,
                      enum root_xattr item, size_t size)
 {
+    struct fs *fs = fs_of(req);
     bool may_fall_back = has_fallback(req, ino_of_id(request->inode.id), item);
-    if (may_fall_back && fs_is_outage(fs_of(req)) && !fs_is_taking_over(fs_of(req))) {
+    bool is_current = may_fall_back && has_current_xattrs(fs);
+    if (is_current || (may_fall_back && fs_is_outage(fs) && !fs_is_taking_over(fs))) {
         reply_last_known(req, item, size);
         return;
     }
@@ -201,6 +215,20 @@ static void run_acl(struct kernel_request *req, fs_finish *finish, const struct 
     fs_submit(call, caller_add_conditions(call));
 }
 
+/* cp(1) and mv(1) set each mode as an ACL. For an inode without xattrs, that is a chmod(2), which can be buffered. */
+static bool buffer_as_chmod(struct kernel_request *req, uint64_t id, struct bytes acl)
+{
+    struct fs *fs = fs_of(req);
+    const struct kv_attr *cached = fs->buffers_writes ? fs_cached_attr(fs, id, false) : NULL;
+    if (!cached || !cached->no_xattrs || acl_check(acl) < 0 || acl_is_extended(acl))
+        return false;
+    const struct kv_attr stored = *cached;
+    struct kv_attr current = stored;
+    fs_apply_buffered(fs, &current);
+    const struct stat attr = {.st_mode = (current.mode & ~0777u) | acl_mode(acl)};
+    return ops_buffer_setattr(req, setattr_request(id, &attr, FATTR_MODE, false), true, &stored, 0);
+}
+
 void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, const char *value, size_t size, int flags)
 {
     if (reject_namespace(req, name))
@@ -213,7 +241,9 @@ void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, con
         .name = bytes_of(acl ? acl : name),
         .value = bytes_make(value, size),
     };
-    if (acl)
+    if (!flags && strcmp(name, ACL_ACCESS) == 0 && buffer_as_chmod(req, request.inode.id, request.value))
+        kernel_reply_error(req, 0);
+    else if (acl)
         run_acl(req, finish_setxattr, &request);
     else
         run_setxattr(req, &request);
@@ -232,7 +262,9 @@ void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
     const char *acl = acl_name(name);
     struct kv_request request = {
         .op = KV_OP_REMOVEXATTR, .inode = kv_ref_id(id_of_ino(ino)), .name = bytes_of(acl ? acl : name)};
-    if (acl)
+    if (acl && fs_has_no_xattrs(fs_of(req), request.inode.id))
+        kernel_reply_error(req, 0);
+    else if (acl)
         run_acl(req, finish_remove_acl, &request);
     else
         run_setxattr(req, &request);
