@@ -378,7 +378,8 @@ static bool add_page(struct meta_cache *cache, struct cached_dir *dir, const str
                      const struct kv_reply *reply)
 {
     uint64_t last_cookie = reply->count ? reply->entries[reply->count - 1].cookie : 0;
-    if (dir->is_complete && sent->cookie < COOKIE_FIRST && reply->count == count_of(dir->names))
+    bool has_all_names = dir->is_complete && sent->cookie < COOKIE_FIRST && reply->count == count_of(dir->names);
+    if (reply->is_last_page || has_all_names)
         dir->last_cookie = last_cookie;
     if (dir->is_complete || (sent->cookie >= COOKIE_FIRST && sent->cookie > dir->cookie))
         return true;
@@ -388,7 +389,7 @@ static bool add_page(struct meta_cache *cache, struct cached_dir *dir, const str
         dir->listed += reply->entries[i].cookie > dir->cookie;
     }
     dir->cookie = last_cookie > dir->cookie ? last_cookie : dir->cookie;
-    dir->is_complete = !reply->count;
+    dir->is_complete = !reply->count || reply->is_last_page;
     return true;
 }
 
@@ -468,6 +469,7 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
         return;
     if (sent->op == KV_OP_STAT)
         inode->is_unreported = sent->is_peek && S_ISREG(inode->attr.mode);
+    inode->was_created |= sent->created != 0;
     if (sent->created)
         set_entry(cache, sent, sent->to_dir, sent->created, inode);
     else if (sent->name)
@@ -620,6 +622,8 @@ bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request
         return false;
     if (request->op == KV_OP_READ)
         return meta_cache_serve_read(cache, request, thread, ret_reply);
+    if (request->op == KV_OP_READDIR && !request->cookie)
+        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_LISTING_STARTED, .id = request->inode.id});
     if (request->op == KV_OP_READDIR)
         return meta_cache_is_listable(cache, request->inode.id) && meta_cache_serve_listing(cache, request, ret_reply);
     return request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME &&

@@ -58,7 +58,7 @@ enum {
     META_CACHE_LISTED_MAX = 65536, /* the names of a larger directory are not prefetched */
     META_CACHE_ROOT_MISSES = 16,   /* lookups of absent names in the mount point before its listing is prefetched */
     META_CACHE_WRITTEN_BYTES_MAX = 256 << 10, /* the largest file that is kept after a write */
-    META_CACHE_FETCHED_BYTES_MAX = 64 << 10,  /* the largest file that is read ahead, or fetched with its lookup */
+    META_CACHE_FETCHED_BYTES_MAX = 64 << 10,  /* the largest file that is fetched with its lookup or its siblings */
     META_CACHE_BATCH_BYTES = 1 << 20,
     META_CACHE_BLOCK_BYTES = 64 << 10,
     META_CACHE_READ_BLOCKS = 17,         /* the blocks that an unaligned read of 1 MiB touches */

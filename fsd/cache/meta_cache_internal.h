@@ -26,6 +26,9 @@ struct cached_inode {
     bool is_looked_up;  /* the record has served a lookup */
     bool is_prefetched; /* the record came from a prefetched page of attributes, and no lookup has needed it yet */
     bool is_unreported; /* the record came from a request that the server does not count as a use */
+    bool was_created;   /* by this mount */
+    bool was_read;      /* a program has read the value */
+    bool was_requested; /* a batch of values has included the file */
 };
 
 /* One pass of read-ahead over a directory. */
@@ -47,7 +50,9 @@ struct entry_list {
 /* The entries of a directory from its start. */
 struct cached_listing {
     struct entry_list list;
-    bool is_wanted, is_complete;
+    bool is_wanted;     /* the kernel may not cache this listing */
+    bool is_prefetched; /* no program has asked for it */
+    bool is_complete;
 };
 
 /* A page that was fetched for a listing in progress. */
@@ -88,16 +93,17 @@ struct dir_history {
 };
 
 enum meta_cache_event_kind {
-    META_CACHE_EMPTIED,       /* the leases have begun or ended */
-    META_CACHE_RECALLED,      /* `change` is about to drop the records `inode` and `dir`, which may be NULL */
-    META_CACHE_ATTR_NEEDED,   /* a program needs the attributes of `id`, or its entry with the key `name` */
-    META_CACHE_LOOKUP_MISSED, /* a lookup in the directory `id` must go to the server */
-    META_CACHE_NAME_FOUND,    /* the server, or for the first time the cache, has found `inode` (or NULL) in `id` */
-    META_CACHE_NAME_ABSENT,   /* the server has not found a name in the directory `id` */
-    META_CACHE_INODE_ADDED,   /* the reply to `sent` has added `inode`, although no program has looked it up */
-    META_CACHE_PAGE_ARRIVED,  /* `reply` is a page of a listing; `dir` is NULL unless its names were cached */
-    META_CACHE_FILE_READ,     /* `thread` starts to read `inode`, which this mount has not just written */
-    META_CACHE_VALUE_UNUSED,  /* the fetched value of `inode` is dropped before any read */
+    META_CACHE_EMPTIED,         /* the leases have begun or ended */
+    META_CACHE_RECALLED,        /* `change` is about to drop the records `inode` and `dir`, which may be NULL */
+    META_CACHE_ATTR_NEEDED,     /* a program needs the attributes of `id`, or its entry with the key `name` */
+    META_CACHE_LOOKUP_MISSED,   /* a lookup in the directory `id` must go to the server */
+    META_CACHE_NAME_FOUND,      /* the server, or for the first time the cache, has found `inode` (or NULL) in `id` */
+    META_CACHE_NAME_ABSENT,     /* the server has not found a name in the directory `id` */
+    META_CACHE_INODE_ADDED,     /* the reply to `sent` has added `inode`, although no program has looked it up */
+    META_CACHE_LISTING_STARTED, /* a program requests the first page of the directory `id` */
+    META_CACHE_PAGE_ARRIVED,    /* `reply` is a page of a listing; `dir` is NULL unless its names were cached */
+    META_CACHE_FILE_READ,       /* `thread` starts to read `inode`, which this mount has not just written */
+    META_CACHE_VALUE_UNUSED,    /* the fetched value of `inode` is dropped before any read */
 };
 
 /* The pointers are borrowed. The observer drops no record, apart from those of directories at META_CACHE_FILE_READ. */
@@ -186,6 +192,10 @@ void meta_cache_drop_listing(struct cached_dir *dir);
 size_t meta_cache_listing_bytes(const struct cached_dir *dir);
 /* Adds the page that was requested at `cookie`. */
 void meta_cache_fill_listing(struct cached_dir *dir, uint64_t cookie, const struct kv_reply *reply);
+/* Returns the cookie at which the whole listing continues. */
+uint64_t meta_cache_listing_end(const struct cached_dir *dir);
+/* Returns the id of an entry of the whole listing, or 0 beyond its end. */
+uint64_t meta_cache_listed_id(const struct cached_dir *dir, size_t index);
 bool meta_cache_serve_listing(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply);
 
 /* meta_cache_values.c */

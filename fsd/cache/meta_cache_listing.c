@@ -9,7 +9,8 @@
  * A page has only names, ids and types. Attributes come from the records of its entries, which have their own leases.
  * The pages are dropped at the end of a listing, because the kernel then has its own copy.
  *
- * Whole listings: these are kept for the directories whose listings the kernel may not cache (rule 9 in inode_state.h).
+ * Whole listings: these are kept for the directories whose listings the kernel may not cache (rule 9 in inode_state.h),
+ * and for those of a prefetched subtree (prefetch_tree.c).
  */
 #include "fsd/cache/meta_cache_internal.h"
 
@@ -201,12 +202,40 @@ void meta_cache_keep_listing(struct meta_cache *cache, uint64_t id)
 void meta_cache_fill_listing(struct cached_dir *dir, uint64_t cookie, const struct kv_reply *reply)
 {
     struct cached_listing *listing = &dir->listing;
-    if (!listing->is_wanted || listing->is_complete || cookie > last_cookie(&listing->list))
+    if (!listing->is_wanted && !listing->is_prefetched)
+        return;
+    if (listing->is_complete || cookie > last_cookie(&listing->list))
         return;
     if (append_entries(&listing->list, reply))
         listing->is_complete = !reply->count || last_cookie(&listing->list) == dir->last_cookie;
     else
         meta_cache_drop_listing(dir);
+}
+
+uint64_t meta_cache_listing_end(const struct cached_dir *dir)
+{
+    return count_of(&dir->listing.list) ? last_cookie(&dir->listing.list) : 0;
+}
+
+uint64_t meta_cache_listed_id(const struct cached_dir *dir, size_t index)
+{
+    return index < count_of(&dir->listing.list) ? entry_at(&dir->listing.list, index)->id : 0;
+}
+
+/* If an entry of a prefetched listing has lost its lease, one page from the server costs less than the lookups. */
+static bool serve_whole(struct meta_cache *cache, struct cached_dir *dir, const struct kv_request *request,
+                        struct kv_reply *ret_reply)
+{
+    const struct cached_listing *listing = &dir->listing;
+    bool with_attrs = listing->is_prefetched && !(request->options & KV_OPT_SHORT);
+    if (serve_entries(cache, &listing->list, request, with_attrs, ret_reply)) {
+        dir->savings += listing->is_prefetched;
+        return true;
+    }
+    if (listing->is_wanted)
+        return serve_entries(cache, &listing->list, request, false, ret_reply);
+    meta_cache_drop_listing(dir);
+    return false;
 }
 
 /* --- both --- */
@@ -234,7 +263,9 @@ bool meta_cache_serve_listing(struct meta_cache *cache, const struct kv_request 
     struct cached_dir *dir = lru_table_find(&cache->dirs, request->inode.id);
     if (!dir)
         return false;
-    if (dir->listing.is_complete || (dir->last_cookie && dir->last_cookie == request->cookie))
+    if (dir->listing.is_complete)
+        return serve_whole(cache, dir, request, ret_reply);
+    if (dir->last_cookie && dir->last_cookie == request->cookie)
         return serve_entries(cache, &dir->listing.list, request, false, ret_reply);
     struct cached_page *page = find_page(dir, request);
     if (!page)

@@ -234,8 +234,9 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
 void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode, const struct meta_cache_request *sent,
                            struct bytes value)
 {
+    uint64_t bytes_max = sent->op == KV_OP_MGET ? META_CACHE_BATCH_BYTES : META_CACHE_FETCHED_BYTES_MAX;
     if (!inode || !LIST_EMPTY(&inode->blocks) || value.len != inode->attr.size ||
-        value.len > meta_cache_value_bytes_max(cache, META_CACHE_FETCHED_BYTES_MAX) ||
+        value.len > meta_cache_value_bytes_max(cache, bytes_max) ||
         meta_cache_overlaps_write(cache, inode->attr.id, sent))
         return;
     patch_blocks(cache, inode, 0, value, PATCH_ALL);

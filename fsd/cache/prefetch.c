@@ -1,7 +1,6 @@
 #include "fsd/cache/prefetch_internal.h"
 
 #include <errno.h>
-#include <sys/param.h>
 
 enum { PAUSE_MS = 1000 };
 
@@ -15,7 +14,7 @@ static void pause_if_wasted(struct meta_cache *cache, const struct cached_dir *d
 static void lower_penalty(struct prefetch *prefetch, const struct cached_inode *inode)
 {
     bool was_predicted = inode->is_fetched && !inode->is_incidental;
-    if (prefetch_is_small(prefetch, inode))
+    if (was_predicted || prefetch_is_small(prefetch, inode))
         prefetch->penalty -= MIN(was_predicted ? PENALTY_STEP : 1u, prefetch->penalty);
 }
 
@@ -41,6 +40,7 @@ static void on_event(void *user, const struct meta_cache_event *event)
         break;
     }
     prefetch_recalled_on_event(prefetch, event);
+    prefetch_tree_on_event(prefetch, event);
     prefetch_dir_on_event(prefetch, event);
 }
 
@@ -51,11 +51,15 @@ void prefetch_init(struct prefetch *prefetch, struct meta_cache *cache)
     cache->observer = prefetch;
 }
 
-void prefetch_close(struct prefetch *prefetch) { prefetch->cache->on_event = NULL; }
+void prefetch_close(struct prefetch *prefetch)
+{
+    prefetch->cache->on_event = NULL;
+    prefetch_tree_reset(prefetch);
+}
 
 bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
 {
-    if (!prefetch_dir_next(prefetch, ret_request, ret_sent))
+    if (!prefetch_tree_next(prefetch, ret_request, ret_sent) && !prefetch_dir_next(prefetch, ret_request, ret_sent))
         return false;
     ret_sent->request = meta_cache_on_request(prefetch->cache, ret_request);
     return true;
@@ -69,5 +73,8 @@ void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *se
     } else {
         meta_cache_on_reply(prefetch->cache, &sent->request, reply);
     }
-    prefetch->dir.is_in_flight = false;
+    if (sent->tree_bytes)
+        prefetch_tree_on_reply(prefetch, sent);
+    else
+        prefetch->dir.is_in_flight = false;
 }

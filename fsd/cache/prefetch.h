@@ -4,24 +4,28 @@
  * enter only that cache, like those to any other request, so prefetching adds no rule of coherence.
  *
  *   prefetch_dir.c       names, attributes and small values within one directory
+ *   prefetch_tree.c      whole subtrees
  *   prefetch_recalled.c  what a recall has just dropped
  */
 #ifndef KV_FSD_CACHE_PREFETCH_H
 #define KV_FSD_CACHE_PREFETCH_H
 
 #include "fsd/cache/meta_cache.h"
+#include "kvcore/client/read_window.h"
 
 enum {
     PREFETCH_MISS_COUNTERS = 64,
     PREFETCH_READERS = 64,
     PREFETCH_RECALLED_SLOTS = 2048,
     PREFETCH_BATCH_FILES = 256, /* files per request for values */
+    PREFETCH_TREE_BATCHES = 2,  /* in flight */
 };
 
 /* The files of one request for values. */
 struct prefetch_batch {
     struct kv_ref files[PREFETCH_BATCH_FILES];
     size_t count;
+    uint64_t bytes;
 };
 
 /* The number of recent lookups of absent names in one directory. */
@@ -42,6 +46,22 @@ struct prefetch_dir {
     bool is_in_flight; /* this rule has one request at a time */
 };
 
+struct prefetch_queue {
+    struct buf ids; /* uint64_t */
+    size_t next;
+};
+
+struct prefetch_tree {
+    struct lru_table uses; /* by directory */
+    int64_t used_ms;       /* the time of the last use */
+    struct prefetch_queue dirs, files;
+    int64_t name_budget;
+    uint64_t byte_budget;
+    uint64_t flight_bytes;                                /* the expected size of the replies */
+    size_t page_count;                                    /* in flight */
+    struct prefetch_batch batches[PREFETCH_TREE_BATCHES]; /* empty unless in flight */
+};
+
 struct prefetch_recalled {
     struct recalled_slot {
         uint64_t key;     /* an inode's id, or the complement of a directory's id for its entries */
@@ -60,10 +80,13 @@ struct prefetch_recalled {
 struct prefetch {
     /* Returns whether the kernel can list the directory without a request. May be NULL. */
     bool (*has_kernel_listing)(void *user, uint64_t dir);
+    /* Returns the state of the link to the inode's shard. NULL stands for a link without a limit. */
+    struct read_link (*read_link)(void *user, uint64_t id);
     void *user;
     /* The fields below are private. */
     struct meta_cache *cache;
     struct prefetch_dir dir;
+    struct prefetch_tree tree;
     struct prefetch_recalled recalled;
     unsigned penalty; /* rises with each unused value, and falls with each read */
     bool lacks_peek;  /* the server has rejected the option `peek` */
@@ -73,6 +96,7 @@ struct prefetch {
 struct prefetch_sent {
     struct meta_cache_request request;
     struct prefetch_batch *batch; /* NULL for a page of a listing */
+    uint64_t tree_bytes;          /* the request's part of prefetch_tree.flight_bytes; 0 if it is not for a subtree */
 };
 
 /* Borrows the cache, and subscribes to its events. */

@@ -28,8 +28,6 @@
  */
 #include "fsd/cache/prefetch_internal.h"
 
-#include <sys/param.h>
-
 enum {
     LOOKUPS_PER_PAGE = 16, /* limits the pages of attributes that a program with few lookups fetches in vain */
     /* The credit for pages of attributes. A miss earns 1. A page pays off if programs use about a third of it. */
@@ -284,22 +282,21 @@ static size_t window_end(const struct read_ahead *ahead)
 }
 
 /* Advances the pass up to `end`, and puts the files that are worth fetching into the batch. */
-static void fill_batch(struct prefetch *prefetch, struct read_ahead *ahead, size_t end)
+static void fill_batch(struct prefetch *prefetch, struct read_ahead *ahead, size_t end, uint64_t link_bytes)
 {
     struct prefetch_batch *batch = &prefetch->dir.batch;
     const uint64_t *files = (const uint64_t *)(const void *)ahead->files.data;
-    uint64_t bytes = 0, bytes_max = meta_cache_value_bytes_max(prefetch->cache, META_CACHE_BATCH_BYTES);
-    batch->count = 0;
+    uint64_t bytes_max = meta_cache_value_bytes_max(prefetch->cache, MIN(link_bytes, META_CACHE_BATCH_BYTES));
+    batch->count = batch->bytes = 0;
     while (ahead->next < end && ahead->next < file_count(ahead) && batch->count < PREFETCH_BATCH_FILES &&
-           bytes < bytes_max) {
-        const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, files[ahead->next++]);
+           batch->bytes < bytes_max) {
+        struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, files[ahead->next++]);
         if (!inode || !LIST_EMPTY(&inode->blocks) || !prefetch_is_small(prefetch, inode) ||
             hash_set_has(ahead->read, inode->attr.id))
             continue;
-        batch->files[batch->count++] = kv_ref_id(inode->attr.id);
-        bytes += inode->attr.size;
+        prefetch_batch_add(batch, inode);
     }
-    ahead->unread_bytes += bytes;
+    ahead->unread_bytes += batch->bytes;
 }
 
 static bool next_files(struct prefetch *prefetch, struct kv_request *ret_request)
@@ -310,9 +307,11 @@ static bool next_files(struct prefetch *prefetch, struct kv_request *ret_request
     if (!dir || prefetch_is_paused(prefetch, id) || !prefetch_may_fetch_values(prefetch) ||
         dir->ahead.unread_bytes > meta_cache_value_bytes_max(prefetch->cache, UINT64_MAX))
         return false;
+    if (prefetch_tree_covers(prefetch, id))
+        return false;
     struct read_ahead *ahead = &dir->ahead;
     size_t end = window_end(ahead);
-    fill_batch(prefetch, ahead, end);
+    fill_batch(prefetch, ahead, end, prefetch_link_bytes(prefetch, id));
     if (prefetch->dir.batch.count) {
         prefetch->dir.files_dir = id;
         dir->savings--;

@@ -7,6 +7,8 @@
 #include "kvcore/base/id.h"
 #include "kvcore/os/clock.h"
 
+#include <sys/param.h>
+
 enum {
     /* A miss lowers the penalty by 1. An unused value raises it by PENALTY_STEP, and a used one lowers it as much. */
     PENALTY_STEP = 8,
@@ -40,6 +42,16 @@ static inline bool prefetch_is_small(const struct prefetch *prefetch, const stru
            inode->attr.size <= meta_cache_value_bytes_max(prefetch->cache, META_CACHE_FETCHED_BYTES_MAX);
 }
 
+/* Returns how many bytes a rule may have in flight to the inode's shard. A few round trips' worth keep the link busy
+ * without delaying recalls (read_window.h). The minimum is what measures a new link; it takes 50 ms at 10 Mbit/s. */
+static inline uint64_t prefetch_link_bytes(const struct prefetch *prefetch, uint64_t id)
+{
+    if (!prefetch->read_link)
+        return UINT64_MAX;
+    const struct read_link link = prefetch->read_link(prefetch->user, id);
+    return MAX(MIN(link.window_bytes, link.flight_bytes_max), META_CACHE_FETCHED_BYTES_MAX);
+}
+
 static inline struct kv_request prefetch_leased_page(uint64_t dir, uint64_t cookie, uint32_t limit)
 {
     return (struct kv_request){.op = KV_OP_READDIR,
@@ -49,14 +61,33 @@ static inline struct kv_request prefetch_leased_page(uint64_t dir, uint64_t cook
                                .limit = limit};
 }
 
+static inline void prefetch_batch_add(struct prefetch_batch *batch, struct cached_inode *inode)
+{
+    batch->files[batch->count++] = kv_ref_id(inode->attr.id);
+    batch->bytes += inode->attr.size;
+    inode->was_requested = true;
+}
+
 static inline struct kv_request prefetch_batch_request(const struct prefetch_batch *batch)
 {
-    return (struct kv_request){
-        .op = KV_OP_MGET, .options = KV_OPT_PEEK, .inodes = batch->files, .inode_count = batch->count};
+    return (struct kv_request){.op = KV_OP_MGET,
+                               .options = KV_OPT_PEEK,
+                               .inodes = batch->files,
+                               .inode_count = batch->count,
+                               .length = batch->bytes};
 }
 
 void prefetch_dir_on_event(struct prefetch *prefetch, const struct meta_cache_event *event);
 bool prefetch_dir_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
+
+/* Forgets the uses, and ends the walk. Requests may still be in flight. */
+void prefetch_tree_reset(struct prefetch *prefetch);
+void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_event *event);
+bool prefetch_tree_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
+/* Call this after the cache has had the reply. */
+void prefetch_tree_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent);
+/* Returns whether a walk in progress includes the values of this directory. */
+bool prefetch_tree_covers(struct prefetch *prefetch, uint64_t dir);
 
 void prefetch_recalled_on_event(struct prefetch *prefetch, const struct meta_cache_event *event);
 

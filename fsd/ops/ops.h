@@ -14,8 +14,8 @@ extern const struct kernel_ops fs_ops;
 int ops_open_file(struct kernel_request *req, uint64_t id, struct kernel_file *file);
 /* Undoes ops_open_file, and ends the handle's locks. Accepts a file without a handle. */
 void ops_release_file(struct fs *fs, const struct kernel_file *file);
-/* Buffers a setattr without replying, if its outcome follows from `stored`, the inode's attributes in the store. Returns
- * false otherwise. `handle` is the file's handle in the write buffer, or 0. */
+/* Buffers a setattr without replying, if its outcome follows from `stored`, the inode's attributes in the store.
+ * Returns false otherwise. `handle` is the file's handle in the write buffer, or 0. */
 bool ops_buffer_setattr(struct kernel_request *req, struct kv_request request, bool needs_owner,
                         const struct kv_attr *stored, uint64_t handle);
 

@@ -54,7 +54,8 @@ static enum bulk_order order_of(enum kv_op op)
 struct bulk_request bulk_flow_describe(const struct kv_request *request)
 {
     bool is_write = request->op == KV_OP_WRITE || request->op == KV_OP_APPEND;
-    bool is_large_read = request->op == KV_OP_READ && request->length >= BULK_FLOW_REQUEST_BYTES_MIN;
+    bool is_read = request->op == KV_OP_READ || request->op == KV_OP_MGET;
+    bool is_large_read = is_read && request->length >= BULK_FLOW_REQUEST_BYTES_MIN;
     uint64_t bytes = is_write ? request->value.len : is_large_read ? request->length : 0;
     return (struct bulk_request){.ids = {request->inode.id, request->target.id},
                                  .bytes = MIN(bytes, BULK_FLOW_BYTES_MAX),
@@ -63,7 +64,7 @@ struct bulk_request bulk_flow_describe(const struct kv_request *request)
 
 static enum bulk_direction direction_of(const struct bulk_request *request)
 {
-    return request->order == BULK_QUERY ? BULK_DOWNLOAD : BULK_UPLOAD;
+    return request->order == BULK_QUERY || request->order == BULK_INDEPENDENT ? BULK_DOWNLOAD : BULK_UPLOAD;
 }
 
 static uint64_t flight_bytes(const struct bulk_flow *flow, enum bulk_direction direction)

@@ -80,8 +80,8 @@ bool channel_lease_has_expired(const struct channel *channel);
 /* Call this for a message that should not wait behind read-ahead (read_window.h). */
 void channel_share_link(struct channel *channel);
 void channel_on_sent(struct channel *channel, struct pending_request *pending);
-/* `read_bytes` is as in bulk_flow_on_reply. */
-void channel_update_windows(struct channel *channel, const struct pending_request *pending, uint64_t read_bytes);
+void channel_update_windows(struct channel *channel, const struct pending_request *pending,
+                            const struct kv_reply *reply);
 /* Sends the ping of bulk_flow_needs_probe, unless it is in flight. */
 void channel_send_probe(struct channel *channel);
 void channel_on_pong(struct primary_conn *link, int64_t sent_ms);

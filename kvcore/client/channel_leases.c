@@ -191,12 +191,25 @@ void channel_share_link(struct channel *channel)
 void channel_on_sent(struct channel *channel, struct pending_request *pending)
 {
     pending->sent_ns = clock_now_ns();
-    if ((pending->op != KV_OP_READ || !pending->bulk.bytes) && pending->op != KV_OP_PING && pending->op != KV_OP_EXISTS)
+    bool is_download = pending->bulk.bytes && (pending->op == KV_OP_READ || pending->op == KV_OP_MGET);
+    if (!is_download && pending->op != KV_OP_PING && pending->op != KV_OP_EXISTS)
         channel_share_link(channel);
 }
 
-void channel_update_windows(struct channel *channel, const struct pending_request *pending, uint64_t read_bytes)
+static uint64_t downloaded_bytes(enum kv_op op, const struct kv_reply *reply)
 {
+    if (reply->error)
+        return 0;
+    uint64_t bytes = op == KV_OP_READ ? reply->bytes : 0;
+    for (size_t i = 0; op == KV_OP_MGET && i < reply->count; i++)
+        bytes += reply->entries[i].name.len;
+    return bytes;
+}
+
+void channel_update_windows(struct channel *channel, const struct pending_request *pending,
+                            const struct kv_reply *reply)
+{
+    uint64_t read_bytes = downloaded_bytes(pending->op, reply);
     const struct bulk_request *bulk = &pending->bulk;
     int64_t elapsed_us = (clock_now_ns() - pending->sent_ns) / 1000;
     bulk_flow_on_reply(&channel->flow, bulk, read_bytes, (int64_t)uv_now(channel->loop));

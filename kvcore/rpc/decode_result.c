@@ -11,6 +11,15 @@
 
 enum { ATTR_FIELDS = 14, FIELDS_MAX = 4096 /* in one map */ };
 
+static bool read_tree_size(const msgpack_object *object, struct kv_tree_size *ret_size)
+{
+    if (object->type != MSGPACK_OBJECT_ARRAY || object->via.array.size != 3)
+        return false;
+    const msgpack_object *at = object->via.array.ptr;
+    return object_uint32(at, &ret_size->entries) && object_uint32(at + 1, &ret_size->files) &&
+           object_uint32(at + 2, &ret_size->kib);
+}
+
 static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
 {
     if (object->type != MSGPACK_OBJECT_ARRAY)
@@ -19,6 +28,9 @@ static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
     uint32_t size = object->via.array.size;
     ret_attr->watched = size > ATTR_FIELDS && at[size - 1].type == MSGPACK_OBJECT_NIL;
     size -= ret_attr->watched;
+    ret_attr->tree_size = (struct kv_tree_size){0};
+    ret_attr->has_tree_size = size > ATTR_FIELDS + 1 && read_tree_size(at + size - 1, &ret_attr->tree_size);
+    size -= ret_attr->has_tree_size;
     ret_attr->data_version = 0;
     if (size > ATTR_FIELDS + 1 && object_uint(at + size - 1, &ret_attr->data_version))
         size--;
@@ -64,6 +76,9 @@ static int read_entries(struct decoder *decoder, const msgpack_object *result, s
     if (result->type != MSGPACK_OBJECT_ARRAY || result->via.array.size > REFS_MAX)
         return -EPROTO;
     size_t count = result->via.array.size;
+    if (reply->shape == KV_ENTRY_COOKIE_ATTR && count)
+        reply->is_last_page = result->via.array.ptr[count - 1].type == MSGPACK_OBJECT_NIL;
+    count -= reply->is_last_page;
     struct kv_entry *entries = msgpack_zone_malloc(&decoder->zone, count * sizeof *entries);
     if (!entries)
         return -ENOMEM;
@@ -310,6 +325,7 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
     reply->fields = NULL;
     reply->count = 0;
     reply->bytes = 0;
+    reply->is_last_page = false;
     reply->has_post_op = false;
     reply->descendant_count = 0;
     reply->post_op_attrs = NULL;

@@ -11,7 +11,7 @@
 enum {
     ENVELOPE_BYTES = 4 * WRITER_HEADER_BYTES,
     ATTR_FIELDS = 14,
-    ATTR_BYTES = (5 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the optional fields */
+    ATTR_BYTES = (9 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the optional fields */
     ENTRY_BYTES = 3 * WRITER_HEADER_BYTES,                /* without the name and the attributes */
     /* The headers of a field: its key, its value, and possibly the map of its section. */
     FIELD_BYTES = 3 * WRITER_HEADER_BYTES,
@@ -60,8 +60,9 @@ static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *rep
 static void write_attr(struct writer *writer, const struct kv_attr *attr)
 {
     bool has_data_version = attr->leased && attr->data_version;
-    writer_array(writer,
-                 ATTR_FIELDS + attr->leased + (attr->leased && attr->no_xattrs) + has_data_version + attr->watched);
+    bool has_tree_size = attr->leased && attr->has_tree_size;
+    size_t leased_fields = attr->leased + (attr->leased && attr->no_xattrs) + has_data_version + has_tree_size;
+    writer_array(writer, ATTR_FIELDS + leased_fields + attr->watched);
     writer_uint64(writer, attr->id);
     writer_uint64(writer, attr->version);
     writer_uint32(writer, attr->mode);
@@ -82,6 +83,12 @@ static void write_attr(struct writer *writer, const struct kv_attr *attr)
         writer_true(writer);
     if (has_data_version)
         writer_uint64(writer, attr->data_version);
+    if (has_tree_size) {
+        writer_array(writer, 3);
+        writer_uint32(writer, attr->tree_size.entries);
+        writer_uint32(writer, attr->tree_size.files);
+        writer_uint32(writer, attr->tree_size.kib);
+    }
     if (attr->watched)
         writer_nil(writer);
 }
@@ -140,7 +147,9 @@ static int encode_entries(struct buf *out, uint32_t id, const struct kv_reply *r
     bool values = reply->kind == KV_REPLY_VALUES, plain = values || reply->shape == KV_ENTRY_NAME;
     if (reply->count > (plain ? REFS_MAX : LISTING_MAX))
         return -E2BIG;
-    uint64_t max_bytes = ENVELOPE_BYTES + WRITER_HEADER_BYTES + reply->count * (ENTRY_BYTES + (plain ? 0 : ATTR_BYTES));
+    bool marks_end = !plain && reply->shape == KV_ENTRY_COOKIE_ATTR && reply->is_last_page;
+    uint64_t max_bytes =
+        ENVELOPE_BYTES + 2 * WRITER_HEADER_BYTES + reply->count * (ENTRY_BYTES + (plain ? 0 : ATTR_BYTES));
     for (size_t i = 0; i < reply->count; i++)
         max_bytes += reply->entries[i].name.len;
     struct writer writer;
@@ -149,7 +158,7 @@ static int encode_entries(struct buf *out, uint32_t id, const struct kv_reply *r
         return rc;
     write_envelope(&writer, id);
     writer_nil(&writer);
-    writer_array(&writer, reply->count);
+    writer_array(&writer, reply->count + marks_end);
     for (size_t i = 0; i < reply->count; i++) {
         if (!values)
             write_entry(&writer, reply->shape, &reply->entries[i]);
@@ -159,6 +168,8 @@ static int encode_entries(struct buf *out, uint32_t id, const struct kv_reply *r
             writer_nil(&writer);
         liveness_report(reply->entries[i].name.len);
     }
+    if (marks_end)
+        writer_nil(&writer);
     writer_end(&writer, out);
     return 0;
 }

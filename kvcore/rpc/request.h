@@ -112,7 +112,7 @@ struct kv_request {
         int64_t ttl_ms; /* expire; also the option ttl, which no operation combines with another field of this union */
     };
     union {
-        uint64_t length;
+        uint64_t length; /* for mget, optional and not sent: the expected bytes, for the flow control */
         uint64_t resp_flags;
         int64_t last; /* getrange: inclusive */
     };
@@ -140,6 +140,13 @@ struct kv_request {
     struct bytes durability; /* "written", "replicated" or "synced": raises the level above the node's default */
 };
 
+/* What is in and below a directory. These are hints for prefetching: a lease does not keep them current. */
+struct kv_tree_size {
+    uint32_t entries; /* of the directory itself */
+    uint32_t files;   /* regular files at any depth */
+    uint32_t kib;     /* their data, plus a little for each name */
+};
+
 /* The attributes of an inode, encoded as an array in this order. */
 struct kv_attr {
     uint64_t id;
@@ -159,6 +166,8 @@ struct kv_attr {
     bool leased;        /* the session may cache these attributes, and the dentry that was looked up, until a recall */
     bool no_xattrs;     /* leased, and the inode has no xattrs; set only if the request has KV_OPT_LEASE */
     bool watched;       /* a watcher wants the operation `close` for this file, or for those below this directory */
+    bool has_tree_size; /* sent only with a lease */
+    struct kv_tree_size tree_size;
     /* A version below `version` since which the value has not changed, or 0. It is sent only with a lease. */
     uint64_t data_version;
 };
@@ -257,8 +266,9 @@ struct kv_reply {
     const struct bytes *pieces;
     const struct kv_entry *entries;
     const struct kv_field *fields;
-    size_t count;   /* number of pieces, entries or fields */
-    uint64_t bytes; /* total length of the pieces */
+    size_t count;      /* number of pieces, entries or fields */
+    uint64_t bytes;    /* total length of the pieces */
+    bool is_last_page; /* readdir: no entry follows these, so the client need not request an empty page */
     bool has_post_op;
     /* If has_post_op is set, the current attributes of the other inodes that the write modified, like post-op
      * attributes in NFS. Mode 0 means that the inode was deleted. NULL if the store cannot determine these inodes. */

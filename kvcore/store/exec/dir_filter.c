@@ -35,6 +35,7 @@ void dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv
     attr->atime_ns = attr->mtime_ns = attr->ctime_ns = stamp.time_ns;
     attr->nlink = attr->nlink != 0;
     attr->stored = 0;
+    attr->has_tree_size = false;
 }
 
 /* --- by name --- */

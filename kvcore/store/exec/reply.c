@@ -4,6 +4,9 @@
 #include "kvcore/store/exec/dir_filter.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/file_counts.h"
+
+#include <sys/param.h>
 
 const char *exec_show_key(const struct inode *inode, char out[EXEC_SHOWN_KEY_BYTES])
 {
@@ -75,6 +78,29 @@ static void subtract_foreign_copies(const struct exec *exec, const struct inode 
     }
 }
 
+/* A mount prefetches only the directories that have a size. */
+static bool shows_tree_size(const struct exec *exec, const struct inode *dir)
+{
+    const struct coherence *coherence = exec->store->coherence;
+    if (!coherence || !exec->session || !exec->session->lease_client.supports_trees)
+        return false;
+    if (coherence->leases.count >= coherence->leases.max / 2)
+        return false; /* the rest of the table is for what programs use */
+    const struct slot_map *map = exec->store->state.ownership.map;
+    if (dir->id == ROOT_ID && map && map->shard_count > 1)
+        return false; /* other shards have the rest */
+    return !exec->tree->spreads || !tree_spread_of(exec->tree, dir);
+}
+
+static void add_tree_size(const struct exec *exec, const struct inode *dir, struct kv_attr *attr)
+{
+    uint64_t kib = file_counts_bytes(exec->tree, dir) >> 10;
+    attr->has_tree_size = true;
+    attr->tree_size = (struct kv_tree_size){.entries = (uint32_t)MIN(dir_count(inode_dir(dir)), UINT32_MAX),
+                                            .files = (uint32_t)MIN(inode_dir_part(dir)->below.files, UINT32_MAX),
+                                            .kib = (uint32_t)MIN(kib, UINT32_MAX)};
+}
+
 void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct kv_attr *ret_attr)
 {
     const struct inode_ext *ext = inode_ext(inode);
@@ -101,6 +127,8 @@ void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct k
     };
     if (exec->tree->spreads && tree_spread_of(exec->tree, inode))
         subtract_foreign_copies(exec, inode, ret_attr);
+    if (inode_is_dir(inode) && shows_tree_size(exec, inode))
+        add_tree_size(exec, inode, ret_attr);
     if (exec->user && inode_is_dir(inode))
         dir_filter_attr(exec, inode, ret_attr);
 }

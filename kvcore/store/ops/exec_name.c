@@ -549,5 +549,8 @@ int exec_READDIR(struct exec *exec)
             after = found[count - 1].cookie;
     }
     reply_entries(exec, entries, filled, KV_ENTRY_COOKIE_ATTR);
+    bool may_mark = exec->session->lease_client.supports_trees && !exec->authz.is_traverse_only;
+    if (may_mark && filled && filled < max) /* a short page may also end before a group of equal cookies */
+        exec->reply->is_last_page = !dir_scan(inode_dir(dir), after, found, max);
     return 0;
 }

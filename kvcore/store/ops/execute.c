@@ -197,6 +197,7 @@ static void clear_reply(struct kv_reply *reply)
     reply->primary = (struct bytes){0};
     reply->kind = KV_REPLY_NIL;
     reply->count = 0;
+    reply->is_last_page = false;
     reply->has_post_op = false;
     reply->descendant_count = 0;
     reply->post_op_attrs = NULL;

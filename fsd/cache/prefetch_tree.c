@@ -1,0 +1,367 @@
+/* Fetches a whole subtree once programs have used enough of it.
+ *
+ * A typical directory has four files, so prefetching within one directory saves few round trips. But the server reports
+ * the size of each directory's subtree (struct kv_tree_size). Each first use therefore counts in all ancestors, and
+ * pays for as much as a link carries in about one round trip. A lookup or a listing pays for names, and a read for
+ * values. A subtree that is paid for is walked level by level:
+ *
+ *   queue of directories ──leased listings──> subdirectories go to the same queue
+ *                                             small files go to the queue of files ──batches──> the cache
+ *
+ * Three things limit the waste:
+ *
+ * - A recall cancels a use. A program that polls a changing file therefore never pays for the files around it.
+ * - A size is only a hint: it omits directories and symlinks, and the subtree may have grown. So the same uses also
+ *   fill a budget, without which the walk waits.
+ * - The server omits the sizes while its lease table is half full, and the walk enters no directory without a size.
+ *
+ * Rejected: a command or a list of files for warming the cache, which every tool's user would have to know.
+ */
+#include "fsd/cache/prefetch_internal.h"
+
+#include <sys/param.h>
+
+enum {
+    FILES_PER_USE = 32,
+    BYTES_PER_READ = 128 << 10,
+    NAME_USES_MIN = 4,
+    READS_MIN = 2,
+    BUDGET_FACTOR = 2, /* a walk may cost this multiple of the price */
+    NAMES_MAX = META_CACHE_INODES / 4,
+    FILES_MAX = NAMES_MAX / BUDGET_FACTOR, /* a larger tree comes in parts */
+    FILE_BYTES_MAX = 512 << 10,
+    FLAT_ENTRIES_MAX = 256, /* a larger directory without subdirectories is left to prefetch_dir.c */
+    DEPTH_MAX = 16,
+    USES_MAX = 2 * META_CACHE_DIRS,
+    COUNT_MS = 10000, /* uses add up for this long, and a walk ends after so long without a use */
+    PAGE_ENTRIES_MAX = 1024,
+    ENTRY_BYTES = 128, /* of a typical entry in a reply */
+    PAGES_IN_FLIGHT_MAX = 64,
+};
+
+enum tree_part { TREE_NOTHING, TREE_NAMES, TREE_VALUES /* includes the names */ };
+
+/* The recent uses in the subtree of one directory. */
+struct tree_use {
+    struct lru_entry lru; /* the key is the directory's id */
+    int64_t until_ms;
+    uint32_t names, reads;
+    enum tree_part wanted;
+    bool is_walked; /* the directory is in the queue, or a page of it is in flight */
+};
+
+/* --- queues --- */
+
+static size_t queue_len(const struct prefetch_queue *queue) { return queue->ids.len / sizeof(uint64_t) - queue->next; }
+
+static bool queue_push(struct prefetch_queue *queue, uint64_t id)
+{
+    return queue->ids.len < 2 * NAMES_MAX * sizeof id && buf_append(&queue->ids, &id, sizeof id) == 0;
+}
+
+static uint64_t queue_first(const struct prefetch_queue *queue)
+{
+    return ((const uint64_t *)(const void *)queue->ids.data)[queue->next];
+}
+
+static void queue_close(struct prefetch_queue *queue)
+{
+    buf_close(&queue->ids);
+    queue->next = 0;
+}
+
+static void queue_pop(struct prefetch_queue *queue)
+{
+    queue->next++;
+    if (!queue_len(queue))
+        queue_close(queue);
+}
+
+void prefetch_tree_reset(struct prefetch *prefetch)
+{
+    struct prefetch_tree *tree = &prefetch->tree;
+    lru_table_clear(&tree->uses);
+    queue_close(&tree->dirs);
+    queue_close(&tree->files);
+    tree->name_budget = tree->byte_budget = 0;
+}
+
+/* --- paying --- */
+
+/* Returns the directory's record, and adds one if necessary. Returns NULL if memory runs out. */
+static struct tree_use *open_use(struct prefetch *prefetch, uint64_t dir)
+{
+    struct prefetch_tree *tree = &prefetch->tree;
+    struct tree_use *use = lru_table_find(&tree->uses, dir);
+    if (!use && tree->uses.count == USES_MAX)
+        lru_table_remove(&tree->uses, lru_table_oldest(&tree->uses));
+    if (!use)
+        use = lru_table_add(&tree->uses, dir, sizeof *use);
+    if (!use || use->is_walked || tree->used_ms < use->until_ms)
+        return use;
+    use->until_ms = tree->used_ms + COUNT_MS;
+    use->names = use->reads = 0;
+    use->wanted = TREE_NOTHING;
+    return use;
+}
+
+static bool may_enter(const struct prefetch *prefetch, const struct kv_attr *dir)
+{
+    if (!dir->has_tree_size || !prefetch_may_list(prefetch, dir->id))
+        return false;
+    return dir->nlink > 2 || dir->tree_size.entries <= FLAT_ENTRIES_MAX;
+}
+
+static void want(struct prefetch *prefetch, struct tree_use *use, enum tree_part part)
+{
+    if (!use || use->wanted >= part)
+        return;
+    use->wanted = part;
+    if (!use->is_walked)
+        use->is_walked = queue_push(&prefetch->tree.dirs, use->lru.key);
+}
+
+static enum tree_part paid_part(const struct prefetch *prefetch, const struct tree_use *use, struct kv_tree_size size)
+{
+    uint64_t bytes = (uint64_t)size.kib << 10;
+    uint64_t paid_bytes = meta_cache_value_bytes_max(prefetch->cache, (uint64_t)use->reads * BYTES_PER_READ);
+    if (size.files > FILES_MAX)
+        return TREE_NOTHING;
+    if (use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE && bytes < paid_bytes)
+        return TREE_VALUES;
+    if (use->names >= NAME_USES_MIN && size.files <= use->names * FILES_PER_USE)
+        return TREE_NAMES;
+    return TREE_NOTHING;
+}
+
+static bool is_idle(const struct prefetch *prefetch, int64_t now_ms)
+{
+    return now_ms - prefetch->tree.used_ms >= COUNT_MS;
+}
+
+static void add_budget(struct prefetch *prefetch, enum tree_part part)
+{
+    struct prefetch_tree *tree = &prefetch->tree;
+    tree->name_budget = MIN(tree->name_budget + BUDGET_FACTOR * FILES_PER_USE, NAMES_MAX);
+    if (part == TREE_VALUES)
+        tree->byte_budget =
+            meta_cache_value_bytes_max(prefetch->cache, tree->byte_budget + BUDGET_FACTOR * BYTES_PER_READ);
+}
+
+static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part part)
+{
+    int64_t now_ms = clock_mono_ms(prefetch->cache->clock);
+    if (is_idle(prefetch, now_ms))
+        prefetch_tree_reset(prefetch);
+    prefetch->tree.used_ms = now_ms;
+    add_budget(prefetch, part);
+    for (int depth = 0; depth < DEPTH_MAX; depth++) {
+        const struct cached_inode *dir = meta_cache_find_inode(prefetch->cache, id);
+        struct tree_use *use = dir ? open_use(prefetch, id) : NULL;
+        if (!use)
+            return;
+        uint32_t *count = part == TREE_VALUES ? &use->reads : &use->names;
+        *count += *count < NAMES_MAX;
+        if (may_enter(prefetch, &dir->attr))
+            want(prefetch, use, paid_part(prefetch, use, dir->attr.tree_size));
+        id = dir->parent;
+    }
+}
+
+static void cancel_use(struct prefetch *prefetch, uint64_t id)
+{
+    for (int depth = 0; depth < DEPTH_MAX; depth++) {
+        const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
+        struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
+        if (use) {
+            use->names -= use->names > 0;
+            use->reads -= use->reads > 0;
+        }
+        if (!inode)
+            return;
+        id = inode->parent;
+    }
+}
+
+void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_event *event)
+{
+    switch (event->kind) {
+    case META_CACHE_EMPTIED:
+        prefetch_tree_reset(prefetch);
+        break;
+    case META_CACHE_RECALLED:
+        cancel_use(prefetch, event->change->id);
+        break;
+    case META_CACHE_NAME_FOUND:
+        if (event->inode && !event->inode->was_created)
+            count_use(prefetch, event->id, TREE_NAMES);
+        break;
+    case META_CACHE_LISTING_STARTED:
+        count_use(prefetch, event->id, TREE_NAMES);
+        break;
+    case META_CACHE_FILE_READ:
+        if (!event->inode->was_read && event->inode->attr.size <= FILE_BYTES_MAX)
+            count_use(prefetch, event->inode->parent, TREE_VALUES);
+        event->inode->was_read = true;
+        break;
+    default:
+        break;
+    }
+}
+
+/* --- walking --- */
+
+static bool is_walking(const struct prefetch_tree *tree)
+{
+    return queue_len(&tree->dirs) || queue_len(&tree->files) || tree->flight_bytes;
+}
+
+bool prefetch_tree_covers(struct prefetch *prefetch, uint64_t dir)
+{
+    const struct tree_use *use = lru_table_find(&prefetch->tree.uses, dir);
+    return use && use->wanted == TREE_VALUES && is_walking(&prefetch->tree);
+}
+
+/* A value is fetched at most once under each lease, because the kernel may have it after the mount has dropped it. */
+static bool needs_value(const struct cached_inode *inode)
+{
+    if (!inode || !S_ISREG(inode->attr.mode) || !inode->attr.size)
+        return false;
+    return !inode->was_read && !inode->was_requested && LIST_EMPTY(&inode->blocks);
+}
+
+/* Queues the entries of a directory whose whole listing is cached. */
+static void descend(struct prefetch *prefetch, const struct cached_dir *dir, enum tree_part part)
+{
+    uint64_t id;
+    for (size_t i = 0; (id = meta_cache_listed_id(dir, i)); i++) {
+        const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
+        if (inode && may_enter(prefetch, &inode->attr))
+            want(prefetch, open_use(prefetch, id), part);
+        else if (part == TREE_VALUES && needs_value(inode))
+            (void)queue_push(&prefetch->tree.files, id); /* otherwise the program's read fetches it */
+    }
+}
+
+/* Returns how many bytes the link of this inode admits in addition to the requests in flight. */
+static uint64_t free_link_bytes(const struct prefetch *prefetch, uint64_t id)
+{
+    uint64_t link_bytes = prefetch_link_bytes(prefetch, id);
+    return link_bytes - MIN(prefetch->tree.flight_bytes, link_bytes);
+}
+
+/* Returns false if the page must wait for the link or the budget. */
+static bool plan_page(struct prefetch *prefetch, struct cached_dir *dir, const struct kv_attr *attr,
+                      struct kv_request *ret_request, struct prefetch_sent *ret_sent)
+{
+    struct prefetch_tree *tree = &prefetch->tree;
+    if (tree->page_count == PAGES_IN_FLIGHT_MAX || tree->name_budget <= 0)
+        return false;
+    uint64_t fitting = free_link_bytes(prefetch, attr->id) / ENTRY_BYTES;
+    uint64_t limit = MAX(MIN(fitting, PAGE_ENTRIES_MAX), META_CACHE_PAGE);
+    uint64_t entries = MIN(attr->tree_size.entries + 1ull, limit);
+    if (entries > fitting && tree->flight_bytes)
+        return false;
+    dir->listing.is_prefetched = true;
+    dir->savings--;
+    tree->page_count++;
+    tree->name_budget -= (int64_t)entries;
+    *ret_request = prefetch_leased_page(attr->id, meta_cache_listing_end(dir), (uint32_t)limit);
+    *ret_sent = (struct prefetch_sent){.tree_bytes = entries * ENTRY_BYTES};
+    return true;
+}
+
+static bool next_page(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
+{
+    struct prefetch_queue *queue = &prefetch->tree.dirs;
+    while (queue_len(queue)) {
+        uint64_t id = queue_first(queue);
+        const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
+        struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
+        bool is_wanted = use && inode && may_enter(prefetch, &inode->attr) && !prefetch_is_paused(prefetch, id);
+        struct cached_dir *dir = is_wanted ? meta_cache_open_dir(prefetch->cache, id) : NULL;
+        if (dir && !dir->listing.is_complete) {
+            if (!plan_page(prefetch, dir, &inode->attr, ret_request, ret_sent))
+                return false;
+            queue_pop(queue);
+            return true;
+        }
+        queue_pop(queue);
+        if (use)
+            use->is_walked = false;
+        if (dir)
+            descend(prefetch, dir, use->wanted);
+    }
+    return false;
+}
+
+/* Moves files from the queue to the batch. A file that would fill the link by itself is left to the program. */
+static void fill_batch(struct prefetch *prefetch, struct prefetch_batch *batch)
+{
+    struct prefetch_tree *tree = &prefetch->tree;
+    uint64_t first_id = queue_first(&tree->files);
+    uint64_t file_bytes_max = MIN(prefetch_link_bytes(prefetch, first_id), FILE_BYTES_MAX);
+    uint64_t bytes_max = MIN(MIN(free_link_bytes(prefetch, first_id), tree->byte_budget), META_CACHE_BATCH_BYTES);
+    file_bytes_max = meta_cache_value_bytes_max(prefetch->cache, file_bytes_max);
+    batch->count = batch->bytes = 0;
+    for (; queue_len(&tree->files) && batch->count < PREFETCH_BATCH_FILES; queue_pop(&tree->files)) {
+        struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, queue_first(&tree->files));
+        if (!needs_value(inode) || inode->attr.size > file_bytes_max)
+            continue;
+        if (batch->bytes + inode->attr.size > bytes_max)
+            return;
+        prefetch_batch_add(batch, inode);
+    }
+}
+
+static bool next_batch(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
+{
+    struct prefetch_tree *tree = &prefetch->tree;
+    struct prefetch_batch *batch = tree->batches;
+    while (batch < tree->batches + PREFETCH_TREE_BATCHES && batch->count)
+        batch++;
+    if (!prefetch_may_fetch_values(prefetch))
+        queue_close(&tree->files);
+    if (batch == tree->batches + PREFETCH_TREE_BATCHES || !queue_len(&tree->files))
+        return false;
+    fill_batch(prefetch, batch);
+    if (!batch->count)
+        return false;
+    tree->byte_budget -= batch->bytes;
+    *ret_request = prefetch_batch_request(batch);
+    *ret_sent = (struct prefetch_sent){.batch = batch, .tree_bytes = batch->bytes};
+    return true;
+}
+
+bool prefetch_tree_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
+{
+    if (!is_walking(&prefetch->tree))
+        return false;
+    if (is_idle(prefetch, clock_mono_ms(prefetch->cache->clock)))
+        prefetch_tree_reset(prefetch);
+    if (!next_page(prefetch, ret_request, ret_sent) && !next_batch(prefetch, ret_request, ret_sent))
+        return false;
+    prefetch->tree.flight_bytes += ret_sent->tree_bytes;
+    return true;
+}
+
+/* Returns whether the cache has added the page to the directory's listing. A change of the directory prevents that. */
+static bool has_advanced(struct meta_cache *cache, const struct meta_cache_request *page)
+{
+    const struct cached_dir *dir = lru_table_find(&cache->dirs, page->dir);
+    return dir && (dir->listing.is_complete || meta_cache_listing_end(dir) > page->cookie);
+}
+
+void prefetch_tree_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent)
+{
+    struct prefetch_tree *tree = &prefetch->tree;
+    tree->flight_bytes -= sent->tree_bytes;
+    if (sent->batch) {
+        sent->batch->count = 0;
+        return;
+    }
+    tree->page_count--;
+    struct tree_use *use = lru_table_find(&tree->uses, sent->request.dir);
+    if (use)
+        use->is_walked = has_advanced(prefetch->cache, &sent->request) && queue_push(&tree->dirs, sent->request.dir);
+}
