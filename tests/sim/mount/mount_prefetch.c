@@ -26,8 +26,28 @@ void __wrap_meta_cache_drop_listing(struct cached_dir *dir)
         __real_meta_cache_drop_listing(dir);
 }
 
+static void recall_without_listing(struct meta_cache *cache, const struct kv_invalidation *change)
+{
+    struct cached_dir *dir = lru_table_find(&cache->dirs, change->id);
+    struct cached_listing listing = {0};
+    if (dir && dir->listing.is_prefetched) {
+        listing = dir->listing;
+        dir->listing = (struct cached_listing){0};
+    }
+    __real_meta_cache_recall(cache, change);
+    if (!listing.is_prefetched)
+        return;
+    dir = lru_table_add(&cache->dirs, change->id, sizeof *dir);
+    TAILQ_INIT(&dir->pages);
+    dir->listing = listing;
+}
+
 void __wrap_meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change)
 {
+    if (run_has_bug(BUG_RECALLED_LISTING)) {
+        recall_without_listing(cache, change);
+        return;
+    }
     struct page_list pages = TAILQ_HEAD_INITIALIZER(pages);
     struct cached_dir *dir = run_has_bug(BUG_RECALLED_PAGES) ? lru_table_find(&cache->dirs, change->id) : NULL;
     if (dir)

@@ -10,6 +10,7 @@
 #include "tests/sim/mount/mount_scripted.h"
 #include "tests/sim/mount/mount_takeover.h"
 #include "tests/sim/mount/mount_timed_names.h"
+#include "tests/sim/mount/mount_trees.h"
 
 #include <fcntl.h>
 #include <ftw.h>
@@ -61,6 +62,8 @@ static void run_child(const struct mount_options *options, const char *dir, uint
         takeover_run();
     else if (options->workload == WORKLOAD_PREFETCH)
         prefetch_run();
+    else if (options->workload == WORKLOAD_TREES)
+        trees_run();
     else if (options->workload == WORKLOAD_COSTS)
         costs_run();
     else if (options->workload == WORKLOAD_TIMED_NAMES)

@@ -43,6 +43,7 @@
     X(PREFETCH, "prefetch")       /* see mount_prefetch.h; always has a server */                                      \
     X(TIMED_NAMES, "timed-names") /* see mount_timed_names.h; always has a server */                                   \
     X(DOWNLOADS, "downloads")     /* sequential reads of a file of many blocks, so that the mounts read ahead */       \
+    X(TREES, "trees")             /* see mount_trees.h; always has a server */                                         \
     X(COSTS, "costs")             /* see mount_costs.h; always has a server */
 
 /* A user's kvfs cannot open an inode by its handle, as in a container. */
@@ -134,6 +135,8 @@
     X(LAZY_LISTING, "lazy-listing")             /* with lazydirtimes, the times still lag after a listing */           \
     X(RECALLED_PAGES, "recalled-pages")         /* the mount's pages of a listing outlast a recall */                  \
     X(OUTDATED_PAGES, "outdated-pages")         /* likewise the mount's own change of a name */                        \
+    X(RECALLED_LISTING, "recalled-listing")     /* the listing of a prefetched subtree outlasts a recall */            \
+    X(EARLY_LAST_PAGE, "early-last-page")       /* a page is marked as the last one although an entry follows */       \
     X(NO_REFRESH, "no-refresh")                 /* an open file is not fetched again after a recall */                 \
     X(STALE_LOCK, "stale-lock")                 /* a lock is granted without a refresh */                              \
     X(CACHED_APPEND, "cached-append")           /* an append goes through the page cache */                            \
