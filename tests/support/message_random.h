@@ -167,7 +167,7 @@ static inline struct kv_attr random_attr(struct random_message *random)
 {
     bool leased = rng_below(&random->rng, 2);
     uint64_t id = random_uint(random);
-    return (struct kv_attr){
+    struct kv_attr attr = {
         .id = id ? id : 1, /* 0 is not a valid inode id */
         .version = random_uint(random),
         .mode = (uint32_t)random_uint(random),
@@ -185,7 +185,15 @@ static inline struct kv_attr random_attr(struct random_message *random)
         .leased = leased,
         .no_xattrs = leased && rng_below(&random->rng, 2),
         .data_version = leased && rng_below(&random->rng, 2) ? random_uint(random) : 0,
+        .watched = rng_below(&random->rng, 4) == 0,
+        .has_tree_size = leased && rng_below(&random->rng, 2),
     };
+    if (attr.has_tree_size) {
+        attr.tree_size.entries = (uint32_t)random_uint(random);
+        attr.tree_size.files = (uint32_t)random_uint(random);
+        attr.tree_size.kib = (uint32_t)random_uint(random);
+    }
+    return attr;
 }
 
 static inline void random_map(struct random_message *random, struct kv_reply *reply)
@@ -286,6 +294,7 @@ static inline void random_reply(struct random_message *random, enum kv_op op, ui
             reply.shape = KV_ENTRY_COOKIE_ATTR;
         else if (options & KV_OPT_LONG)
             reply.shape = KV_ENTRY_ATTR;
+        reply.is_last_page = op == KV_OP_READDIR && rng_below(&random->rng, 2);
         random_entries(random, &reply);
         break;
     case KV_REPLY_MAP:
@@ -316,12 +325,13 @@ static inline bool same_pieces(const struct kv_reply *sent, const struct kv_repl
 static inline bool same_attr(const struct kv_attr *a, const struct kv_attr *b)
 {
     return memcmp(a, b, offsetof(struct kv_attr, leased)) == 0 && a->leased == b->leased &&
-           a->no_xattrs == b->no_xattrs && a->data_version == b->data_version;
+           a->no_xattrs == b->no_xattrs && a->data_version == b->data_version && a->watched == b->watched &&
+           a->has_tree_size == b->has_tree_size && memcmp(&a->tree_size, &b->tree_size, sizeof a->tree_size) == 0;
 }
 
 static inline bool same_entries(const struct kv_reply *sent, const struct kv_reply *got)
 {
-    bool same = sent->count == got->count;
+    bool same = sent->count == got->count && sent->is_last_page == got->is_last_page;
     for (size_t i = 0; same && i < sent->count; i++) {
         const struct kv_entry *a = &sent->entries[i], *b = &got->entries[i];
         same = a->present == b->present && bytes_equal(a->name, b->name) && a->cookie == b->cookie &&

@@ -296,7 +296,10 @@ static void create_tree(void)
     for (unsigned dir = 0; dir < DIRS; dir++)
         send_request(dir_path(dir).text, (struct kv_request){KV_OP_MKDIR, .options = KV_OPT_UID | KV_OPT_GID});
     for (unsigned file = 0; file < FILES; file++) {
-        sim.files[file] = (struct file_history){.states = {new_file()}};
+        sim.files[file] = (struct file_history){0};
+        if (sim.round > 0 && run_one_in(4))
+            continue; /* a writer may create it */
+        sim.files[file].states[0] = new_file();
         store_state(file_path(file).text, (struct file_state){0}, sim.files[file].states[0]);
     }
 }

@@ -42,6 +42,19 @@ static void only_requests_for_the_same_file_follow_a_held_read(void **state)
     assert_false(admits(KV_OP_UNLOCK, 2, 0));
 }
 
+static void batch_of_values_shares_the_window_of_reads(void **state)
+{
+    (void)state;
+    fill(KV_OP_MGET);
+    assert_false(admits(KV_OP_READ, 3, PIECE));
+    assert_true(admits(KV_OP_MGET, 0, 0)); /* a report of uses */
+    assert_true(admits(KV_OP_WRITE, 4, PIECE));
+    assert_true(admits(KV_OP_LOCK, 5, 0));
+    assert_true(admits(KV_OP_RENAME, 6, 0));
+    fill(KV_OP_READ);
+    assert_false(admits(KV_OP_MGET, 0, PIECE));
+}
+
 static void dependent_changes_follow_a_held_write(void **state)
 {
     (void)state;
@@ -186,6 +199,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_requests_for_the_same_file_follow_a_held_read),
+        cmocka_unit_test(batch_of_values_shares_the_window_of_reads),
         cmocka_unit_test(dependent_changes_follow_a_held_write),
         cmocka_unit_test(write_that_waits_at_the_node_leaves_the_window),
         cmocka_unit_test(one_fast_reply_allows_the_full_read_ahead),

@@ -222,7 +222,7 @@ static void check_value(struct rng *rng, uint64_t id)
     fail_msg("the file has never had the cached value");
 }
 
-/* If the cache ends a listing after an entry, no completed write may have added a later one. */
+/* If the cache continues or ends a listing after an entry, it may skip no name that a completed write has added. */
 static void check_last_page(size_t dir, const struct inode *inode)
 {
     struct dir_scan_entry found[META_CACHE_PAGE];
@@ -233,7 +233,8 @@ static void check_last_page(size_t dir, const struct inode *inode)
         if (!meta_cache_serve(&sim.cache, &page, THREAD, &reply))
             continue;
         sim.last_page_hits++;
-        for (size_t later = i + 1; later < count; later++)
+        uint64_t next_cookie = reply.count ? reply.entries[0].cookie : UINT64_MAX;
+        for (size_t later = i + 1; later < count && found[later].cookie < next_cookie; later++)
             assert_false(sim.completed[sim.named_by[dir][dentry_name(found[later].dentry).data[0] - 'a']]);
     }
 }
@@ -564,6 +565,7 @@ static void cache_is_never_older_than_a_completed_write(void **state)
     (void)state;
     struct rng rng = rng_start(__func__);
     for (int step = 0; step < STEPS; step++) {
+        sim.mount.lease_client.supports_trees = step >= STEPS / 2;
         for (size_t dir = 0; dir < DIRS; dir++)
             if (!tree_find(sim.store.state.tree, sim.dirs[dir]))
                 switch_dir(dir, sim.top[dir]);

@@ -202,6 +202,53 @@ static void reply_of_the_wrong_type_is_rejected_or_decoded_safely(void **state)
     buf_close(&out);
 }
 
+#define RESPONSE    "\x94\x01\x01\xc0"
+#define ATTR_FIELDS "\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01"
+#define ENTRY       "\x93\xa1n\x05\x9e" ATTR_FIELDS
+
+static int decode_response(const char *data, size_t len, enum kv_op op, struct kv_reply *ret_reply)
+{
+    struct message message;
+    assert_int_equal(decode_literal(data, len, &message), 0);
+    return decode_result(decoder, op, 0, ret_reply);
+}
+
+#define DECODE_RESULT(op, literal, reply) decode_response(RESPONSE literal, sizeof(RESPONSE literal) - 1, op, reply)
+
+/* An array of 15 fields has a header of one byte, and a longer one of three. */
+static void tree_size_is_three_numbers_after_a_lease(void **state)
+{
+    (void)state;
+    struct kv_reply reply;
+    assert_int_equal(DECODE_RESULT(KV_OP_STAT, "\xdc\x00\x10" ATTR_FIELDS "\xc3\x93\x02\x03\x04", &reply), 0);
+    assert_true(reply.attr.leased && reply.attr.has_tree_size);
+    assert_memory_equal(&reply.attr.tree_size, (&(struct kv_tree_size){2, 3, 4}), sizeof reply.attr.tree_size);
+
+    assert_int_equal(DECODE_RESULT(KV_OP_STAT, "\x9f" ATTR_FIELDS "\x93\x02\x03\x04", &reply), -EPROTO);
+    assert_int_equal(DECODE_RESULT(KV_OP_STAT, "\xdc\x00\x10" ATTR_FIELDS "\xc3\x92\x02\x03", &reply), -EPROTO);
+    assert_int_equal(DECODE_RESULT(KV_OP_STAT, "\xdc\x00\x10" ATTR_FIELDS "\xc3\x93\x02\x03\xff", &reply), -EPROTO);
+    assert_int_equal(
+        DECODE_RESULT(KV_OP_STAT, "\xdc\x00\x10" ATTR_FIELDS "\xc3\x93\x02\x03\xcf\0\0\0\x01\0\0\0\0", &reply),
+        -EPROTO);
+    assert_int_equal(DECODE_RESULT(KV_OP_STAT, "\xdc\x00\x11" ATTR_FIELDS "\xc3\x93\x02\x03\x04\xc3", &reply), -EPROTO);
+}
+
+static void only_the_end_of_a_readdir_page_may_be_nil(void **state)
+{
+    (void)state;
+    struct kv_reply reply;
+    assert_int_equal(DECODE_RESULT(KV_OP_READDIR, "\x92" ENTRY "\xc0", &reply), 0);
+    assert_true(reply.count == 1 && reply.is_last_page);
+    assert_int_equal(DECODE_RESULT(KV_OP_READDIR, "\x91" ENTRY, &reply), 0);
+    assert_true(reply.count == 1 && !reply.is_last_page);
+    assert_int_equal(DECODE_RESULT(KV_OP_MGET, "\x91\xc0", &reply), 0);
+    assert_true(reply.count == 1 && !reply.is_last_page);
+
+    assert_int_equal(DECODE_RESULT(KV_OP_READDIR, "\x92\xc0" ENTRY, &reply), -EPROTO);
+    assert_int_equal(DECODE_RESULT(KV_OP_READDIR, "\x93" ENTRY "\xc0\xc0", &reply), -EPROTO);
+    assert_int_equal(DECODE_RESULT(KV_OP_LS, "\x92\xa1n\xc0", &reply), -EPROTO);
+}
+
 static void invalid_envelopes_are_protocol_errors(void **state)
 {
     (void)state;
@@ -718,6 +765,8 @@ int main(void)
         cmocka_unit_test(replies_of_every_operation_round_trip),
         cmocka_unit_test(truncated_and_corrupted_messages_are_harmless),
         cmocka_unit_test(reply_of_the_wrong_type_is_rejected_or_decoded_safely),
+        cmocka_unit_test(tree_size_is_three_numbers_after_a_lease),
+        cmocka_unit_test(only_the_end_of_a_readdir_page_may_be_nil),
         cmocka_unit_test(invalid_envelopes_are_protocol_errors),
         cmocka_unit_test(notification_is_a_request_without_a_reply),
         cmocka_unit_test(start_of_a_notification_and_its_rest_equal_the_whole),

@@ -1,0 +1,378 @@
+/* Tests the prefetching of subtrees against a real store. The tests act as the kernel, and count round trips: all
+ * requests that are in flight at the same time cost one.
+ */
+#include "fsd/cache/prefetch.h"
+#include "kvcore/rpc/reply_copy.h"
+#include "tests/support/authz_fixture.h"
+
+#include <sys/param.h>
+
+enum {
+    FANOUT = 4,    /* subdirectories in each directory above the leaves */
+    DIR_FILES = 4, /* in each directory */
+    DEPTH = 3,
+    DIRS = 1 + FANOUT + FANOUT * FANOUT + FANOUT * FANOUT * FANOUT,
+    FILES = DIRS * DIR_FILES,
+    FILE_BYTES = 8 << 10, /* too large to come with a stat */
+    FLIGHT_MAX = 128,
+    KEY_BYTES = 64,
+    THREAD = 77,
+};
+
+static struct authz_env env;
+static struct meta_cache cache;
+static struct prefetch prefetch;
+
+static struct {
+    struct session *session;
+    struct {
+        struct kv_request request;
+        struct prefetch_sent sent;
+    } flight[FLIGHT_MAX];
+    size_t flight_count;
+    unsigned trips, pages, batches;              /* the last two count only prefetches */
+    uint64_t batch_bytes, flight_bytes_max;      /* of values */
+    uint64_t window_bytes;                       /* for read_link */
+    unsigned files_seen;                         /* by walk */
+    void (*before_replies)(void);                /* if set, runs after the store has executed the prefetches */
+} mount;
+
+/* --- the store --- */
+
+static void set_file(const char *key, char letter)
+{
+    char value[FILE_BYTES];
+    const struct kv_request set = {
+        .op = KV_OP_SET, .inode = key_ref(key), .value = bytes_make(memset(value, letter, FILE_BYTES), FILE_BYTES)};
+    assert_int_equal(env_run(&env, env.root, set), 0);
+    env_deliver(&env, NULL, NULL);
+}
+
+static void make_tree(const char *dir, unsigned depth)
+{
+    char key[KEY_BYTES];
+    for (unsigned i = 0; i < DIR_FILES; i++) {
+        snprintf(key, sizeof key, "%s/f%u", dir, i);
+        set_file(key, 'a');
+    }
+    for (unsigned i = 0; depth && i < FANOUT; i++) {
+        snprintf(key, sizeof key, "%s/d%u", dir, i);
+        make_tree(key, depth - 1);
+    }
+}
+
+static void change_file(const char *key, char letter)
+{
+    uint64_t id = env_id(&env, key);
+    const struct kv_request write = {.op = KV_OP_WRITE, .inode = kv_ref_id(id), .value = bytes_make(&letter, 1)};
+    assert_int_equal(env_run(&env, env.root, write), 0);
+    env_deliver(&env, NULL, NULL);
+    meta_cache_recall(&cache, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_DATA});
+}
+
+static int setup(void **state)
+{
+    (void)state;
+    env_open(&env);
+    memset(&mount, 0, sizeof mount);
+    make_tree("t", DEPTH);
+    mount.session = env_mount(&env, NULL, 0);
+    const struct kv_request supports = {.op = KV_OP_SUPPORTS, .name = bytes_of("trees")};
+    assert_int_equal(env_run(&env, mount.session, supports), 0);
+    meta_cache_init(&cache, 5, &env.clock);
+    prefetch_init(&prefetch, &cache);
+    cache.values.bytes_max = 64 << 20;
+    meta_cache_set_enabled(&cache, true);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    prefetch_close(&prefetch);
+    meta_cache_close(&cache);
+    env_close(&env);
+    return 0;
+}
+
+/* --- the mount --- */
+
+static void send_prefetches(void)
+{
+    uint64_t bytes = 0;
+    while (prefetch_next(&prefetch, &mount.flight[mount.flight_count].request, &mount.flight[mount.flight_count].sent))
+        assert_true(++mount.flight_count < FLIGHT_MAX);
+    for (size_t i = 0; i < mount.flight_count; i++)
+        bytes += mount.flight[i].request.op == KV_OP_MGET ? mount.flight[i].request.length : 0;
+    mount.flight_bytes_max = MAX(mount.flight_bytes_max, bytes);
+}
+
+static void receive_prefetches(void)
+{
+    static struct reply_copy replies[FLIGHT_MAX];
+    for (size_t i = 0; i < mount.flight_count; i++) {
+        const struct kv_request *request = &mount.flight[i].request;
+        assert_int_equal(env_run(&env, mount.session, *request), 0);
+        assert_int_equal(reply_copy_set(&replies[i], &env.reply), 0);
+        mount.pages += request->op == KV_OP_READDIR;
+        mount.batches += request->op == KV_OP_MGET;
+        mount.batch_bytes += request->op == KV_OP_MGET ? request->length : 0;
+        assert_true(request->op != KV_OP_MGET || request->options & KV_OPT_PEEK);
+    }
+    if (mount.before_replies)
+        mount.before_replies();
+    for (size_t i = 0; i < mount.flight_count; i++) {
+        prefetch_on_reply(&prefetch, &mount.flight[i].sent, &replies[i].reply);
+        reply_copy_close(&replies[i]);
+    }
+    mount.flight_count = 0;
+}
+
+static void finish_prefetching(void)
+{
+    for (send_prefetches(); mount.flight_count; send_prefetches())
+        receive_prefetches();
+}
+
+/* The reply is valid until the next call. */
+static struct kv_reply call(struct kv_request request)
+{
+    struct kv_reply reply;
+    bool is_hit = meta_cache_serve(&cache, &request, THREAD, &reply);
+    send_prefetches();
+    if (is_hit)
+        return reply;
+    mount.trips++;
+    request.options |= kv_op_info(request.op)->options & KV_OPT_LEASE;
+    const struct meta_cache_request sent = meta_cache_on_request(&cache, &request);
+    receive_prefetches();
+    assert_int_equal(env_run(&env, mount.session, request), 0);
+    meta_cache_on_reply(&cache, &sent, &env.reply);
+    send_prefetches();
+    return env.reply;
+}
+
+static uint64_t look_up(const char *key)
+{
+    uint64_t id = ROOT_ID;
+    for (size_t len; *key; key += len + (key[len] == '/')) {
+        len = strcspn(key, "/");
+        id = call((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(id, bytes_make(key, len))}).attr.id;
+    }
+    return id;
+}
+
+static char read_file(uint64_t id)
+{
+    const struct kv_reply reply = call((struct kv_request){KV_OP_READ, .inode = kv_ref_id(id), .length = FILE_BYTES});
+    assert_int_equal(reply.bytes, FILE_BYTES);
+    return reply.pieces[0].data[0];
+}
+
+static void walk(uint64_t dir, bool reads)
+{
+    struct kv_attr found[2 * (FANOUT + DIR_FILES)];
+    struct kv_request list = {
+        .op = KV_OP_READDIR, .options = KV_OPT_LEASE | KV_OPT_LIMIT, .inode = kv_ref_id(dir), .limit = META_CACHE_PAGE};
+    size_t count = 0;
+    for (struct kv_reply page; (page = call(list)).count; list.cookie = page.entries[page.count - 1].cookie)
+        for (size_t i = 0; i < page.count; i++) {
+            assert_true(count < sizeof found / sizeof *found);
+            found[count++] = page.entries[i].attr;
+        }
+    for (size_t i = 0; i < count; i++) {
+        mount.files_seen += S_ISREG(found[i].mode);
+        if (S_ISDIR(found[i].mode))
+            walk(found[i].id, reads);
+        else if (reads)
+            read_file(found[i].id);
+    }
+}
+
+/* --- tests --- */
+
+static void walk_takes_few_round_trips(void **state)
+{
+    (void)state;
+    walk(look_up("t"), true);
+    assert_int_equal(mount.files_seen, FILES);
+    assert_in_range(mount.trips, 1, 30);
+    assert_in_range(mount.pages, 1, DIRS + FANOUT);
+    assert_in_range(mount.batch_bytes, 1, FILES * FILE_BYTES);
+}
+
+static void node_without_sizes_causes_no_walk(void **state)
+{
+    (void)state;
+    mount.session->lease_client.supports_trees = false;
+    walk(look_up("t"), true);
+    assert_int_equal(mount.files_seen, FILES);
+    assert_true(mount.trips > 2 * DIRS);
+}
+
+static void few_uses_fetch_nothing(void **state)
+{
+    (void)state;
+    read_file(look_up("t/d0/f0"));
+    read_file(look_up("t/d1/f0"));
+    finish_prefetching();
+    assert_int_equal(mount.pages + mount.batches, 0);
+}
+
+static void program_that_only_lists_fetches_no_values(void **state)
+{
+    (void)state;
+    walk(look_up("t"), false);
+    finish_prefetching();
+    assert_int_equal(mount.files_seen, FILES);
+    assert_in_range(mount.trips, 1, 20);
+    assert_int_equal(mount.batches, 0);
+}
+
+static void polled_file_never_pays_for_its_tree(void **state)
+{
+    (void)state;
+    for (unsigned i = 0; i < FILES; i++) {
+        char letter = (char)('a' + i % 26);
+        change_file("t/d0/f0", letter);
+        assert_int_equal(read_file(look_up("t/d0/f0")), letter);
+        finish_prefetching();
+    }
+    assert_int_equal(mount.pages + mount.batches, 0);
+}
+
+static void budget_limits_the_walk_of_a_tree_that_has_grown(void **state)
+{
+    (void)state;
+    set_file("small/a", 'a');
+    set_file("small/b", 'a');
+    set_file("small/sub/c", 'a');
+    uint64_t first = look_up("small/a"), second = look_up("small/b");
+    make_tree("small/sub", DEPTH + 1); /* recalls nothing that the mount has */
+    read_file(first);
+    read_file(second);
+    finish_prefetching();
+    assert_in_range(mount.batch_bytes, 1, 2 * (256 << 10));
+    assert_in_range(cache.inodes.count, 10, 6 * 64); /* six uses; the tree has 1,700 inodes */
+}
+
+static void prefetched_values_fit_into_the_cache(void **state)
+{
+    (void)state;
+    cache.values.bytes_max = FILES * FILE_BYTES / 4;
+    walk(look_up("t"), true);
+    assert_in_range(mount.flight_bytes_max, 1, cache.values.bytes_max / 2);
+    assert_int_equal(cache.values.unused, 0);
+    assert_in_range(mount.trips, 1, FILES / 2);
+}
+
+static void without_a_cache_only_names_are_fetched(void **state)
+{
+    (void)state;
+    cache.values.bytes_max = 0;
+    walk(look_up("t"), true);
+    assert_int_equal(mount.batches, 0);
+    assert_in_range(mount.trips, FILES, FILES + 20);
+}
+
+static struct read_link read_link(void *user, uint64_t id)
+{
+    (void)user;
+    (void)id;
+    return (struct read_link){.window_bytes = mount.window_bytes, .flight_bytes_max = UINT64_MAX};
+}
+
+/* The rule for single directories has a window of its own. */
+static void values_in_flight_fit_into_the_window_of_the_link(void **state)
+{
+    (void)state;
+    mount.window_bytes = 128 << 10;
+    prefetch.read_link = read_link;
+    walk(look_up("t"), true);
+    assert_in_range(mount.flight_bytes_max, mount.window_bytes / 2, mount.window_bytes + DIR_FILES * FILE_BYTES);
+    assert_in_range(mount.trips, 1, FILES / 4);
+}
+
+static void walk_stops_at_half_of_the_lease_table(void **state)
+{
+    (void)state;
+    env.coherence.leases.max = FILES / 4;
+    for (unsigned i = 0; i < FANOUT * DIR_FILES; i++) {
+        char key[KEY_BYTES];
+        snprintf(key, sizeof key, "t/d%u/f%u", i / DIR_FILES, i % DIR_FILES);
+        look_up(key);
+    }
+    finish_prefetching();
+    assert_in_range(mount.pages, 1, DIRS / 2);
+}
+
+static char last_letter;
+
+/* Each recall overtakes the replies that the store has already made. */
+static void change_tree(void)
+{
+    char key[KEY_BYTES];
+    last_letter = last_letter == 'x' ? 'y' : 'x';
+    change_file("t/d3/d3/f0", last_letter);
+    snprintf(key, sizeof key, "t/d2/d2/new%c", last_letter);
+    set_file(key, 'a');
+    const struct kv_request unlink = {KV_OP_UNLINK, .inode = key_ref(last_letter == 'x' ? "t/d2/d2/newy" : "t/d2/d2/newx")};
+    env_run(&env, env.root, unlink);
+    env_deliver(&env, NULL, NULL);
+    meta_cache_recall(&cache, &(struct kv_invalidation){.id = env_id(&env, "t/d2/d2"), .kind = KV_INVAL_DATA});
+}
+
+static void changes_during_a_walk_are_seen_and_do_not_prolong_it(void **state)
+{
+    (void)state;
+    uint64_t dir = look_up("t/d2/d2"), file = look_up("t/d3/d3/f0");
+    mount.before_replies = change_tree;
+    walk(look_up("t/d0"), true);
+    walk(look_up("t/d1"), true);
+    finish_prefetching();
+    mount.before_replies = NULL;
+    assert_in_range(mount.pages, DIRS / 2, 2 * DIRS);
+    assert_int_equal(read_file(file), last_letter);
+    assert_false(meta_cache_is_absent(&cache, dir, bytes_of(last_letter == 'x' ? "newx" : "newy")));
+    mount.files_seen = 0;
+    walk(look_up("t"), true);
+    assert_int_equal(mount.files_seen, FILES + 1);
+}
+
+static void lost_leases_end_a_walk(void **state)
+{
+    (void)state;
+    walk(look_up("t/d0/d0"), true);
+    send_prefetches();
+    assert_true(mount.flight_count > 0);
+    meta_cache_set_enabled(&cache, false);
+    for (; mount.flight_count; mount.flight_count--)
+        prefetch_on_reply(&prefetch, &mount.flight[mount.flight_count - 1].sent, &(struct kv_reply){.error = -EIO});
+    meta_cache_set_enabled(&cache, true);
+    send_prefetches();
+    assert_int_equal(mount.flight_count, 0);
+    mount.trips = 0;
+    walk(look_up("t"), true);
+    assert_in_range(mount.trips, 1, 30);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(walk_takes_few_round_trips),
+        TEST(node_without_sizes_causes_no_walk),
+        TEST(few_uses_fetch_nothing),
+        TEST(program_that_only_lists_fetches_no_values),
+        TEST(polled_file_never_pays_for_its_tree),
+        TEST(budget_limits_the_walk_of_a_tree_that_has_grown),
+        TEST(prefetched_values_fit_into_the_cache),
+        TEST(without_a_cache_only_names_are_fetched),
+        TEST(values_in_flight_fit_into_the_window_of_the_link),
+        TEST(walk_stops_at_half_of_the_lease_table),
+        TEST(changes_during_a_walk_are_seen_and_do_not_prolong_it),
+        TEST(lost_leases_end_a_walk),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
