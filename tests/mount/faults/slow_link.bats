@@ -80,6 +80,17 @@ keeps_lock_during() {
     keeps_lock_during dd if="$M/large" of=/dev/null bs=1M count=1
 }
 
+@test "a mount keeps its lock while it prefetches a tree over a link of 10 Mbit/s" {
+    is_long
+    mount_shaped
+    shape 2 1250000
+    python3 "$KV_TOP/tests/mount/shared/trees.py" make "$T/tree" 340 16000
+    kv import "$T/tree" tree
+    keeps_lock_during diff -r "$T/tree" "$M/tree"
+    grep -x 'leases.lost: 0' "$M/.kvfs/stats"
+    [ "$(sed -n 's/^data.fetched: //p' "$M/.kvfs/stats")" -gt 255 ]
+}
+
 @test "an open file survives its removal while a stat waits for write-back" {
     is_long
     mount_shaped -o writeback
