@@ -401,7 +401,10 @@ static struct cached_inode *apply_entry(struct meta_cache *cache, const struct m
     struct cached_inode *inode = update_attr(cache, sent, &entry->attr);
     if (!inode)
         return NULL;
+    bool has_data = S_ISREG(entry->attr.mode) && entry->attr.size;
     inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
+    if (is_new && sent->op == KV_OP_READDIR && sent->is_incidental)
+        inode->needs_stat = !has_data;
     if (is_new)
         meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_INODE_ADDED, .inode = inode, .sent = sent});
     set_entry(cache, sent, dir, meta_cache_entry_key(cache, dir, entry->name), inode);
@@ -603,6 +606,7 @@ static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, str
             meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_NAME_FOUND, .is_hit = true, .has_entry = true,
                                                                .id = ref->id, .inode = inode});
         inode->is_looked_up = true;
+        meta_cache_record_lookup(cache, inode);
         return true;
     }
     if (!is_hit) {

@@ -91,6 +91,8 @@ struct meta_cache_values {
     struct bytes pieces[META_CACHE_READ_BLOCKS]; /* the data of the last hit */
     uint64_t used[META_CACHE_REPORT_FILES];
     size_t used_count;
+    uint64_t inspected[META_CACHE_REPORT_FILES]; /* see cached_inode.needs_stat */
+    size_t inspected_count;
     unsigned rewrites; /* see meta_cache_cancel_report */
     struct kv_ref report[META_CACHE_REPORT_FILES];
 };
@@ -131,7 +133,7 @@ struct meta_cache_request {
     enum kv_op op;
     bool is_write;
     bool is_lazy;       /* a stat that accepts a permission lease */
-    bool is_incidental; /* a stat that fetches a small value without any sign that it will be read */
+    bool is_incidental; /* a stat or a walk of a subtree, which fetches without a sign that this file will be used */
     bool is_peek;       /* the server does not count the request as a use */
     uint64_t number;
     int64_t sent_ms;
@@ -213,7 +215,10 @@ int64_t meta_cache_lazy_ms(struct meta_cache *cache, const struct meta_cache_req
 void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id);
 /* Returns the number of files whose use the server has yet to learn of. Hits beyond META_CACHE_REPORT_FILES are not
  * reported. */
-static inline size_t meta_cache_unreported(const struct meta_cache *cache) { return cache->values.used_count; }
+static inline size_t meta_cache_unreported(const struct meta_cache *cache)
+{
+    return cache->values.used_count + cache->values.inspected_count;
+}
 /* Usually omits the last read from the report if another client has written that file, so that not every write costs
  * a report. Some reads are reported, because LFU does not count a mount's write as a use. */
 void meta_cache_cancel_report(struct meta_cache *cache, const struct kv_invalidation *change);

@@ -26,8 +26,11 @@ struct cached_inode {
     bool is_looked_up;  /* the record has served a lookup */
     bool is_prefetched; /* the record came from a prefetched page of attributes, and no lookup has needed it yet */
     bool is_unreported; /* the record came from a request that the server does not count as a use */
+    /* The record came from the walk of a subtree, and the server would count a program's lookup of it. That is a use of
+     * a file without data, and it protects the cache entry that a directory belongs to. */
+    bool needs_stat;
     bool was_created;   /* by this mount */
-    bool was_read;      /* a program has read the value */
+    bool was_read;      /* a program has read the value, or has listed the directory */
     bool was_requested; /* a batch of values has included the file */
 };
 
@@ -51,7 +54,7 @@ struct entry_list {
 struct cached_listing {
     struct entry_list list;
     bool is_wanted;     /* the kernel may not cache this listing */
-    bool is_prefetched; /* no program has asked for it */
+    bool is_prefetched; /* the walk of a subtree has requested it */
     bool is_complete;
 };
 
@@ -215,6 +218,8 @@ void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode,
 /* Likewise for the reply to an `mget` of these files, which may be an error. */
 void meta_cache_fill_values(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_ref *files,
                             size_t count, const struct kv_reply *reply);
+/* Call this when the cache serves a lookup of the inode. */
+void meta_cache_record_lookup(struct meta_cache *cache, struct cached_inode *inode);
 bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                            struct kv_reply *ret_reply);
 

@@ -235,6 +235,7 @@ static bool serve_whole(struct meta_cache *cache, struct cached_dir *dir, const 
     if (listing->is_wanted)
         return serve_entries(cache, &listing->list, request, false, ret_reply);
     meta_cache_drop_listing(dir);
+    meta_cache_account_dir(cache, dir);
     return false;
 }
 

@@ -424,6 +424,15 @@ void meta_cache_on_paged_use(struct meta_cache *cache, uint64_t id)
         record_use(cache, inode);
 }
 
+void meta_cache_record_lookup(struct meta_cache *cache, struct cached_inode *inode)
+{
+    struct meta_cache_values *values = &cache->values;
+    if (!inode->needs_stat || values->inspected_count == META_CACHE_REPORT_FILES)
+        return;
+    inode->needs_stat = false;
+    values->inspected[values->inspected_count++] = inode->attr.id;
+}
+
 void meta_cache_cancel_report(struct meta_cache *cache, const struct kv_invalidation *change)
 {
     struct meta_cache_values *values = &cache->values;
@@ -438,6 +447,20 @@ static bool is_linked(struct meta_cache *cache, uint64_t id)
     return inode && inode->attr.nlink;
 }
 
+/* Only the server knows whether a lookup counts, so it gets the stat that the cache has saved. */
+static bool next_stat(struct meta_cache *cache, struct kv_request *ret_request)
+{
+    struct meta_cache_values *values = &cache->values;
+    while (values->inspected_count) {
+        uint64_t id = values->inspected[--values->inspected_count];
+        if (!is_linked(cache, id))
+            continue;
+        *ret_request = (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_PEEK, .inode = kv_ref_id(id)};
+        return true;
+    }
+    return false;
+}
+
 /* The server counts `exists` as a use of each file. For a user who is not an administrator, one deleted file fails the
  * whole request, so files that may have been deleted get a request of their own. */
 bool meta_cache_next_report(struct meta_cache *cache, struct kv_request *ret_request)
@@ -445,7 +468,7 @@ bool meta_cache_next_report(struct meta_cache *cache, struct kv_request *ret_req
     struct meta_cache_values *values = &cache->values;
     size_t count = 0, kept = 0;
     if (!values->used_count)
-        return false;
+        return next_stat(cache, ret_request);
     bool takes_linked = is_linked(cache, values->used[0]);
     for (size_t i = 0; i < values->used_count; i++) {
         if (!i || is_linked(cache, values->used[i]) == takes_linked)

@@ -14,7 +14,7 @@ static void pause_if_wasted(struct meta_cache *cache, const struct cached_dir *d
 static void lower_penalty(struct prefetch *prefetch, const struct cached_inode *inode)
 {
     bool was_predicted = inode->is_fetched && !inode->is_incidental;
-    if (was_predicted || prefetch_is_small(prefetch, inode))
+    if (prefetch_is_small(prefetch, inode))
         prefetch->penalty -= MIN(was_predicted ? PENALTY_STEP : 1u, prefetch->penalty);
 }
 
@@ -62,6 +62,7 @@ bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, st
     if (!prefetch_tree_next(prefetch, ret_request, ret_sent) && !prefetch_dir_next(prefetch, ret_request, ret_sent))
         return false;
     ret_sent->request = meta_cache_on_request(prefetch->cache, ret_request);
+    ret_sent->request.is_incidental = ret_sent->tree_bytes > 0; /* a walk has a budget instead of the penalty */
     return true;
 }
 

@@ -1,4 +1,4 @@
-/* Decides what the mount fetches before a program asks for it. No I/O: prefetcher.h sends the requests.
+/* Decides what the mount fetches before a program requests it. No I/O: prefetcher.h sends the requests.
  *
  * The mount's cache reports what programs use (struct meta_cache_event), and knows nothing of this module. The replies
  * enter only that cache, like those to any other request, so prefetching adds no rule of coherence.

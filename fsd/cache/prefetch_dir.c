@@ -24,7 +24,8 @@
  * Read-ahead: once programs have read two files of a directory, its other small files are fetched in the order of the
  * listing, with `mget` and the option `peek`. The ids come from the kernel's own listing as far as that was leased, and
  * otherwise from prefetched pages, which also serve the lookups. A pass advances by at most FILES_PER_READ for each
- * file that is read, so programs may read in any order.
+ * file that is read, so programs may read in any order. Random reads in a store that exceeds the cache would multiply
+ * the traffic, so read-ahead pauses while many values are dropped unread.
  */
 #include "fsd/cache/prefetch_internal.h"
 
@@ -304,7 +305,7 @@ static bool next_files(struct prefetch *prefetch, struct kv_request *ret_request
     uint64_t id = prefetch->dir.files_dir;
     struct cached_dir *dir = lru_table_find(&prefetch->cache->dirs, id);
     prefetch->dir.files_dir = 0;
-    if (!dir || prefetch_is_paused(prefetch, id) || !prefetch_may_fetch_values(prefetch) ||
+    if (!dir || prefetch_is_paused(prefetch, id) || prefetch->lacks_peek || prefetch->penalty > PENALTY_PAUSE ||
         dir->ahead.unread_bytes > meta_cache_value_bytes_max(prefetch->cache, UINT64_MAX))
         return false;
     if (prefetch_tree_covers(prefetch, id))

@@ -5,6 +5,7 @@
 #include "fsd/cache/meta_cache_internal.h"
 #include "fsd/cache/prefetch.h"
 #include "kvcore/base/id.h"
+#include "kvcore/client/bulk_flow.h"
 #include "kvcore/os/clock.h"
 
 #include <sys/param.h>
@@ -14,14 +15,8 @@ enum {
     PENALTY_STEP = 8,
     PENALTY_PAUSE = PREFETCH_BATCH_FILES * PENALTY_STEP,
     PENALTY_MAX = 4 * PENALTY_PAUSE,
+    FIRST_FLIGHT_BYTES = 64 << 10, /* on a link that has not been measured; 50 ms at 10 Mbit/s */
 };
-
-/* Random reads in a store that exceeds the cache would multiply the traffic. So no batches are fetched while many
- * values are dropped unread. */
-static inline bool prefetch_may_fetch_values(const struct prefetch *prefetch)
-{
-    return !prefetch->lacks_peek && prefetch->penalty <= PENALTY_PAUSE;
-}
 
 /* Returns whether a recall has recently discarded prefetching in this directory before it had paid off. */
 static inline bool prefetch_is_paused(const struct prefetch *prefetch, uint64_t dir)
@@ -42,14 +37,21 @@ static inline bool prefetch_is_small(const struct prefetch *prefetch, const stru
            inode->attr.size <= meta_cache_value_bytes_max(prefetch->cache, META_CACHE_FETCHED_BYTES_MAX);
 }
 
-/* Returns how many bytes a rule may have in flight to the inode's shard. A few round trips' worth keep the link busy
- * without delaying recalls (read_window.h). The minimum is what measures a new link; it takes 50 ms at 10 Mbit/s. */
-static inline uint64_t prefetch_link_bytes(const struct prefetch *prefetch, uint64_t id)
+static inline struct read_link prefetch_link(const struct prefetch *prefetch, uint64_t id)
 {
     if (!prefetch->read_link)
-        return UINT64_MAX;
-    const struct read_link link = prefetch->read_link(prefetch->user, id);
-    return MAX(MIN(link.window_bytes, link.flight_bytes_max), META_CACHE_FETCHED_BYTES_MAX);
+        return (struct read_link){.trip_bytes = UINT32_MAX, .window_bytes = UINT32_MAX, .flight_bytes_max = UINT32_MAX};
+    return prefetch->read_link(prefetch->user, id);
+}
+
+/* Returns how many bytes a rule may have in flight to the inode's shard. A few round trips' worth keep the link busy
+ * with little delay for recalls (read_window.h). The minimum is the smallest request that measures the link. */
+static inline uint64_t prefetch_link_bytes(const struct prefetch *prefetch, uint64_t id)
+{
+    const struct read_link link = prefetch_link(prefetch, id);
+    if (!link.trip_bytes)
+        return FIRST_FLIGHT_BYTES;
+    return MAX(MIN(link.window_bytes, link.flight_bytes_max), BULK_FLOW_REQUEST_BYTES_MIN);
 }
 
 static inline struct kv_request prefetch_leased_page(uint64_t dir, uint64_t cookie, uint32_t limit)

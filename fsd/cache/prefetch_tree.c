@@ -1,9 +1,9 @@
 /* Fetches a whole subtree once programs have used enough of it.
  *
  * A typical directory has four files, so prefetching within one directory saves few round trips. But the server reports
- * the size of each directory's subtree (struct kv_tree_size). Each first use therefore counts in all ancestors, and
- * pays for as much as a link carries in about one round trip. A lookup or a listing pays for names, and a read for
- * values. A subtree that is paid for is walked level by level:
+ * the size of each directory's subtree (struct kv_tree_size). Each first use therefore counts in all ancestors. A
+ * lookup or a listing pays for a few dozen names. A read pays for as much data as the link carries in two round trips.
+ * A subtree that is paid for is walked level by level:
  *
  *   queue of directories ──leased listings──> subdirectories go to the same queue
  *                                             small files go to the queue of files ──batches──> the cache
@@ -23,7 +23,9 @@
 
 enum {
     FILES_PER_USE = 32,
-    BYTES_PER_READ = 128 << 10,
+    TRIPS_PER_READ = 2,
+    PAID_BYTES_FIRST = 32 << 10, /* what a read pays for until the link has been measured */
+    PAID_BYTES_MAX = 128 << 10,
     NAME_USES_MIN = 4,
     READS_MIN = 2,
     BUDGET_FACTOR = 2, /* a walk may cost this multiple of the price */
@@ -44,6 +46,7 @@ enum tree_part { TREE_NOTHING, TREE_NAMES, TREE_VALUES /* includes the names */ 
 /* The recent uses in the subtree of one directory. */
 struct tree_use {
     struct lru_entry lru; /* the key is the directory's id */
+    uint64_t parent;      /* outlasts a recall, after which the kernel may request the directory only by id */
     int64_t until_ms;
     uint32_t names, reads;
     enum tree_part wanted;
@@ -88,6 +91,12 @@ void prefetch_tree_reset(struct prefetch *prefetch)
 
 /* --- paying --- */
 
+static void clear_use(struct tree_use *use)
+{
+    use->names = use->reads = 0;
+    use->wanted = TREE_NOTHING;
+}
+
 /* Returns the directory's record, and adds one if necessary. Returns NULL if memory runs out. */
 static struct tree_use *open_use(struct prefetch *prefetch, uint64_t dir)
 {
@@ -100,8 +109,7 @@ static struct tree_use *open_use(struct prefetch *prefetch, uint64_t dir)
     if (!use || use->is_walked || tree->used_ms < use->until_ms)
         return use;
     use->until_ms = tree->used_ms + COUNT_MS;
-    use->names = use->reads = 0;
-    use->wanted = TREE_NOTHING;
+    clear_use(use);
     return use;
 }
 
@@ -109,6 +117,8 @@ static bool may_enter(const struct prefetch *prefetch, const struct kv_attr *dir
 {
     if (!dir->has_tree_size || !prefetch_may_list(prefetch, dir->id))
         return false;
+    if (!dir->tree_size.entries)
+        return false; /* eviction counts a listing as a use of an empty directory */
     return dir->nlink > 2 || dir->tree_size.entries <= FLAT_ENTRIES_MAX;
 }
 
@@ -121,10 +131,18 @@ static void want(struct prefetch *prefetch, struct tree_use *use, enum tree_part
         use->is_walked = queue_push(&prefetch->tree.dirs, use->lru.key);
 }
 
-static enum tree_part paid_part(const struct prefetch *prefetch, const struct tree_use *use, struct kv_tree_size size)
+/* Returns the bytes that one read in this directory pays for. */
+static uint64_t find_read_bytes(const struct prefetch *prefetch, uint64_t dir)
+{
+    uint64_t trip_bytes = prefetch_link(prefetch, dir).trip_bytes;
+    return trip_bytes ? MIN(TRIPS_PER_READ * trip_bytes, PAID_BYTES_MAX) : PAID_BYTES_FIRST;
+}
+
+static enum tree_part paid_part(const struct prefetch *prefetch, const struct tree_use *use, struct kv_tree_size size,
+                                uint64_t read_bytes)
 {
     uint64_t bytes = (uint64_t)size.kib << 10;
-    uint64_t paid_bytes = meta_cache_value_bytes_max(prefetch->cache, (uint64_t)use->reads * BYTES_PER_READ);
+    uint64_t paid_bytes = meta_cache_value_bytes_max(prefetch->cache, use->reads * read_bytes);
     if (size.files > FILES_MAX)
         return TREE_NOTHING;
     if (use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE && bytes < paid_bytes)
@@ -139,13 +157,11 @@ static bool is_idle(const struct prefetch *prefetch, int64_t now_ms)
     return now_ms - prefetch->tree.used_ms >= COUNT_MS;
 }
 
-static void add_budget(struct prefetch *prefetch, enum tree_part part)
+static void add_budget(struct prefetch *prefetch, uint64_t read_bytes)
 {
     struct prefetch_tree *tree = &prefetch->tree;
     tree->name_budget = MIN(tree->name_budget + BUDGET_FACTOR * FILES_PER_USE, NAMES_MAX);
-    if (part == TREE_VALUES)
-        tree->byte_budget =
-            meta_cache_value_bytes_max(prefetch->cache, tree->byte_budget + BUDGET_FACTOR * BYTES_PER_READ);
+    tree->byte_budget = meta_cache_value_bytes_max(prefetch->cache, tree->byte_budget + BUDGET_FACTOR * read_bytes);
 }
 
 static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part part)
@@ -154,7 +170,8 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
     if (is_idle(prefetch, now_ms))
         prefetch_tree_reset(prefetch);
     prefetch->tree.used_ms = now_ms;
-    add_budget(prefetch, part);
+    uint64_t read_bytes = part == TREE_VALUES ? find_read_bytes(prefetch, id) : 0;
+    add_budget(prefetch, read_bytes);
     for (int depth = 0; depth < DEPTH_MAX; depth++) {
         const struct cached_inode *dir = meta_cache_find_inode(prefetch->cache, id);
         struct tree_use *use = dir ? open_use(prefetch, id) : NULL;
@@ -163,8 +180,10 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
         uint32_t *count = part == TREE_VALUES ? &use->reads : &use->names;
         *count += *count < NAMES_MAX;
         if (may_enter(prefetch, &dir->attr))
-            want(prefetch, use, paid_part(prefetch, use, dir->attr.tree_size));
-        id = dir->parent;
+            want(prefetch, use, paid_part(prefetch, use, dir->attr.tree_size, read_bytes));
+        if (dir->parent)
+            use->parent = dir->parent;
+        id = use->parent;
     }
 }
 
@@ -177,10 +196,20 @@ static void cancel_use(struct prefetch *prefetch, uint64_t id)
             use->names -= use->names > 0;
             use->reads -= use->reads > 0;
         }
-        if (!inode)
+        if (!use && !inode)
             return;
-        id = inode->parent;
+        id = use ? use->parent : inode->parent;
     }
+}
+
+/* A program that lists its own spool directory again and again must not pay for the directories around it. */
+static void count_listing(struct prefetch *prefetch, uint64_t id)
+{
+    struct cached_inode *dir = meta_cache_find_inode(prefetch->cache, id);
+    if (!dir || dir->was_read || dir->was_created)
+        return;
+    dir->was_read = true;
+    count_use(prefetch, id, TREE_NAMES);
 }
 
 void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_event *event)
@@ -197,7 +226,7 @@ void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_e
             count_use(prefetch, event->id, TREE_NAMES);
         break;
     case META_CACHE_LISTING_STARTED:
-        count_use(prefetch, event->id, TREE_NAMES);
+        count_listing(prefetch, event->id);
         break;
     case META_CACHE_FILE_READ:
         if (!event->inode->was_read && event->inode->attr.size <= FILE_BYTES_MAX)
@@ -295,20 +324,23 @@ static bool next_page(struct prefetch *prefetch, struct kv_request *ret_request,
     return false;
 }
 
-/* Moves files from the queue to the batch. A file that would fill the link by itself is left to the program. */
+/* Moves files from the queue to the batch. The last one may exceed the link's window, so that the batch is large enough
+ * to measure the link. A file that would occupy the link for long is left to the program. */
 static void fill_batch(struct prefetch *prefetch, struct prefetch_batch *batch)
 {
     struct prefetch_tree *tree = &prefetch->tree;
     uint64_t first_id = queue_first(&tree->files);
-    uint64_t file_bytes_max = MIN(prefetch_link_bytes(prefetch, first_id), FILE_BYTES_MAX);
-    uint64_t bytes_max = MIN(MIN(free_link_bytes(prefetch, first_id), tree->byte_budget), META_CACHE_BATCH_BYTES);
-    file_bytes_max = meta_cache_value_bytes_max(prefetch->cache, file_bytes_max);
+    uint64_t bytes_max = MIN(free_link_bytes(prefetch, first_id), META_CACHE_BATCH_BYTES);
+    uint64_t file_bytes_max = MAX(prefetch_link_bytes(prefetch, first_id), META_CACHE_FETCHED_BYTES_MAX);
+    file_bytes_max = meta_cache_value_bytes_max(prefetch->cache, MIN(file_bytes_max, FILE_BYTES_MAX));
     batch->count = batch->bytes = 0;
+    if (bytes_max < BULK_FLOW_REQUEST_BYTES_MIN)
+        return;
     for (; queue_len(&tree->files) && batch->count < PREFETCH_BATCH_FILES; queue_pop(&tree->files)) {
         struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, queue_first(&tree->files));
         if (!needs_value(inode) || inode->attr.size > file_bytes_max)
             continue;
-        if (batch->bytes + inode->attr.size > bytes_max)
+        if (batch->bytes >= bytes_max || batch->bytes + inode->attr.size > tree->byte_budget)
             return;
         prefetch_batch_add(batch, inode);
     }
@@ -320,8 +352,6 @@ static bool next_batch(struct prefetch *prefetch, struct kv_request *ret_request
     struct prefetch_batch *batch = tree->batches;
     while (batch < tree->batches + PREFETCH_TREE_BATCHES && batch->count)
         batch++;
-    if (!prefetch_may_fetch_values(prefetch))
-        queue_close(&tree->files);
     if (batch == tree->batches + PREFETCH_TREE_BATCHES || !queue_len(&tree->files))
         return false;
     fill_batch(prefetch, batch);
@@ -362,6 +392,9 @@ void prefetch_tree_on_reply(struct prefetch *prefetch, const struct prefetch_sen
     }
     tree->page_count--;
     struct tree_use *use = lru_table_find(&tree->uses, sent->request.dir);
-    if (use)
-        use->is_walked = has_advanced(prefetch->cache, &sent->request) && queue_push(&tree->dirs, sent->request.dir);
+    if (!use)
+        return;
+    use->is_walked = has_advanced(prefetch->cache, &sent->request) && queue_push(&tree->dirs, sent->request.dir);
+    if (!use->is_walked)
+        clear_use(use); /* programs must pay again */
 }

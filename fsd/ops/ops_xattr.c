@@ -262,7 +262,7 @@ void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name)
     const char *acl = acl_name(name);
     struct kv_request request = {
         .op = KV_OP_REMOVEXATTR, .inode = kv_ref_id(id_of_ino(ino)), .name = bytes_of(acl ? acl : name)};
-    if (acl && fs_has_no_xattrs(fs_of(req), request.inode.id))
+    if (acl && fs_of(req)->buffers_writes && fs_has_no_xattrs(fs_of(req), request.inode.id))
         kernel_reply_error(req, 0);
     else if (acl)
         run_acl(req, finish_remove_acl, &request);

@@ -40,7 +40,7 @@ enum bulk_order {
 
 struct bulk_request {
     uint64_t ids[2]; /* the inodes or directories that the request names, or 0 */
-    uint64_t bytes;  /* 0 unless it is a write or a large read */
+    uint64_t bytes;  /* 0 unless it is a write, or a large read or mget */
     enum bulk_order order;
     /* The fields below are set when the request is sent. */
     bool found_idle; /* no data was in flight */
@@ -73,7 +73,7 @@ bool bulk_flow_admit(struct bulk_flow *flow, struct bulk_request *request, int64
 /* Returns whether the pass has held a request, so that a ping should be in flight. */
 static inline bool bulk_flow_needs_probe(const struct bulk_flow *flow) { return flow->holds_any; }
 
-/* `read_bytes` is the length of the data in the reply to a read, and otherwise 0. */
+/* `read_bytes` is the length of the data in the reply to a read or mget, and otherwise 0. */
 void bulk_flow_on_reply(struct bulk_flow *flow, const struct bulk_request *request, uint64_t read_bytes,
                         int64_t now_ms);
 

@@ -10,10 +10,10 @@ void channel_announce(struct channel *channel)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
     if (session->capabilities & PEER_LOGGED && (!channel->options.fail_fast || channel->options.resumable_at_node))
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("logged")});
-    if (session->capabilities & PEER_FILE_CACHE)
+    if (session->capabilities & PEER_FILE_CACHE) { /* such a node ignores a feature that it does not know */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("file_cache")});
-    if (session->capabilities & PEER_FILE_CACHE) /* an older node ignores the feature */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("trees")});
+    }
     if (session->capabilities & PEER_CLOSES && channel->options.for_mount)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("closes")});
 }

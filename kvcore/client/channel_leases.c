@@ -223,6 +223,7 @@ struct read_link channel_read_link(const struct channel *channel)
 {
     return (struct read_link){.key = channel,
                               .round_trip_us = channel->read_window.round_trip_us,
+                              .trip_bytes = channel->read_window.trip_bytes,
                               .window_bytes = read_window_bytes(&channel->read_window, (int64_t)uv_now(channel->loop)),
                               .flight_bytes_max = channel->flow.windows[BULK_DOWNLOAD].bytes,
                               .read_bytes_max = bulk_flow_read_bytes_max(&channel->flow)};

@@ -29,6 +29,7 @@ struct read_link {
     uint64_t window_bytes;     /* how far all streams together may be ahead of their programs */
     uint64_t flight_bytes_max; /* the part of that which the flow control admits at a time */
     uint64_t read_bytes_max;   /* the length up to which one read may be extended */
+    uint64_t trip_bytes;       /* what the link delivers in one round trip; 0 until it has been measured */
 };
 
 /* Call this for each new connection, with the round-trip time of its `hello`. The window is 0 until a large read has

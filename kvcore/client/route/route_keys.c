@@ -45,6 +45,8 @@ void keys_send_parts(struct route *route, const struct buf *commands)
     request.values = values;
     for (uint32_t part = 0, first = 0; has_memory && part < split->part_count; first = split->ends[part++]) {
         request.inode_count = split->ends[part] - first;
+        if (whole->op == KV_OP_MGET)
+            request.length = whole->length / whole->inode_count * request.inode_count;
         request.value = commands ? buf_bytes(&commands[part]) : whole->value;
         for (size_t i = 0; i < request.inode_count; i++) {
             refs[i] = whole->inodes[split->order[first + i]];

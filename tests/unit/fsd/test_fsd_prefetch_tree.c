@@ -30,11 +30,11 @@ static struct {
         struct prefetch_sent sent;
     } flight[FLIGHT_MAX];
     size_t flight_count;
-    unsigned trips, pages, batches;              /* the last two count only prefetches */
-    uint64_t batch_bytes, flight_bytes_max;      /* of values */
-    uint64_t window_bytes;                       /* for read_link */
-    unsigned files_seen;                         /* by walk */
-    void (*before_replies)(void);                /* if set, runs after the store has executed the prefetches */
+    unsigned trips, pages, batches;         /* the last two count only prefetches */
+    uint64_t batch_bytes, flight_bytes_max; /* of values */
+    uint64_t trip_bytes, window_bytes;      /* for read_link */
+    unsigned files_seen;                    /* by walk */
+    void (*before_replies)(void);           /* if set, runs after the store has executed the prefetches */
 } mount;
 
 /* --- the store --- */
@@ -279,18 +279,84 @@ static struct read_link read_link(void *user, uint64_t id)
 {
     (void)user;
     (void)id;
-    return (struct read_link){.window_bytes = mount.window_bytes, .flight_bytes_max = UINT64_MAX};
+    return (struct read_link){
+        .trip_bytes = mount.trip_bytes, .window_bytes = mount.window_bytes, .flight_bytes_max = UINT64_MAX};
 }
 
 /* The rule for single directories has a window of its own. */
 static void values_in_flight_fit_into_the_window_of_the_link(void **state)
 {
     (void)state;
+    mount.trip_bytes = 64 << 10;
     mount.window_bytes = 128 << 10;
     prefetch.read_link = read_link;
     walk(look_up("t"), true);
     assert_in_range(mount.flight_bytes_max, mount.window_bytes / 2, mount.window_bytes + DIR_FILES * FILE_BYTES);
     assert_in_range(mount.trips, 1, FILES / 4);
+}
+
+static void sparse_reads_fetch_no_values_on_a_narrow_link(void **state)
+{
+    (void)state;
+    mount.trip_bytes = 4 << 10;
+    mount.window_bytes = 40 << 10;
+    prefetch.read_link = read_link;
+    for (unsigned i = 0; i < FANOUT * FANOUT * FANOUT; i++) {
+        char key[KEY_BYTES];
+        snprintf(key, sizeof key, "t/d%u/d%u/d%u/f0", i / FANOUT / FANOUT, i / FANOUT % FANOUT, i % FANOUT);
+        read_file(look_up(key));
+    }
+    finish_prefetching();
+    assert_int_equal(mount.batches, 0);
+}
+
+static void repeated_listing_never_pays_for_the_tree(void **state)
+{
+    (void)state;
+    set_file("t/spool/job", 'a');
+    uint64_t spool = look_up("t/spool");
+    for (unsigned i = 0; i < FILES; i++)
+        walk(spool, false);
+    finish_prefetching();
+    assert_int_equal(mount.pages, 0);
+}
+
+static void wasted_walk_does_not_pause_read_ahead(void **state)
+{
+    (void)state;
+    for (unsigned i = 0; i < FANOUT * FANOUT * 2; i++) {
+        char key[KEY_BYTES];
+        snprintf(key, sizeof key, "t/d%u/d%u/f%u", i / 2 / FANOUT, i / 2 % FANOUT, i % 2);
+        read_file(look_up(key));
+    }
+    finish_prefetching();
+    for (unsigned i = 0; i < FANOUT * FANOUT * FANOUT; i++) {
+        char key[KEY_BYTES];
+        snprintf(key, sizeof key, "t/d%u/d%u/d%u/f0", i / FANOUT / FANOUT, i / FANOUT % FANOUT, i % FANOUT);
+        change_file(key, 'b');
+    }
+    assert_int_equal(cache.values.unused, FANOUT * FANOUT * FANOUT);
+    assert_int_equal(prefetch.penalty, 0);
+}
+
+static void lookup_of_a_prefetched_empty_file_is_reported_once(void **state)
+{
+    (void)state;
+    const struct kv_request create = {.op = KV_OP_SET, .inode = key_ref("t/d3/marker"), .value = bytes_of("")};
+    struct kv_request report;
+    unsigned reports = 0;
+    assert_int_equal(env_run(&env, env.root, create), 0);
+    walk(look_up("t/d0"), false);
+    finish_prefetching();
+    mount.trips = 0;
+    uint64_t file = look_up("t/d3/f0"), marker = look_up("t/d3/marker");
+    look_up("t/d3/marker");
+    assert_int_equal(mount.trips, 0);
+    while (meta_cache_next_report(&cache, &report)) {
+        assert_true(report.op == KV_OP_STAT && report.options == KV_OPT_PEEK && report.inode.id != file);
+        reports += report.inode.id == marker;
+    }
+    assert_int_equal(reports, 1);
 }
 
 static void walk_stops_at_half_of_the_lease_table(void **state)
@@ -316,7 +382,8 @@ static void change_tree(void)
     change_file("t/d3/d3/f0", last_letter);
     snprintf(key, sizeof key, "t/d2/d2/new%c", last_letter);
     set_file(key, 'a');
-    const struct kv_request unlink = {KV_OP_UNLINK, .inode = key_ref(last_letter == 'x' ? "t/d2/d2/newy" : "t/d2/d2/newx")};
+    const struct kv_request unlink = {KV_OP_UNLINK,
+                                      .inode = key_ref(last_letter == 'x' ? "t/d2/d2/newy" : "t/d2/d2/newx")};
     env_run(&env, env.root, unlink);
     env_deliver(&env, NULL, NULL);
     meta_cache_recall(&cache, &(struct kv_invalidation){.id = env_id(&env, "t/d2/d2"), .kind = KV_INVAL_DATA});
@@ -370,6 +437,10 @@ int main(void)
         TEST(prefetched_values_fit_into_the_cache),
         TEST(without_a_cache_only_names_are_fetched),
         TEST(values_in_flight_fit_into_the_window_of_the_link),
+        TEST(sparse_reads_fetch_no_values_on_a_narrow_link),
+        TEST(repeated_listing_never_pays_for_the_tree),
+        TEST(wasted_walk_does_not_pause_read_ahead),
+        TEST(lookup_of_a_prefetched_empty_file_is_reported_once),
         TEST(walk_stops_at_half_of_the_lease_table),
         TEST(changes_during_a_walk_are_seen_and_do_not_prolong_it),
         TEST(lost_leases_end_a_walk),
