@@ -30,6 +30,7 @@ struct cached_inode {
      * a file without data, and it protects the cache entry that a directory belongs to. */
     bool needs_stat;
     bool was_created;   /* by this mount */
+    bool was_found;     /* by a program's lookup, at the server or in the cache */
     bool was_read;      /* a program has read the value, or has listed the directory */
     bool was_requested; /* a batch of values has included the file */
 };
@@ -40,6 +41,7 @@ struct read_ahead {
     uint64_t cookie;       /* the readdir cookie up to which `files` is filled */
     bool is_listed;        /* `files` has reached the end of the listing */
     size_t next;           /* the index of the first file that has not been considered */
+    size_t end;            /* the index up to which the pass may advance */
     struct hash_set *read; /* the ids of the files that programs have read */
     uint64_t unread_bytes; /* the size of the values that were requested, less those that were read */
     size_t late_misses;    /* misses since the pass has ended */

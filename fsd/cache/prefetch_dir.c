@@ -100,11 +100,6 @@ static bool next_names(struct prefetch *prefetch, struct kv_request *ret_request
 
 /* --- attributes --- */
 
-static bool has_kernel_listing(const struct prefetch *prefetch, uint64_t dir)
-{
-    return prefetch->has_kernel_listing && prefetch->has_kernel_listing(prefetch->user, dir);
-}
-
 static void add_credit(struct prefetch *prefetch, int credit)
 {
     prefetch->dir.attrs_credit = MAX(MIN(prefetch->dir.attrs_credit + credit, CREDIT_MAX), -CREDIT_MAX);
@@ -152,7 +147,7 @@ static void count_lookup(struct prefetch *prefetch, uint64_t dir, struct cached_
 
 static void count_uncached_name(struct prefetch *prefetch, uint64_t dir)
 {
-    if (prefetch->dir.attrs_credit < CREDIT_PAGE && has_kernel_listing(prefetch, dir))
+    if (prefetch->dir.attrs_credit < CREDIT_PAGE && prefetch_has_kernel_listing(prefetch, dir))
         add_credit(prefetch, 1);
 }
 
@@ -173,7 +168,7 @@ static bool continue_after_listing(struct prefetch *prefetch, uint64_t id, int64
  * a pause probably begins at the start of the listing. */
 static bool continue_on_credit(struct prefetch *prefetch, uint64_t id, int64_t now_ms)
 {
-    bool is_candidate = prefetch->dir.is_name_uncached && has_kernel_listing(prefetch, id);
+    bool is_candidate = prefetch->dir.is_name_uncached && prefetch_has_kernel_listing(prefetch, id);
     struct dir_history *history = is_candidate ? meta_cache_open_history(prefetch->cache, id) : NULL;
     if (!history)
         return false;
@@ -279,7 +274,7 @@ static size_t window_end(const struct read_ahead *ahead)
     size_t batch = ahead->next < BATCH_FILES_MIN        ? BATCH_FILES_MIN
                    : ahead->next < PREFETCH_BATCH_FILES ? ahead->next
                                                         : PREFETCH_BATCH_FILES;
-    return end >= ahead->next + batch ? end : ahead->next;
+    return end >= ahead->next + batch ? end : ahead->end; /* a narrow link takes a batch in several parts */
 }
 
 /* Advances the pass up to `end`, and puts the files that are worth fetching into the batch. */
@@ -311,7 +306,7 @@ static bool next_files(struct prefetch *prefetch, struct kv_request *ret_request
     if (prefetch_tree_covers(prefetch, id))
         return false;
     struct read_ahead *ahead = &dir->ahead;
-    size_t end = window_end(ahead);
+    size_t end = ahead->end = window_end(ahead);
     fill_batch(prefetch, ahead, end, prefetch_link_bytes(prefetch, id));
     if (prefetch->dir.batch.count) {
         prefetch->dir.files_dir = id;

@@ -31,6 +31,11 @@ static inline bool prefetch_may_list(const struct prefetch *prefetch, uint64_t d
     return dir != ROOT_ID || meta_cache_is_root_listed(prefetch->cache);
 }
 
+static inline bool prefetch_has_kernel_listing(const struct prefetch *prefetch, uint64_t dir)
+{
+    return prefetch->has_kernel_listing && prefetch->has_kernel_listing(prefetch->user, dir);
+}
+
 static inline bool prefetch_is_small(const struct prefetch *prefetch, const struct cached_inode *inode)
 {
     return inode->attr.size &&

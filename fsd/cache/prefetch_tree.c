@@ -28,6 +28,7 @@ enum {
     PAID_BYTES_MAX = 128 << 10,
     NAME_USES_MIN = 4,
     READS_MIN = 2,
+    TOP_DIRS_MIN = 4,  /* top-level directories with uses, before the whole mount is walked */
     BUDGET_FACTOR = 2, /* a walk may cost this multiple of the price */
     NAMES_MAX = META_CACHE_INODES / 4,
     FILES_MAX = NAMES_MAX / BUDGET_FACTOR, /* a larger tree comes in parts */
@@ -49,8 +50,10 @@ struct tree_use {
     uint64_t parent;      /* outlasts a recall, after which the kernel may request the directory only by id */
     int64_t until_ms;
     uint32_t names, reads;
+    uint32_t subdirs; /* that have uses */
     enum tree_part wanted;
-    bool is_walked; /* the directory is in the queue, or a page of it is in flight */
+    bool is_counted; /* in its parent's `subdirs` */
+    bool is_walked;  /* the directory is in the queue, or a page of it is in flight */
 };
 
 /* --- queues --- */
@@ -109,6 +112,8 @@ static struct tree_use *open_use(struct prefetch *prefetch, uint64_t dir)
     if (!use || use->is_walked || tree->used_ms < use->until_ms)
         return use;
     use->until_ms = tree->used_ms + COUNT_MS;
+    use->subdirs = 0;
+    use->is_counted = false;
     clear_use(use);
     return use;
 }
@@ -145,6 +150,9 @@ static enum tree_part paid_part(const struct prefetch *prefetch, const struct tr
     uint64_t paid_bytes = meta_cache_value_bytes_max(prefetch->cache, use->reads * read_bytes);
     if (size.files > FILES_MAX)
         return TREE_NOTHING;
+    /* After a failover, writers wait for a dead mount under each top-level name that it has cached (lease_scope.h). */
+    if (use->lru.key == ROOT_ID && use->subdirs < TOP_DIRS_MIN)
+        return TREE_NOTHING;
     if (use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE && bytes < paid_bytes)
         return TREE_VALUES;
     if (use->names >= NAME_USES_MIN && size.files <= use->names * FILES_PER_USE)
@@ -172,6 +180,7 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
     prefetch->tree.used_ms = now_ms;
     uint64_t read_bytes = part == TREE_VALUES ? find_read_bytes(prefetch, id) : 0;
     add_budget(prefetch, read_bytes);
+    bool is_new_subdir = false;
     for (int depth = 0; depth < DEPTH_MAX; depth++) {
         const struct cached_inode *dir = meta_cache_find_inode(prefetch->cache, id);
         struct tree_use *use = dir ? open_use(prefetch, id) : NULL;
@@ -179,6 +188,9 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
             return;
         uint32_t *count = part == TREE_VALUES ? &use->reads : &use->names;
         *count += *count < NAMES_MAX;
+        use->subdirs += is_new_subdir;
+        is_new_subdir = !use->is_counted;
+        use->is_counted = true;
         if (may_enter(prefetch, &dir->attr))
             want(prefetch, use, paid_part(prefetch, use, dir->attr.tree_size, read_bytes));
         if (dir->parent)
@@ -222,8 +234,10 @@ void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_e
         cancel_use(prefetch, event->change->id);
         break;
     case META_CACHE_NAME_FOUND:
-        if (event->inode && !event->inode->was_created)
-            count_use(prefetch, event->id, TREE_NAMES);
+        if (!event->inode || event->inode->was_created || event->inode->was_found)
+            break;
+        event->inode->was_found = true;
+        count_use(prefetch, event->id, TREE_NAMES);
         break;
     case META_CACHE_LISTING_STARTED:
         count_listing(prefetch, event->id);
@@ -300,6 +314,12 @@ static bool plan_page(struct prefetch *prefetch, struct cached_dir *dir, const s
     return true;
 }
 
+/* The mount keeps no listing that a program has requested. The walk needs it only for subdirectories and values. */
+static bool is_listed_leaf(const struct prefetch *prefetch, const struct cached_dir *dir, const struct kv_attr *attr)
+{
+    return attr->nlink <= 2 && dir->is_complete && prefetch_has_kernel_listing(prefetch, attr->id);
+}
+
 static bool next_page(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
 {
     struct prefetch_queue *queue = &prefetch->tree.dirs;
@@ -309,6 +329,8 @@ static bool next_page(struct prefetch *prefetch, struct kv_request *ret_request,
         struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
         bool is_wanted = use && inode && may_enter(prefetch, &inode->attr) && !prefetch_is_paused(prefetch, id);
         struct cached_dir *dir = is_wanted ? meta_cache_open_dir(prefetch->cache, id) : NULL;
+        if (dir && use->wanted == TREE_NAMES && is_listed_leaf(prefetch, dir, &inode->attr))
+            dir = NULL;
         if (dir && !dir->listing.is_complete) {
             if (!plan_page(prefetch, dir, &inode->attr, ret_request, ret_sent))
                 return false;

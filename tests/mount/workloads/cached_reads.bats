@@ -62,6 +62,8 @@ set_files() {
     [ "$(requests mget)" -eq 0 ]
 }
 
+has_fetched() { [ "$(counter data.fetched)" -eq "$1" ]; }
+
 has_reported() { [ "$(requests exists)" -ge 1 ]; }
 
 @test "a file that is read ahead counts as used only if a program reads it" {
@@ -72,8 +74,9 @@ has_reported() { [ "$(requests exists)" -ge 1 ]; }
     for i in {1..6}; do set_files "before$i" 25 20000; done
     mount_kvfs "$KV_STORE" "$M"
     ls "$M/dir"
-    cat "$M"/dir/{1..10} >/dev/null
-    [ "$(counter data.fetched)" -eq 28 ]
+    cat "$M"/dir/{1,2} >/dev/null
+    wait_until has_fetched 28 # in several batches, because the link is new
+    cat "$M"/dir/{3..10} >/dev/null
     [ "$(requests read)" -eq 2 ]
     wait_until has_reported
     fusermount3 -u "$M"

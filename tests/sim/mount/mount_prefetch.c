@@ -3,6 +3,7 @@
 #include "fsd/cache/meta_cache_internal.h"
 #include "fsd/device.h"
 #include "fsd/state/fs.h"
+#include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_hosts.h"
 #include "tests/sim/mount/mount_network.h"
 #include "tests/sim/mount/mount_run.h"
@@ -15,7 +16,7 @@ enum { FILES = 12, DOTS = 2, STALL_US = 1000, DEADLOCK_US = 30000000, NEW_MODE =
 enum { CHANGES = 4, IDLE_US = 200000, REPLY_US = 20000 };
 
 static struct {
-    struct host *mount, *writer;
+    struct host *server, *mount, *writer;
 } sim;
 
 /* --- bugs --- */
@@ -157,6 +158,14 @@ static void change_modes_during_listing(const char *path)
 
 /* --- attributes of a listing that the kernel has cached --- */
 
+static void show_tree_sizes(bool shows)
+{
+    struct lease_client *client;
+    TAILQ_FOREACH(client, &sim.server->engine->coherence.clients, list)
+        client->supports_trees = shows;
+}
+
+/* With sizes, these small directories would be fetched as subtrees before this rule applies. */
 static void walk_after_eviction(void)
 {
     static const char *const paths[] = {"e", "f", "g"};
@@ -165,6 +174,7 @@ static void walk_after_eviction(void)
     struct fs *fs = sim.mount->device->conn.fs;
     for (unsigned i = 0; i < DIRS; i++) /* an open directory keeps its listing */
         CHECK(vfs_continue_listing(start_listing(paths[i], &listing), UINT_MAX, &listing) == 0);
+    show_tree_sizes(false);
     vfs_drop_caches(&sim.mount->vfs);
     meta_cache_set_enabled(&fs->meta_cache, true); /* empties the mount's cache */
     for (unsigned i = 0; i < DIRS; i++) {
@@ -178,6 +188,7 @@ static void walk_after_eviction(void)
     write_key((struct kv_request){KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = NEW_MODE}, "g/5");
     if (stat_path("g/5").mode != (S_IFREG | NEW_MODE))
         run_fail(VIOLATION_ATTRS, "a prefetched file has kept its old mode");
+    show_tree_sizes(true);
 }
 
 /* --- fetching again after a recall --- */
@@ -236,7 +247,7 @@ void prefetch_run(void)
 {
     bool is_privileged = mount_run.options.setting == SETTING_ROOT || mount_run.options.setting == SETTING_EMBEDDED;
     fiber_init(on_step);
-    struct host *server = host_start_server(disk_sim_new(mount_run.options.seed));
+    struct host *server = sim.server = host_start_server(disk_sim_new(mount_run.options.seed));
     sim.writer = host_start_client('K', server);
     sim.mount = host_start_mount('A', server, is_privileged, false);
     sim.mount->vfs.has_short_readdirs = true;

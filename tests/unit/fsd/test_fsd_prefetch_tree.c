@@ -219,6 +219,59 @@ static void few_uses_fetch_nothing(void **state)
     assert_int_equal(mount.pages + mount.batches, 0);
 }
 
+static void list_root(void)
+{
+    call((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(ROOT_ID)});
+    call((struct kv_request){KV_OP_READDIR, KV_OPT_LEASE | KV_OPT_LIMIT, .inode = kv_ref_id(ROOT_ID), .limit = 64});
+}
+
+static void work_under_one_top_level_name_fetches_no_other(void **state)
+{
+    (void)state;
+    set_file("other/file", 'a');
+    list_root();
+    walk(look_up("t"), true);
+    finish_prefetching();
+    assert_false(meta_cache_has_inode(&cache, env_id(&env, "other/file")));
+}
+
+static void walk_of_the_mount_point_fetches_all_top_level_names(void **state)
+{
+    (void)state;
+    char key[KEY_BYTES];
+    for (unsigned i = 0; i < 20; i++) {
+        snprintf(key, sizeof key, "top%u", i);
+        make_tree(key, 0);
+    }
+    list_root();
+    for (unsigned i = 0; i < 10; i++) {
+        snprintf(key, sizeof key, "top%u", i);
+        walk(look_up(key), true);
+    }
+    finish_prefetching();
+    assert_true(meta_cache_has_inode(&cache, env_id(&env, "top19/f0")));
+}
+
+static bool has_kernel_listing(void *user, uint64_t dir)
+{
+    (void)user;
+    return dir == env_id(&env, "few/a") || dir == env_id(&env, "few/b");
+}
+
+static void leaf_that_a_program_has_listed_is_not_fetched_again(void **state)
+{
+    (void)state;
+    make_tree("few/a", 0);
+    make_tree("few/b", 0);
+    make_tree("few/c", 0);
+    prefetch.has_kernel_listing = has_kernel_listing;
+    walk(look_up("few/a"), false);
+    walk(look_up("few/b"), false);
+    finish_prefetching();
+    assert_true(meta_cache_has_inode(&cache, env_id(&env, "few/c/f0")));
+    assert_in_range(mount.pages, 2, 3); /* few, c, and b if the program had not finished it */
+}
+
 static void program_that_only_lists_fetches_no_values(void **state)
 {
     (void)state;
@@ -235,6 +288,7 @@ static void polled_file_never_pays_for_its_tree(void **state)
     for (unsigned i = 0; i < FILES; i++) {
         char letter = (char)('a' + i % 26);
         change_file("t/d0/f0", letter);
+        look_up("t/d0/f0"); /* the kernel repeats a lookup whose attributes have changed */
         assert_int_equal(read_file(look_up("t/d0/f0")), letter);
         finish_prefetching();
     }
@@ -253,7 +307,7 @@ static void budget_limits_the_walk_of_a_tree_that_has_grown(void **state)
     read_file(second);
     finish_prefetching();
     assert_in_range(mount.batch_bytes, 1, 2 * (256 << 10));
-    assert_in_range(cache.inodes.count, 10, 6 * 64); /* six uses; the tree has 1,700 inodes */
+    assert_in_range(cache.inodes.count, 10, 5 * 64); /* five uses; the tree has 1,700 inodes */
 }
 
 static void prefetched_values_fit_into_the_cache(void **state)
@@ -359,6 +413,16 @@ static void lookup_of_a_prefetched_empty_file_is_reported_once(void **state)
     assert_int_equal(reports, 1);
 }
 
+static void narrow_link_gets_small_batches(void **state)
+{
+    (void)state;
+    mount.trip_bytes = 16 << 10;
+    mount.window_bytes = 8 << 10;
+    prefetch.read_link = read_link;
+    walk(look_up("t"), true);
+    assert_in_range(mount.flight_bytes_max, 16 << 10, (16 << 10) + DIR_FILES * FILE_BYTES);
+}
+
 static void walk_stops_at_half_of_the_lease_table(void **state)
 {
     (void)state;
@@ -431,6 +495,9 @@ int main(void)
         TEST(walk_takes_few_round_trips),
         TEST(node_without_sizes_causes_no_walk),
         TEST(few_uses_fetch_nothing),
+        TEST(work_under_one_top_level_name_fetches_no_other),
+        TEST(walk_of_the_mount_point_fetches_all_top_level_names),
+        TEST(leaf_that_a_program_has_listed_is_not_fetched_again),
         TEST(program_that_only_lists_fetches_no_values),
         TEST(polled_file_never_pays_for_its_tree),
         TEST(budget_limits_the_walk_of_a_tree_that_has_grown),
@@ -441,6 +508,7 @@ int main(void)
         TEST(repeated_listing_never_pays_for_the_tree),
         TEST(wasted_walk_does_not_pause_read_ahead),
         TEST(lookup_of_a_prefetched_empty_file_is_reported_once),
+        TEST(narrow_link_gets_small_batches),
         TEST(walk_stops_at_half_of_the_lease_table),
         TEST(changes_during_a_walk_are_seen_and_do_not_prolong_it),
         TEST(lost_leases_end_a_walk),
