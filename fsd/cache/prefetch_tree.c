@@ -153,7 +153,8 @@ static enum tree_part paid_part(const struct prefetch *prefetch, const struct tr
     /* After a failover, writers wait for a dead mount under each top-level name that it has cached (lease_scope.h). */
     if (use->lru.key == ROOT_ID && use->subdirs < TOP_DIRS_MIN)
         return TREE_NOTHING;
-    if (use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE && bytes < paid_bytes)
+    bool has_unread = use->reads < size.files;
+    if (has_unread && use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE && bytes < paid_bytes)
         return TREE_VALUES;
     if (use->names >= NAME_USES_MIN && size.files <= use->names * FILES_PER_USE)
         return TREE_NAMES;
@@ -224,6 +225,14 @@ static void count_listing(struct prefetch *prefetch, uint64_t id)
     count_use(prefetch, id, TREE_NAMES);
 }
 
+static bool is_paying_lookup(const struct cached_inode *inode)
+{
+    if (inode->was_created || inode->was_found)
+        return false;
+    /* The lookup of the only entry pays instead, so one deep path is one use. */
+    return !inode->attr.has_tree_size || inode->attr.tree_size.entries != 1;
+}
+
 void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_event *event)
 {
     switch (event->kind) {
@@ -234,7 +243,7 @@ void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_e
         cancel_use(prefetch, event->change->id);
         break;
     case META_CACHE_NAME_FOUND:
-        if (!event->inode || event->inode->was_created || event->inode->was_found)
+        if (!event->inode || !is_paying_lookup(event->inode))
             break;
         event->inode->was_found = true;
         count_use(prefetch, event->id, TREE_NAMES);

@@ -55,17 +55,30 @@ evicted_keys() { kv --json info keyspace | jq .keyspace.evicted; }
 
 has_fetched() { [ "$(mount_stat data.fetched)" -ge "$1" ]; }
 
-@test "eviction does not count a prefetched file as used" {
+has_no_mount() { [ -z "$(kvfs_processes_of "$M")" ]; }
+
+# set_keys KEY...: directories that mkdir has not created are not evicted as a whole.
+set_keys() {
+    local key value pairs=()
+    printf -v value %020000d 0
+    for key; do pairs+=("$key" "$value"); done
+    kv mset "${pairs[@]}" >/dev/null
+}
+
+@test "eviction counts a prefetched file as used only if a program reads it" {
     local i
     start_server "${LONG_LEASES[@]}" --maxmemory 8M --maxmemory-policy allkeys-lru
-    store_tree old
-    store_tree new
+    set_keys tree/{0..9}/{1..4}
+    for i in {1..6}; do set_keys "before$i"/{1..25}; done
     mount_kvfs "$KV_STORE" "$M"
-    cat "$M"/old/{.,d0,d1,d2,d3}/f? "$M"/old/d0/d?/f? >/dev/null
-    wait_until has_fetched $((FILES * 3 / 4))
-    head -c 100000 /dev/zero >"$T/big"
-    for ((i = 0; $(evicted_keys) < FILES / 2; i++)); do kv set "filler/$i" <"$T/big"; done
-    [ "$(find "$M/new" -type f | wc -l)" -ge $((FILES * 7 / 8)) ]
+    cat "$M"/tree/{0,1}/{1..4} >/dev/null
+    wait_until has_fetched 32
+    cat "$M"/tree/2/{1..4} >/dev/null
+    fusermount3 -u "$M"
+    wait_until has_no_mount # it reports its last uses before it leaves
+    for ((i = 0; $(evicted_keys) < 80; i++)); do set_keys "after$i"/{1..25}; done
+    is 12 kv exists tree/{0..2}/{1..4}
+    [ "$(kv exists tree/{3..9}/{1..4})" -eq 0 ]
 }
 
 @test "a user with some prefixes prefetches only those" {
