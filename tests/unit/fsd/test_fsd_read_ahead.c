@@ -76,7 +76,7 @@ static int setup(void **state)
     (void)state;
     static const struct backend_ops ops = {.submit = submit, .cancel = cancel};
     f = (struct fixture){.backend.ops = &ops, .file_blocks = FILE_BLOCKS};
-    f.link = (struct read_link){&f, 20000, UINT32_MAX, UINT32_MAX, UINT32_MAX};
+    f.link = (struct read_link){&f, 20000, UINT32_MAX, UINT32_MAX, UINT32_MAX, 0};
     meta_cache_init(&f.cache, 1, clock_system());
     f.cache.values.block_bytes = BLOCK;
     f.cache.values.bytes_max = 64 * MIB * BLOCK;
