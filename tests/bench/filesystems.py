@@ -1,12 +1,15 @@
 """Starts the servers of kvfs, sshfs and MooseFS on a host, and mounts them from that host or from another one."""
+import json
 import os
 import shutil
+import subprocess
 from collections.abc import Sequence
 
 import harness
 from harness import GID, UID, Runner, Subject, is_listening, wait_for_process
 from network import Host
 from raw_client import RawClient
+from replicas import wait_until
 
 KVFS, KVCORED, KV = (os.path.join(harness.BIN, name) for name in ("kvfs", "kvcored", "kv"))
 
@@ -36,7 +39,7 @@ class Kvfs:
         process = runner.start(*host.enter, KVCORED, "--listen", f"{host.address}:{self.PORT}", "--password-file",
                                password, "--dir", f"{workdir}/data")
         wait_for_process(lambda: is_listening(process, self.PORT), process, "kvcored does not listen")
-        self.address, self.process = f"kv://:{self.PASSWORD}@{host.address}:{self.PORT}", process
+        self.address, self.processes = f"kv://:{self.PASSWORD}@{host.address}:{self.PORT}", [process]
         self.kv("ls")  # waits while the node is loading
         self.client = self.connect(host)
 
@@ -58,6 +61,57 @@ class Kvfs:
         """Returns the number of requests that the server has received, without pings and these queries."""
         info = self.client.call("info")
         return info["stats"]["requests"] - sum(info["calls"].get(operation, 0) for operation in ("ping", "info"))
+
+
+class KvfsMembers(Kvfs):
+    """The tutorial's store: three members with TLS and a password. All three run on one host."""
+
+    MEMBERS, POLL_S = 3, 0.1
+    REPLICA_TIMEOUT = "5s"  # the members share the CPUs with the load, which must not cause a failover
+
+    def __init__(self, runner: Runner, host: Host, programs: str = harness.BIN) -> None:
+        self.runner, self.host, self.programs = runner, host, programs
+        workdir = runner.workdir("members")
+        runner.run(os.path.join(harness.TOP, "tests/failover/certify"), workdir, host.address)
+        password = harness.write_lines(f"{workdir}/password", self.PASSWORD)
+        members = [f"{host.address}:{self.PORT + number}" for number in range(self.MEMBERS)]
+        self.address = f"kvs://:{self.PASSWORD}@{','.join(members)}"
+        self.authority = f"tls-ca-cert-file={workdir}/ca.crt"
+        self.processes = [
+            runner.start(*host.enter, f"{programs}/kvcored", "--members", ",".join(members), "--listen", member,
+                         "--dir", f"{workdir}/{member}", "--password-file", password, f"--{self.authority}",
+                         "--tls-cert-file", f"{workdir}/{host.address}.pem", "--tls-auth-clients", "no",
+                         "--replica-timeout", self.REPLICA_TIMEOUT, "--unix", f"{workdir}/{member}.sock")
+            for member in members]
+        wait_until(lambda: len(self.members_in_sync()) == self.MEMBERS, "the members are not in sync", self.POLL_S)
+        primary = next(row["address"] for row in self.members_in_sync() if row["role"] == "primary")
+        self.primary_socket = f"{workdir}/{primary}.sock"
+        self.client = self.connect(host)
+
+    def kv_command(self, *arguments: str) -> list[str]:
+        return [*self.host.enter, f"{self.programs}/kv", "-s", self.address, f"--{self.authority}", *arguments]
+
+    def kv(self, *arguments: str) -> None:
+        self.runner.run(*self.kv_command(*arguments))
+
+    def members_in_sync(self) -> list[dict]:
+        """Returns no rows while the store has no primary."""
+        output = subprocess.run(self.kv_command("--json", "replicas"), capture_output=True, text=True, check=False).stdout
+        return [row for row in json.loads(output or "[]") if row["in_sync"]]
+
+    def connect(self, host: Host) -> RawClient:
+        """Bypasses the network and TLS, because a forked job could not share the state of a TLS connection."""
+        client = RawClient(f"kv+unix://{self.primary_socket}", self.TIMEOUT_S)
+        client.call("hello", {"password": self.PASSWORD})
+        return client
+
+    def mount(self, name: str, client: Host, *options: str) -> Subject:
+        """Mounts as root, who also owns the root directory. The ordinary user may create files there."""
+        subject = self.runner.mount(name, *client.enter, f"{self.programs}/kvfs", "-f", "-o", self.authority, *options,
+                                    self.address)
+        os.chmod(subject.path, 0o1777)
+        os.chmod(self.runner.temp, 0o711)
+        return subject
 
 
 class Sshfs:

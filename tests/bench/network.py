@@ -108,6 +108,12 @@ class DelayedLink:
         assert self.relay.stdout
         return int(self.relay.stdout.readline())
 
+    def transferred_bytes(self) -> int:
+        """Returns the bytes of all IP packets so far, in both directions."""
+        devices = Path(f"/proc/{self.client.holder.pid}/net/dev").read_text("ascii")
+        counters = devices.partition("client:")[2].split()
+        return int(counters[0]) + int(counters[8])  # received and sent
+
     def measure_ms(self) -> float:
         """Returns the median time in which one byte crosses the link and returns, over TCP."""
         with self.server.new_socket() as listener, self.client.new_socket() as near:

@@ -26,18 +26,21 @@ from filesystems import Kvfs, has_mount_option
 from harness import GID, UID, Runner, progress
 from network import DelayedLink, Host
 from report import Report, print_table
+from tree_jobs import COPY_IN, COPY_OUT, REMOVE, PreparedJob
 from workloads import GitStatus, LargeRead, WarmStat, Workload
 
 KERNEL, RESULTS = "6.12", "nfs.json"
 PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "depmod": "kmod", "xz": "xz-utils", "ip": "iproute2",
             "rpc.nfsd": "nfs-kernel-server", "mount.nfs": "nfs-common"}
 KVFS, LAZY, NFS, UNCACHED_NFS = "kvfs", "kvfs -o lazydirtimes", "NFS", "NFS -o actimeo=0"
+WRITEBACK = "kvfs -o writeback"
 FILES, OPERATIONS, STEPS = 500, 32, 50
 # Across the slow link of the part waits, a directory would not change often enough for lazydirtimes to apply.
 SHARED_ROUND_TRIP_US = 10000
 # Each workload has a scale of its own, because the guest is slow.
 WORKLOADS: dict[type[Workload], float] = {WarmStat: 0.2, GitStatus: 0.1, LargeRead: 0.5}
 WARM_RUNS, GUEST_MS = 5, "ms in the guest"
+TREE_JOBS, TREE_SCALE = (COPY_OUT, REMOVE, COPY_IN), 0.2
 
 Result = tuple[str, str, float]  # row, subject, value
 
@@ -133,9 +136,10 @@ class Testbed:
         self.kvfs = Kvfs(runner, self.link.server)
 
     @contextlib.contextmanager
-    def mounted(self, subject: str, source: Path, *hosts: Host) -> Iterator[list[Path]]:
-        """Copies a tree to the subject's server, and yields the path of the copy on each host."""
-        (system, *options), name = subject.split(), subject.split()[-1]
+    def mounted(self, subject: str, source: Path, *hosts: Host, suffix: str = "") -> Iterator[list[Path]]:
+        """Copies a tree to the subject's server, and yields the path of the copy on each host. To use a subject
+        again, pass another `suffix`."""
+        (system, *options), name = subject.split(), subject.split()[-1] + suffix
         self.runner.run("chown", "-R", f"{UID}:{GID}", str(source))
         if system == KVFS:
             self.kvfs.kv("import", str(source), name)
@@ -225,10 +229,27 @@ def programs(runner: Runner, _subjects: list[str], pattern: str, scale: float) -
                     yield f"{workload.TITLE}: {metric}", subject, value
 
 
+def trees(runner: Runner, _subjects: list[str], pattern: str, scale: float) -> Iterator[Result]:
+    """Runs jobs of the part trees on a smaller tree, and counts the round trips of each whole job."""
+    jobs = [PreparedJob(runner, job, TREE_SCALE * scale) for job in TREE_JOBS if re.search(pattern, job.title)]
+    if not jobs:
+        return
+    bed = Testbed(runner, waits.ROUND_TRIP_US)
+    for index, prepared in enumerate(jobs):
+        for subject in KVFS, WRITEBACK, NFS:
+            # Each job has a mount of its own, because kvfs might prefetch the next job's tree.
+            with bed.mounted(subject, prepared.input, bed.link.client, suffix=str(index)) as (top,):
+                before = bed.link.round_trips()
+                stdout = prepared.run(top)
+                round_trips = bed.link.round_trips() - before
+                runner.as_user(lambda: prepared.check(stdout, top, subject))
+            yield prepared.job.title, subject, round_trips
+
+
 def run_in_guest() -> None:
     results: dict[str, dict[str, float]] = {}
     settings = json.loads(os.environ["KV_BENCH_NFS"])
-    for section in one_host, two_hosts, programs:
+    for section in one_host, two_hosts, programs, trees:
         with contextlib.closing(Runner(False)) as runner:
             for row, subject, value in section(runner, settings["subjects"], settings["pattern"], settings["scale"]):
                 results.setdefault(row, {})[subject] = value
@@ -247,7 +268,7 @@ def reason_to_skip(runner: Runner, pattern: str) -> str:
     if not os.path.exists(harness.tool("relay")):  # compiling it in the guest would be slow
         return f"{harness.tool('relay')} is not built; run make bench ON=nfs"
     labels = [row.label for row in waits.list_rows(runner, Path())] + [job.label for job in SHARED_JOBS]
-    labels += [kind.TITLE for kind in WORKLOADS]
+    labels += [kind.TITLE for kind in WORKLOADS] + [job.title for job in TREE_JOBS]
     try:
         return "" if any(re.search(pattern, label) for label in labels) else f"no job matches --rows {pattern}"
     except re.error as error:
@@ -287,13 +308,13 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
         print(f"Skipping the part nfs: {reason}")
         return
     ours = [KVFS, LAZY] if has_mount_option(runner, "lazydirtimes") else [KVFS]
-    columns = [*ours, NFS, UNCACHED_NFS]
+    columns = [*ours, WRITEBACK, NFS, UNCACHED_NFS]
     cells = [["", *columns]]
     results = boot_guest(runner, subjects=[*ours, NFS], pattern=options.rows, scale=options.scale)
     for row, values in results.items():
         digits = 3 if row.endswith(GUEST_MS) else 2
         cells.append([row, *(f"{values[subject]:.{digits}f}" if subject in values else "" for subject in columns)])
-        for subject, peer in [(subject, NFS) for subject in ours] + [(KVFS, UNCACHED_NFS)]:
+        for subject, peer in [(subject, NFS) for subject in (*ours, WRITEBACK)] + [(KVFS, UNCACHED_NFS)]:
             if subject in values and peer in values:
                 report.beside(f"{row}: {subject} / {peer}", values[subject], values[peer], 0 if "stale" in row else None)
     report_totals(results, report)

@@ -3,7 +3,7 @@
 Each file system is also accessible on the server's host, without the delay. The input of a job is prepared there, so
 that the client has not cached it, and the result is checked there, so that it must have reached the server.
 
-An ordinary user mounts kvfs and runs all jobs.
+kvfs has the tutorial's setup: root mounts three members with TLS. An ordinary user runs all jobs.
 """
 import os
 import random
@@ -13,7 +13,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import NamedTuple, Optional
 
-from filesystems import Kvfs, MooseFs, Sshfs, has_mount_option
+from filesystems import KvfsMembers, MooseFs, Sshfs, has_mount_option
 from harness import Runner, progress
 from network import DelayedLink
 from report import Report
@@ -49,16 +49,16 @@ class Testbed:
     def __init__(self, runner: Runner) -> None:
         self.link = DelayedLink(runner, ROUND_TRIP_US)
         client, server = self.link.client, self.link.server
-        self.kvfs, sshfs, moosefs = Kvfs(runner, server), Sshfs(runner, server), MooseFs(runner, server)
+        self.kvfs, sshfs, moosefs = KvfsMembers(runner, server), Sshfs(runner, server), MooseFs(runner, server)
         self.places: dict[str, Place] = {}
-        local = self.kvfs.mount_as_user("kvfs.local", server).path
+        local = self.kvfs.mount("kvfs.local", server).path
         variants: dict[str, tuple[str, ...]] = {KVFS: ()}
         if has_mount_option(runner, "writeback"):
             variants[WRITEBACK] = ("-o", "writeback")
         else:
             print(f"Skipping the rows of {WRITEBACK}: these programs do not have that option")
         for name, options in variants.items():
-            self.add(name, self.kvfs.mount_as_user(name.split()[-1], client, *options).path, local)
+            self.add(name, self.kvfs.mount(name.split()[-1], client, *options).path, local)
         self.add("sshfs", sshfs.mount("sshfs", client).path, sshfs.directory)
         self.add("MooseFS", moosefs.mount("moosefs", client).path, moosefs.mount("moosefs.local", server).path)
 

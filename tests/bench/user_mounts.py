@@ -1,7 +1,8 @@
 """The part user: what a mount costs an ordinary user, over loopback and across a network.
 
-Each row gets a new server and a new mount. Rows without a delay run on one CPU. Only counts have targets, so that
-tests/kernel/counts can check the same rows on real kernels in an emulated guest.
+Each row gets a new store and a new mount. Times are measured in the tutorial's setup: root mounts three members with
+TLS. Rows without a delay run on one CPU. Only the counts of a single node's mount have targets, and tests/kernel/counts
+checks those rows on real kernels in an emulated guest.
 """
 import contextlib
 import ctypes
@@ -16,11 +17,10 @@ from pathlib import Path
 from typing import NamedTuple, Optional
 
 import harness
-from filesystems import Kvfs, mount_as_user
-from harness import LIBC, Runner, T, cpu_ns, progress
+from filesystems import Kvfs, KvfsMembers, mount_as_user
+from harness import GID, LIBC, UID, Runner, T, cpu_ns, progress
 from large import touch_free_memory
 from network import DelayedLink, Host, build_relay
-from replicas import REPLICAS, in_sync, wait_until
 from report import Report
 from workloads import MIB, GitStatus, HeaderSearch, LargeRead, MappedRead, MissingName, WarmStat, Workload
 
@@ -33,6 +33,7 @@ TREE_DIRECTORIES, SEARCHED_DIRECTORIES = 145, 10  # of BATCH_KEYS files; the mou
 CHANGES, CHANGE_INTERVAL_S = 15, 0.15
 SMALL_BYTES, SMALL_READS, CREATED_FILES = 4096, 20_000, 2000
 MS_NOSUID, MS_NODEV, MS_REMOUNT = 2, 4, 32
+MEMBERS, SERVER, EMBEDDED = "members", "server", "embedded"  # root mounts the first; the user mounts the others
 
 
 class Cost(NamedTuple):
@@ -68,7 +69,7 @@ class Row(NamedTuple):
     round_trip_ms: int = 0
     by_root: bool = False
     options: tuple[str, ...] = ()
-    store: str = "server"  # or "embedded", or "replicated"
+    store: str = SERVER
 
 
 class Settings(NamedTuple):
@@ -85,31 +86,17 @@ class Testbed:
         self.link = DelayedLink(runner, row.round_trip_ms * 1000, settings.relay) if row.round_trip_ms else None
         if self.link and ROUND_TRIPS in row.targets:
             self.link.widen_tcp_windows()
-        options = list(row.options)
         self.server_pids: list[int] = []
-        if row.store == "server":
-            server = self.link.server if self.link else Host(runner, "10.77.1.1")
-            self.host, self.kvfs = self.link.client if self.link else server, Kvfs(runner, server)
-            self.server_pids.append(self.kvfs.process.pid)
-            self.mount = (self.kvfs.mount if row.by_root else self.kvfs.mount_as_user)("kvfs", self.host, *options)
+        if row.store == EMBEDDED:
+            self.mount = mount_as_user(runner, "kvfs", *row.options, runner.user_workdir("data"))
         else:
-            store = [runner.user_workdir("data")] if row.store == "embedded" else self.start_shard()
-            self.mount = mount_as_user(runner, "kvfs", *options, *store)
+            server = self.link.server if self.link else Host(runner, "10.77.1.1")
+            self.host = self.link.client if self.link else server
+            self.kvfs = KvfsMembers(runner, server) if row.store == MEMBERS else Kvfs(runner, server)
+            self.server_pids = [process.pid for process in self.kvfs.processes]
+            mount = self.kvfs.mount if row.by_root or row.store == MEMBERS else self.kvfs.mount_as_user
+            self.mount = mount("kvfs", self.host, *row.options)
         self.top = Path(self.mount.path)
-
-    def start_shard(self) -> list[str]:
-        """Starts a primary and its replicas with TLS. Returns the arguments for their mount."""
-        certificates = self.runner.workdir("certificates")
-        self.runner.run(os.path.join(harness.TOP, "tests/failover/certify"), certificates, "127.0.0.1")
-        authority, primary = f"tls-ca-cert-file={certificates}/ca.crt", ""
-        for number in range(1 + REPLICAS):
-            address, process = self.runner.kvcored(
-                "--dir", self.runner.workdir(f"node{number}"), f"--tls-cert-file={certificates}/127.0.0.1.pem",
-                f"--{authority}", "--tls-auth-clients=no", *(["--replica-of", primary] if primary else []))
-            primary = primary or address.removeprefix("kvs://")
-            self.server_pids.append(process.pid)
-        wait_until(lambda: in_sync(self.runner, f"kv://{primary}") == REPLICAS, "the replicas are not in sync")
-        return ["-o", authority, f"kvs://{primary}"]
 
     def scaled(self, count: int) -> int:
         return max(1, round(count * self.scale))
@@ -127,7 +114,7 @@ class Testbed:
         return int(calls["total"]) - sum(int(calls.get(name, 0)) for name in ("forget", "batch_forget"))
 
     def read_counters(self) -> Cost:
-        requests = self.kvfs.requests() if self.row.store == "server" else 0
+        requests = self.kvfs.requests() if self.row.store != EMBEDDED else 0
         program_s = sum(sum(resource.getrusage(who)[:2]) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
         return Cost(0, sum(map(cpu_ns, [self.mount.started_pid, *self.server_pids])) / 1000, program_s * 1e6, 0, requests,
                     self.link.round_trips() if self.link else 0)
@@ -158,6 +145,7 @@ class Testbed:
 def run_warm(kind: type[Workload], bed: Testbed) -> list[Cost]:
     source, top = Path(bed.runner.temp, "source"), bed.top / "work"
     workload = kind(bed.runner, source, bed.scale)
+    bed.runner.run("chown", "-R", f"{UID}:{GID}", str(source))
     bed.kvfs.kv("import", str(source), top.name)
     bed.as_owner(lambda: workload.warm_up(top))
     return bed.measure(workload.operations, lambda _: workload.run(top), lambda _: time.sleep(workload.PAUSE_S))
@@ -174,7 +162,7 @@ def read_large(kind: type[LargeRead], is_fresh: bool, bed: Testbed) -> list[Cost
     workload = kind(bed.runner, Path(bed.runner.temp, "source"), bed.scale)
 
     def prepare(number: int) -> None:
-        touch_free_memory(4 * workload.operations)
+        touch_free_memory((2 + 2 * len(bed.server_pids)) * workload.operations)
         set_value(bed, f"{number}/large", workload.pattern * workload.operations, is_fresh)
         os.stat(bed.top / str(number))
 
@@ -287,7 +275,8 @@ def list_rows() -> list[Row]:
     rows, job = [], functools.partial
     for kind, target, cpu in ((WarmStat, 0.2, CPU_US), (MissingName, 0.2, CPU_US), (GitStatus, None, CPU_MS),
                               (HeaderSearch, None, CPU_MS)):
-        rows.append(Row(kind.TITLE, job(run_warm, kind), {MESSAGES: target, cpu: None}))
+        rows += [Row(kind.TITLE, job(run_warm, kind), {MESSAGES: None, cpu: None}, store=MEMBERS),
+                 Row(f"{kind.TITLE}, on the user's own mount", job(run_warm, kind), {MESSAGES: target, cpu: None})]
     buffers = {"before": OLD_LISTING_BYTES, "since": LISTING_BYTES} if HAS_LARGE_LISTINGS else {"before": LISTING_BYTES}
     for kernel, size in buffers.items():
         rows.append(Row(f"listing {LISTED_NAMES:,} names, {kernel} Linux 6.16", job(list_names, size), {ROUND_TRIPS: 6},
@@ -297,20 +286,21 @@ def list_rows() -> list[Row]:
                                  ("large read of a fresh file", job(read_large, LargeRead, True), False),
                                  ("large read of a mapped file", job(read_large, MappedRead, False), False)):
         rows += [Row(f"{title}, per MiB", read, {ROUND_TRIPS: 0.15}, COUNTED_MS, by_root=by_root),
-                 Row(f"{title}, across {TIMED_MS} ms", read, {RATE: None}, TIMED_MS, by_root=by_root)]
+                 Row(f"{title}, across {TIMED_MS} ms", read, {RATE: None}, TIMED_MS, by_root=by_root, store=MEMBERS)]
     for title, written, name in (("another file, after a create", "new{}", "old"),
                                  ("a name that was missing, after its create", "new{}", "new{}"),
                                  ("a file, after a set", "old", "old")):
         rows.append(Row(f"read of {title}", job(read_after_change, written, name), {ROUND_TRIPS: 0.1}, COUNTED_MS))
     return rows + [
-        Row("read 4 KiB of a quiet file", job(read_small, False), {ELAPSED_US: None}),
-        Row("read 4 KiB of a fresh file", job(read_small, True), {ELAPSED_US: None}),
-        Row("create, write 4 KiB, close, embedded", create_files, {ELAPSED_US: None}, store="embedded"),
-        Row("create, write 4 KiB, close, on a server", create_files, {ELAPSED_US: None}),
-        Row(f"writes of 64 KiB, across {TIMED_MS} ms", job(write_large, 4, 64 << 10), {RATE: None}, TIMED_MS),
+        Row("read 4 KiB of a quiet file", job(read_small, False), {ELAPSED_US: None}, store=MEMBERS),
+        Row("read 4 KiB of a fresh file", job(read_small, True), {ELAPSED_US: None}, store=MEMBERS),
+        Row("create, write 4 KiB, close, embedded", create_files, {ELAPSED_US: None}, store=EMBEDDED),
+        Row("create, write 4 KiB, close, on a server", create_files, {ELAPSED_US: None}, store=MEMBERS),
+        Row(f"writes of 64 KiB, across {TIMED_MS} ms", job(write_large, 4, 64 << 10), {RATE: None}, TIMED_MS,
+            store=MEMBERS),
         Row(f"writes of 64 KiB with writeback, across {TIMED_MS} ms", job(write_large, 64, 64 << 10), {RATE: None},
-            TIMED_MS, options=("-o", "writeback")),
-        Row("write 1 MiB to two replicas with TLS", job(write_large, 64, MIB), {DAEMONS_MS: None}, store="replicated"),
+            TIMED_MS, options=("-o", "writeback"), store=MEMBERS),
+        Row("write 1 MiB to two replicas with TLS", job(write_large, 64, MIB), {DAEMONS_MS: None}, store=MEMBERS),
         Row("second find by root, per file", find_again, {REQUESTS: 0.05}, by_root=True),
     ]
 
@@ -329,7 +319,7 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
             progress(f"user: {row.title}")
             add_row(row, settings, report)
     progress("")
-    report.table("An ordinary user's mount: per operation", first)
+    report.table("An ordinary user's programs: per operation", first)
 
 
 def check_counts_in_guest() -> None:
@@ -337,7 +327,7 @@ def check_counts_in_guest() -> None:
     report = Report()
     for row in list_rows():
         counts = {metric: target for metric, target in row.targets.items() if metric in (MESSAGES, REQUESTS, ROUND_TRIPS)}
-        if counts and re.search(os.environ.get("ONLY", ""), row.title):
+        if counts and row.store == SERVER and re.search(os.environ.get("ONLY", ""), row.title):
             settings = Settings(harness.tool("relay"), GUEST_ROUNDS, 1 if row.round_trip_ms else 1 / GUEST_SLOWDOWN)
             # The relay also counts heartbeats, of which a slow job sees many. With longlease, they are rare.
             add_row(row._replace(targets=counts, round_trip_ms=row.round_trip_ms * GUEST_SLOWDOWN,
