@@ -16,6 +16,7 @@ enum holder_state { HOLDER_UNCHECKED = 1, HOLDER_QUERYING = 2, HOLDER_FENCED = 4
 
 struct holder {
     uint64_t id, owner; /* the locked file, and the lock's owner */
+    uint64_t dir;       /* of that file, which the next host may delete; 0 if unknown */
     uint32_t process;   /* 0 if it is in another PID namespace */
     enum holder_state state;
 };
@@ -47,7 +48,7 @@ static void remove_holders(struct fs *fs, uint64_t id, enum holder_state state)
             remove_holder(fs, i);
 }
 
-static void remove_unlocked_holders(struct fs *fs)
+static void remove_unlocked_fenced(struct fs *fs)
 {
     for (size_t i = count_holders(fs); i-- > 0;) {
         const struct holder *holder = holder_at(fs, i);
@@ -56,13 +57,36 @@ static void remove_unlocked_holders(struct fs *fs)
     }
 }
 
+/* An unchecked holder that has unlocked must not wait for the end of the check, which a dead shard can delay. Returns
+ * whether there was such a holder. */
+static bool remove_unlocked_holders(struct fs *fs)
+{
+    const struct held_locks *held = &fs->lock_release->held;
+    remove_unlocked_fenced(fs);
+    size_t old_count = count_holders(fs);
+    for (size_t i = old_count; i-- > 0;) {
+        const struct holder *holder = holder_at(fs, i);
+        if (holder->state == HOLDER_UNCHECKED && !locks_has(&held->locks, holder->id) &&
+            !locks_has(&held->lost, holder->id))
+            remove_holder(fs, i);
+    }
+    return count_holders(fs) < old_count;
+}
+
+static const struct holder *find_unchecked(const struct fs *fs, uint64_t id)
+{
+    for (size_t i = 0; i < count_holders(fs); i++)
+        if (holder_at(fs, i)->id == id && holder_at(fs, i)->state == HOLDER_UNCHECKED)
+            return holder_at(fs, i);
+    return NULL;
+}
+
 void holder_fence_close(struct fs *fs) { buf_close(&fs->holder_fence.holders); }
 
 /* --- whose write it is --- */
 
 struct dir_search {
-    const struct dentries *dentries;
-    uint64_t other_id, dir;
+    uint64_t dir;
     bool is_found;
 };
 
@@ -73,20 +97,11 @@ static void compare_dir(void *user, uint64_t dir, struct bytes name)
     search->is_found |= dir == search->dir;
 }
 
-static void search_dir(void *user, uint64_t dir, struct bytes name)
-{
-    struct dir_search *search = user;
-    (void)name;
-    search->dir = dir;
-    dentries_visit_aliases(search->dentries, search->other_id, compare_dir, search);
-}
-
 /* A file whose name is unknown may be in any directory. */
-static bool may_share_dir(const struct fs *fs, uint64_t id, uint64_t other_id)
+static bool may_be_in_dir(const struct fs *fs, uint64_t id, uint64_t dir)
 {
-    struct dir_search search = {&fs->dentries, .other_id = other_id};
-    return !dentries_visit_aliases(&fs->dentries, other_id, NULL, NULL) ||
-           !dentries_visit_aliases(&fs->dentries, id, search_dir, &search) || search.is_found;
+    struct dir_search search = {.dir = dir};
+    return !dir || !dentries_visit_aliases(&fs->dentries, id, compare_dir, &search) || search.is_found;
 }
 
 /* Returns whether a holder in one of these states may be the thread that writes the file. */
@@ -103,7 +118,7 @@ static bool is_holder(const struct fs *fs, unsigned states, uint32_t thread, uin
         if (!has_status)
             (void)proc_status_read((pid_t)thread, &status, NULL);
         has_status = true;
-        if (status.process ? (uint32_t)status.process == holder->process : may_share_dir(fs, holder->id, id))
+        if (status.process ? (uint32_t)status.process == holder->process : may_be_in_dir(fs, id, holder->dir))
             return true;
     }
     return false;
@@ -200,7 +215,8 @@ int holder_fence_prepare(struct fs_call *call, const struct kv_request *request)
     call->fence.changed_id = changed_id_of(request);
     if (!count_holders(fs) || !call->fence.changed_id || !fs->client)
         return 0;
-    remove_unlocked_holders(fs);
+    if (remove_unlocked_holders(fs))
+        release_writes(fs);
     if (call->req && is_write_of_holder(call, HOLDER_FENCED)) /* a fenced holder's changes are not buffered */
         return KV_LOCKLOST;
     if (!must_wait(call))
@@ -211,7 +227,7 @@ int holder_fence_prepare(struct fs_call *call, const struct kv_request *request)
 
 bool holder_fence_rejects(struct fs *fs, uint32_t thread, uint64_t id)
 {
-    remove_unlocked_holders(fs);
+    remove_unlocked_fenced(fs);
     return is_holder(fs, HOLDER_FENCED, thread, id);
 }
 
@@ -222,14 +238,24 @@ struct holder_search {
     enum holder_state state;
 };
 
+static void record_dir(void *user, uint64_t dir, struct bytes name)
+{
+    (void)name;
+    *(uint64_t *)user = dir;
+}
+
 static bool add_holder(void *user, uint64_t id, const struct lock_spec *lock, bool waits)
 {
     const struct holder_search *search = user;
     struct fs *fs = search->fs;
-    const struct holder holder = {id, lock->owner, lock->pid, search->state};
+    struct holder holder = {.id = id, .owner = lock->owner, .process = lock->pid, .state = search->state};
     (void)waits;
     if (lock->start == 0 && lock->last == UINT64_MAX)
         return true; /* a lock on the whole file does not make it shared memory */
+    const struct holder *earlier =
+        dentries_visit_aliases(&fs->dentries, id, record_dir, &holder.dir) ? NULL : find_unchecked(fs, id);
+    if (earlier)
+        holder.dir = earlier->dir;
     if (buf_append(&fs->holder_fence.holders, &holder, sizeof holder) < 0)
         log_error("cannot track a lock on inode %" PRIu64 ": out of memory; restart process %" PRIu32, id, lock->pid);
     return true;
@@ -252,27 +278,32 @@ static bool add_holders(struct fs *fs, const struct locks *locks, uint64_t id, e
     return true;
 }
 
+static void add_stale_holders(void *user, uint64_t id)
+{
+    struct fs *fs = user;
+    if (held_locks_has_stale_mapping(&fs->lock_release->held, id))
+        add_holders(fs, &fs->lock_release->held.lost, id, HOLDER_UNCHECKED);
+}
+
 bool holder_fence_start(struct fs *fs)
 {
     if (!fs->client || !fs->lock_release)
         return false;
-    bool has_holders = add_holders(fs, &fs->lock_release->held.locks, 0, HOLDER_UNCHECKED);
+    add_holders(fs, &fs->lock_release->held.locks, 0, HOLDER_UNCHECKED);
+    locker_each_inode(&fs->lock_release->held.lost_locker, add_stale_holders, fs);
+    bool has_holders = false;
+    for (size_t i = 0; i < count_holders(fs); i++)
+        has_holders |= holder_at(fs, i)->state == HOLDER_UNCHECKED;
     if (has_holders)
         hold_writes(fs);
     return has_holders;
-}
-
-void holder_fence_on_checked(struct fs *fs, uint64_t id)
-{
-    remove_holders(fs, id, HOLDER_UNCHECKED);
-    release_writes(fs);
 }
 
 static void fence_holders(struct fs *fs, uint64_t id)
 {
     struct logged_path path;
     bool has_holder = false;
-    remove_unlocked_holders(fs);
+    remove_unlocked_fenced(fs);
     for (size_t i = 0; i < count_holders(fs); i++) {
         struct holder *holder = holder_at(fs, i);
         if (holder->id != id || holder->state != HOLDER_QUERYING)
@@ -288,10 +319,19 @@ static void fence_holders(struct fs *fs, uint64_t id)
     fail_writes(fs);
 }
 
-/* Only ENODATA proves that the file is not shared memory. SQLite's next host may have deleted it, for example. */
-static void finish_query(struct fs *fs, uint64_t id, int error)
+/* If the store cannot tell, because SQLite's next host has deleted the file for example, the mount's own write-backs
+ * decide. */
+static bool is_shared_memory(const struct fs *fs, uint64_t id, const struct kv_reply *reply)
 {
-    if (error == -ENODATA)
+    if (!reply->error)
+        return !bytes_equal(kv_reply_bytes(reply), bytes_of("0"));
+    const struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
+    return reply->error != -ENODATA && inode && inode->next_mark_ms;
+}
+
+static void finish_query(struct fs *fs, uint64_t id, const struct kv_reply *reply)
+{
+    if (!is_shared_memory(fs, id, reply))
         remove_holders(fs, id, HOLDER_QUERYING);
     else
         fence_holders(fs, id);
@@ -303,7 +343,7 @@ static void on_query_reply(struct kv_call *call, const struct kv_reply *reply)
     const struct mark_query query = *(struct mark_query *)call;
     free(call);
     if (reply->error != -ECANCELED && query.fs->client)
-        finish_query(query.fs, query.id, reply->error);
+        finish_query(query.fs, query.id, reply);
 }
 
 static void query_mark(struct fs *fs, uint64_t id)
@@ -311,7 +351,7 @@ static void query_mark(struct fs *fs, uint64_t id)
     const struct kv_request request = {.op = KV_OP_GETXATTR, .inode = kv_ref_id(id), .name = bytes_of(XATTR_MAPPED)};
     struct mark_query *query = malloc(sizeof *query);
     if (!query) {
-        finish_query(fs, id, -ENOMEM);
+        finish_query(fs, id, &(struct kv_reply){.error = -ENOMEM});
         return;
     }
     *query = (struct mark_query){{.on_reply = on_query_reply, .no_deadline = true}, fs, id};
@@ -331,10 +371,28 @@ static void start_query(void *user, uint64_t id)
     query_mark(fs, id);
 }
 
+static void query_if_unchecked(void *user, uint64_t id)
+{
+    if (find_unchecked(user, id))
+        start_query(user, id);
+}
+
+/* The check omits the locks on a stale mapping, so after an outage they count as lost. */
+void holder_fence_on_checked(struct fs *fs, uint64_t id)
+{
+    if (!id && fs->client)
+        locker_each_inode(&fs->lock_release->held.lost_locker, query_if_unchecked, fs);
+    remove_holders(fs, id, HOLDER_UNCHECKED);
+    remove_unlocked_holders(fs);
+    release_writes(fs);
+}
+
 void holder_fence_on_loss(struct fs *fs, uint64_t id)
 {
     if (!fs->client || !fs->lock_release)
         return;
+    if (id && held_locks_has_stale_mapping(&fs->lock_release->held, id) && !find_unchecked(fs, id))
+        return; /* the store still has the locks, so no other host has written */
     if (id)
         start_query(fs, id);
     else

@@ -50,13 +50,14 @@ static bool find_holder(const struct fs *fs, const struct fs_call *call, const s
                         struct lock_holder *ret_holder)
 {
     const struct held_locks *held = &fs->lock_release->held;
-    /* The locks on a stale mapping count as lost and as shared, but the store still has them. */
-    bool is_stale = held_locks_has_stale_mapping(held, request->inode.id);
-    struct lock_search search = {request, is_stale || may_end_turn(fs, request), ret_holder};
+    struct lock_search search = {request, may_end_turn(fs, request), ret_holder};
     ret_holder->count = 0;
     if (request->op != KV_OP_UNLOCK && !(request->op == KV_OP_LOCK && request->options & KV_OPT_SHARED))
         return false;
-    locks_each(is_stale ? &held->lost : &held->locks, request->inode.id, match_lock, &search);
+    locks_each(&held->locks, request->inode.id, match_lock, &search);
+    /* The locks on a stale mapping count as lost and as shared, but the store still has them. */
+    if (!ret_holder->count && held_locks_has_stale_mapping(held, request->inode.id))
+        locks_each(&held->lost, request->inode.id, match_lock, &(struct lock_search){request, true, ret_holder});
     if (!ret_holder->count && !held->is_incomplete)
         return false;
     if (call)

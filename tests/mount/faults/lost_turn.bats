@@ -103,6 +103,20 @@ check() { timeout 120 /usr/bin/python3 "$BATS_TEST_DIRNAME/lost_turn.py" "$1" "$
     check unmarked "$STOP" "$CONT"
 }
 
+@test "a lost lock fences no other file if user.kv.mapped is 0" {
+    is_long
+    single_node
+    mount_both
+    check opted_out "$STOP" "$CONT"
+}
+
+@test "a lost lock on an ordinary file that was removed fences no other file" {
+    is_long
+    single_node
+    mount_both
+    check removed "$STOP" "$CONT"
+}
+
 @test "commits continue across failovers that lose no turn" {
     is_long
     start_node a

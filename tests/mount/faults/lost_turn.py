@@ -233,6 +233,24 @@ def unmarked():
     expect([holder.result(), read("data")], [None, b"later"])
 
 
+def opted_out():
+    holder = Program(Files, A).do("lock").do("open", "data")
+    os.setxattr(f"{A}/memory", "user.kv.mapped", b"0")
+    with outage():
+        holder.start("store", "data", "later")
+        take_turn("data")
+    expect([holder.result(), read("data")], [None, b"later"])
+
+
+def removed():
+    """The locked file is a daemon's pid file, for example."""
+    holder = Program(Files, A).do("lock").do("open", "data")
+    with outage():
+        holder.start("store", "data", "later")
+        os.unlink(f"{B}/memory")
+    expect([holder.result(), read("data")], [None, b"later"])
+
+
 def commit_until(kind, started, is_done):
     db, count = kind(A), 0
     while not is_done.is_set():
