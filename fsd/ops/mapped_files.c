@@ -7,6 +7,7 @@
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/locks/released_turns.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -174,9 +175,14 @@ static bool host_has_locks(const struct fs_call *call)
     return held_locks_conflicts(&call->fs->lock_release->held, &whole);
 }
 
+static enum lock_turn turn_of(const struct fs_call *call)
+{
+    return (enum lock_turn)(call->second.mode & ~(uint32_t)LOCK_TURN_TRUSTS_MEMORY);
+}
+
 static void set_turn(struct fs_call *call, enum lock_turn turn)
 {
-    call->second.mode = turn;
+    call->second.mode = turn | (call->second.mode & LOCK_TURN_TRUSTS_MEMORY);
     call->second.options &= ~(uint64_t)KV_OPT_WAIT;
     if (turn == LOCK_TURN_WAIT || call->req->opcode == FUSE_SETLKW)
         call->second.options |= KV_OPT_WAIT;
@@ -188,7 +194,7 @@ static void on_check(struct fs_call *call)
     struct turn_attempt *attempt = &call->lock.attempt;
     int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
     fs_set_deadline(call, -EINTR);
-    if (call->second.mode != LOCK_TURN_WAIT || call->waiter || call->awaits_kernel || attempt->is_withdrawn)
+    if (turn_of(call) != LOCK_TURN_WAIT || call->waiter || call->awaits_kernel || attempt->is_withdrawn)
         return;
     if (now_ms < attempt->end_ms) {
         log_wait(call, now_ms);
@@ -209,7 +215,7 @@ static bool continue_after_busy(struct fs_call *call, const struct kv_reply *rep
         *error = -EINTR;
         return false;
     }
-    if (end_ms <= now_ms && call->second.mode == LOCK_TURN_JOIN) {
+    if (end_ms <= now_ms && turn_of(call) == LOCK_TURN_JOIN) {
         log_failure(call, reply);
         *error = -ENOLCK;
         return false;
@@ -243,24 +249,47 @@ static bool continue_after_wait(struct fs_call *call, const struct kv_reply *rep
     return true;
 }
 
+/* Call this when a record lock has failed. LMDB treats every failure of its exclusive F_SETLK as a conflict. */
+static void update_trust(struct fs_call *call, const struct kv_reply *reply, int error)
+{
+    struct lock_release *release = call->fs->lock_release;
+    const struct kv_request *lock = &call->second;
+    bool is_rejected = lock->mode & LOCK_TURN_TRUSTS_MEMORY && error == -ENOLCK;
+    if (is_rejected) {
+        log_failure(call, reply);
+        lock_turns_set_trust(&release->turns, lock, false);
+    }
+    if (lock->options & KV_OPT_SHARED || call->req->opcode == FUSE_SETLKW)
+        return;
+    bool has_met_other_host =
+        error == -EAGAIN ? !held_locks_conflicts(&release->held, lock) : call->lock.turn.end_ms != 0;
+    lock_turns_set_trust(&release->turns, lock, has_met_other_host);
+}
+
 void mapped_files_begin_lock(struct fs_call *call)
 {
+    const struct lock_turns *turns = &call->fs->lock_release->turns;
     int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
-    if (call->second.options & KV_OPT_TURN &&
-        lock_turns_has_waited(&call->fs->lock_release->turns, &call->second, now_ms))
+    if (!(call->second.options & KV_OPT_TURN))
+        return;
+    if (lock_turns_has_waited(turns, &call->second, now_ms))
         call->second.mode = LOCK_TURN_JOIN;
+    if (call->second.options & KV_OPT_SHARED && lock_turns_has_trust(turns, &call->second))
+        call->second.mode |= LOCK_TURN_TRUSTS_MEMORY;
 }
 
 bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error)
 {
     struct turn_wait *wait = &call->lock.turn;
-    bool has_waited = call->second.mode == LOCK_TURN_WAIT;
+    bool has_waited = turn_of(call) == LOCK_TURN_WAIT;
     *error = reply->error;
     if (has_waited && continue_after_wait(call, reply))
         return true;
     if (reply->error == -EBUSY && continue_after_busy(call, reply, error))
         return true;
     int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    if (*error && call->second.options & KV_OPT_TURN)
+        update_trust(call, reply, *error);
     if (!*error)
         lock_turns_record_grant(&call->fs->lock_release->turns, &call->second, now_ms);
     if (!*error || !wait->end_ms)
@@ -272,4 +301,10 @@ bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *rep
         *wait = (struct turn_wait){.end_ms = now_ms, .has_logged_failure = true};
     lock_turns_record_failure(&call->fs->lock_release->turns, &call->second, wait, now_ms);
     return false;
+}
+
+void mapped_files_accept_lock(struct fs_call *call)
+{
+    if (call->second.options & KV_OPT_TURN)
+        lock_turns_set_trust(&call->fs->lock_release->turns, &call->second, false);
 }

@@ -25,6 +25,7 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/coherence/coherence.h"
 #include "kvcore/locks/locks.h"
+#include "kvcore/locks/released_turns.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/redis/refusals.h"
 #include "kvcore/redis/unknown_commands.h"
@@ -156,6 +157,7 @@ struct store_fencing {
     LIST_HEAD(, session) expiring_sessions; /* sessions whose locks are still being moved to expired_locks */
     uint64_t revoked_index;                 /* the last record in which a session lost locks; grants wait for it */
     bool has_unlogged_revocations;
+    struct released_turns released_turns;
 };
 
 /* Counters for `info` and for the log. */

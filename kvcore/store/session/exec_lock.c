@@ -21,7 +21,7 @@ struct lock_request {
     struct lock_wait wait;
     struct store *store;
     int error;
-    bool awaits_grace, waits;
+    bool awaits_grace, waits, trusts_memory;
     uint64_t id;
     struct lock_spec spec;
     TAILQ_ENTRY(lock_request) list; /* link in store->grace_lock_requests */
@@ -67,9 +67,10 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
         spec.last = spec.start + request->length - 1;
     }
     if (options & KV_OPT_TURN) {
-        if (spec.kind == LOCK_FLOCK || request->mode > LOCK_TURN_JOIN || options & KV_OPT_RECLAIM)
-            return kv_reply_fail(exec->reply, -EINVAL, "lock: mode is 0 to 3, for a new lock of kind posix or ofd");
-        spec.turn = (enum lock_turn)request->mode;
+        uint32_t turn = request->mode & ~(uint32_t)LOCK_TURN_TRUSTS_MEMORY;
+        if (spec.kind == LOCK_FLOCK || turn > LOCK_TURN_JOIN || options & KV_OPT_RECLAIM)
+            return kv_reply_fail(exec->reply, -EINVAL, "lock: mode is 0 to 7, for a new lock of kind posix or ofd");
+        spec.turn = (enum lock_turn)turn;
     }
     *ret_spec = spec;
     return 0;
@@ -131,6 +132,28 @@ static int explain_turn(const struct store *store, uint64_t id, const struct loc
     return kv_reply_fail(reply, -EBUSY, "lock: %s uses the file as shared memory", name[0] ? name : "another host");
 }
 
+static int explain_failed_holder(struct kv_reply *reply)
+{
+    return kv_reply_fail(reply, -ENOLCK, "lock: the host that used the file as shared memory may have failed");
+}
+
+static bool trusts_memory(const struct kv_request *request)
+{
+    return request->options & KV_OPT_TURN && request->mode & LOCK_TURN_TRUSTS_MEMORY;
+}
+
+static struct released_turn released_turn_of(const struct store *store, uint64_t id)
+{
+    const struct slot_map *map = store->state.ownership.map;
+    return (struct released_turn){id, store->role.shard.epoch, map ? map->version : 0};
+}
+
+static bool may_have_stale_memory(const struct store *store, uint64_t id)
+{
+    return !locks_turn_holder(&store->locks, id) && store->locks.is_mapped(&store->locks, id) &&
+           !released_turns_has(&store->fencing.released_turns, released_turn_of(store, id));
+}
+
 static void on_granted(struct lock_wait *wait, int error)
 {
     struct lock_request *request = container_of(wait, struct lock_request, wait);
@@ -149,7 +172,7 @@ static void build_reply(struct deferred *deferred, struct kv_reply *reply)
     if (request->error == -EBUSY)
         explain_turn(request->store, request->id, &request->spec, reply);
     else if (request->error == -EOWNERDEAD)
-        kv_reply_fail(reply, -ENOLCK, "lock: the host that used the file as shared memory has failed");
+        explain_failed_holder(reply);
     else if (request->error < 0)
         kv_reply_fail(reply, request->error, "lock: %s", error_text(request->error));
     if (request->error != KV_MOVED || !ownership->map)
@@ -218,6 +241,7 @@ static int wait_for_grace(struct exec *exec, uint64_t id, const struct lock_spec
     request->store = exec->store;
     request->awaits_grace = true;
     request->waits = exec->request->options & KV_OPT_WAIT;
+    request->trusts_memory = trusts_memory(exec->request);
     request->id = id;
     request->spec = *spec;
     TAILQ_INSERT_TAIL(&exec->store->grace_lock_requests, request, list);
@@ -232,7 +256,9 @@ static void serve_grace_requests(struct store *store)
             continue;
         TAILQ_REMOVE(&store->grace_lock_requests, request, list);
         request->awaits_grace = false;
-        int rc = locks_acquire(&store->locks, request->id, &request->spec, request->waits ? &request->wait : NULL);
+        int rc = -EOWNERDEAD;
+        if (!request->trusts_memory || !may_have_stale_memory(store, request->id))
+            rc = locks_acquire(&store->locks, request->id, &request->spec, request->waits ? &request->wait : NULL);
         if (rc != 1)
             on_granted(&request->wait, rc);
     }
@@ -262,6 +288,8 @@ static int lock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
         return explain_error(exec, fencing_reclaim(exec, id, spec));
     if (!is_reclaiming && !store_end_grace_if_due(store) && sessions_may_reclaim_lock(&store->state.sessions, id))
         return wait_for_grace(exec, id, spec);
+    if (trusts_memory(exec->request) && may_have_stale_memory(store, id))
+        return explain_failed_holder(exec->reply);
     bool waits = exec->request->options & KV_OPT_WAIT;
     int rc = waits ? lock_or_wait(exec, id, spec) : fencing_acquire(store, id, spec, NULL);
     return rc == -EBUSY ? explain_turn(store, id, spec, exec->reply) : explain_error(exec, rc);
@@ -377,13 +405,24 @@ void store_cancel_unauthorized_locks(struct store *store, struct session *sessio
 
 /* --- unlock --- */
 
+static int unlock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
+{
+    struct store *store = exec->store;
+    struct locks *locks = &store->locks;
+    bool has_turn = locks_turn_holder(locks, id) == spec->locker; /* a returning host also unlocks what it has lost */
+    int rc = locks_release_some(locks, id, spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
+    if (has_turn && !locks_turn_holder(locks, id) && locks->is_mapped(locks, id))
+        released_turns_add(&store->fencing.released_turns, released_turn_of(store, id));
+    return rc;
+}
+
 int exec_UNLOCK(struct exec *exec)
 {
     struct lock_spec spec;
     uint64_t id = 0;
     int rc = read_target(exec, true, &spec, &id);
     if (rc == 0)
-        rc = locks_release_some(&exec->store->locks, id, &spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
+        rc = unlock(exec, id, &spec);
     return rc > 0 ? -EINPROGRESS : explain_error(exec, rc);
 }
 

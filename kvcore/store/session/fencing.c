@@ -55,6 +55,8 @@ void fencing_explain_denial(struct exec *exec)
 void fencing_record_grant(struct store *store, uint64_t id, const struct lock_spec *spec)
 {
     const struct lock_spec *expired, whole = {.locker = spec->locker, .last = UINT64_MAX, .kind = LOCK_POSIX};
+    if (spec->kind != LOCK_FLOCK)
+        released_turns_remove(&store->fencing.released_turns, id);
     /* On a mapped file, the pages of an earlier holder are outdated whatever it has locked. */
     if (spec->turn != LOCK_TURN_NONE && store->fencing.expired_locks.held && store->locks.is_mapped(&store->locks, id))
         spec = &whole;

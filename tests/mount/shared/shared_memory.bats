@@ -157,6 +157,29 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     check death "kill -STOP $STOPPED; $FAILOVER" "kill -CONT $STOPPED"
 }
 
+@test "LMDB does not use a dead host's memory after its exclusive lock has failed" {
+    is_long
+    single_node --lease 1s
+    mount_both
+    STOPPED=$(daemon_of "$A")
+    check failed_try_and_death "kill -STOP $STOPPED" "kill -CONT $STOPPED"
+    grep "cannot lock .*lock.mdb (the host that used the file as shared memory" "$B.log"
+}
+
+@test "LMDB does not use a dead host's memory after its exclusive lock has failed and a failover" {
+    is_long
+    two_nodes --lease 3s
+    mount_both
+    STOPPED=$(daemon_of "$A")
+    check failed_try_and_death "kill -STOP $STOPPED; $FAILOVER" "kill -CONT $STOPPED"
+}
+
+@test "LMDB opens if the other host closes between its exclusive and its shared lock" {
+    single_node
+    mount_both
+    check failed_try_and_close
+}
+
 @test "a host keeps its turn although another has an older lock" {
     is_long
     two_nodes

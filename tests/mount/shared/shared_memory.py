@@ -186,6 +186,53 @@ def death(command, cleanup):
         expect(waiter.call("keys"), ["a1", "a2", "a3", "b"])
 
 
+class SlowLmdb(Lmdb):
+    """Opens the database on request, so that it can first hold the lock that LMDB holds briefly while it opens."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.fd = os.open(f"{directory}/lmdb/lock.mdb", os.O_RDWR)
+
+    def lock(self):
+        fcntl.lockf(self.fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 0)
+
+    def open(self):
+        super().__init__(self.directory)
+
+
+@contextlib.contextmanager
+def stopped_after_failed_try():
+    """B's exclusive lock has failed, so B will not rebuild the memory. It requests its shared lock after the block."""
+    Program(Lmdb, A).do("close")
+    holder = Program(SlowLmdb, A).do("lock")
+    waiter = Program(Lmdb, B).start("add", "b")
+    await_waiting(waiter)
+    os.kill(waiter.process.pid, signal.SIGSTOP)
+    try:
+        await_no_lock("waits", [waiter])
+        yield holder.do("open").do("add", "a"), waiter
+    finally:
+        os.kill(waiter.process.pid, signal.SIGCONT)
+
+
+def failed_try_and_death(command, cleanup):
+    """The stale memory would hide A's commit, and B's commit would overwrite it."""
+    with stopped_after_failed_try() as (holder, waiter), stopped_host([holder], command, cleanup):
+        subprocess.run(["flock", f"{B}/lmdb/data.mdb", "true"], check=True)  # outlasts a grace period
+        await_no_lock("held", [holder])
+    result = waiter.result()
+    expect(waiter.call("keys"), ["a"])
+    assert os.strerror(errno.ENOLCK) in result, result
+
+
+def failed_try_and_close():
+    with stopped_after_failed_try() as (holder, waiter):
+        holder.do("close")
+        await_no_lock("held", [holder])
+    expect(waiter.result(), None)
+    expect(waiter.call("keys"), ["a", "b"])
+
+
 def run_jobs(kind, directory, worker):
     for job in range(5):
         db = kind(directory)
