@@ -5,6 +5,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/resp/keymap.h"
+#include "kvcore/topology/address.h"
 
 #include <stdlib.h>
 #include <unistd.h>
@@ -106,6 +107,8 @@ bool key_hint_print_path(const struct cli *cli, const char *text)
     struct bytes name = bytes_of(text), path;
     while (name.len && name.data[name.len - 1] == '/') /* commands accept this after a directory */
         name.len--;
+    if (address_without_login(text) != text)
+        return false; /* a misplaced address may contain a password */
     if (key_check(name, NULL) == 0 || !name.len || resp_key_to_path(bytes_of(text), 0, space, &path) < 0)
         return false;
     fprintf(stderr, "kv: %s: hint: if you mean a key of a Redis client, its path is ", cli->command->name);
