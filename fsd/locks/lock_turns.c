@@ -1,6 +1,5 @@
 #include "fsd/locks/lock_turns.h"
 
-#include <string.h>
 #include <sys/param.h>
 
 /* The owner of an OFD lock changes when the file is reopened. The pid is 0 in another PID namespace. */
@@ -58,40 +57,6 @@ void lock_turns_record_grant(struct lock_turns *turns, const struct kv_request *
 {
     if (find_recent(turns, lock, now_ms))
         turns->failures[find_entry(turns, lock)] = (struct turn_failure){0};
-}
-
-/* Returns trusting_count if the process has no entry. */
-static size_t find_trusting(const struct lock_turns *turns, const struct kv_request *lock)
-{
-    size_t i = 0;
-    while (i < turns->trusting_count &&
-           (turns->trusting[i].id != lock->inode.id || turns->trusting[i].process != process_of(lock)))
-        i++;
-    return i;
-}
-
-static void remove_trusting(struct lock_turns *turns, size_t index)
-{
-    struct trusting_process *entry = &turns->trusting[index];
-    turns->trusting_count--;
-    memmove(entry, entry + 1, (turns->trusting_count - index) * sizeof *entry);
-}
-
-void lock_turns_set_trust(struct lock_turns *turns, const struct kv_request *lock, bool trusts_memory)
-{
-    size_t index = find_trusting(turns, lock);
-    if (index < turns->trusting_count)
-        remove_trusting(turns, index);
-    if (!trusts_memory)
-        return;
-    if (turns->trusting_count == LOCK_TURNS_FAILURES)
-        remove_trusting(turns, 0);
-    turns->trusting[turns->trusting_count++] = (struct trusting_process){lock->inode.id, process_of(lock)};
-}
-
-bool lock_turns_has_trust(const struct lock_turns *turns, const struct kv_request *lock)
-{
-    return find_trusting(turns, lock) < turns->trusting_count;
 }
 
 bool lock_turns_should_log(struct lock_turns *turns, struct turn_wait *wait, int64_t now_ms)

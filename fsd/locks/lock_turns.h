@@ -13,9 +13,6 @@
  *
  * A process that has just waited without success starts with JOIN. If it has met a lock of its own host, it concludes
  * that the shared memory is in use and valid. That is true only until the turn passes on, so it must not queue again.
- *
- * A process whose exclusive F_SETLK has failed because of another host trusts the memory for the same reason. It may be
- * stopped for any time before it requests a shared lock, so this does not expire (kvcore/locks/released_turns.h).
  */
 #ifndef KV_FSD_LOCKS_LOCK_TURNS_H
 #define KV_FSD_LOCKS_LOCK_TURNS_H
@@ -50,16 +47,10 @@ struct turn_failure {
     struct turn_wait wait;
 };
 
-struct trusting_process {
-    uint64_t id, process;
-};
-
 /* A zeroed struct has no failures. */
 struct lock_turns {
     struct turn_failure failures[LOCK_TURNS_FAILURES];
-    int64_t retries_end_ms;                                /* from then on, all failures are too old to count */
-    struct trusting_process trusting[LOCK_TURNS_FAILURES]; /* oldest first; a full array drops the oldest */
-    size_t trusting_count;
+    int64_t retries_end_ms; /* from then on, all failures are too old to count */
     int64_t next_log_ms;
     int64_t next_mark_warning_ms; /* when a file that cannot be marked may be logged again */
 };
@@ -75,9 +66,6 @@ void lock_turns_record_failure(struct lock_turns *turns, const struct kv_request
                                int64_t now_ms);
 /* Call this for every grant, so that the process's next wait gets a new limit. */
 void lock_turns_record_grant(struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms);
-/* Records whether the process would use the file's memory without rebuilding it. */
-void lock_turns_set_trust(struct lock_turns *turns, const struct kv_request *lock, bool trusts_memory);
-bool lock_turns_has_trust(const struct lock_turns *turns, const struct kv_request *lock);
 /* Call this periodically during a wait. Returns whether to log it now. */
 bool lock_turns_should_log(struct lock_turns *turns, struct turn_wait *wait, int64_t now_ms);
 

@@ -252,18 +252,16 @@ static bool continue_after_wait(struct fs_call *call, const struct kv_reply *rep
 /* Call this when a record lock has failed. LMDB treats every failure of its exclusive F_SETLK as a conflict. */
 static void update_trust(struct fs_call *call, const struct kv_reply *reply, int error)
 {
-    struct lock_release *release = call->fs->lock_release;
+    struct open_file *file = open_files_find(&call->fs->open_files, call->req->fh);
     const struct kv_request *lock = &call->second;
-    bool is_rejected = lock->mode & LOCK_TURN_TRUSTS_MEMORY && error == -ENOLCK;
-    if (is_rejected) {
-        log_failure(call, reply);
-        lock_turns_set_trust(&release->turns, lock, false);
-    }
-    if (lock->options & KV_OPT_SHARED || call->req->opcode == FUSE_SETLKW)
+    if (!file)
         return;
-    bool has_met_other_host =
-        error == -EAGAIN ? !held_locks_conflicts(&release->held, lock) : call->lock.turn.end_ms != 0;
-    lock_turns_set_trust(&release->turns, lock, has_met_other_host);
+    if (lock->mode & LOCK_TURN_TRUSTS_MEMORY && error == -ENOLCK) {
+        log_failure(call, reply);
+        file->trusts_memory = false;
+    }
+    if (!(lock->options & KV_OPT_SHARED) && call->req->opcode != FUSE_SETLKW)
+        file->trusts_memory = true;
 }
 
 void mapped_files_begin_lock(struct fs_call *call)
@@ -274,7 +272,8 @@ void mapped_files_begin_lock(struct fs_call *call)
         return;
     if (lock_turns_has_waited(turns, &call->second, now_ms))
         call->second.mode = LOCK_TURN_JOIN;
-    if (call->second.options & KV_OPT_SHARED && lock_turns_has_trust(turns, &call->second))
+    const struct open_file *file = open_files_find(&call->fs->open_files, call->req->fh);
+    if (call->second.options & KV_OPT_SHARED && file && file->trusts_memory)
         call->second.mode |= LOCK_TURN_TRUSTS_MEMORY;
 }
 
@@ -301,10 +300,4 @@ bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *rep
         *wait = (struct turn_wait){.end_ms = now_ms, .has_logged_failure = true};
     lock_turns_record_failure(&call->fs->lock_release->turns, &call->second, wait, now_ms);
     return false;
-}
-
-void mapped_files_accept_lock(struct fs_call *call)
-{
-    if (call->second.options & KV_OPT_TURN)
-        lock_turns_set_trust(&call->fs->lock_release->turns, &call->second, false);
 }

@@ -23,7 +23,5 @@ void mapped_files_begin_lock(struct fs_call *call);
 /* Call this with each reply to a lock request. Returns true if call->second has been changed and must be sent again.
  * Otherwise *error is the request's result. */
 bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error);
-/* Call this when the process is about to get the lock. Until then, a signal can still undo the store's grant. */
-void mapped_files_accept_lock(struct fs_call *call);
 
 #endif

@@ -70,7 +70,6 @@ static void accept_grant(struct fs_call *call, const struct kv_attr *attr)
         return;
     }
     lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
-    mapped_files_accept_lock(call);
     if (attr)
         inode_refresh_repair(call->fs, attr, call->req);
     else

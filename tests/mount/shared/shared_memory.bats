@@ -174,6 +174,14 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     check failed_try_and_death "kill -STOP $STOPPED; $FAILOVER" "kill -CONT $STOPPED"
 }
 
+@test "LMDB does not use a dead host's memory after its exclusive lock has failed and its daemon has crashed" {
+    is_long
+    single_node --lease 2s
+    mount_both
+    STOPPED=$(daemon_of "$A")
+    check failed_try_and_death "kill -KILL $(daemon_of "$B"); kill -STOP $STOPPED" "kill -CONT $STOPPED"
+}
+
 @test "LMDB opens if the other host closes between its exclusive and its shared lock" {
     single_node
     mount_both

@@ -56,27 +56,6 @@ static void a_process_of_the_holding_host_waits_briefly(void **state)
     assert_int_equal(lock_turns_plan_wait(&turns, &lock, false, START_MS + LOCK_TURNS_JOIN_MS, &wait), END_MS);
 }
 
-static void trust_lasts_until_it_is_cleared_or_displaced(void **state)
-{
-    struct lock_turns turns = {0};
-    struct kv_request other = lock;
-    (void)state;
-    lock_turns_set_trust(&turns, &lock, true);
-    for (int i = 1; i < LOCK_TURNS_FAILURES; i++) {
-        other.pid++;
-        assert_false(lock_turns_has_trust(&turns, &other));
-        lock_turns_set_trust(&turns, &other, true);
-        lock_turns_set_trust(&turns, &other, true);
-    }
-    assert_true(lock_turns_has_trust(&turns, &lock));
-    other.inode.id++;
-    lock_turns_set_trust(&turns, &other, true);
-    assert_false(lock_turns_has_trust(&turns, &lock));
-    assert_true(lock_turns_has_trust(&turns, &other));
-    lock_turns_set_trust(&turns, &other, false);
-    assert_false(lock_turns_has_trust(&turns, &other));
-}
-
 static void long_waits_are_logged_once_and_at_a_limited_rate(void **state)
 {
     struct lock_turns turns = {0};
@@ -96,7 +75,6 @@ int main(void)
         cmocka_unit_test(the_retries_of_a_process_share_one_limit),
         cmocka_unit_test(a_pause_or_a_grant_starts_a_new_wait),
         cmocka_unit_test(a_process_of_the_holding_host_waits_briefly),
-        cmocka_unit_test(trust_lasts_until_it_is_cleared_or_displaced),
         cmocka_unit_test(long_waits_are_logged_once_and_at_a_limited_rate),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
