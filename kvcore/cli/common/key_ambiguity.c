@@ -136,7 +136,7 @@ static void add_if_candidate(const char *operand)
 static bool is_confirmed(const struct cli *cli)
 {
     char line[16];
-    fprintf(stderr, "kv: %s: continue with the key, not the file? [y/N] ", cli->command->name);
+    fprintf(stderr, "kv: %s: continue with the key in the store's root? [y/N] ", cli->command->name);
     if (!fgets(line, sizeof line, stdin))
         return false;
     return strcasecmp(line, "y\n") == 0 || strcasecmp(line, "yes\n") == 0;
