@@ -60,3 +60,10 @@ hides() {
     done
     fails cat "$T/shown"
 }
+
+@test "a server's error for a URL in place of a key does not repeat the password" {
+    start_server
+    hides kv get kv://user:hunter2@127.0.0.1:0/key
+    hides kv mv key kv://user:hunter2@127.0.0.1:0/key
+    fails cat "$T/shown"
+}

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/redact.h"
 #include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/diagnose_error.h"
 #include "kvcore/cli/common/key_ambiguity.h"
@@ -265,17 +266,24 @@ static int exit_for(enum kv_op op, int code)
     }
 }
 
+/* A URL in place of a key may contain a password. */
+static void print_key(const char *separator, const char *key)
+{
+    char *shown = strdup(key);
+    CHECK(shown);
+    redact_message(shown);
+    fputs(separator, stderr);
+    output_name(stderr, bytes_of(shown), true);
+    free(shown);
+}
+
 /* Prints " KEY" or " FROM -> TO", omitting NULL keys. */
 static void print_keys(const char *key, const char *to)
 {
-    if (key) {
-        fputc(' ', stderr);
-        output_name(stderr, bytes_of(key), true);
-    }
-    if (to) {
-        fputs(" -> ", stderr);
-        output_name(stderr, bytes_of(to), true);
-    }
+    if (key)
+        print_key(" ", key);
+    if (to)
+        print_key(" -> ", to);
 }
 
 /* Prints why a request failed. Uses the server's text if there is one, and otherwise diagnoses the error code. */
