@@ -319,14 +319,16 @@ static void fence_holders(struct fs *fs, uint64_t id)
     fail_writes(fs);
 }
 
-/* If the store cannot tell, because SQLite's next host has deleted the file for example, the mount's own write-backs
- * decide. */
+/* If the store cannot tell, the file counts as shared memory. The exception is a deleted file, such as a pid file, of
+ * which this mount has never written back a page. An earlier daemon's write-backs are unknown. */
 static bool is_shared_memory(const struct fs *fs, uint64_t id, const struct kv_reply *reply)
 {
     if (!reply->error)
         return !bytes_equal(kv_reply_bytes(reply), bytes_of("0"));
+    if (reply->error != -ESTALE && reply->error != -ENOENT)
+        return reply->error != -ENODATA;
     const struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
-    return reply->error != -ENODATA && inode && inode->next_mark_ms;
+    return inode && (inode->next_mark_ms || inode->has_inherited_writer);
 }
 
 static void finish_query(struct fs *fs, uint64_t id, const struct kv_reply *reply)

@@ -11,6 +11,8 @@
  * In the first two states, the client holds the requests for the files that the holder writes (write_hold.h). The store
  * is queried because a mount does not know that a file is shared memory until it has written back a page of it.
  *
+ * A failed write-back alone fences no other file, because the store still has the locks and no other host has written.
+ *
  * A buffered change and the write-back of a mapping have no caller, so they belong to the processes that have opened
  * the file for writing. If a process is unknown, the write is the holder's if its file is in the same directory.
  *

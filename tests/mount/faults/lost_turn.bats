@@ -66,6 +66,14 @@ check() { timeout 120 /usr/bin/python3 "$BATS_TEST_DIRNAME/lost_turn.py" "$1" "$
     check environment "$STOP" "kill -KILL $MOUNT"
 }
 
+@test "a restarted daemon fences the holder of shared memory that was removed" {
+    is_long
+    single_node
+    mount_both
+    local restart="kvfs --restart $A && sed -n 's/^pid: //p' $A/.kvfs/stats >$T/pid"
+    check removed_memory "$restart && kill -STOP \$(cat $T/pid)" "kill -CONT \$(cat $T/pid)"
+}
+
 @test "a lost turn fences only its holder, until it unlocks" {
     is_long
     single_node

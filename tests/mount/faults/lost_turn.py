@@ -251,6 +251,16 @@ def removed():
     expect([holder.result(), read("data")], [None, b"later"])
 
 
+def removed_memory():
+    """SQLite deletes its shared memory when the next host closes the database."""
+    holder = Program(Files, A).do("lock").do("mark").do("open", "data")
+    with outage():
+        holder.start("store", "data", "stale")
+        take_turn("data")
+        os.unlink(f"{B}/memory")
+    expect([holder.result(), read("data")], [EIO, b"other"])
+
+
 def commit_until(kind, started, is_done):
     db, count = kind(A), 0
     while not is_done.is_set():
