@@ -31,7 +31,8 @@ struct cached_inode {
     bool needs_stat;
     bool was_created;   /* by this mount */
     bool was_found;     /* by a program's lookup, at the server or in the cache */
-    bool was_read;      /* a program has read the value, or has listed the directory */
+    bool was_read;      /* a program has read the value */
+    bool was_listed;    /* a program has listed the directory */
     bool was_requested; /* a batch of values has included the file */
 };
 

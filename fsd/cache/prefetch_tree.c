@@ -11,8 +11,8 @@
  * Three things limit the waste:
  *
  * - A recall cancels a use. A program that polls a changing file therefore never pays for the files around it.
- * - A size is only a hint: it omits directories and symlinks, and the subtree may have grown. So the same uses also
- *   fill a budget, without which the walk waits.
+ * - A size is only a hint: it omits directories and symlinks, and the subtree may have grown. So the uses also fill
+ *   a budget, without which the walk waits. A use outside the subtree ends a walk that waits.
  * - The server omits the sizes while its lease table is half full, and the walk enters no directory without a size.
  *
  * Rejected: a command or a list of files for warming the cache, which every tool's user would have to know.
@@ -173,10 +173,33 @@ static void add_budget(struct prefetch *prefetch, uint64_t read_bytes)
     tree->byte_budget = meta_cache_value_bytes_max(prefetch->cache, tree->byte_budget + BUDGET_FACTOR * read_bytes);
 }
 
+static bool lacks_budget(const struct prefetch_tree *tree) { return queue_len(&tree->dirs) && tree->name_budget <= 0; }
+
+/* Returns 0 if the parent is unknown. */
+static uint64_t find_parent(struct prefetch *prefetch, uint64_t id)
+{
+    const struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
+    if (use && use->parent)
+        return use->parent;
+    const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
+    return inode ? inode->parent : 0;
+}
+
+static bool is_in_wanted_tree(struct prefetch *prefetch, uint64_t id)
+{
+    for (int depth = 0; id && depth < DEPTH_MAX; depth++, id = find_parent(prefetch, id)) {
+        const struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
+        if (use && use->wanted != TREE_NOTHING)
+            return true;
+    }
+    return false;
+}
+
 static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part part)
 {
     int64_t now_ms = clock_mono_ms(prefetch->cache->clock);
-    if (is_idle(prefetch, now_ms))
+    bool has_left_walk = lacks_budget(&prefetch->tree) && !is_in_wanted_tree(prefetch, id);
+    if (has_left_walk || is_idle(prefetch, now_ms))
         prefetch_tree_reset(prefetch);
     prefetch->tree.used_ms = now_ms;
     uint64_t read_bytes = part == TREE_VALUES ? find_read_bytes(prefetch, id) : 0;
@@ -202,16 +225,12 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
 
 static void cancel_use(struct prefetch *prefetch, uint64_t id)
 {
-    for (int depth = 0; depth < DEPTH_MAX; depth++) {
-        const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
+    for (int depth = 0; id && depth < DEPTH_MAX; depth++, id = find_parent(prefetch, id)) {
         struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
         if (use) {
             use->names -= use->names > 0;
             use->reads -= use->reads > 0;
         }
-        if (!use && !inode)
-            return;
-        id = use ? use->parent : inode->parent;
     }
 }
 
@@ -219,9 +238,9 @@ static void cancel_use(struct prefetch *prefetch, uint64_t id)
 static void count_listing(struct prefetch *prefetch, uint64_t id)
 {
     struct cached_inode *dir = meta_cache_find_inode(prefetch->cache, id);
-    if (!dir || dir->was_read || dir->was_created)
+    if (!dir || dir->was_listed || dir->was_created)
         return;
-    dir->was_read = true;
+    dir->was_listed = true;
     count_use(prefetch, id, TREE_NAMES);
 }
 
@@ -270,6 +289,8 @@ static bool is_walking(const struct prefetch_tree *tree)
 
 bool prefetch_tree_covers(struct prefetch *prefetch, uint64_t dir)
 {
+    if (lacks_budget(&prefetch->tree))
+        return false;
     const struct tree_use *use = lru_table_find(&prefetch->tree.uses, dir);
     return use && use->wanted == TREE_VALUES && is_walking(&prefetch->tree);
 }

@@ -14,6 +14,8 @@ enum {
     DIRS = 1 + FANOUT + FANOUT * FANOUT + FANOUT * FANOUT * FANOUT,
     FILES = DIRS * DIR_FILES,
     FILE_BYTES = 8 << 10, /* too large to come with a stat */
+    LINK_DIRS = 100,
+    DIR_LINKS = 100,
     FLIGHT_MAX = 128,
     KEY_BYTES = 64,
     THREAD = 77,
@@ -393,6 +395,40 @@ static void wasted_walk_does_not_pause_read_ahead(void **state)
     assert_int_equal(prefetch.penalty, 0);
 }
 
+/* Its size counts only the files, so their lookups pay for this tree, but fill too little of the budget. */
+static void start_walk_of_symlinks(void)
+{
+    char key[KEY_BYTES];
+    for (unsigned i = 0; i < FANOUT; i++) {
+        snprintf(key, sizeof key, "links/f%u", i);
+        set_file(key, 'a');
+    }
+    for (unsigned i = 0; i < LINK_DIRS * DIR_LINKS; i++) {
+        snprintf(key, sizeof key, "links/d%u", i / DIR_LINKS);
+        if (i % DIR_LINKS == 0)
+            assert_int_equal(env_run(&env, env.root, (struct kv_request){KV_OP_MKDIR, .inode = key_ref(key)}), 0);
+        snprintf(key, sizeof key, "links/d%u/l%u", i / DIR_LINKS, i % DIR_LINKS);
+        const struct kv_request symlink = {KV_OP_SYMLINK, .inode = key_ref(key), .value = bytes_of("x")};
+        assert_int_equal(env_run(&env, env.root, symlink), 0);
+    }
+    for (unsigned i = 0; i < FANOUT; i++) {
+        snprintf(key, sizeof key, "links/f%u", i);
+        look_up(key);
+    }
+    finish_prefetching();
+    assert_in_range(mount.pages, 1, LINK_DIRS / 2);
+}
+
+static void walk_without_budget_does_not_delay_another_tree(void **state)
+{
+    (void)state;
+    start_walk_of_symlinks();
+    mount.trips = mount.pages = 0;
+    walk(look_up("t"), true);
+    assert_in_range(mount.trips, 1, 30);
+    assert_in_range(mount.pages, 1, DIRS + FANOUT);
+}
+
 static void lookup_of_a_prefetched_empty_file_is_reported_once(void **state)
 {
     (void)state;
@@ -507,6 +543,7 @@ int main(void)
         TEST(sparse_reads_fetch_no_values_on_a_narrow_link),
         TEST(repeated_listing_never_pays_for_the_tree),
         TEST(wasted_walk_does_not_pause_read_ahead),
+        TEST(walk_without_budget_does_not_delay_another_tree),
         TEST(lookup_of_a_prefetched_empty_file_is_reported_once),
         TEST(narrow_link_gets_small_batches),
         TEST(walk_stops_at_half_of_the_lease_table),
