@@ -164,8 +164,10 @@ static void owner_free_if_idle(struct lock_owner *owner)
         return;
     TAILQ_REMOVE(&owner->file->families[owner->family].owners, owner, of_file);
     RB_REMOVE(owner_tree, &set->owners, owner);
-    if (owner->file->turn == set && !locks_find_record_owner(set, owner->file))
+    if (owner->file->turn == set && !locks_find_record_owner(set, owner->file)) {
         owner->file->turn = NULL;
+        owner->file->is_turn_aborted = false;
+    }
     free(owner);
     if (!RB_EMPTY(&set->owners))
         return;
@@ -546,6 +548,10 @@ void locks_abort_turns(struct locks *locks, struct locker *locker, uint64_t only
 {
     struct lock_owner *owner = locker->set && !only ? RB_MIN(owner_tree, &locker->set->owners) : NULL;
     struct lock_file *file = only ? file_find(locks, only) : NULL;
+    if (file && locks_has_valid_turn(locks, only, locker)) {
+        file->turn = locker->set;
+        file->is_turn_aborted = true;
+    }
     if (file)
         abort_turn(locks, file, locker, on_revoked);
     for (; owner; owner = next_of_set(owner)) {
@@ -651,6 +657,11 @@ struct locker *locks_turn_holder(const struct locks *locks, uint64_t inode)
     const struct lock_file *file = file_find(locks, inode);
     const struct lock_owner *holder = file ? lock_turn_find_holder(file) : NULL;
     return holder ? holder->set->locker : NULL;
+}
+
+bool locks_has_valid_turn(const struct locks *locks, uint64_t inode, const struct locker *locker)
+{
+    return locks_turn_holder(locks, inode) == locker && !file_find(locks, inode)->is_turn_aborted;
 }
 
 bool locks_is_turn_of_other(const struct locks *locks, uint64_t inode, const struct lock_spec *spec)

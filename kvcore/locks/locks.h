@@ -175,6 +175,9 @@ const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, co
 /* Returns the session that has the turn at a mapped file, or NULL if there is none or its locks are abandoned. */
 struct locker *locks_turn_holder(const struct locks *locks, uint64_t inode);
 
+/* Returns whether `locker` has the turn, and locks_abort_turns has not selected the file since the turn began. */
+bool locks_has_valid_turn(const struct locks *locks, uint64_t inode, const struct locker *locker);
+
 /* Returns whether `spec` takes turns, and another session has the turn. */
 bool locks_is_turn_of_other(const struct locks *locks, uint64_t inode, const struct lock_spec *spec);
 

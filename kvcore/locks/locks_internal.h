@@ -61,6 +61,7 @@ struct lock_file {
     struct lock_family families[FAMILIES];
     TAILQ_HEAD(, lock_wait) turn_waits; /* the requests with LOCK_TURN_WAIT, which are in no family's queue */
     struct lock_set *turn;              /* the session known to have the turn, while it has record locks; or NULL */
+    bool is_turn_aborted;               /* until `turn` is NULL again */
 };
 
 static inline enum family family_of(const struct lock_spec *spec)

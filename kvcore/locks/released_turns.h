@@ -8,11 +8,12 @@
 #define KV_LOCKS_RELEASED_TURNS_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 enum {
     LOCK_TURN_TRUSTS_MEMORY = 4, /* added to the enum lock_turn of such a shared request; part of the protocol */
-    RELEASED_TURNS_MAX = 251,    /* a prime, because the index is a remainder of the id */
+    RELEASED_TURNS_MAX = 256,
 };
 
 /* Another node may have granted locks on the file if the shard's epoch or the slot map has changed. */
@@ -22,10 +23,11 @@ struct released_turn {
 
 /* A zeroed struct is an empty table. */
 struct released_turns {
-    struct released_turn entries[RELEASED_TURNS_MAX];
+    struct released_turn entries[RELEASED_TURNS_MAX]; /* oldest first */
+    size_t count;
 };
 
-/* May overwrite another file's entry. */
+/* A full table drops its oldest entry. */
 void released_turns_add(struct released_turns *turns, struct released_turn turn);
 /* Call this for every grant of a record lock. */
 void released_turns_remove(struct released_turns *turns, uint64_t id);

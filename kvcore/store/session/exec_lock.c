@@ -409,7 +409,7 @@ static int unlock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct store *store = exec->store;
     struct locks *locks = &store->locks;
-    bool has_turn = locks_turn_holder(locks, id) == spec->locker; /* a returning host also unlocks what it has lost */
+    bool has_turn = locks_has_valid_turn(locks, id, spec->locker); /* a returning host also unlocks its lost locks */
     int rc = locks_release_some(locks, id, spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
     if (has_turn && !locks_turn_holder(locks, id) && locks->is_mapped(locks, id))
         released_turns_add(&store->fencing.released_turns, released_turn_of(store, id));

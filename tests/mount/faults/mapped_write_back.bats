@@ -174,6 +174,36 @@ sys.exit("the lock was granted")
     wait "${JOBS[1]}"
 }
 
+@test "an unlock after a failed write-back does not make the shared memory valid" {
+    is_long
+    mkdir "$T/other"
+    M=$T/other start_mount
+    start_mount
+    mkdir "$M/small"
+    kv policy --limit 1m small
+    timeout 60 /usr/bin/python3 -c '
+import errno, fcntl, mmap, os, sys
+def error_of(call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        return error.errno
+holder = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.ftruncate(holder, 4 << 20)
+os.setxattr(holder, "user.kv.mapped", b"1")
+fcntl.lockf(holder, fcntl.LOCK_EX, 1)
+other = os.open(sys.argv[2], os.O_RDWR)
+assert error_of(fcntl.lockf, other, fcntl.LOCK_EX | fcntl.LOCK_NB, 1) == errno.EAGAIN
+pages = mmap.mmap(holder, 0)
+pages[:] = b"x" * len(pages)
+assert error_of(pages.flush) == errno.EDQUOT
+assert error_of(fcntl.lockf, holder, fcntl.LOCK_UN) == errno.EIO
+assert error_of(fcntl.lockf, other, fcntl.LOCK_SH, 1) == errno.ENOLCK
+fcntl.lockf(other, fcntl.LOCK_EX, 1)
+fcntl.lockf(other, fcntl.LOCK_UN)
+' "$M/small/file" "$T/other/small/file"
+}
+
 @test "a write-back beyond a limit reports EDQUOT, and keeps a reader's lock" {
     is_long
     start_mount
