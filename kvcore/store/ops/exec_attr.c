@@ -117,7 +117,7 @@ static int set_flags(struct exec *exec, struct inode *inode, const char *name, s
 /* A full store accepts the attribute too, because it still accepts the writes that the attribute protects. */
 static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
 {
-    if (bytes_equal(value, bytes_of("stale"))) {
+    if (bytes_equal(value, bytes_of(XATTR_MAPPED_STALE))) {
         store_abort_turns(exec->store, exec->session, inode->id);
         return 0;
     }

@@ -22,6 +22,7 @@ teardown() {
         kill "${JOBS[@]}" 2>/dev/null || true
         wait "${JOBS[@]}" || true
     fi
+    umount -l "$T/disk" 2>/dev/null || true
     teardown_kvfs
 }
 
@@ -174,15 +175,13 @@ sys.exit("the lock was granted")
     wait "${JOBS[1]}"
 }
 
-@test "an unlock after a failed write-back does not make the shared memory valid" {
-    is_long
+# check_unlock_after_failure ERROR COMMAND: the command makes the write-back of small/file fail with that error.
+check_unlock_after_failure() {
     mkdir "$T/other"
     M=$T/other start_mount
     start_mount
-    mkdir "$M/small"
-    kv policy --limit 1m small
     timeout 60 /usr/bin/python3 -c '
-import errno, fcntl, mmap, os, sys
+import errno, fcntl, mmap, os, subprocess, sys
 def error_of(call, *arguments):
     try:
         call(*arguments)
@@ -194,14 +193,32 @@ os.setxattr(holder, "user.kv.mapped", b"1")
 fcntl.lockf(holder, fcntl.LOCK_EX, 1)
 other = os.open(sys.argv[2], os.O_RDWR)
 assert error_of(fcntl.lockf, other, fcntl.LOCK_EX | fcntl.LOCK_NB, 1) == errno.EAGAIN
+subprocess.run(sys.argv[4], shell=True, check=True)
 pages = mmap.mmap(holder, 0)
 pages[:] = b"x" * len(pages)
-assert error_of(pages.flush) == errno.EDQUOT
+assert error_of(pages.flush) == getattr(errno, sys.argv[3])
 assert error_of(fcntl.lockf, holder, fcntl.LOCK_UN) == errno.EIO
 assert error_of(fcntl.lockf, other, fcntl.LOCK_SH, 1) == errno.ENOLCK
 fcntl.lockf(other, fcntl.LOCK_EX, 1)
 fcntl.lockf(other, fcntl.LOCK_UN)
-' "$M/small/file" "$T/other/small/file"
+' "$M/small/file" "$T/other/small/file" "$@"
+}
+
+@test "an unlock after a failed write-back does not make the shared memory valid" {
+    is_long
+    kv mkdir small
+    check_unlock_after_failure EDQUOT 'kv policy --limit 1m small'
+}
+
+@test "a failed write-back makes the shared memory invalid although the server's disk is full" {
+    is_long
+    end_server TERM
+    mkdir "$T/disk"
+    mount -t tmpfs -o size=24m tmpfs "$T/disk" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
+    start_server --lease 60s --dir "$T/disk/data" --save ""
+    kv mkdir small
+    check_unlock_after_failure ENOSPC "cat /dev/zero >$T/disk/ballast; for size in 1048576 65536 4096 256 1; do
+        for i in \$(seq 20); do head -c \$size /dev/zero | kv set \$size.\$i >/dev/null || break; done; done"
 }
 
 @test "a write-back beyond a limit reports EDQUOT, and keeps a reader's lock" {
