@@ -12,7 +12,7 @@
  *
  * - A recall cancels a use. A program that polls a changing file therefore never pays for the files around it.
  * - A size is only a hint: it omits directories and symlinks, and the subtree may have grown. So the uses also fill
- *   a budget, without which the walk waits. A use outside the subtree ends a walk that waits.
+ *   a budget, without which the walk waits. A use outside the subtree ends a walk that waits to list a directory.
  * - The server omits the sizes while its lease table is half full, and the walk enters no directory without a size.
  *
  * Rejected: a command or a list of files for warming the cache, which every tool's user would have to know.
