@@ -42,12 +42,12 @@ keep_writing() {
 # shape ROUND_TRIP_MS BYTES_PER_SECOND
 shape() { echo "$*" >"$T/shape.new" && mv "$T/shape.new" "$T/shape"; }
 
-# mount_shaped [ARGUMENT...]: mounts a new server at $M, over a link of 200 kB/s.
+# mount_shaped [ARGUMENT...]: mounts a new server at $M, over a link of 200 kB/s by default.
 mount_shaped() {
     M=$T/mnt
     start_server --listen 127.0.0.1:0 --lease "${LEASE:-3s}" --cache-lease "${CACHE_MS:=1000}ms"
     tcp_address | sed 's|.*//||' >"$T/target"
-    shape 0 200000
+    shape "${ROUND_TRIP_MS:-0}" "${RATE:-200000}"
     python3 "$KV_TOP/tests/replication/shaper.py" "$T/target" "$T/shape" >"$T/address" 3>&- &
     LINK=$!
     kv set file value
@@ -82,8 +82,7 @@ keeps_lock_during() {
 
 @test "a mount keeps its lock while it prefetches a tree over a link of 10 Mbit/s" {
     is_long
-    mount_shaped
-    shape 2 1250000
+    ROUND_TRIP_MS=40 RATE=1250000 mount_shaped # a round trip carries several files, so prefetching pays
     python3 "$KV_TOP/tests/mount/shared/trees.py" make "$T/tree" 340 16000
     kv import "$T/tree" tree
     keeps_lock_during diff -r "$T/tree" "$M/tree"

@@ -57,10 +57,10 @@ has_fetched() { [ "$(mount_stat data.fetched)" -ge "$1" ]; }
 
 has_no_mount() { [ -z "$(kvfs_processes_of "$M")" ]; }
 
-# set_keys KEY...: directories that mkdir has not created are not evicted as a whole.
+# [BYTES=N] set_keys KEY...: directories that mkdir has not created are not evicted as a whole.
 set_keys() {
     local key value pairs=()
-    printf -v value %020000d 0
+    printf -v value "%0${BYTES:-20000}d" 0
     for key; do pairs+=("$key" "$value"); done
     kv mset "${pairs[@]}" >/dev/null
 }
@@ -68,7 +68,7 @@ set_keys() {
 @test "eviction counts a prefetched file as used only if a program reads it" {
     local i
     start_server "${LONG_LEASES[@]}" --maxmemory 8M --maxmemory-policy allkeys-lru
-    set_keys tree/{0..9}/{1..4}
+    BYTES=5000 set_keys tree/{0..9}/{1..4} # too small to measure the link, so the load cannot change what a read pays
     for i in {1..6}; do set_keys "before$i"/{1..25}; done
     mount_kvfs "$KV_STORE" "$M"
     cat "$M"/tree/{0,1}/{1..4} >/dev/null
