@@ -5,7 +5,6 @@
 #include "kvcore/base/redact.h"
 #include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/diagnose_error.h"
-#include "kvcore/cli/common/key_ambiguity.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/client/address_cache.h"
 
@@ -192,8 +191,8 @@ int cli_connect(struct cli *cli, enum kv_op op)
     struct address address = cli->address;
     address.by_sentinels &= !is_for_sentinels(op); /* the sentinels handle this request themselves */
     int rc = client_new(cli->loop, &address, &options, &cli->client);
-    if (rc == 0 && !is_node_op(op))
-        key_ambiguity_start(cli);
+    if (rc == 0 && cli->on_connect && !is_node_op(op))
+        cli->on_connect(cli);
     return rc;
 }
 
@@ -387,7 +386,8 @@ struct kv_ref *cli_refs_new(char **operands, int count, int step)
 
 void cli_disconnect(struct cli *cli)
 {
-    key_ambiguity_finish(cli);
+    if (cli->on_disconnect)
+        cli->on_disconnect(cli);
     if (cli->client)
         client_free(cli->client, NULL, NULL);
     cli->client = NULL;

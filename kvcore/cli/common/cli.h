@@ -60,8 +60,10 @@ struct cli {
     /* Sets `address`, or checks that `mount` (may be NULL) is in the store that is already selected. With
      * `has_plain_keys`, some keys are not paths. Returns an exit code. See key_args.h. */
     int (*select_store)(struct cli *cli, const struct mount_path *mount, bool has_plain_keys);
-    bool has_store_option; /* -s was given */
-    bool is_from_mount;    /* the address is that of a mount */
+    void (*on_connect)(struct cli *cli);    /* if set, runs after `client` has been created for a request on keys */
+    void (*on_disconnect)(struct cli *cli); /* if set, runs before `client` is closed */
+    bool has_store_option;                  /* -s was given */
+    bool is_from_mount;                     /* the address is that of a mount */
 };
 
 /* Parses `store` into cli->address. `source` (borrowed) names its origin for messages. Returns 0, or EXIT_USAGE after

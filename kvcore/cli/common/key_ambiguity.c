@@ -158,25 +158,6 @@ static bool removes_ambiguous_key(struct cli *cli)
     return false;
 }
 
-void key_ambiguity_check(struct cli *cli, char *const *operands, int count, struct key_usage usage)
-{
-    if (!count || check.candidates)
-        return;
-    check.cli = cli;
-    check.usage = usage;
-    check.candidates = calloc((size_t)count, sizeof *check.candidates);
-    CHECK(check.candidates);
-    for (int i = 0; i < count; i++)
-        add_if_candidate(operands[i]);
-    if (!check.count || !usage.removes || !is_interactive() || !removes_ambiguous_key(cli))
-        return;
-    cli_disconnect(cli); /* the loop does not run while the user reads the prompt */
-    if (!is_confirmed(cli)) {
-        cli_error(cli, "nothing was changed");
-        exit(EXIT_NO);
-    }
-}
-
 void key_ambiguity_start(struct cli *cli)
 {
     if (!check.count || check.has_started)
@@ -187,7 +168,8 @@ void key_ambiguity_start(struct cli *cli)
     send_queries();
 }
 
-void key_ambiguity_finish(struct cli *cli)
+/* Waits briefly for the remaining replies. */
+static void finish_queries(struct cli *cli)
 {
     if (cli != check.sender)
         return;
@@ -203,4 +185,25 @@ void key_ambiguity_finish(struct cli *cli)
     check.sender = NULL;
     if (check.warnings > WARNINGS_MAX)
         cli_error(check.cli, "warning: the same applies to %zu more keys", check.warnings - WARNINGS_MAX);
+}
+
+void key_ambiguity_check(struct cli *cli, char *const *operands, int count, struct key_usage usage)
+{
+    if (!count || check.candidates)
+        return;
+    cli->on_connect = key_ambiguity_start;
+    cli->on_disconnect = finish_queries;
+    check.cli = cli;
+    check.usage = usage;
+    check.candidates = calloc((size_t)count, sizeof *check.candidates);
+    CHECK(check.candidates);
+    for (int i = 0; i < count; i++)
+        add_if_candidate(operands[i]);
+    if (!check.count || !usage.removes || !is_interactive() || !removes_ambiguous_key(cli))
+        return;
+    cli_disconnect(cli); /* the loop does not run while the user reads the prompt */
+    if (!is_confirmed(cli)) {
+        cli_error(cli, "nothing was changed");
+        exit(EXIT_NO);
+    }
 }
