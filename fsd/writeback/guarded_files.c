@@ -45,27 +45,26 @@ static bool may_end_turn(const struct fs *fs, const struct kv_request *request)
            inode && inode->next_mark_ms == INT64_MAX;
 }
 
-/* Returns whether the request ends a lock that guards other files. If so, fills *ret_holder. */
+/* Returns whether the request ends a lock that guards other files. If so, adds its threads to *holder. */
 static bool find_holder(const struct fs *fs, const struct fs_call *call, const struct kv_request *request,
-                        struct lock_holder *ret_holder)
+                        struct lock_holder *holder)
 {
     const struct held_locks *held = &fs->lock_release->held;
-    struct lock_search search = {request, may_end_turn(fs, request), ret_holder};
-    ret_holder->count = 0;
+    struct lock_search search = {request, may_end_turn(fs, request), holder};
     if (request->op != KV_OP_UNLOCK && !(request->op == KV_OP_LOCK && request->options & KV_OPT_SHARED))
         return false;
     locks_each(&held->locks, request->inode.id, match_lock, &search);
     /* The locks on a stale mapping count as lost and as shared, but the store still has them. */
-    if (!ret_holder->count && held_locks_has_stale_mapping(held, request->inode.id))
-        locks_each(&held->lost, request->inode.id, match_lock, &(struct lock_search){request, true, ret_holder});
-    if (!ret_holder->count && !held->is_incomplete)
+    if (!holder->count && held_locks_has_stale_mapping(held, request->inode.id))
+        locks_each(&held->lost, request->inode.id, match_lock, &(struct lock_search){request, true, holder});
+    if (!holder->count && !held->is_incomplete)
         return false;
     if (call)
-        ret_holder->threads[ret_holder->count++] = (uint32_t)call->req->caller.pid;
+        holder->threads[holder->count++] = (uint32_t)call->req->caller.pid;
     /* The owner of a flock(2) lock is its handle. */
     uint64_t fh = request->options & KV_OPT_OFFSET ? 0 : open_files_find_writeback(&fs->open_files, request->owner);
     if (fh)
-        ret_holder->threads[ret_holder->count++] = handle_of(fh)->opener;
+        holder->threads[holder->count++] = handle_of(fh)->opener;
     return true;
 }
 
@@ -115,7 +114,7 @@ bool guarded_files_take_unlock_error(const struct fs_call *call)
 {
     const struct fs *fs = call->fs;
     const struct open_file *file;
-    struct lock_holder holder;
+    struct lock_holder holder = {0};
     bool has_error = false;
     if (!fs->buffers_writes || !find_holder(fs, call, &call->second, &holder))
         return false;
@@ -201,10 +200,10 @@ struct guarded_files guarded_files_flush(struct fs *fs, const struct fs_call *ca
 {
     struct write_buffer *buffer = &fs->writeback->buffer;
     struct guarded_files files = {0};
-    struct lock_holder holder;
+    struct lock_holder holder = {0};
     if (!buffer->changes)
         return files;
-    if (request->op == KV_OP_RENAME)
+    if (call && request->op == KV_OP_RENAME)
         files = renamed_dirs(call);
     else if ((files.is_all = find_holder(fs, call, request, &holder)))
         flush_truncations(fs, &holder);
