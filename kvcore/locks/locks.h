@@ -39,8 +39,6 @@ enum lock_kind { LOCK_FLOCK, LOCK_POSIX, LOCK_OFD };
 
 /* 1 on a mapped file. A mount sets it when it writes back a mapping while a program has locked part of a page. */
 #define XATTR_MAPPED "user.kv.mapped"
-/* A mount sends this value to report a failed write-back. The node does not store it. */
-#define XATTR_MAPPED_STALE "stale"
 
 /* How a request for a record lock on a mapped file takes turns. The numbers are part of the protocol. */
 enum lock_turn {

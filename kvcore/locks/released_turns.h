@@ -13,6 +13,7 @@
 
 enum {
     LOCK_TURN_TRUSTS_MEMORY = 4, /* added to the enum lock_turn of such a shared request; part of the protocol */
+    LOCK_TURN_IS_STALE = 8,      /* the mode of an unlock that reports a failed write-back; part of the protocol */
     RELEASED_TURNS_MAX = 256,
 };
 

@@ -147,7 +147,7 @@
     X(LOCK, "lock", "n",                                                                                               \
       KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID | KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_TURN,       \
       KV_OP_I | KV_OP_F | KV_OP_T, NIL)                                                                                \
-    X(UNLOCK, "unlock", "n", KV_LOCK_OPTIONS, KV_OP_I | KV_OP_F, NIL)                                                  \
+    X(UNLOCK, "unlock", "n", KV_LOCK_OPTIONS | KV_OPT_TURN, KV_OP_I | KV_OP_F, NIL)                                    \
     X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_TURN, KV_OP_I | KV_OP_F, MAP)                  \
     X(LOCKS, "locks", "?n", KV_OPT_LIMIT, KV_OP_I | KV_OP_F, ROWS)                                                     \
     X(GETXATTR, "getxattr", "nx", 0, KV_OP_I, BYTES)                                                                   \

@@ -195,16 +195,8 @@ static int admit_need(struct store_storage *storage, const struct storage_need *
     return rc;
 }
 
-static bool reports_stale_mapping(const struct kv_request *request)
-{
-    return request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_MAPPED)) &&
-           bytes_equal(request->value, bytes_of(XATTR_MAPPED_STALE));
-}
-
 int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply)
 {
-    if (reports_stale_mapping(request))
-        return 0; /* it writes no record, and a full disk may be the reason for it */
     if (!store->storage || request->op == KV_OP_RESP) /* its handler calls exec_admit_record */
         return 0;
     uint64_t record = record_bytes(request);

@@ -7,7 +7,6 @@
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
-#include "kvcore/store/session/exec_lock.h"
 #include "kvcore/tree/dir_policy.h"
 
 #include <stdio.h>
@@ -117,10 +116,6 @@ static int set_flags(struct exec *exec, struct inode *inode, const char *name, s
 /* A full store accepts the attribute too, because it still accepts the writes that the attribute protects. */
 static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
 {
-    if (bytes_equal(value, bytes_of(XATTR_MAPPED_STALE))) {
-        store_abort_turns(exec->store, exec->session, inode->id);
-        return 0;
-    }
     struct bytes old;
     if (!S_ISREG(inode->mode) || (!bytes_equal(value, bytes_of("0")) && !bytes_equal(value, bytes_of("1"))))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_MAPPED " takes 0 or 1, on a regular file");

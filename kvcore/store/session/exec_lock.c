@@ -66,7 +66,7 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
                                  kv_op_info(request->op)->name);
         spec.last = spec.start + request->length - 1;
     }
-    if (options & KV_OPT_TURN) {
+    if (options & KV_OPT_TURN && request->op != KV_OP_UNLOCK) {
         uint32_t turn = request->mode & ~(uint32_t)LOCK_TURN_TRUSTS_MEMORY;
         if (spec.kind == LOCK_FLOCK || turn > LOCK_TURN_JOIN || options & KV_OPT_RECLAIM)
             return kv_reply_fail(exec->reply, -EINVAL, "lock: mode is 0 to 7, for a new lock of kind posix or ofd");
@@ -420,7 +420,12 @@ int exec_UNLOCK(struct exec *exec)
 {
     struct lock_spec spec;
     uint64_t id = 0;
+    bool reports_stale = exec->request->options & KV_OPT_TURN;
+    if (reports_stale && exec->request->mode != LOCK_TURN_IS_STALE)
+        return kv_reply_fail(exec->reply, -EINVAL, "unlock: mode can only be %d", LOCK_TURN_IS_STALE);
     int rc = read_target(exec, true, &spec, &id);
+    if (rc == 0 && reports_stale)
+        store_abort_turns(exec->store, exec->session, id);
     if (rc == 0)
         rc = unlock(exec, id, &spec);
     return rc > 0 ? -EINPROGRESS : explain_error(exec, rc);
