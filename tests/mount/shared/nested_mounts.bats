@@ -136,6 +136,9 @@ sys.exit(ctypes.CDLL(None).renameat2(AT_FDCWD, one, AT_FDCWD, other, RENAME_EXCH
 
 @test "without ptrace access, a call that locks a directory across a restart of the daemon" {
     mount_nested_without_ptrace made
+    # The recall makes the call wait in its lookup, which a crash does not fail, although the listing is prefetched.
+    kv set app/data/made x
+    kv del app/data/made
     start_call mkdir "$M/app/data/made"
     wait_until waits_for_mount $!
     kill_daemon "$M"
