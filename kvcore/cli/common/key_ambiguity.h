@@ -19,7 +19,7 @@ struct key_usage {
  * removed, and exits if the user declines or the store is unreachable. Only the first call with operands counts. */
 void key_ambiguity_check(struct cli *cli, char *const *operands, int count, struct key_usage usage);
 
-/* Sends the queries over cli->client. Call this if the command creates that itself. Does nothing the second time. */
+/* Sends the queries over cli->client, once. Call this if the command creates the client without cli_connect. */
 void key_ambiguity_start(struct cli *cli);
 
 #endif
