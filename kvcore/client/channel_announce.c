@@ -10,10 +10,11 @@ void channel_announce(struct channel *channel)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("spread")});
     if (session->capabilities & PEER_LOGGED && (!channel->options.fail_fast || channel->options.resumable_at_node))
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("logged")});
-    if (session->capabilities & PEER_FILE_CACHE) { /* such a node ignores a feature that it does not know */
+    if (session->capabilities & PEER_FILE_CACHE)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("file_cache")});
+    if (session->capabilities & PEER_FILE_CACHE &&
+        channel->options.for_mount) /* such a node ignores unknown features */
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("trees")});
-    }
     if (session->capabilities & PEER_CLOSES && channel->options.for_mount)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("closes")});
 }
