@@ -30,7 +30,7 @@
 #include "fsd/cache/prefetch_internal.h"
 
 enum {
-    LOOKUPS_PER_PAGE = 16, /* limits the pages of attributes that a program with few lookups fetches in vain */
+    LOOKUPS_PER_PAGE = 16, /* limits the pages of attributes that a program with few lookups wastes */
     /* The credit for pages of attributes. A miss earns 1. A page pays off if programs use about a third of it. */
     CREDIT_PAGE = LOOKUPS_PER_PAGE, /* the cost of a request, which is sent only with this much credit */
     CREDIT_NEW_ENTRY = 4,           /* the cost of an entry that was not cached */
