@@ -36,7 +36,7 @@
 
 enum { SETUP_FILES_MAX = MEMBERS_MAX + 8, SETUP_DAYS_MAX = 3650 };
 
-/* The stages of setup_remote.c. The numbers are stored. */
+/* The stages of setup_rotate.c. The numbers are stored. */
 enum rotation { ROTATION_NONE, ROTATION_ACCEPT, ROTATION_CLIENTS, ROTATION_SWITCH, ROTATION_WITHDRAW };
 
 /* Stored as a JSON object. In store.json, second_password and identity are the new password and CA of a rotation. */
@@ -194,6 +194,32 @@ int setup_run(struct setup *setup, const char *const *argv);
  * the timeout. The reply is borrowed until the next call. */
 int setup_call(struct setup *setup, const char *store, const struct kv_request *request, bool waits,
                const struct kv_reply **ret_reply);
+
+/* --- setup_ssh.c --- */
+
+/* A personal client.conf of root may name another store. */
+#define SETUP_STORE_KV "env KV_CONFIG=" SETUP_CLIENT_FILE " kv"
+
+enum { SETUP_SSH_FAILED = 255 }; /* the exit status of ssh itself */
+
+/* Runs a command as root. Returns its exit status, or a negative error; every result but 0 comes with a message.
+ * `input_path` may be NULL. Without ret_output, reports the output. */
+int setup_run_on(struct setup *setup, const char *entry, const char *command, const char *input_path,
+                 const char **ret_output);
+/* Adds advice to the message of setup_run_on, and returns -EIO. */
+int setup_fail_on_host(struct setup *setup);
+/* Reads a file in the server's SETUP_CONFIG_DIR. Returns like setup_run_on. */
+int setup_fetch(struct setup *setup, const char *entry, const char *name, const char **ret_text);
+/* Takes the shards from the cluster's status, because the lists in a server's files may be outdated. Leaves `store`
+ * unchanged if an expired certificate prevents that. */
+int setup_fetch_shards(struct setup *setup, const char *entry, struct bundle *store);
+
+/* --- setup_apply.c --- */
+
+/* Finds the servers that the operand names, or else all. */
+int setup_select_servers(struct setup *setup, const char *operand, const char *ret_entries[MEMBERS_MAX + 1]);
+/* Runs kv setup server on each entry, and stops at the first that fails. */
+int setup_install_servers(struct setup *setup, const char *const *entries);
 
 /* --- setup_client.c --- */
 

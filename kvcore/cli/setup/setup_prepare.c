@@ -1,6 +1,6 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
- *   store.json     the servers, the cache size, and the state of a rotation (setup_remote.c)
+ *   store.json     the servers, the cache size, and the state of a rotation (setup_rotate.c)
  *   password
  *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated
  *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.

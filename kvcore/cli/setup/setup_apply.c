@@ -1,0 +1,48 @@
+/* kv setup apply: installs the servers' bundles through ssh. */
+#include "kvcore/cli/setup/setup_internal.h"
+
+int setup_select_servers(struct setup *setup, const char *operand, const char *ret_entries[MEMBERS_MAX + 1])
+{
+    if (!operand)
+        return setup_split_all_servers(setup, &setup->bundle, ret_entries);
+    int rc = setup_split_servers(setup, operand, ret_entries);
+    for (const char **entry = ret_entries; rc == 0 && *entry; entry++) {
+        const char *name = *entry;
+        if (!(*entry = setup_find_server(setup, name)))
+            return setup_fail_unknown_server(setup, name);
+    }
+    return rc;
+}
+
+int setup_install_servers(struct setup *setup, const char *const *entries)
+{
+    const char *command = setup_format(setup, "kv setup server%s%s", setup->no_start ? " --no-start" : "",
+                                       setup->skip_host_check ? " --skip-host-check" : "");
+    for (; *entries; entries++)
+        if (setup_run_on(setup, *entries, command, setup_bundle_path(setup, *entries), NULL) != 0)
+            return setup_fail_on_host(setup);
+    return 0;
+}
+
+/* A new store forms only when all its servers run, so the wait comes last. A further shard is not ready before
+ * `kv cluster add`. */
+int setup_apply(struct setup *setup)
+{
+    const char *entries[MEMBERS_MAX + 1];
+    if (setup_open_directory(setup, false) < 0 || setup_select_servers(setup, setup->operand, entries) < 0 ||
+        setup_install_servers(setup, entries) < 0)
+        return -EIO;
+    for (const char **entry = entries; *entry && !setup->no_start; entry++) {
+        const char *command = setup_format(setup,
+                                           "kv -s kvs://127.0.0.1:%d --password-file " SETUP_PASSWORD_FILE
+                                           " --tls-ca-cert-file " SETUP_CA_FILE " ready --wait 1m",
+                                           setup_parse_server(*entry).port);
+        if (setup_list_has(setup->bundle.servers, *entry) && setup_run_on(setup, *entry, command, NULL, NULL) != 0)
+            return errmsg_set(
+                &setup->errmsg, -EIO,
+                "%s is installed, but not ready. If it is still copying or loading the data, repeat this command. "
+                "Otherwise correct the reason above; `kv setup apply` without hosts gives all members the same list",
+                *entry);
+    }
+    return 0;
+}

@@ -1,0 +1,111 @@
+/* kv setup rotate: replaces the password, and optionally the CA, while the store serves.
+ *
+ * A rotation records its stage in store.json before it changes any host, so a repeated command continues there. No
+ * host sends a password or presents a certificate before all others accept it:
+ *
+ *   stage                        servers send   clients' file   servers accept
+ *   ROTATION_ACCEPT    rotate    old            old             both
+ *   ROTATION_CLIENTS             old            new             both             the operator updates the clients
+ *   ROTATION_SWITCH    --finish  new            new             both
+ *   ROTATION_WITHDRAW            new            new             new
+ */
+#include "kvcore/cli/setup/setup_internal.h"
+
+/* A stage cannot be undone, and would lock out a member that the directory does not list. An interrupted stage has
+ * passed this check already. */
+static int check_servers(struct setup *setup)
+{
+    const char *entries[MEMBERS_MAX + 1];
+    struct bundle live = {.servers = setup->bundle.servers};
+    if (setup->bundle.rotation != ROTATION_NONE && setup->bundle.rotation != ROTATION_CLIENTS)
+        return 0;
+    if (setup_select_servers(setup, NULL, entries) < 0)
+        return -EINVAL;
+    for (const char **entry = entries; *entry; entry++) {
+        int status = setup_run_on(setup, *entry, "test -d /run/systemd/system", NULL, NULL);
+        if (status == 0)
+            continue;
+        errmsg_append(&setup->errmsg, ", so nothing was changed. ");
+        if (status == SETUP_SSH_FAILED)
+            errmsg_append(&setup->errmsg, "Start that host, or remove it with `kv setup remove%s %s`. ",
+                          setup_dir_option(setup), *entry);
+        errmsg_append(&setup->errmsg, "A rotation needs ssh and systemd on every server; without them, see "
+                                      "\"Changing the password\" in docs/advanced/tls.md");
+        return -EIO;
+    }
+    if ((entries[1] && setup_fetch_shards(setup, entries[0], &live) < 0) ||
+        setup_split_all_servers(setup, &live, entries) < 0)
+        return setup_fail_on_host(setup);
+    for (const char **entry = entries; *entry; entry++)
+        if (!setup_find_server(setup, *entry))
+            return errmsg_set(&setup->errmsg, -ESTALE,
+                              "the store's member %s is missing from %s, so nothing was changed. Use the current setup "
+                              "directory, or create one with `kv setup init --from`",
+                              *entry, setup->dir);
+    return 0;
+}
+
+static int enter_stage(struct setup *setup, enum rotation stage)
+{
+    const char *entries[MEMBERS_MAX + 1];
+    setup->bundle.rotation = stage;
+    if (setup_write_directory(setup, false) < 0 || setup_select_servers(setup, NULL, entries) < 0)
+        return -EINVAL;
+    return stage == ROTATION_NONE || stage == ROTATION_CLIENTS ? 0 : setup_install_servers(setup, entries);
+}
+
+static int finish_rotation(struct setup *setup)
+{
+    struct bundle *store = &setup->bundle;
+    if (store->rotation == ROTATION_ACCEPT)
+        return errmsg_set(&setup->errmsg, -EBUSY,
+                          "some servers do not accept the new password yet; repeat `kv setup rotate` first");
+    if (store->rotation == ROTATION_NONE) {
+        setup_report(setup, "No rotation is in progress.");
+        return 0;
+    }
+    if (check_servers(setup) < 0 || (store->rotation != ROTATION_WITHDRAW && enter_stage(setup, ROTATION_SWITCH) < 0) ||
+        enter_stage(setup, ROTATION_WITHDRAW) < 0)
+        return -EIO;
+    bool has_new_ca = store->identity;
+    store->second_password = store->identity = NULL;
+    store->days = 0;
+    if (enter_stage(setup, ROTATION_NONE) < 0)
+        return -EIO;
+    setup_report(setup, "The servers no longer accept the old password. Open connections stay open.");
+    if (has_new_ca)
+        setup_report(setup, "A client trusts the old CA until its next `kv setup client`.");
+    return 0;
+}
+
+int setup_rotate(struct setup *setup)
+{
+    struct bundle *store = &setup->bundle;
+    if (setup_open_directory(setup, false) < 0)
+        return -EINVAL;
+    /* Most certificates are created by --finish, so the rotation keeps its --days until then. */
+    if (setup->days || !store->rotation)
+        store->days = setup->days;
+    setup->days = store->days;
+    if (setup->finishes)
+        return finish_rotation(setup);
+    if (store->rotation >= ROTATION_SWITCH)
+        return errmsg_set(&setup->errmsg, -EBUSY, "a rotation is incomplete; repeat `kv setup rotate --finish` first");
+    if (check_servers(setup) < 0)
+        return -EIO;
+    if (!store->second_password)
+        store->second_password = setup_generate_password(setup);
+    if (setup->rotates_ca && !store->identity && !(store->identity = setup_generate_ca(setup)))
+        return -EINVAL;
+    if (enter_stage(setup, ROTATION_ACCEPT) < 0 || enter_stage(setup, ROTATION_CLIENTS) < 0)
+        return -EIO;
+    setup_report(setup, "The servers accept both passwords. Next, repeat `kv setup client` on every client with %s.",
+                 setup_bundle_path(setup, NULL));
+    if (setup->team_files)
+        setup_report(setup, "Do not give that file to a team's hosts. Install the team's own file there:%s",
+                     setup->team_files);
+    setup_report(setup, "Then run: kv setup rotate --finish%s%s%s", setup_dir_option(setup),
+                 strcmp(setup->ssh_user, "root") == 0 ? "" : setup_format(setup, " --ssh-user %s", setup->ssh_user),
+                 setup->skip_host_check ? " --skip-host-check" : "");
+    return 0;
+}
