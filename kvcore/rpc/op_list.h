@@ -58,7 +58,7 @@
     X(SLOWLOG, "slowlog", "", KV_OPT_SINCE | KV_OPT_LIMIT, KV_OP_I | KV_OP_L, ROWS)                                    \
     X(SLOWLOG_RESET, "slowlog_reset", "", 0, KV_OP_I | KV_OP_L, NIL)                                                   \
     X(PREFIXES, "prefixes", "?l", KV_OPT_LIMIT, KV_OP_I | KV_OP_L, ROWS)                                               \
-    X(KILL, "kill", "k", 0, 0, NIL)                                                                                    \
+    X(KILL, "kill", "k", KV_OPT_HOLD, 0, NIL)                                                                          \
     X(CONFIG, "config", "x?v", 0, KV_OP_I | KV_OP_L, ROWS)                                                             \
     X(SNAPSHOT, "snapshot", "", 0, KV_OP_I, UINT)                                                                      \
     X(WATCH, "watch", "?N", KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_LIMIT | KV_OPT_MAP | KV_OPT_CURSOR | KV_OPT_LONG,   \

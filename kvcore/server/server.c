@@ -11,6 +11,7 @@
 #include "kvcore/store/session/session_auth.h"
 
 #include <stdlib.h>
+#include <xxhash.h>
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
@@ -73,8 +74,13 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 static void on_admit(struct auth_conn *auth, const struct kv_request *hello)
 {
     struct client_conn *client = container_of(auth, struct client_conn, auth);
-    if (hello)
-        store_session_login(client->server->store, client->session, auth->user);
+    const struct tls_link *link = client->conn.link;
+    if (!hello)
+        return;
+    store_session_login(client->server->store, client->session, auth->user);
+    client->session->credentials =
+        (struct session_credentials){.password = auth->user ? 0 : XXH3_64bits(hello->value.data, hello->value.len),
+                                     .last_ca = conn_is_secure(&client->conn) ? link->ops->last_peer_ca(link) : 0};
 }
 
 static void on_users(void *owner, const struct users *users)

@@ -163,6 +163,13 @@ static bool link_has_peer_certificate(const struct tls_link *tls_link)
     return SSL_get0_peer_certificate(ssl) && SSL_get_verify_result(ssl) == X509_V_OK;
 }
 
+static uint32_t link_last_peer_ca(const struct tls_link *tls_link)
+{
+    const STACK_OF(X509_NAME) *names = SSL_get0_peer_CA_list(((const struct link *)tls_link)->ssl);
+    int count = sk_X509_NAME_num(names);
+    return count > 0 ? (uint32_t)X509_NAME_hash_ex(sk_X509_NAME_value(names, count - 1), NULL, NULL, NULL) : 0;
+}
+
 static void link_free(struct tls_link *tls_link)
 {
     SSL_free(((struct link *)tls_link)->ssl);
@@ -189,7 +196,8 @@ static bool expect_host(SSL *ssl, char *host)
 int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link)
 {
     static const struct tls_link_ops ops = {
-        link_read, link_write, link_shutdown, link_waive_certificate, link_has_peer_certificate, link_free};
+        link_read,         link_write, link_shutdown, link_waive_certificate, link_has_peer_certificate,
+        link_last_peer_ca, link_free};
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, make_bio_method);
     struct link *link = bio_method ? calloc(1, sizeof *link + (host ? strlen(host) : 0) + 1) : NULL;

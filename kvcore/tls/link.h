@@ -43,6 +43,9 @@ struct tls_link_ops {
     void (*waive_certificate)(struct tls_link *link);
     /* Returns whether the peer of an established link has presented a valid certificate. */
     bool (*has_peer_certificate)(const struct tls_link *link);
+    /* Returns a hash of the name of the last CA that the client of an established link trusts, or 0 if it has named
+     * none. */
+    uint32_t (*last_peer_ca)(const struct tls_link *link);
     void (*free)(struct tls_link *link);
 };
 

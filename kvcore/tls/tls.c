@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -124,12 +125,28 @@ static int verify_with_system_cas(X509_STORE_CTX *chain, void *context)
     return X509_verify_cert(chain) == 1;
 }
 
+/* Makes a client list its CAs in the handshake (RFC 8446, section 4.2.4), in the order of their file. A node can then
+ * show which clients lack the CA that a rotation has appended. */
+static void name_cas(SSL_CTX *context, const char *path)
+{
+    enum { NAMED_CAS_MAX = 4 };
+    struct stat file;
+    if (sk_X509_OBJECT_num(X509_STORE_get0_objects(SSL_CTX_get_cert_store(context))) > NAMED_CAS_MAX)
+        return; /* a bundle of public CAs would inflate each handshake */
+    if (stat(path, &file) < 0 || !S_ISREG(file.st_mode))
+        return; /* a pipe cannot be read again */
+    SSL_CTX_set0_CA_list(context, SSL_load_client_CA_file(path));
+    ERR_clear_error();
+}
+
 static int load_cas(const struct tls_state *state, SSL_CTX *context, struct errmsg *errmsg)
 {
     char credential[PATH_MAX];
     const char *path = state->paths[CA];
     if (path[0] && SSL_CTX_load_verify_file(context, credential_path(path, credential)) != 1)
         return fail_load("authority", path, tls_error_file(path, true, no_certificate), errmsg);
+    if (path[0] && state->side == TLS_CLIENT)
+        name_cas(context, credential_path(path, credential));
     if (path[0]) { /* every certificate in the file is a trust anchor, also that of an intermediate CA */
         X509_VERIFY_PARAM_set_flags(SSL_CTX_get0_param(context), X509_V_FLAG_PARTIAL_CHAIN);
     } else if (state->side == TLS_CLIENT) {

@@ -5,6 +5,10 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/shards.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/status/row.h"
+
+enum { RECONNECT_WAIT_MS = 5000, RECONNECT_POLL_MS = 50 };
 
 static int run_kill(struct cli *cli, uint64_t session)
 {
@@ -63,6 +67,7 @@ static int show_clients(struct cli *cli, bool all)
     while (all && shards_next(&shards))
         worst = cli_worst(worst, read_clients(cli, shards.address, &rows));
     rows_move_last(&rows, "HELD_BYTES"); /* keeps the positions that the other columns had in 0.3.0 */
+    rows_move_last(&rows, "CREDENTIALS");
     if (worst == EXIT_OK || shards.map)
         rows_print(&rows);
     rows_close(&rows);
@@ -70,23 +75,70 @@ static int show_clients(struct cli *cli, bool all)
     return worst;
 }
 
+/* Adds the sessions that have logged in with other credentials than this command to an array. */
+static int find_other_credentials(struct cli *cli, json_t *sessions)
+{
+    struct rows rows = {0};
+    bool prints_json = cli->json;
+    cli->json = true; /* makes `rows` collect objects */
+    int exit_code = read_clients(cli, "", &rows);
+    cli->json = prints_json;
+    json_array_clear(sessions);
+    for (size_t i = 0; i < json_array_size(rows.json); i++)
+        if (row_is(json_array_get(rows.json, i), "credentials", "other"))
+            CHECK(json_array_append(sessions, json_array_get(rows.json, i)) == 0);
+    rows_close(&rows);
+    return exit_code;
+}
+
+/* A mount reads its password and its CA only when it connects, so only a new login shows whether it has the current
+ * ones. */
+static int reconnect_others(struct cli *cli)
+{
+    json_t *others = json_array();
+    int exit_code = find_other_credentials(cli, others);
+    for (size_t i = 0; exit_code == EXIT_OK && i < json_array_size(others); i++) {
+        uint64_t session = (uint64_t)row_integer(json_array_get(others, i), "session");
+        const struct kv_reply *reply =
+            cli_call(cli, &(struct kv_request){.op = KV_OP_KILL, .options = KV_OPT_HOLD, .ticket = session});
+        if (reply->error != -EPERM && reply->error != -ENOENT) /* the session cannot be resumed, or has ended */
+            exit_code = cli_check(cli, NULL, reply);
+    }
+    int64_t deadline_ms = clock_now_ms() + RECONNECT_WAIT_MS;
+    for (bool waits = json_array_size(others); waits && exit_code == EXIT_OK;) {
+        uv_sleep(RECONNECT_POLL_MS);
+        exit_code = find_other_credentials(cli, others);
+        waits = row_find(others, "state", "away") && clock_now_ms() < deadline_ms;
+    }
+    json_decref(others);
+    return exit_code == EXIT_OK ? show_clients(cli, false) : exit_code;
+}
+
 int run_clients(struct cli *cli, int argc, char **argv)
 {
-    static const struct option longs[] = {
-        {"kill", required_argument, NULL, 'k'}, {"all", no_argument, NULL, 'a'}, ARGS_COMMON};
+    static const struct option longs[] = {{"kill", required_argument, NULL, 'k'},
+                                          {"all", no_argument, NULL, 'a'},
+                                          {"reconnect", no_argument, NULL, 'r'},
+                                          ARGS_COMMON};
     struct args args;
     int64_t kill = 0;
-    bool all = cli->address.by_hash;
+    bool all = cli->address.by_hash, reconnects = false;
     args_begin(&args, cli, argc, argv, "", longs);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         if (option == 'k' && kill)
             cli_error(cli, "--kill %lld has no effect: only the last --kill applies", (long long)kill);
         if (option == 'a')
             all = true;
+        else if (option == 'r')
+            reconnects = true;
         else
             kill = args_integer(&args, "SESSION", optarg, 1, INT64_MAX);
     }
     args_expect(&args, 0, 0);
+    if (reconnects && (kill || all))
+        args_fail(&args, "--reconnect applies to one node, and conflicts with --all and --kill");
+    if (reconnects)
+        return reconnect_others(cli);
     if (kill && all)
         args_fail(&args, "session ids are local to each node: name the session's node with -s kv://SERVER");
     return kill ? run_kill(cli, (uint64_t)kill) : show_clients(cli, all);

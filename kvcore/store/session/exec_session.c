@@ -619,6 +619,17 @@ static uint64_t measure_held(const struct exec *exec, const struct session *sess
     return bytes;
 }
 
+/* Compares what two sessions have logged in with. Returns "" if that is unknown. */
+static const char *compare_credentials(const struct session_credentials *a, const struct session_credentials *b)
+{
+    bool has_passwords = a->password && b->password, has_cas = a->last_ca && b->last_ca;
+    if (has_passwords && a->password != b->password)
+        return "other";
+    if (has_cas && a->last_ca != b->last_ca)
+        return "other";
+    return has_passwords || has_cas ? "same" : "";
+}
+
 int exec_CLIENTS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -653,11 +664,22 @@ int exec_CLIENTS(struct exec *exec)
         fields_text(&fields, "supports", "%s", session->supports_spread ? "spread" : "");
         fields_number(&fields, "restarts", session->restarts);
         fields_number(&fields, "held_bytes", measure_held(exec, session, held_share));
+        fields_text(&fields, "credentials", "%s",
+                    compare_credentials(&session->credentials, &exec->session->credentials));
         for (const struct store_info_source *source = exec->store->info_sources; source; source = source->next)
             if (source->describe_session)
                 source->describe_session(session, &fields);
     }
     return fields_finish_rows(&fields, exec->reply);
+}
+
+/* Closes only the connection. The client then logs in again, and resumes its session. */
+static int disconnect_session(struct exec *exec, const struct session *session)
+{
+    if (!session->resumable)
+        return kv_reply_fail(exec->reply, -EPERM, "kill: that session cannot be resumed; omit the option hold");
+    exec->outcome->killed = session->connection;
+    return 0;
 }
 
 int exec_KILL(struct exec *exec)
@@ -669,6 +691,8 @@ int exec_KILL(struct exec *exec)
     if (!session || (session->resumable && session->resumable->expired))
         return kv_reply_fail(exec->reply, -ENOENT, "kill: there is no session %llu; `kv clients` shows them",
                              (unsigned long long)exec->request->ticket);
+    if (exec->request->options & KV_OPT_HOLD)
+        return disconnect_session(exec, session);
     if (session->resumable)
         session->resumable->is_closing = true;
     if (!session->connection && !session->resumable)

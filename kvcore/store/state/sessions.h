@@ -64,6 +64,12 @@ struct open_report {
     LIST_ENTRY(open_report) list;
 };
 
+/* Hashes of what a client has last logged in with. Each is 0 if it is unknown. */
+struct session_credentials {
+    uint64_t password; /* only of a main password */
+    uint32_t last_ca;  /* see tls_link_ops.last_peer_ca */
+};
+
 /* The state of one client: a connection or a mount. */
 struct session {
     uint64_t id;
@@ -95,15 +101,16 @@ struct session {
     bool lacks_read_budget; /* with may_yield: the current request yields instead of sending a large reply */
     /* an earlier slice of the current request caused recalls, for which the reply must wait */
     bool has_pending_recalls;
-    void *connection;              /* owned by the server; NULL if not connected */
-    char address[48];              /* the client's last address, filled in by the server */
-    char mount[MOUNT_LABEL_BYTES]; /* HOST:MOUNTPOINT if the client has sent `mounted`; otherwise "" */
-    bool supports_spread;          /* the client has sent `supports "spread"` */
-    bool supports_logged;          /* likewise for "logged" */
-    bool supports_closes;          /* likewise for "closes" */
-    struct buf watched_keys;       /* the keys that the session has registered (close_watchers.h) */
-    uint32_t restarts;             /* from `supports "restarts=N"` */
-    uint64_t requests;             /* requests executed by this node */
+    void *connection;                       /* owned by the server; NULL if not connected */
+    char address[48];                       /* the client's last address, filled in by the server */
+    struct session_credentials credentials; /* filled in by the server */
+    char mount[MOUNT_LABEL_BYTES];          /* HOST:MOUNTPOINT if the client has sent `mounted`; otherwise "" */
+    bool supports_spread;                   /* the client has sent `supports "spread"` */
+    bool supports_logged;                   /* likewise for "logged" */
+    bool supports_closes;                   /* likewise for "closes" */
+    struct buf watched_keys;                /* the keys that the session has registered (close_watchers.h) */
+    uint32_t restarts;                      /* from `supports "restarts=N"` */
+    uint64_t requests;                      /* requests executed by this node */
     int64_t started_ms, last_recv_ms;
     struct open_report open_report;
     TAILQ_ENTRY(session) all; /* link in store->all_sessions */
