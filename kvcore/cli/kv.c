@@ -257,12 +257,14 @@ static const struct command commands[] = {
      "  -i, --interval DURATION   time between frames (default 1s)\n"
      "  -n, --count COUNT         exit after this many frames\n",
      run_top},
-    {"clients", "[--all | --kill SESSION]", "List client sessions, including temporarily disconnected ones",
+    {"clients", "[--all | --kill SESSION | --reconnect]",
+     "List client sessions, including temporarily disconnected ones",
      "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files. BLOCKING\n"
      "counts the writes that wait for a mount to acknowledge a recall, and RECALL_MS is the age of the oldest.\n\n"
      "  --all             query the primaries of all shards, not only the node that -s names\n"
      "  --kill SESSION    end the session: close its connection and release all that it holds;\n"
-     "                    each node numbers its own sessions, so in a cluster use -s kv://SERVER\n",
+     "                    each node numbers its own sessions, so in a cluster use -s kv://SERVER\n"
+     "  --reconnect       first make the mounts and proxies whose CREDENTIALS differ from yours log in again\n",
      run_clients},
     {"locks", "[KEY]", "List file locks and their waiters",
      "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n"
@@ -309,14 +311,15 @@ static const struct command commands[] = {
      "  reset                as root: unmount, stop the services, and remove this host's credentials; with --dir,\n"
      "                       remove that directory instead\n\n"
      "  --dir DIR            the directory for these files (default: kvfs-setup)\n"
-     "  --days N             init, add, renew, rotate: the lifetime of new and later certificates (at first 3650)\n"
+     "  --days N             init, add, renew, rotate: the lifetime of the new certificates (default: 3650)\n"
      "  --ssh-user USER      init --from, apply, remove, rotate: log in as USER instead of root, and use sudo\n"
-     "  --from HOST          init: recreate a lost directory from the running store of HOST\n"
+     "  --from HOST          init: recreate a lost directory, or update an outdated one, from the store of HOST\n"
      "  --shard              add: the servers form a further shard, for `kv cluster add`\n"
      "  --shard-of HOST      add: the servers join the shard of HOST instead of the first\n"
      "  --name HOST=NAME,... renew: the further names and addresses in the certificate of HOST\n"
      "  --ca                 rotate: also replace the CA and the certificates\n"
      "  --finish             rotate: withdraw the old password and CA, after all clients have the new ones\n"
+     "  --force              rotate --finish: lock out the clients that lack them; remove: the store is lost\n"
      "  --cache SIZE         init: evict the least recently used files above this size, such as 8gb\n"
      "  --no-start           apply, server, client --redis: do not start the service\n"
      "  --skip-host-check    apply, rotate, server: accept a HOST that does not resolve to this host\n"

@@ -137,7 +137,7 @@ END
     kv setup init a,b,c
     touch b.4
     exits 4 '`kv setup server` failed on b' kv setup apply
-    is $'root@a kv setup server\nroot@b kv setup server' cat ssh.log
+    is $'root@a kv setup server\nroot@b kv setup server' grep 'kv setup' ssh.log
     cmp a.input kvfs-setup/a.server
     rm ssh.log
     for name in 'a;id' '$(id)' "a'b" -oProxyCommand=id; do

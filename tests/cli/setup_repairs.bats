@@ -14,7 +14,7 @@ load setup_hosts
     simulate_ssh
     kv setup rotate
     mkdir kvfs-setup/password.kv-setup.tmp
-    exits 4 'cannot write' kv setup rotate --finish
+    exits 4 'cannot write' kv setup rotate --finish --force
     rm -r kvfs-setup
     kv setup init --from a
     kv setup rotate
@@ -71,7 +71,7 @@ load setup_hosts
     on-a kv setup team web --dir "$T/kvfs-setup"
     installs 0 '^mounted' x web.client setup client --private /run/kv
     kv setup rotate --ca
-    kv setup rotate --finish
+    kv setup rotate --finish --force
     on-a kv user remove web
     rm kvfs-setup/web.client
     on-a kv setup team web --dir "$T/kvfs-setup"
@@ -132,4 +132,65 @@ load setup_hosts
     on-c touch /var/lib/kvfs/node.conf
     on-c kv setup reset --server
     kv setup apply --no-start c
+}
+
+@test "--finish names the clients that lack a new password or CA, and --force disconnects them" {
+    kv setup init a
+    start_server_host a
+    simulate_ssh
+    on-a kv setup team web --dir "$T/kvfs-setup"
+    for host in updated stolen team; do start_host $host; done
+    for host in a updated stolen; do installs 0 '^mounted' $host client setup client /run/kv; done
+    installs 0 '^mounted' team web.client setup client /run/kv
+    mkfifo updated/go
+    # shellcheck disable=SC2016
+    on-updated sh -c 'exec 5>/run/kv/lock; flock 5; touch /etc/locked; read -r _ </etc/go; echo held >&5' 3>&- &
+    local holder=$!
+    wait_until test -e updated/locked
+    on-stolen redis-cli --tls --cacert /etc/kvfs/ca.pem -p 7400 -a "$(<kvfs-setup/password)" -r -1 -i 0.1 \
+        incr visits >/dev/null 3>&- &
+    local writer=$!
+    wait_until on-a kv get visits
+    kv setup rotate --ca
+    installs 0 'kept the mount' updated client setup client /run/kv
+    run -4 kv setup rotate --finish
+    is 3 grep -c 'lacks the new credentials' <<<"$output"
+    is 1 grep -c 'lacks the new credentials: .*/run/kv at .*, of the user web' <<<"$output"
+    on-stolen touch /run/kv/before
+    on-team touch /run/kv/web/before
+
+    installs 0 'kept the mount' team web.client setup client /run/kv
+    run -0 kv setup rotate --finish --force
+    is 2 grep -c '^disconnected' <<<"$output"
+    wait_until process_ended $writer
+    fails on-stolen timeout -s KILL 1 touch /run/kv/after
+    fails on-a kv get after
+    on-team touch /run/kv/web/after
+    echo >updated/go
+    wait $holder
+    is held on-a cat /run/kv/lock
+}
+
+@test "an outdated directory changes nothing, and is updated in place" {
+    kv setup init a
+    start_server_host a
+    simulate_ssh
+    sed -i '1a echo "Welcome, $2"' network/ssh
+    cp -r kvfs-setup 'old copy'
+    kv setup rotate
+    kv setup rotate --finish
+    before=$(grep -r '' a/kvfs)
+    for command in apply rotate; do
+        exits 4 "is outdated.*init --from a --dir 'old copy'" kv setup $command --dir 'old copy'
+    done
+    exits 4 'older than a rotation' on-a kv setup team web --dir "$T/old copy"
+    installs 4 'older than a rotation. Use the current' a '../old copy/a.server' setup server
+    is "$before" grep -r '' a/kvfs
+    kv setup init --from a --dir 'old copy'
+    cmp {kvfs-setup,'old copy'}/password
+    kv setup renew --dir 'old copy'
+    kv setup apply --dir 'old copy'
+    exits 4 'kvfs-setup is outdated' kv setup apply
+    kv setup init --dir other b
+    exits 4 'has another CA' kv setup init --from a --dir other
 }

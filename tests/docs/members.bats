@@ -100,14 +100,38 @@ lose_disk() {
     run_on b 'grep -x old /mnt/kv/key && kv config get maxmemory | grep saved'
 }
 
+@test "a single server grows to three under load" {
+    local host
+    for host in admin a b c; do start_store_host $host; done
+    run_on admin 'kv setup init a && kv setup apply && kv setup client /mnt/kv <kvfs-setup/client'
+    run_on admin 'kv setup team web && kv setup add d && kv setup remove d'
+    LOAD_STORE=kvs://a start_load data
+    follow_procedure 'Grow a single server'
+    wait_until has_counts 3 3
+    survives_primary_kill
+    stop_load
+    run_on admin 'kv user list | grep web && kv config get members min-in-sync'
+}
+
+@test "a dump is restored onto new hosts, with the credentials and a team" {
+    start_store d e f
+    run_on admin 'kv setup team web && echo page >/mnt/kv/web/index && kv dump kvfs.dump && kv config export >kvfs.saved'
+    run_on admin 'kv setup client --as web /mnt/web <kvfs-setup/web.client && umount /mnt/web'
+    run_on admin 'cp -a kvfs-setup early && kv setup add --dir early d,e,f'
+    run_on admin '! kv setup remove --dir early --force a,b,c 2>errors && grep "still runs" errors'
+    for host in a b; do run_on $host 'systemctl kill -s KILL kvcored' && touch "$T/$host/absent"; done
+    follow operating/recovery.md 'Restore onto new hosts'
+    run_on admin 'kv setup client --as web /mnt/web <kvfs-setup/web.client && grep -x page /mnt/web/web/index'
+    run_on admin '[ "$(grep -c "d,e,f /mnt" /etc/fstab)" = 2 ] && kv sentinel check'
+}
+
 @test "apply restarts only the empty nodes that wait with an outdated list" {
     local host
     for host in admin a b; do start_store_host $host; done
     run_on admin 'kv setup init a,b,c && for h in a b; do ssh root@$h kv setup server <kvfs-setup/$h.server; done'
     run_on admin 'ssh root@a kv setup server <kvfs-setup/a.server | grep -x "reloaded kvcored"'
-    # The store has not formed, so the stand-in for ssh reports the removal of c.
-    run_on admin 'mkdir fake && echo "[ \$2 != root@c ] || exit 255" | sed "1i #!/bin/sh" >fake/ssh && chmod +x fake/ssh &&
-        PATH=$PWD/fake:$PATH kv setup remove c && kv setup apply --no-start'
+    run_on admin '! kv setup remove c 2>errors && grep "has never formed, add --force" errors'
+    run_on admin 'kv setup remove --force c && kv setup apply --no-start'
     run_on a 'systemctl reload kvcored'
     run_on admin 'kv setup apply'
     [ "$(grep -c 'started kvcored' "$T/output")" = 2 ]

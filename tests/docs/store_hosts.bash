@@ -62,11 +62,13 @@ prepare_store_host() {
     export KV_TEST_PRIMARY_LEASE=1s
 }
 
-# Stand-in for `ssh [-oOPTION] root@HOST COMMAND...`, which passes the command to that host's shell.
+# Stand-in for `ssh [-oOPTION] root@HOST COMMAND...`, which passes the command to that host's shell. A host
+# with the file `absent` is unreachable.
 simulate_ssh() {
     [[ $1 != -o* ]] || shift
     local host=${1#root@} dir
     dir=$T/${host%2}
+    [ -p "$dir/input" ] && [ ! -e "$dir/absent" ] || return 255
     rm -f "$dir/ssh.status"
     cat >"$dir/ssh.in"
     printf '( %s\n) <%q >%q 2>&1; echo $? >%q\n' "${*:2}" "$dir"/ssh.{in,out,status} >"$dir/input"
@@ -88,7 +90,7 @@ store_status() { run_on admin "kv cluster status --json | jq -enr $(printf %q "i
 start_load() {
     rm -f "$T/stop" "$T/load.status"
     echo 0 >"$T/rounds"
-    run_on admin "{ LOAD_PAUSE_S=0.2 /usr/bin/python3 \$KV_TOP/tests/released/upgrade_load.py \$T kvs://a,b,c \
+    run_on admin "{ LOAD_PAUSE_S=0.2 /usr/bin/python3 \$KV_TOP/tests/released/upgrade_load.py \$T ${LOAD_STORE:-kvs://a,b,c} \
         kv ${NEW_BIN:-$KV_BIN}/kv /mnt/kv $*; echo \$? >\$T/load.status; } >\$T/load.log 2>&1 &"
     load_continues
 }

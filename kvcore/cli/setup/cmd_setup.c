@@ -10,33 +10,25 @@
 
 enum { NAME_CHARS_MAX = 32, LIMIT_BYTES_MIN = 4096 };
 
-static const struct option options[] = {{"dir", required_argument, NULL, 'D'},
-                                        {"days", required_argument, NULL, 'd'},
-                                        {"cache", required_argument, NULL, 'c'},
-                                        {"group", required_argument, NULL, 'g'},
-                                        {"root-only", no_argument, NULL, 'r'},
-                                        {"private", no_argument, NULL, 'p'},
-                                        {"as", required_argument, NULL, 'A'},
-                                        {"server", no_argument, NULL, 'S'},
-                                        {"delete-data", no_argument, NULL, 'X'},
-                                        {"no-start", no_argument, NULL, 'n'},
-                                        {"skip-host-check", no_argument, NULL, 's'},
-                                        {"redis", no_argument, NULL, 'R'},
-                                        {"from", required_argument, NULL, 'f'},
-                                        {"shard", no_argument, NULL, 'H'},
-                                        {"shard-of", required_argument, NULL, 'O'},
-                                        {"name", required_argument, NULL, 'N'},
-                                        {"ssh-user", required_argument, NULL, 'U'},
-                                        {"limit", required_argument, NULL, 'l'},
-                                        {"options", required_argument, NULL, 'o'},
-                                        {"unset", required_argument, NULL, 'u'},
-                                        ARGS_COMMON};
+static const struct option options[] = {
+    {"dir", required_argument, NULL, 'D'},       {"days", required_argument, NULL, 'd'},
+    {"cache", required_argument, NULL, 'c'},     {"group", required_argument, NULL, 'g'},
+    {"root-only", no_argument, NULL, 'r'},       {"private", no_argument, NULL, 'p'},
+    {"as", required_argument, NULL, 'A'},        {"server", no_argument, NULL, 'S'},
+    {"delete-data", no_argument, NULL, 'X'},     {"no-start", no_argument, NULL, 'n'},
+    {"skip-host-check", no_argument, NULL, 's'}, {"redis", no_argument, NULL, 'R'},
+    {"from", required_argument, NULL, 'f'},      {"shard", no_argument, NULL, 'H'},
+    {"shard-of", required_argument, NULL, 'O'},  {"name", required_argument, NULL, 'N'},
+    {"ssh-user", required_argument, NULL, 'U'},  {"limit", required_argument, NULL, 'l'},
+    {"options", required_argument, NULL, 'o'},   {"unset", required_argument, NULL, 'u'},
+    {"force", no_argument, NULL, 'Y'},           ARGS_COMMON};
 
 /* Elsewhere, --ca remains an abbreviation of --cache. */
 static const struct option rotate_options[] = {{"dir", required_argument, NULL, 'D'},
                                                {"days", required_argument, NULL, 'd'},
                                                {"ca", no_argument, NULL, 'C'},
                                                {"finish", no_argument, NULL, 'F'},
+                                               {"force", no_argument, NULL, 'Y'},
                                                {"skip-host-check", no_argument, NULL, 's'},
                                                {"ssh-user", required_argument, NULL, 'U'},
                                                ARGS_COMMON};
@@ -50,9 +42,9 @@ static const struct subcommand {
     {"init", 1, "DdcfU", setup_init},
     {"apply", 1, "DnsU", setup_apply},
     {"add", 1, "DdHO", setup_add},
-    {"remove", 1, "DUX", setup_remove},
+    {"remove", 1, "DUXY", setup_remove},
     {"renew", 0, "DdN", setup_renew},
-    {"rotate", 0, "DdCFsU", setup_rotate},
+    {"rotate", 0, "DdCFsUY", setup_rotate},
     {"server", 0, "ns", setup_install_server},
     {"client", 1, "grpARnou", setup_install_client},
     {"team", 1, "Dl", setup_team},
@@ -122,6 +114,7 @@ static void parse_server_options(struct setup *setup, const struct args *args, c
     setup->shard_of = given['O'];
     setup->rotates_ca = given['C'];
     setup->finishes = given['F'];
+    setup->is_forced = given['Y'];
 }
 
 static const struct subcommand *parse_args(struct setup *setup, int argc, char **argv)
@@ -158,6 +151,8 @@ static const struct subcommand *parse_args(struct setup *setup, int argc, char *
         args_fail(&args, "--as conflicts with --redis, because a host has only one service kvproxy");
     if (subcommand->run == setup_reset && !!given['D'] + !!given['A'] + (given['S'] || given['X']) > 1)
         args_fail(&args, "reset accepts no other option with --dir or --as");
+    if (subcommand->run == setup_rotate && given['Y'] && !given['F'])
+        args_fail(&args, "rotate accepts --force only with --finish");
     if (given['A'])
         check_name(&args, given['A']);
     if (subcommand->run == setup_team)

@@ -24,25 +24,47 @@ int setup_install_servers(struct setup *setup, const char *const *entries)
     return 0;
 }
 
+/* A single server that has been given further servers makes them its replicas when it is installed. It therefore comes
+ * after them, also if the command does not name it. */
+static void put_single_server_last(struct setup *setup, const char *entries[MEMBERS_MAX + 1])
+{
+    const char *single = setup_find_single_server(setup);
+    int count = 0;
+    if (!single)
+        return;
+    for (const char **entry = entries; *entry; entry++)
+        if (strcmp(*entry, single) != 0)
+            entries[count++] = *entry;
+    entries[count++] = single;
+    entries[count] = NULL;
+}
+
+static int await_ready(struct setup *setup, const char *entry)
+{
+    if (setup_run_on(setup, entry, setup_node_kv(setup, entry, "ready --wait 1m"), NULL, NULL) == 0)
+        return 0;
+    return errmsg_set(
+        &setup->errmsg, -EIO,
+        "%s is installed, but not ready. If it is still copying or loading the data, repeat this command. "
+        "Otherwise correct the reason above; `kv setup apply` without hosts gives all members the same "
+        "list, and detects an outdated directory",
+        entry);
+}
+
 /* A new store forms only when all its servers run, so the wait comes last. A further shard is not ready before
  * `kv cluster add`. */
 int setup_apply(struct setup *setup)
 {
     const char *entries[MEMBERS_MAX + 1];
-    if (setup_open_directory(setup, false) < 0 || setup_select_servers(setup, setup->operand, entries) < 0 ||
-        setup_install_servers(setup, entries) < 0)
+    if (setup_open_directory(setup, false) < 0 || setup_select_servers(setup, setup->operand, entries) < 0)
         return -EIO;
-    for (const char **entry = entries; *entry && !setup->no_start; entry++) {
-        const char *command = setup_format(setup,
-                                           "kv -s kvs://127.0.0.1:%d --password-file " SETUP_PASSWORD_FILE
-                                           " --tls-ca-cert-file " SETUP_CA_FILE " ready --wait 1m",
-                                           setup_parse_server(*entry).port);
-        if (setup_list_has(setup->bundle.servers, *entry) && setup_run_on(setup, *entry, command, NULL, NULL) != 0)
-            return errmsg_set(
-                &setup->errmsg, -EIO,
-                "%s is installed, but not ready. If it is still copying or loading the data, repeat this command. "
-                "Otherwise correct the reason above; `kv setup apply` without hosts gives all members the same list",
-                *entry);
-    }
+    if (setup_check_revision(setup) < 0 || setup_record_revision(setup) < 0)
+        return -EIO;
+    put_single_server_last(setup, entries);
+    if (setup_install_servers(setup, entries) < 0)
+        return -EIO;
+    for (const char **entry = entries; *entry && !setup->no_start; entry++)
+        if (setup_list_has(setup->bundle.servers, *entry) && await_ready(setup, *entry) < 0)
+            return -EIO;
     return 0;
 }

@@ -185,11 +185,11 @@ const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle
     json_t *json = json_pack("{si ss ss* ss* ss* ss* ss*}", "format", format, "servers", bundle->servers, "cache",
                              bundle->cache, "server", bundle->server, "password", bundle->password, "ca", bundle->ca,
                              "identity", bundle->identity);
-    CHECK(json_object_update_new(json,
-                                 json_pack("{ss* ss* ss* ss* so* so*}", "user", bundle->user, "shards", bundle->shards,
-                                           "second_password", bundle->second_password, "replaces", bundle->replaces,
-                                           "rotation", bundle->rotation ? json_integer(bundle->rotation) : NULL, "days",
-                                           bundle->days ? json_integer(bundle->days) : NULL)) == 0);
+    CHECK(json_object_update_new(json, json_pack("{ss* ss* ss* ss* ss* so* so*}", "user", bundle->user, "revisions",
+                                                 bundle->revisions, "shards", bundle->shards, "second_password",
+                                                 bundle->second_password, "replaces", bundle->replaces, "rotation",
+                                                 bundle->rotation ? json_integer(bundle->rotation) : NULL, "days",
+                                                 bundle->days ? json_integer(bundle->days) : NULL)) == 0);
     const char *text = setup_take(setup, json_dumps(json, JSON_INDENT(2)));
     json_decref(json);
     return setup_format(setup, "%s\n", text);
@@ -209,6 +209,7 @@ static const char *decode_fields(json_t *json, struct bundle *bundle)
                    {"user", &bundle->user},
                    {"shards", &bundle->shards},
                    {"replaces", &bundle->replaces},
+                   {"revisions", &bundle->revisions},
                    {"second_password", &bundle->second_password}};
     for (size_t i = 0; i < sizeof strings / sizeof strings[0]; i++)
         if (json_unpack(json, "{s?s}", strings[i].name, strings[i].value) < 0)
@@ -222,6 +223,8 @@ static const char *decode_fields(json_t *json, struct bundle *bundle)
         return "second_password";
     if (bundle->user && !consists_of(bundle->user, ALPHANUMERIC "_-"))
         return "user";
+    if (bundle->revisions && !consists_of(bundle->revisions, ALPHANUMERIC ","))
+        return "revisions";
     return bundle->servers ? NULL : "servers";
 }
 

@@ -253,18 +253,36 @@ int setup_start_mount(struct setup *setup, const char *dir)
     return rc < 0 ? rc : SETUP_RUN(setup, "systemctl", "start", dir);
 }
 
-static int mount_store(struct setup *setup, const struct client_mount *mount)
+/* Returns whether fstab has an earlier list of the store's servers, and not an address that the user has chosen. */
+static bool has_earlier_servers(struct setup *setup, const struct client_mount *mount)
+{
+    if (!mount->is_in_fstab || strcmp(mount->fstab_store, mount->store) == 0)
+        return false;
+    const char *servers = mount->fstab_store + strlen("kvs://"), *user_end = strchr(servers, '@');
+    return setup_may_replace(setup, user_end ? user_end + 1 : servers);
+}
+
+static int mount_store(struct setup *setup, struct client_mount *mount)
 {
     const struct kv_reply *reply;
     /* A mount succeeds even if the store is down, so it would not reveal a wrong name or a closed port. */
     int rc =
         setup_call(setup, mount->store, &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, true, &reply);
+    if (rc == KV_NOAUTH)
+        return errmsg_set(&setup->errmsg, rc, "%s; repeat this command with the current file from the setup directory",
+                          setup->errmsg.text);
     if (rc < 0)
         return errmsg_set(&setup->errmsg, rc,
                           "%s; check that `kv setup server` has run on every server and that their ports are open, and "
                           "then repeat this command",
                           setup->errmsg.text);
     cli_disconnect(setup->cli);
+    bool is_moved = has_earlier_servers(setup, mount);
+    if (is_moved) {
+        if (setup_change_address(setup, mount->store) < 0)
+            return -EINVAL;
+        mount->fstab_store = mount->store;
+    }
     if (mount->is_in_fstab && setup_has_options(setup))
         return setup_change_options(setup);
     const char *store = mount->is_in_fstab ? mount->fstab_store : mount->store;
@@ -273,9 +291,9 @@ static int mount_store(struct setup *setup, const struct client_mount *mount)
                      FSTAB " keeps %s instead of %s. The mount finds new servers by itself; edit the line only if all "
                            "its servers were replaced while this host was down.",
                      store, mount->store);
-    else if (mount->is_in_fstab)
+    else if (mount->is_in_fstab && !is_moved)
         setup_report(setup, "kept " FSTAB);
-    else
+    else if (!mount->is_in_fstab)
         rc = add_fstab_entry(setup, mount);
     if (rc == 0 && !mount->is_mounted)
         rc = setup_start_mount(setup, mount->dir);

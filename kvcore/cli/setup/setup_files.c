@@ -4,6 +4,7 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/text/quote.h"
 #include "kvcore/text/text.h"
 
 #include <fcntl.h>
@@ -46,26 +47,54 @@ void setup_report(struct setup *setup, const char *format, ...)
     output_failed(); /* flushes, so that the line appears over ssh before a wait */
 }
 
+const char *setup_quote(struct setup *setup, const char *text)
+{
+    char *quoted;
+    size_t len;
+    if (!quote_needed(bytes_of(text)))
+        return text;
+    FILE *out = open_memstream(&quoted, &len);
+    CHECK(out);
+    quote_name(out, bytes_of(text));
+    CHECK(fclose(out) == 0);
+    return setup_take(setup, quoted);
+}
+
 int setup_fail_errno(struct setup *setup, const char *action, const char *path)
 {
     int error = errno;
     return errmsg_set(&setup->errmsg, -error, "cannot %s %s: %s", action, path, strerror(error));
 }
 
+/* Returns the options with which kv setup reset removes the store that is installed on this host. */
+static const char *reset_options(struct setup *setup)
+{
+    if (setup->name)
+        return setup_format(setup, " --as %s", setup->name);
+    return access(SETUP_IDENTITY_FILE, F_OK) == 0 ? " --delete-data" : "";
+}
+
+#define OUTDATED_ADVICE                                                                                                \
+    "Use the current setup directory, or let `kv setup init --from SERVER` take the current state from the servers"
+
+/* Moving an installed store's credentials away would break its mounts at their next reconnect, or bring back a
+ * password that has leaked. */
 int setup_fail_conflict(struct setup *setup, const char *path)
 {
-    /* Moving an installed store's credentials away would break its mounts at their next reconnect. */
-    if (strcmp(path, setup_config_path(setup, "ca.pem")) == 0 &&
-        access(setup_config_path(setup, "client.conf"), F_OK) == 0)
-        return errmsg_set(&setup->errmsg, -EEXIST,
-                          "%s belongs to another store, or the input is older than a rotation, so no file was changed. "
-                          "If the input is for another store, mount it with `kv setup client --as NAME`, or give up "
-                          "the present store with `kv setup reset%s%s`",
-                          path,
-                          setup->name                              ? " --as "
-                          : access(SETUP_IDENTITY_FILE, F_OK) == 0 ? " --delete-data"
-                                                                   : "",
-                          setup->name ? setup->name : "");
+    bool is_installed = access(setup_config_path(setup, "client.conf"), F_OK) == 0;
+    if (is_installed && strcmp(path, setup_config_path(setup, "password")) == 0)
+        return errmsg_set(&setup->errmsg, -ESTALE,
+                          "%s has a password that the input does not know, so no file was changed. The input is "
+                          "probably older than a rotation. " OUTDATED_ADVICE,
+                          path);
+    if (is_installed && strcmp(path, setup_config_path(setup, "ca.pem")) == 0)
+        return errmsg_set(
+            &setup->errmsg, -EEXIST,
+            "%s belongs to another store, or the input is older than a rotation, so no file was changed.\n"
+            "If the input is for the same store: " OUTDATED_ADVICE ".\n"
+            "Only if it is for another store: mount it with `kv setup client --as NAME`, or give up the "
+            "present store with `kv setup reset%s`",
+            path, reset_options(setup));
     return errmsg_set(&setup->errmsg, -EEXIST,
                       "%s has contents that do not come from this setup, so no file was changed. To replace it, move "
                       "it away and repeat the command",

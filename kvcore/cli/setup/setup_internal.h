@@ -23,6 +23,7 @@
 /* A reset that keeps the node's data leaves this copy of the CA, which identifies the store of that data. */
 #define SETUP_DATA_CA_FILE    SETUP_CONFIG_DIR "/data-ca.pem"
 #define SETUP_ACCESS_SETTINGS "password-file = \"" SETUP_PASSWORD_FILE "\"\ntls-ca-cert-file = \"" SETUP_CA_FILE "\"\n"
+#define SETUP_REVISION_FILE   SETUP_CONFIG_DIR "/revision"
 #define SETUP_DATA_DIR        "/var/lib/kvfs"
 /* `kv setup remove` creates this empty file, which stays and goes with the data that it describes. */
 #define SETUP_REMOVED_FILE SETUP_DATA_DIR "/removed"
@@ -53,6 +54,7 @@ struct bundle {
     const char *replaces;        /* fingerprints of earlier passwords, CAs, server lists and "removed HOST", or NULL */
     int rotation;                /* enum rotation; only in store.json */
     int days;                    /* the --days of the running rotation, or 0; only in store.json */
+    const char *revisions;       /* see setup_survey.c; only in store.json. May be NULL. */
     const char *user;            /* in a team's bundle, the user that `password` belongs to; otherwise NULL */
 };
 
@@ -63,6 +65,15 @@ struct setup_file {
     const char *text;
     mode_t mode;
     gid_t gid;
+};
+
+/* What setup_survey has found on a server. */
+struct surveyed_server {
+    const char *entry;
+    const char *revision; /* "" if it has none */
+    bool is_installed;    /* ssh has reached a host that has a server */
+    bool is_ours;         /* it is installed, with the CA of the setup directory */
+    bool has_members;     /* its kvcored.conf has that setting, unlike a single server's */
 };
 
 struct setup {
@@ -80,13 +91,16 @@ struct setup {
 
     const char *from, *shard_of, *ssh_user;
     const char *names[MEMBERS_MAX + 1]; /* each HOST=NAME,... of --name; ends with NULL */
-    bool is_shard, rotates_ca, finishes;
+    bool is_shard, rotates_ca, finishes, is_forced;
 
     struct bundle bundle;
     const char *team_files; /* the paths that setup_refresh_teams has found, each after a space, or NULL */
     const char *locked_dir; /* or NULL */
     const char *ca_path;    /* of a memory file with the bundle's CA; NULL before the first setup_call */
     time_t expiry_s;        /* of the certificates that setup_write_directory is creating, or 0 */
+    bool switches_ca;       /* setup_write_directory gives the servers certificates from the rotation's new CA */
+    struct surveyed_server surveyed[MEMBERS_MAX];
+    int surveyed_count;
     struct setup_file files[SETUP_FILES_MAX];
     int file_count;
     json_t *strings;
@@ -101,6 +115,8 @@ const char *setup_format(struct setup *setup, const char *format, ...)
 /* Takes a string from malloc. */
 const char *setup_take(struct setup *setup, char *text);
 void setup_report(struct setup *setup, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Quotes an argument of a suggested command, if a shell requires that. */
+const char *setup_quote(struct setup *setup, const char *text);
 /* Fails with "cannot ACTION PATH" and errno. */
 int setup_fail_errno(struct setup *setup, const char *action, const char *path);
 
@@ -214,6 +230,26 @@ int setup_fetch(struct setup *setup, const char *entry, const char *name, const 
  * unchanged if an expired certificate prevents that. */
 int setup_fetch_shards(struct setup *setup, const char *entry, struct bundle *store);
 
+/* Returns a kv command for the server's own node, whatever its role. */
+const char *setup_node_kv(struct setup *setup, const char *entry, const char *arguments);
+
+/* --- setup_survey.c --- */
+
+/* Fills setup->surveyed for all servers in setup->bundle. A server that fails, or lacks `ca`, is not ours. */
+int setup_survey(struct setup *setup, const char *ca);
+/* Returns a surveyed server that has a revision which the directory lacks, or NULL. */
+const struct surveyed_server *setup_find_newer_server(const struct setup *setup);
+/* Surveys the servers, and fails if the directory is outdated. */
+int setup_check_revision(struct setup *setup);
+/* Gives the directory's revision to its surveyed servers. */
+int setup_record_revision(struct setup *setup);
+/* Adds a revision to setup->bundle, as the current one. */
+void setup_add_revision(struct setup *setup, const char *revision);
+/* Returns whether a host's ca.pem has the CA of the setup directory. */
+bool setup_is_own_ca(struct setup *setup, const char *installed);
+/* Returns the entry of a surveyed server that is installed as a single server, or NULL. */
+const char *setup_find_single_server(const struct setup *setup);
+
 /* --- setup_apply.c --- */
 
 /* Finds the servers that the operand names, or else all. */
@@ -256,7 +292,9 @@ bool setup_is_in_fstab(struct setup *setup);
 int setup_check_options(struct setup *setup);
 /* Applies --unset and then -o to a list of options. */
 const char *setup_merge_options(struct setup *setup, const char *list);
-/* Applies them to the mount point's line in fstab, and to its mount. */
+/* Replaces the store's address in the mount point's line of fstab. */
+int setup_change_address(struct setup *setup, const char *store);
+/* Applies -o and --unset to the mount point's line in fstab, and to its mount. */
 int setup_change_options(struct setup *setup);
 
 /* --- setup_reset.c --- */

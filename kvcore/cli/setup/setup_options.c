@@ -211,6 +211,20 @@ static int replace_options(struct setup *setup, const struct fstab_line *line, c
     return errmsg_set(&setup->errmsg, -EIO, "%s; mounted %s with its previous options", cause.text, line->dir);
 }
 
+int setup_change_address(struct setup *setup, const char *store)
+{
+    struct fstab_line line;
+    if (find_line(setup, &line) < 0)
+        return -EINVAL;
+    if (!line.store)
+        return errmsg_set(&setup->errmsg, -ENOENT, SETUP_FSTAB " has changed meanwhile; repeat the command");
+    const char *newline = strrchr(line.before, '\n'), *address = newline ? newline + 1 : line.before;
+    address += strspn(address, " \t");
+    line.before = setup_format(setup, "%.*s%s%s", (int)(address - line.before), line.before, store,
+                               address + strcspn(address, " \t"));
+    return write_options(setup, &line, line.options);
+}
+
 int setup_change_options(struct setup *setup)
 {
     struct fstab_line line;

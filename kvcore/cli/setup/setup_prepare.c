@@ -1,6 +1,6 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
- *   store.json     the servers, the cache size, and the state of a rotation (setup_rotate.c)
+ *   store.json     the servers, the cache size, the revisions (setup_survey.c), and the state of a rotation
  *   password
  *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated
  *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.
@@ -150,7 +150,7 @@ static int add_new_credentials(struct setup *setup, struct bundle *bundle)
         setup_allow_replacing(setup, setup_format(setup, "%.*s", (int)(second_ca - bundle->ca), bundle->ca));
     bundle->ca = setup_format(setup, "%s%s", bundle->ca, ca);
     setup_allow_replacing(setup, bundle->ca);
-    if (store->rotation == ROTATION_SWITCH)
+    if (setup->switches_ca)
         bundle->identity = store->identity;
     return 0;
 }
@@ -226,6 +226,15 @@ static int plan_bundle(struct setup *setup, const struct bundle *common, const c
     return 0;
 }
 
+/* Returns whether the plan changes an existing bundle of a server. `first` is the index of the first one. */
+static bool changes_servers(const struct setup *setup, int first)
+{
+    for (int i = first; i < setup->file_count; i++)
+        if (setup->files[i].old_text && strcmp(setup->files[i].old_text, setup->files[i].text) != 0)
+            return true;
+    return false;
+}
+
 int setup_write_directory(struct setup *setup, bool renews)
 {
     const char *entries[MEMBERS_MAX + 1];
@@ -238,10 +247,13 @@ int setup_write_directory(struct setup *setup, bool renews)
         return -EINVAL;
     setup->expiry_s = 0;
     common.replaces = store->replaces;
-    file->text = setup_encode_bundle(setup, store);
+    int first_server = setup->file_count;
     for (const char **entry = entries; *entry; entry++)
         if (plan_bundle(setup, &common, *entry, renews) < 0)
             return -EINVAL;
+    if (changes_servers(setup, first_server))
+        setup_add_revision(setup, setup_format(setup, "%016" PRIx64, random_nonzero()));
+    file->text = setup_encode_bundle(setup, store);
     if (plan_bundle(setup, &common, NULL, false) < 0 || setup_commit(setup) < 0)
         return -EINVAL;
     char date[sizeof "YYYY-MM-DD"];
@@ -255,7 +267,9 @@ int setup_write_directory(struct setup *setup, bool renews)
 
 const char *setup_dir_option(struct setup *setup)
 {
-    return strcmp(setup->dir, SETUP_DIR_DEFAULT) == 0 ? "" : setup_format(setup, " --dir %s", setup->dir);
+    return strcmp(setup->dir, SETUP_DIR_DEFAULT) == 0
+               ? ""
+               : setup_format(setup, " --dir %s", setup_quote(setup, setup->dir));
 }
 
 int setup_init(struct setup *setup)
@@ -277,12 +291,13 @@ int setup_init(struct setup *setup)
             "server. To delete it and start again, run `kv setup reset --delete-data` on each host that `apply` has "
             "reached, and `kv setup reset --dir %s` here",
             setup->dir, bundle->cache ? setup_format(setup, "a cache of %s", bundle->cache) : "a store",
-            bundle->servers, setup->dir);
+            bundle->servers, setup_quote(setup, setup->dir));
     if (setup_write_directory(setup, false) < 0)
         return -EINVAL;
     setup_report(setup, "Next, run:");
     setup_report(setup, "  kv setup apply%s", setup_dir_option(setup));
-    setup_report(setup, "  ssh root@CLIENT kv setup client --private /mnt/kv < %s", setup_bundle_path(setup, NULL));
+    setup_report(setup, "  ssh root@CLIENT kv setup client --private /mnt/kv < %s",
+                 setup_quote(setup, setup_bundle_path(setup, NULL)));
     setup_report(setup, "Keep %s secret, and back it up.", setup->dir);
     const char *comma = strchr(bundle->servers, ',');
     if (comma && !strchr(comma + 1, ','))
@@ -324,10 +339,9 @@ int setup_add(struct setup *setup)
     const char *entries[MEMBERS_MAX + 1];
     if (setup_open_directory(setup, false) < 0 || setup_split_servers(setup, setup->operand, entries) < 0)
         return -EINVAL;
-    if (!strchr(setup->bundle.servers, ','))
+    if (setup->is_shard && !strchr(setup->bundle.servers, ','))
         return errmsg_set(&setup->errmsg, -EINVAL,
-                          "%s describes a single server; set up a new store with several, and copy the data with `kv "
-                          "dump` and `kv load`",
+                          "%s describes a single server; give it replicas with `kv setup add` before you add a shard",
                           setup->dir);
     if ((setup->is_shard ? add_shard : add_members)(setup, entries) < 0 || setup_write_directory(setup, false) < 0)
         return -EINVAL;

@@ -1,5 +1,9 @@
-/* kv setup init --from: recreates the setup directory from the running servers. */
+/* kv setup init --from: recreates the setup directory from the running servers, or updates an outdated one. No server
+ * has the CA's key or a team's password, so only an existing directory keeps those.
+ */
 #include "kvcore/cli/setup/setup_internal.h"
+
+#include <unistd.h>
 
 static const char *first_line(struct setup *setup, const char *text)
 {
@@ -42,50 +46,167 @@ static int fetch_store(struct setup *setup, struct bundle *common)
     return strstr(config, "\nmembers") ? setup_fetch_shards(setup, setup->from, store) : 0;
 }
 
-/* Recreates everything but the CA's key, which no server has. */
-int setup_recover(struct setup *setup)
+/* Loads an existing store.json into *ret_old. Returns whether the servers' state may replace the directory's files. */
+static bool load_outdated(struct setup *setup, const char *store_ca, struct bundle *ret_old)
+{
+    const char *path = setup_dir_path(setup, "store.json"), *text = setup_read_text(setup, path);
+    const char *ca = setup_read_text(setup, setup_dir_path(setup, "ca.pem"));
+    if (!text || setup_decode_bundle(setup, path, text, ret_old) < 0)
+        return false;
+    return ca && strcmp(ca, store_ca) == 0; /* otherwise the directory may have the key of another store's CA */
+}
+
+/* The servers cannot tell which password of a rotation is the new one, so a current directory keeps its rotation. */
+static bool has_current_rotation(struct setup *setup, const struct bundle *old)
+{
+    return old->rotation && !setup_find_newer_server(setup);
+}
+
+/* The revision of the named server comes last, so that it becomes the current one. */
+static void adopt_revisions(struct setup *setup)
+{
+    const char *from = setup_find_server(setup, setup->from);
+    for (int is_last = 0; is_last <= 1; is_last++)
+        for (int i = 0; i < setup->surveyed_count; i++) {
+            const struct surveyed_server *server = &setup->surveyed[i];
+            bool is_named = from && strcmp(server->entry, from) == 0;
+            if (server->is_ours && *server->revision && is_named == is_last)
+                setup_add_revision(setup, server->revision);
+        }
+}
+
+struct recovery {
+    struct bundle common;
+    bool replaces_files;
+    const char *unreachable; /* a server that has got no bundle, or NULL */
+};
+
+static int plan_file(struct setup *setup, const struct recovery *recovery, const char *path, const char *text)
+{
+    if (!recovery->replaces_files)
+        return setup_plan_exact(setup, path, 0600, text) ? 0 : -EEXIST;
+    struct setup_file *file = setup_plan(setup, path, 0600);
+    if (file)
+        file->text = text;
+    return file ? 0 : -EINVAL;
+}
+
+static int plan_server(struct setup *setup, struct recovery *recovery, const struct surveyed_server *server)
+{
+    struct bundle bundle = recovery->common;
+    const char *config, *entry = server->entry, *shard = setup_find_shard(setup, entry);
+    if (!server->is_ours || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0 ||
+        setup_fetch(setup, entry, "kvcored.conf", &config) != 0) {
+        recovery->unreachable = entry;
+        return 0;
+    }
+    /* The store reports its members in another order, and a shard forms again only if all lists are equal. */
+    const char *members = setup_find_setting(setup, config, "members");
+    if (*members && strcmp(members, shard) != 0)
+        setup_allow_replacing(setup, members);
+    bundle.server = entry;
+    bundle.shards = setup_list_has(bundle.servers, entry) ? NULL : shard;
+    bundle.replaces = setup->bundle.replaces;
+    return plan_file(setup, recovery, setup_bundle_path(setup, entry), setup_encode_bundle(setup, &bundle));
+}
+
+static int write_files(struct setup *setup, struct recovery *recovery)
+{
+    const struct bundle *common = &recovery->common;
+    if (plan_file(setup, recovery, setup_dir_path(setup, "password"), setup_format(setup, "%s\n", common->password)) <
+        0)
+        return -EINVAL;
+    if (!setup_plan_exact(setup, setup_dir_path(setup, "ca.pem"), 0644, common->ca) ||
+        plan_file(setup, recovery, setup_bundle_path(setup, NULL), setup_encode_bundle(setup, common)) < 0)
+        return -EINVAL;
+    for (int i = 0; i < setup->surveyed_count; i++)
+        if (plan_server(setup, recovery, &setup->surveyed[i]) < 0)
+            return -EINVAL;
+    if (plan_file(setup, recovery, setup_dir_path(setup, "store.json"), setup_encode_bundle(setup, &setup->bundle)) < 0)
+        return -EINVAL;
+    return setup_commit(setup);
+}
+
+/* Keeps what the outdated directory knows of earlier states, so that a host which still has one can be updated. */
+static int continue_history(struct setup *setup, const struct bundle *old, const char *password)
+{
+    const char *old_password = setup_read_text(setup, setup_dir_path(setup, "password"));
+    if (!old_password)
+        return -EINVAL;
+    setup->bundle.replaces = old->replaces;
+    if (*old_password && strcmp(first_line(setup, old_password), password) != 0)
+        setup_allow_replacing(setup, old_password);
+    if (strcmp(old->servers, setup->bundle.servers) != 0)
+        setup_allow_replacing(setup, old->servers);
+    return 0;
+}
+
+static int remove_former_bundles(struct setup *setup, const struct bundle *old)
 {
     const char *entries[MEMBERS_MAX + 1];
-    const struct bundle *store = &setup->bundle;
-    struct bundle bundle = {0};
-    if (fetch_store(setup, &bundle) < 0)
-        return setup_fail_on_host(setup);
-    if (setup_select_servers(setup, NULL, entries) < 0 || setup_check_cache(setup, store->cache) < 0 ||
-        setup_mkdir(setup, setup->dir, 0700) < 0 || setup_lock(setup, setup->dir) < 0)
+    if (setup_split_all_servers(setup, old, entries) < 0)
         return -EINVAL;
-    bundle.servers = store->servers;
-    if (!setup_plan_exact(setup, setup_dir_path(setup, "password"), 0600,
-                          setup_format(setup, "%s\n", bundle.password)) ||
-        !setup_plan_exact(setup, setup_dir_path(setup, "ca.pem"), 0644, bundle.ca) ||
-        !setup_plan_exact(setup, setup_bundle_path(setup, NULL), 0600, setup_encode_bundle(setup, &bundle)))
-        return -EINVAL;
-    for (const char **entry = entries; *entry; entry++) {
-        bundle.server = *entry;
-        bundle.shards = setup_list_has(bundle.servers, *entry) ? NULL : setup_find_shard(setup, *entry);
-        const char *config;
-        if (setup_fetch(setup, *entry, "node.pem", &bundle.identity) != 0 ||
-            setup_fetch(setup, *entry, "kvcored.conf", &config) != 0)
-            return errmsg_set(&setup->errmsg, -EIO, "%s; if that server is lost, first run `kv member remove %s` on %s",
-                              setup->errmsg.text, *entry, setup->from);
-        /* The store reports its members in another order, and a shard forms again only if all lists are equal. */
-        const char *members = setup_find_setting(setup, config, "members");
-        if (*members && strcmp(members, setup_find_shard(setup, *entry)) != 0)
-            setup_allow_replacing(setup, members);
-        bundle.replaces = store->replaces;
-        if (!setup_plan_exact(setup, setup_bundle_path(setup, *entry), 0600, setup_encode_bundle(setup, &bundle)))
-            return -EINVAL;
+    for (const char **entry = entries; *entry; entry++)
+        if (!setup_find_server(setup, *entry) && unlink(setup_bundle_path(setup, *entry)) == 0)
+            setup_report(setup, "removed %s", setup_bundle_path(setup, *entry));
+    return 0;
+}
+
+static void report_next_steps(struct setup *setup)
+{
+    bool is_rotating = setup->bundle.rotation;
+    if (access(setup_dir_path(setup, "ca.key"), F_OK) == 0) {
+        if (is_rotating)
+            setup_report(setup, "A rotation is unfinished. Complete it, and rotate again to get a new password.");
+        return;
     }
-    if (!setup_plan_exact(setup, setup_dir_path(setup, "store.json"), 0600, setup_encode_bundle(setup, store)) ||
-        setup_commit(setup) < 0)
-        return -EINVAL;
     setup_report(setup,
                  "A new CA locks out each team whose file is missing. %s, run `kv user remove NAME` on a server and "
                  "`kv setup team NAME` here for each team, and install the new file on its hosts.",
-                 store->rotation ? "After the rotation" : "Before the rotation");
+                 is_rotating ? "After the rotation" : "Before the rotation");
     setup_report(setup, "No server has the CA's key. Next, replace the CA: kv setup rotate --ca%s",
                  setup_dir_option(setup));
     setup_report(setup, "Add --days there if the certificates should not last %d days.", SETUP_DAYS_MAX);
-    if (store->rotation)
+    if (is_rotating)
         setup_report(setup, "That continues an unfinished rotation. Afterwards, rotate again to get a new password.");
+}
+
+int setup_recover(struct setup *setup)
+{
+    struct recovery recovery = {0};
+    struct bundle old = {0}, *store = &setup->bundle;
+    if (fetch_store(setup, &recovery.common) < 0)
+        return setup_fail_on_host(setup);
+    if (setup_check_cache(setup, store->cache) < 0 || setup_mkdir(setup, setup->dir, 0700) < 0)
+        return -EINVAL;
+    if (setup_lock(setup, setup->dir) < 0 || setup_survey(setup, recovery.common.ca) < 0)
+        return -EINVAL;
+    if (load_outdated(setup, recovery.common.ca, &old)) {
+        store->revisions = old.revisions;
+        recovery.replaces_files = !has_current_rotation(setup, &old);
+        store->revisions = NULL;
+    }
+    if (recovery.replaces_files && continue_history(setup, &old, recovery.common.password) < 0)
+        return -EINVAL;
+    adopt_revisions(setup);
+    recovery.common.servers = store->servers;
+    recovery.common.replaces = store->replaces;
+    int rc = write_files(setup, &recovery);
+    if (rc < 0 && old.servers && !recovery.replaces_files)
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s has another CA than the store, or an unfinished rotation, so it was kept; create a new "
+                          "directory with --dir",
+                          setup->dir);
+    if (rc < 0 || (recovery.replaces_files && remove_former_bundles(setup, &old) < 0))
+        return -EINVAL;
+    if (setup_refresh_teams(setup, &recovery.common) < 0)
+        return -EINVAL;
+    report_next_steps(setup);
+    if (recovery.unreachable)
+        return errmsg_set(
+            &setup->errmsg, -EIO,
+            "%s lacks the current file of %s, which could not be read there. Start that server and repeat "
+            "this command. If it is lost, first run `kv setup remove%s %s`",
+            setup->dir, recovery.unreachable, setup_dir_option(setup), recovery.unreachable);
     return 0;
 }

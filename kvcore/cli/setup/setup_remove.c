@@ -1,7 +1,9 @@
-/* kv setup remove: takes servers out of the store and the setup directory, and resets their hosts. */
+/* kv setup remove: takes servers out of the store and the setup directory, and resets their hosts.
+ *
+ * With --force, the servers of a store that is lost, or has never formed, leave only the directory. `apply` then starts
+ * an empty store with the same credentials on the remaining ones.
+ */
 #include "kvcore/cli/setup/setup_internal.h"
-
-#include "kvcore/tls/authority.h"
 
 #include <unistd.h>
 
@@ -12,17 +14,18 @@ static const char *list_without(struct setup *setup, const char *list, const cha
     return setup_format(setup, "%.*s", rest[1] ? (int)strlen(rest) - 2 : 0, rest + 1);
 }
 
-/* Finds a server of `list` that reaches the store. Exit status 1 of `kv member remove` there means "not a member",
- * and cannot come from sudo. */
-static const char *find_working_server(struct setup *setup, const char *list)
+/* Returns the first installed server on which a kv command succeeds, or NULL. `list` is NULL for all servers. */
+static const char *find_working_server(struct setup *setup, const char *list, const char *arguments)
 {
-    const char *entries[MEMBERS_MAX + 1], *output;
-    if (setup_split_servers(setup, list, entries) < 0)
-        return NULL;
-    for (const char **entry = entries; *entry; entry++)
-        if (setup_run_on(setup, *entry, SETUP_STORE_KV " cluster status", NULL, &output) == 0)
-            return *entry;
-    setup_fail_on_host(setup);
+    const char *command = setup_format(setup, SETUP_STORE_KV " %s", arguments), *output;
+    errmsg_set(&setup->errmsg, 0, "none of the remaining servers is installed and reachable");
+    for (int i = 0; i < setup->surveyed_count; i++) {
+        const struct surveyed_server *server = &setup->surveyed[i];
+        if (!server->is_installed || (list && !setup_list_has(list, server->entry)))
+            continue;
+        if (setup_run_on(setup, server->entry, command, NULL, &output) == 0)
+            return server->entry;
+    }
     return NULL;
 }
 
@@ -30,20 +33,18 @@ static const char *find_working_server(struct setup *setup, const char *list)
 static int reset_server(struct setup *setup, const char *entry)
 {
     const char *installed_ca = "";
-    const struct setup_file *ca = setup_plan(setup, setup_dir_path(setup, "ca.pem"), 0644);
-    setup->file_count = 0;
     const char *command = setup_format(setup, "kv setup reset --server%s", setup->delete_data ? " --delete-data" : "");
     const char *print_ca = "sh -c 'test ! -e " SETUP_CA_FILE " || cat " SETUP_CA_FILE "'";
     /* Unlike touch, install follows no link that the service has put there. */
     const char *record_removal =
         "sh -c 'test ! -e " SETUP_DATA_DIR "/node.conf || install -T -m 644 /dev/null " SETUP_REMOVED_FILE "'";
-    int status = ca ? setup_run_on(setup, entry, print_ca, NULL, &installed_ca) : -EINVAL;
+    int status = setup_run_on(setup, entry, print_ca, NULL, &installed_ca);
     if (status != 0 && status != SETUP_SSH_FAILED)
         return setup_fail_on_host(setup);
     if (status == SETUP_SSH_FAILED)
         setup_report(setup, "%s is unreachable. If it returns, run `%s` there.%s", entry, command,
                      setup->delete_data ? "" : " It can rejoin only if you add --delete-data.");
-    else if (!ca->text || !authority_has_signed(installed_ca, ca->text))
+    else if (!setup_is_own_ca(setup, installed_ca))
         setup_report(setup, "%s was not reset, because it does not have this store's CA.", entry);
     else if (setup_run_on(setup, entry, record_removal, NULL, NULL) != 0 ||
              setup_run_on(setup, entry, command, NULL, NULL) != 0)
@@ -56,13 +57,19 @@ static const char *format_removal(struct setup *setup, const char *entry)
     return setup_format(setup, "removed %s", setup_parse_server(entry).host);
 }
 
-/* store.json changes last, so that a repeated command repeats every step on the hosts. */
+/* Exit status 1 of `kv member remove` means "not a member". It cannot come from sudo, which has worked on `working`. */
+static int leave_store(struct setup *setup, const char *entry, const char *working)
+{
+    const char *command = setup_format(setup, SETUP_STORE_KV " member remove '%s'", entry);
+    int status = setup_run_on(setup, working, command, NULL, NULL);
+    return status == EXIT_OK || status == EXIT_NO ? 0 : setup_fail_on_host(setup);
+}
+
+/* `working` is NULL if there is no store to leave. Changes setup->bundle, but does not write it. */
 static int remove_server(struct setup *setup, const char *entry, const char *working)
 {
-    int status =
-        setup_run_on(setup, working, setup_format(setup, SETUP_STORE_KV " member remove '%s'", entry), NULL, NULL);
-    if (status != EXIT_OK && status != EXIT_NO)
-        return setup_fail_on_host(setup);
+    if (working && leave_store(setup, entry, working) < 0)
+        return -EIO;
     if (reset_server(setup, entry) < 0)
         return -EIO;
     const char *shard = setup_find_shard(setup, entry), *path = setup_bundle_path(setup, entry);
@@ -72,7 +79,23 @@ static int remove_server(struct setup *setup, const char *entry, const char *wor
         return setup_fail_errno(setup, "remove", path);
     setup_replace_shard(setup, shard, list_without(setup, shard, entry));
     setup_allow_replacing(setup, format_removal(setup, entry));
-    return setup_write_directory(setup, false);
+    return 0;
+}
+
+/* store.json changes last, so that a repeated command repeats every step on the hosts. It is written even without
+ * entries, because an interrupted command may have written only that file. */
+static int remove_servers(struct setup *setup, const char *const *entries, int count, const char *working)
+{
+    int rc = 0;
+    for (int i = 0; rc == 0 && i < count; i++)
+        rc = remove_server(setup, entries[i], working);
+    const struct errmsg cause = setup->errmsg;
+    int saved = setup_write_directory(setup, false);
+    if (saved == 0)
+        saved = setup_record_revision(setup);
+    if (rc < 0)
+        setup->errmsg = cause;
+    return rc < 0 ? rc : saved;
 }
 
 /* The hosts of a further shard may all go once the shard has left the cluster. */
@@ -84,8 +107,12 @@ static int check_further_shards(struct setup *setup, const char *const *entries,
         for (int j = 0; j < count; j++)
             if (setup_list_has(remaining, entries[j]))
                 remaining = list_without(setup, remaining, entries[j]);
-        if (strchr(remaining, ','))
+        if (strchr(remaining, ',') || strcmp(shard, setup->bundle.servers) == 0)
             continue;
+        if (!working && !*remaining)
+            continue;
+        if (!working)
+            return errmsg_set(&setup->errmsg, -EINVAL, "only %s would remain in its shard; remove it too", remaining);
         if (setup_fetch_shards(setup, working, &live) < 0 || setup_split_all_servers(setup, &live, members) < 0)
             return setup_fail_on_host(setup);
         for (const char **member = members; *member; member++)
@@ -96,6 +123,47 @@ static int check_further_shards(struct setup *setup, const char *const *entries,
                                   shard);
     }
     return 0;
+}
+
+static int fail_too_few(struct setup *setup)
+{
+    return errmsg_set(&setup->errmsg, -EINVAL,
+                      "fewer than two servers would remain in the first shard; add the new servers first, or "
+                      "uninstall the store with `kv setup reset`");
+}
+
+/* A host that is installed with the setting `members` cannot become a single server. */
+static bool can_form_store(const struct setup *setup, const char *remaining)
+{
+    for (int i = 0; i < setup->surveyed_count; i++)
+        if (strcmp(setup->surveyed[i].entry, remaining) == 0)
+            return !setup->surveyed[i].is_ours || !setup->surveyed[i].has_members;
+    return *remaining;
+}
+
+/* Finds the server through which the hosts leave the store. *ret_working is NULL if they belong to no running store. */
+static int find_store(struct setup *setup, const char *remaining, const char **ret_working)
+{
+    const char *single = setup_find_single_server(setup);
+    *ret_working = NULL;
+    if (setup->is_forced && !find_working_server(setup, NULL, "ready --wait 5s"))
+        return can_form_store(setup, remaining) ? 0 : fail_too_few(setup);
+    *ret_working = find_working_server(setup, remaining, "cluster status");
+    if (!*ret_working && single && setup_list_has(remaining, single))
+        return 0; /* the single server has not grown yet */
+    if (!strchr(remaining, ','))
+        return fail_too_few(setup);
+    if (*ret_working)
+        return 0;
+    if (setup->is_forced)
+        return errmsg_set(&setup->errmsg, -EBUSY,
+                          "the store still runs, so nothing was changed. First let the new servers join it with `kv "
+                          "setup apply%s`",
+                          setup_dir_option(setup));
+    errmsg_append(&setup->errmsg,
+                  "; correct that, and repeat this command. If the store is lost for good, or has never "
+                  "formed, add --force");
+    return -EIO;
 }
 
 int setup_remove(struct setup *setup)
@@ -116,18 +184,12 @@ int setup_remove(struct setup *setup)
         if (entry && setup_list_has(remaining, entry))
             remaining = list_without(setup, remaining, entry);
     }
-    if (!strchr(remaining, ','))
-        return errmsg_set(&setup->errmsg, -EINVAL,
-                          "fewer than two servers would remain in the first shard; add the new servers first, or "
-                          "uninstall the store with `kv setup reset`");
-    if ((count && !(working = find_working_server(setup, remaining))) ||
-        check_further_shards(setup, entries, count, working) < 0)
+    if (setup_check_revision(setup) < 0 || (count && find_store(setup, remaining, &working) < 0))
         return -EIO;
-    for (int i = 0; i < count; i++)
-        if (remove_server(setup, entries[i], working) < 0)
-            return -EIO;
-    if (!count && setup_write_directory(setup, false) < 0) /* an interrupted command may have written only store.json */
-        return -EINVAL;
+    if (check_further_shards(setup, entries, count, working) < 0 || remove_servers(setup, entries, count, working) < 0)
+        return -EIO;
+    if (count && !working)
+        setup_report(setup, "Next, run: kv setup apply%s", setup_dir_option(setup));
     setup_report(setup,
                  "A removed host has known the password. If you no longer trust it, run `kv setup rotate --ca`.");
     return 0;

@@ -256,7 +256,7 @@ static int reset_server(struct setup *setup, const char *config, const char *dat
         return -EIO;
     bool has_data = !*dir || access(setup_format(setup, "%s/node.conf", dir), F_OK) == 0 || errno != ENOENT;
     if ((has_data ? save_data_ca(setup) : remove_config(setup, "data-ca.pem")) < 0 ||
-        remove_config(setup, "node.pem") < 0)
+        remove_config(setup, "@(node.pem|revision)") < 0)
         return -EIO;
     if (has_data) {
         setup_report(setup, "kept the node's data, and %s; `kv setup reset%s --delete-data` removes both", path,

@@ -9,6 +9,7 @@
 #include "kvcore/status/row.h"
 #include "kvcore/tls/authority.h"
 
+#include <fnmatch.h>
 #include <netdb.h>
 #include <unistd.h>
 
@@ -121,10 +122,30 @@ static int check_kept_data(struct setup *setup)
         "`kv setup reset --server --delete-data`. To use them for this store, remove " SETUP_DATA_CA_FILE);
 }
 
+/* Returns whether this host is installed as a single server, and the bundle gives it further servers. */
+static bool is_growing(struct setup *setup)
+{
+    const char *servers = setup->bundle.servers, *config = setup_read_text(setup, CONFIG_FILE);
+    if (!strchr(servers, ',') || !setup_list_extends(servers, setup->bundle.server))
+        return false; /* `kv setup add` appends to the list */
+    if (!config || !strstr(config, SETUP_CONFIG_HEADER))
+        return false;
+    return fnmatch("*\n*( )members*", config, FNM_EXTMATCH) != 0;
+}
+
+/* Returns the value of `members`, or "" for a single server. */
+static const char *choose_members(struct setup *setup)
+{
+    if (setup->bundle.shards)
+        return setup->bundle.shards;
+    if (!strchr(setup->bundle.servers, ',') || is_growing(setup))
+        return "";
+    return setup->bundle.servers;
+}
+
 static int plan_config(struct setup *setup, int port, bool *ret_is_new)
 {
-    const char *shard = setup->bundle.shards;
-    const char *members = shard ? shard : strchr(setup->bundle.servers, ',') ? setup->bundle.servers : "";
+    const char *shard = setup->bundle.shards, *members = choose_members(setup);
     struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
     if (!file)
         return -EINVAL;
@@ -207,22 +228,25 @@ static bool is_same_list(struct setup *setup, const char *running, const char *l
     return !old[i] && !entries[i];
 }
 
-/* A node reads `members` only at its start, and needs the list only until it has joined a shard. The comparison uses
- * the node's own value, because an earlier command may have written the file. */
-static bool waits_with_old_members(struct setup *setup, const char *node)
+/* A node reads `members` only at its start. The comparison uses the node's own value, because an earlier command may
+ * have written the file. */
+static bool needs_new_members(struct setup *setup, const char *node)
 {
     const struct kv_request get = {.op = KV_OP_CONFIG, .name = bytes_of("get"), .value = bytes_of("members")};
     const struct kv_reply *reply;
     const char *config = setup_read_text(setup, CONFIG_FILE);
     const char *list = config ? setup_find_setting(setup, config, "members") : "";
-    if (!*list || setup_call(setup, node, &(struct kv_request){.op = KV_OP_INFO}, false, &reply) < 0 ||
-        kv_reply_field(reply, "replication.shard") || setup_call(setup, node, &get, false, &reply) < 0)
+    if (!*list || setup_call(setup, node, &(struct kv_request){.op = KV_OP_INFO}, false, &reply) < 0)
+        return false;
+    bool is_in_shard = kv_reply_field(reply, "replication.shard");
+    if (setup_call(setup, node, &get, false, &reply) < 0)
         return false;
     json_t *rows = rows_json(reply);
-    const char *running = row_text(row_find(rows, "name", "members"), "value");
-    bool is_old = *running && !is_same_list(setup, running, list); /* without a list, the node is serving alone */
+    const char *running = setup_format(setup, "%s", row_text(row_find(rows, "name", "members"), "value"));
     json_decref(rows);
-    return is_old;
+    if (!*running)
+        return is_in_shard; /* a single server has grown; outside a shard, the setting would stop it from serving */
+    return !is_in_shard && !is_same_list(setup, running, list); /* a shard's own list takes precedence */
 }
 
 /* A node that already accepts the credentials is only reloaded, so that a renewal causes no failover. */
@@ -231,8 +255,8 @@ static int start_service(struct setup *setup, int port, bool has_new_config)
     const struct kv_request request = {.op = KV_OP_READY};
     const struct kv_reply *reply;
     const char *node = setup_format(setup, "kvs://127.0.0.1:%d", port);
-    bool reloads = !has_new_config && setup_call(setup, node, &request, false, &reply) == 0 &&
-                   !waits_with_old_members(setup, node);
+    bool reloads =
+        !has_new_config && setup_call(setup, node, &request, false, &reply) == 0 && !needs_new_members(setup, node);
     if (SETUP_RUN(setup, "systemctl", "daemon-reload") < 0 ||
         SETUP_RUN(setup, "systemctl", "--quiet", "enable", "kvcored") < 0 ||
         SETUP_RUN(setup, "systemctl", reloads ? "reload" : "restart", "kvcored") < 0 ||
@@ -240,6 +264,32 @@ static int start_service(struct setup *setup, int port, bool has_new_config)
         return errmsg_set(&setup->errmsg, -EIO, "%s; see `journalctl -u kvcored`, and then repeat this command",
                           setup->errmsg.text);
     setup_report(setup, "%s kvcored", reloads ? "reloaded" : "started");
+    return 0;
+}
+
+/* A node with the setting `members` rejects data that belongs to no cluster. The running server therefore creates the
+ * cluster first, and gets the setting afterwards. Its restart is then an ordinary switchover. */
+static int grow_store(struct setup *setup, int port)
+{
+    const char *servers = setup->bundle.servers;
+    const char *store = setup_format(setup, "kvs://%s", servers);
+    if (SETUP_RUN(setup, "kv", "-s", store, "--password-file", SETUP_PASSWORD_FILE, "--tls-ca-cert-file", SETUP_CA_FILE,
+                  "cluster", "create", "--quiet", servers) < 0)
+        return errmsg_set(
+            &setup->errmsg, -EIO,
+            "the servers %s have not formed a replicated store, and this one keeps its data. Start all of "
+            "them, for example with `kv setup apply`, and repeat this command",
+            servers);
+    setup_report(setup, "the servers %s replicate the store", servers);
+    struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
+    if (!file || !file->text)
+        return file ? setup_fail_errno(setup, "read", CONFIG_FILE) : -EINVAL;
+    file->text = setup_append_line(setup, file->text, setup_format(setup, "members = \"%s\"\n", servers));
+    if (setup_commit(setup) < 0)
+        return -EINVAL;
+    if (!setup->no_start)
+        return start_service(setup, port, true);
+    setup_report(setup, "Next, restart kvcored.");
     return 0;
 }
 
@@ -256,8 +306,11 @@ int setup_install_server(struct setup *setup)
         return -EINVAL;
     if (unlink(SETUP_DATA_CA_FILE) < 0 && errno != ENOENT)
         return setup_fail_errno(setup, "remove", SETUP_DATA_CA_FILE);
-    if (!setup->no_start)
-        return start_service(setup, address.port, has_new_config);
-    setup_report(setup, "Next, run: kvcored --config " CONFIG_FILE);
+    if (!setup->no_start && start_service(setup, address.port, has_new_config) < 0)
+        return -EIO;
+    if (is_growing(setup))
+        return grow_store(setup, address.port);
+    if (setup->no_start)
+        setup_report(setup, "Next, run: kvcored --config " CONFIG_FILE);
     return 0;
 }

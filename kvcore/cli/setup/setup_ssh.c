@@ -15,6 +15,15 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* A shell's startup files may print text, so this line precedes an output that is parsed. */
+#define OUTPUT_MARKER "kv-setup-output"
+
+static const char *skip_startup_text(const char *text)
+{
+    const char *marker = strstr(text, OUTPUT_MARKER "\n");
+    return marker ? marker + strlen(OUTPUT_MARKER "\n") : text;
+}
+
 static int spawn_ssh(struct setup *setup, const char *const *argv, int input, int output)
 {
     posix_spawn_file_actions_t actions;
@@ -37,8 +46,9 @@ int setup_run_on(struct setup *setup, const char *entry, const char *command, co
 {
     const char *host = setup_format(setup, "%s", setup_parse_server(entry).host), *text = "";
     const char *sudo = strcmp(setup->ssh_user, "root") == 0 ? "" : "sudo -n ";
+    const char *as_root = setup_format(setup, "%s%s", sudo, command);
     const char *argv[] = {"ssh", "-oConnectTimeout=10", setup_format(setup, "%s@%s", setup->ssh_user, host),
-                          setup_format(setup, "%s%s", sudo, command), NULL};
+                          ret_output ? setup_format(setup, "echo " OUTPUT_MARKER "; %s", as_root) : as_root, NULL};
     const char *path = input_path ? input_path : "/dev/null";
     int input = open(path, O_RDONLY | O_CLOEXEC);
     if (input < 0)
@@ -51,7 +61,7 @@ int setup_run_on(struct setup *setup, const char *entry, const char *command, co
     if (output >= 0)
         close(output);
     if (ret_output)
-        *ret_output = text;
+        *ret_output = skip_startup_text(text);
     for (; !ret_output && *text; text += *text == '\n') {
         int len = (int)strcspn(text, "\n");
         setup_report(setup, "%s: %.*s", host, len, text);
@@ -60,7 +70,7 @@ int setup_run_on(struct setup *setup, const char *entry, const char *command, co
     if (status == SETUP_SSH_FAILED)
         errmsg_set(&setup->errmsg, -EIO, "ssh cannot reach %s", argv[2]);
     else if (status > 0)
-        errmsg_set(&setup->errmsg, -EIO, "`%s` failed on %s", argv[3], host);
+        errmsg_set(&setup->errmsg, -EIO, "`%s` failed on %s", as_root, host);
     return status;
 }
 
@@ -73,6 +83,14 @@ int setup_fail_on_host(struct setup *setup)
 int setup_fetch(struct setup *setup, const char *entry, const char *name, const char **ret_text)
 {
     return setup_run_on(setup, entry, setup_format(setup, "cat " SETUP_CONFIG_DIR "/%s", name), NULL, ret_text);
+}
+
+const char *setup_node_kv(struct setup *setup, const char *entry, const char *arguments)
+{
+    return setup_format(setup,
+                        "kv -s kvs://127.0.0.1:%d --password-file " SETUP_PASSWORD_FILE
+                        " --tls-ca-cert-file " SETUP_CA_FILE " %s",
+                        setup_parse_server(entry).port, arguments);
 }
 
 static bool has_expired(struct setup *setup, const char *entry)

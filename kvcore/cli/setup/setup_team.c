@@ -123,8 +123,13 @@ static int connect_as_admin(struct setup *setup)
         return -EINVAL;
     if (!setup->bundle.password || !setup->bundle.ca)
         return errmsg_set(&setup->errmsg, -ENOENT, "%s is missing or incomplete; restore it from a backup", file->path);
-    return setup_call(setup, setup_format(setup, "kvs://%s", setup->bundle.servers),
-                      &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, false, &reply);
+    int rc = setup_call(setup, setup_format(setup, "kvs://%s", setup->bundle.servers),
+                        &(struct kv_request){.op = KV_OP_STAT, .inode = cli_ref("")}, false, &reply);
+    if (rc == KV_NOAUTH || rc == KV_TLS)
+        errmsg_append(&setup->errmsg,
+                      "; if %s is older than a rotation, update it with `kv setup init --from SERVER%s`", setup->dir,
+                      setup_dir_option(setup));
+    return rc;
 }
 
 int setup_team(struct setup *setup)
@@ -156,6 +161,6 @@ int setup_team(struct setup *setup)
     if (found == EXIT_NO && user_save(setup->cli, name, password, setup_format(setup, "write=%s", name)) != EXIT_OK)
         return errmsg_set(&setup->errmsg, -EIO, "cannot add the user %s; repeat the command", name);
     setup_report(setup, "%s the user %s", found == EXIT_OK ? "kept" : "added", name);
-    setup_report(setup, "Next, run: ssh root@CLIENT kv setup client --private /mnt/kv < %s", path);
+    setup_report(setup, "Next, run: ssh root@CLIENT kv setup client --private /mnt/kv < %s", setup_quote(setup, path));
     return 0;
 }
