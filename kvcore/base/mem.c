@@ -10,6 +10,10 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#ifndef MADV_POPULATE_WRITE /* glibc has this name only from version 2.35 */
+#define MADV_POPULATE_WRITE 23
+#endif
+
 /* Accounts for a block whose size has changed from `before` to `after`. */
 static inline void account(struct mem *mem, size_t before, size_t after)
 {

@@ -39,6 +39,22 @@ setup() {
     file_is installed build
 }
 
+@test "glibc 2.34 is enough, and 2.33 is not" {
+    printf '#define __GLIBC__ 2\n#define __GLIBC_MINOR__ MINOR\n' >features.h
+    is '' env CPPFLAGS='-I. -DMINOR=34' scripts/build-check
+    exits 1 'glibc 2.34 or later' env CPPFLAGS='-I. -DMINOR=33' scripts/build-check
+}
+
+@test "the manual pages use the option that lowdown 0.10 knows" {
+    printf '#!/bin/sh\necho "$*"\n' >lowdown
+    chmod +x lowdown
+    exits 0 'T man ' env PATH="$T:$PATH" "$KV_TOP/scripts/man-page" "$KV_TOP/docs/man/kv.1.md"
+}
+
+@test "the unit of kvcored lets a member list the network interfaces" {
+    grep '^RestrictAddressFamilies=.* AF_NETLINK' "$KV_TOP/scripts/systemd/kvcored.service"
+}
+
 @test "a cross compiler selects its own tools and build directory, and installs nothing" {
     exits 2 'working C compiler' make packages CC=none-linux-gnu-gcc
     grep none-linux-gnu-pkg-config last.out
