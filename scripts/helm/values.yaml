@@ -15,6 +15,11 @@ clusterDomain: cluster.local
 tls: false
 # A Secret to use instead of the generated one. It has the key `password`, and with TLS ca.crt, tls.crt and tls.key.
 existingSecret: ""
+# A separate Secret with ca.crt, tls.crt and tls.key, as cert-manager issues it. The other then needs only `password`.
+existingTlsSecret: ""
+
+# Creates a ResourceQuota that admits the pods of the priority classes system-*. GKE rejects them without one.
+priorityQuota: true
 
 # server, redis and mount also take these values for their pods:
 #   podLabels, podAnnotations, priorityClassName, serviceAccountName, extraEnv, extraVolumes, extraVolumeMounts

@@ -77,6 +77,32 @@ always used the release's name, and set no annotation kvfs/chart. The result is 
 {{ .Values.existingSecret | default (include "kvfs.fullname" .) }}
 {{- end }}
 
+{{/*
+The source of the volume /secret with existingTlsSecret. Takes a list of the root context, the files' mode, and the keys
+of that Secret.
+*/}}
+{{- define "kvfs.projectedSecrets" -}}
+projected:
+  defaultMode: {{ index . 1 }}
+  sources:
+    - secret: {name: {{ include "kvfs.secret" (first .) }}, items: [{key: password, path: password}]}
+    - secret:
+        name: {{ (first .).Values.existingTlsSecret }}
+        items:
+          {{- range slice . 2 }}
+          - {key: {{ . }}, path: {{ . }}}
+          {{- end }}
+{{- end }}
+
+{{/* The source of the volume /secret of the nodes and the proxies. */}}
+{{- define "kvfs.serverSecrets" -}}
+{{- if .Values.existingTlsSecret -}}
+{{ include "kvfs.projectedSecrets" (list . "0440" "ca.crt" "tls.crt" "tls.key") }}
+{{- else -}}
+secret: {secretName: {{ include "kvfs.secret" . }}, defaultMode: 0440}
+{{- end }}
+{{- end }}
+
 {{- define "kvfs.members" -}}
 {{- range $i := until 3 -}}
 {{ if $i }},{{ end }}{{ include "kvfs.fullname" $ }}-{{ $i }}.

@@ -59,6 +59,9 @@ spec:
           hostPath: {path: {{ include "kvfs.hostDirectory" . }}, type: DirectoryOrCreate}
         - {name: pod, emptyDir: {}}
         - name: secret
+          {{- if .Values.existingTlsSecret }}
+          {{- include "kvfs.projectedSecrets" (list . "0400" "ca.crt") | nindent 10 }}
+          {{- else }}
           secret:
             secretName: {{ include "kvfs.secret" . }}
             defaultMode: 0400
@@ -67,5 +70,6 @@ spec:
               {{- if .Values.tls }}
               - {key: ca.crt, path: ca.crt}
               {{- end }}
+          {{- end }}
         {{- with .Values.mount.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}

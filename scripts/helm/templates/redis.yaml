@@ -83,6 +83,6 @@ spec:
             {{- with .Values.redis.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: secret
-          secret: {secretName: {{ include "kvfs.secret" . }}, defaultMode: 0440}
+          {{- include "kvfs.serverSecrets" . | nindent 10 }}
         {{- with .Values.redis.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}

@@ -9,7 +9,7 @@ data:
   password: {{ $old.password | default (randAlphaNum 43 | b64enc) }}
   {{- if hasKey $old "tls.key" }}
   {{- pick $old "ca.crt" "tls.crt" "tls.key" | toYaml | nindent 2 }}
-  {{- else if .Values.tls }}
+  {{- else if and .Values.tls (not .Values.existingTlsSecret) }}
   {{- $ca := genCA "kvfs CA" 3650 }}
   {{- $names := include "kvfs.members" . | splitList "," }}
   {{- range list (include "kvfs.fullname" .) (print (include "kvfs.fullname" .) "-redis") }}

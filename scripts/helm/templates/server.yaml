@@ -4,14 +4,30 @@
 {{- if ne $url (dig "metadata" "annotations" "kvfs/url" $url $old) }}
 {{- fail "`tls` and `clusterDomain` cannot change in an upgrade; repeat their values, or use --reuse-values" }}
 {{- end }}
-{{- /* Running pods never see another Secret, so a new pod with another password could not join them. */}}
+{{- if and .Values.existingTlsSecret (not .Values.tls) }}
+{{- fail "`existingTlsSecret` needs `tls: true`" }}
+{{- end }}
+{{- /* Running pods never see another Secret, so a new pod with another password or CA could not join them. */}}
 {{- $secret := include "kvfs.secret" . }}
+{{- $tlsSecret := .Values.existingTlsSecret | default $secret }}
 {{- $oldSet := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvfs.fullname" .) }}
 {{- range dig "spec" "template" "spec" "volumes" list $oldSet }}
 {{- if eq .name "secret" }}
-{{- $oldPassword := dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace .secret.secretName) }}
+{{- $oldSecret := (.secret).secretName }}
+{{- $oldTlsSecret := $oldSecret }}
+{{- with .projected }}
+{{- $oldSecret = (first .sources).secret.name }}
+{{- $oldTlsSecret = (last .sources).secret.name }}
+{{- end }}
+{{- $oldPassword := dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace $oldSecret) }}
 {{- if and $oldPassword (ne $oldPassword (dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace $secret))) }}
-{{- fail (printf "the Secret %s must have the password of %s; change it after the upgrade" $secret .secret.secretName) }}
+{{- fail (printf "the Secret %s must have the password of %s; change it after the upgrade" $secret $oldSecret) }}
+{{- end }}
+{{- if or $.Values.existingTlsSecret .projected }}
+{{- $oldCa := dig "data" "ca.crt" "" (lookup "v1" "Secret" $.Release.Namespace $oldTlsSecret) }}
+{{- if and $oldCa (ne $oldCa (dig "data" "ca.crt" "" (lookup "v1" "Secret" $.Release.Namespace $tlsSecret))) }}
+{{- fail (printf "the Secret %s must have the ca.crt of %s, which the running pods trust" $tlsSecret $oldTlsSecret) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -117,7 +133,7 @@ spec:
             {{- with .Values.server.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: secret
-          secret: {secretName: {{ include "kvfs.secret" . }}, defaultMode: 0440}
+          {{- include "kvfs.serverSecrets" . | nindent 10 }}
         - {name: tmp, emptyDir: {}}
         {{- with .Values.server.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
