@@ -5,6 +5,7 @@
 #include "fsd/host/mountpoint.h"
 #include "fsd/host/passed_device.h"
 #include "kvcore/base/log.h"
+#include "kvcore/base/string_list.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -61,6 +62,32 @@ static void warn_of_unknown_mountpoint(const struct options *options)
         log_warning("cannot find the mount point of /dev/fd/%d, so a full store may evict open files; make the mount "
                     "visible to kvfs, and name it with -o mountpoint=DIR",
                     options->passed_fd);
+}
+
+static bool is_switch_value(const char *text)
+{
+    static const char *const values[] = {"yes", "no", "on", "off", "true", "false", "1", "0", "all", "none"};
+    for (size_t i = 0; i < sizeof values / sizeof values[0]; i++)
+        if (strcasecmp(text, values[i]) == 0)
+            return true;
+    return false;
+}
+
+/* These are no errors, because a key can have such a name. */
+static void warn_of_unlikely_notify_paths(const struct options *options)
+{
+    for (const char *path = NULL; (path = string_list_next(buf_bytes(&options->notify), path));) {
+        size_t literal_len = strcspn(path, "*?[{");
+        const char *slash = memrchr(path, '/', literal_len);
+        if (is_switch_value(path))
+            log_warning("notify=%s raises events only for a file or directory named '%s'; for the whole mount, use "
+                        "notify=/, and for no events, omit the option",
+                        path, path);
+        else if (path[literal_len])
+            log_warning("notify=%s is taken literally, not as a pattern; for everything in that directory, use "
+                        "notify=%.*s",
+                        path, slash ? (int)(slash - path) : 1, slash ? path : "/");
+    }
 }
 
 /* The checks of the mount point wait for such a mount. */
@@ -132,4 +159,5 @@ void preflight_warn(const struct options *options)
     warn_of_another_mount(options);
     warn_of_request_timeout(options);
     warn_of_unknown_mountpoint(options);
+    warn_of_unlikely_notify_paths(options);
 }

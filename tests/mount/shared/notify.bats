@@ -217,6 +217,14 @@ PYTHON
     grep -x 'notify: /config,/inbox' "$M/.kvfs/config"
 }
 
+@test "a prefix that looks like a switch or a pattern mounts with a warning" {
+    mount_empty_store -o 'notify=config,notify=Yes,notify=a/b/*.conf,notify=*'
+    is 3 grep -c 'notify=' "$T/kvfs.log"
+    grep 'notify=Yes .* use notify=/,' "$T/kvfs.log"
+    grep 'notify=a/b/\*.conf .* use notify=a/b$' "$T/kvfs.log"
+    grep 'notify=\* .* use notify=/$' "$T/kvfs.log"
+}
+
 @test "a watcher that reads after an event sees the change" {
     watch_config
     /usr/bin/python3 - "$M/config" <<'PYTHON'
