@@ -91,9 +91,12 @@ static int find_credentials(struct cli *cli, struct connect_options *options)
         return fail(cli, EXIT_USAGE, "--user takes a name, but is empty");
     if (connect_options_resolve_user(options, &cli->address, &errmsg) < 0)
         return fail(cli, EXIT_USAGE, errmsg.text);
-    if (connect_options_resolve_password(options, &cli->address, &errmsg) == 0)
+    bool is_configured = options->password_file == config.password_file;
+    if (connect_options_resolve_password(options, &cli->address, &errmsg) == 0) {
+        cli->credentials_source = is_configured ? config.path : NULL;
         return EXIT_OK;
-    if (options->password_file != config.password_file)
+    }
+    if (!is_configured)
         return fail(cli, EXIT_FAILED, errmsg.text);
     /* --help and offline commands need no password. */
     cli_error(cli, "warning: %s: %s%s", config.path, errmsg.text,
@@ -141,11 +144,12 @@ static int check_same_store(const struct cli *cli, const struct mount_path *moun
 
 static const char *named_store(void) { return store_option ? store_option : getenv("KV_STORE"); }
 
-/* Returns whether the text starts with a slash, or its first component is "." or "..". */
-static bool is_explicit_path(const char *text)
+static bool is_mountpoint(const char *store, struct mount_path *ret_mount)
 {
-    size_t len = strcspn(text, "/");
-    return text[0] && len <= 2 && strncmp(text, "..", len) == 0;
+    struct errmsg errmsg;
+    if (!store[0] || strstr(store, "://"))
+        return false;
+    return mount_path_find(store, ret_mount, &errmsg) == 0 && ret_mount->is_mountpoint;
 }
 
 /* Locates the store that -s, $KV_STORE or the configuration names. A directory below a mount point is a data directory,
@@ -153,9 +157,8 @@ static bool is_explicit_path(const char *text)
 static int locate_named(struct cli *cli)
 {
     struct mount_path mount;
-    struct errmsg errmsg;
     const char *store = named_store();
-    if (!store || !is_explicit_path(store) || mount_path_find(store, &mount, &errmsg) < 0 || !mount.is_mountpoint)
+    if (!store || !is_mountpoint(store, &mount))
         return locate(cli, store, NULL);
     if (check_mount(cli, &mount) != EXIT_OK)
         return EXIT_USAGE;

@@ -30,7 +30,7 @@ rejected() {
     is value kv -s "$ADDRESS" get key
     echo wrong >"$T/wrong"
     rejected password kv --password-file "$T/wrong" get key
-    KV_PASSWORD=wrong rejected password kv get key
+    KV_PASSWORD=wrong rejected 'with --password-file' kv get key
     KV_TLS_CA_CERT_FILE=$T/wrong rejected "$T/wrong" kv get key
     KV_STORE=kv+unix://$T/absent rejected "$T/absent" kv get key
     install -D "$KV_CONFIG" "$T/.config/kvfs/client.conf"
@@ -57,6 +57,13 @@ rejected() {
     exits 4 'dump: not written$' kv -s "$ADDRESS" dump "$T/dump"
     grep 'apply only to' "$T/last.out"
     [ ! -e "$T/dump.part" ]
+}
+
+@test "kv advises kv setup client if the configured password is outdated" {
+    echo old >"$T/old"
+    sed "s,$T/password,$T/old," "$KV_CONFIG" >"$T/old.conf"
+    KV_CONFIG=$T/old.conf exits 4 "come from $T/old.conf; .*kv setup client" kv ls
+    fails grep -e --password-file "$T/last.out"
 }
 
 @test "kv uses TLS for kv:// with the configured hosts, unless the command has its own password" {

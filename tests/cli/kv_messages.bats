@@ -55,7 +55,7 @@ advised() {
     kv mkdir d
     kv set f 1
     exits 4 "^kv: get d: 'd' is a directory \(EISDIR\)$" kv get d
-    exits 4 '^kv: list it with kv ls, or remove it with kv rm -r$' kv append d v
+    exits 4 '^kv: list it with kv ls; .* append /@value to the key$' kv append d v
     exits 4 "^kv: incr d: 'd' is a directory \(EISDIR\)$" kv incr d
     output_lacks 'rm -r'
     exits 4 "^kv: del d: 'd' is a directory; use rmdir \(EISDIR\)$" kv del d
@@ -161,6 +161,15 @@ advised() {
     exits 3 'has died; start it again' kv -s "kv+unix://$T/dead/kvfs.sock" ping
     output_lacks 'start a store'
     exits 3 "start a store with kvcored --unix $T/no.sock" kv -s "kv+unix://$T/no.sock" ping
+}
+
+@test "beside the setup directory, an unreachable default store gets the advice to become a client" {
+    unshare -rn ip link set lo up || skip 'no network namespace can be made here'
+    local isolated=(env -u KV_STORE -C "$T" unshare -rn sh -c 'ip link set lo up && exec "$@"' sh "$KV_BIN/kv")
+    exits 3 'start a store with kvcored' "${isolated[@]}" ls
+    mkdir "$T/kvfs-setup"
+    exits 3 'kv setup client .* < kvfs-setup/client$' "${isolated[@]}" ls
+    output_lacks 'start a store'
 }
 
 @test "a mount point names a store only while it is mounted" {

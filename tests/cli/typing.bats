@@ -63,7 +63,8 @@ teardown() { teardown_nodes; }
     exits 3 'no such directory' env -C "$T/mnt" "$KV_BIN/kv" -s mistyped set a 1
     is outer env -C "$T/mnt/dir" "$KV_BIN/kv" -s .. get a
     exits 3 "by its path: $T/mnt/dir/KEY" kv -s "$T/mnt/dir" ping
-    exits 3 "use -s $T/mnt," env -C "$T" "$KV_BIN/kv" -s mnt ping
+    is outer env -C "$T" "$KV_BIN/kv" -s mnt get a
+    exits 2 'is empty' env -C "$T/mnt" "$KV_BIN/kv" -s '' ping
     ln -s "$T/s.sock" "$T/mnt/dir/kvfs.sock" # as in a data directory
     is outer kv -s "$T/mnt/dir" get a
 }
@@ -174,6 +175,8 @@ on_terminal() { echo "$1" | timeout 20 env -C "$T/mnt/project" script -qec "'$KV
     fails grep Redis "$T/last.out"
     in_directory "$T/mnt/project" 4 "hint: .* use $T/mnt/cache$" rm -r ../cache
     in_directory "$T" 4 'its path is' get ./cache
+    in_directory "$T" 4 "hint: a key starts at the store's root" ls .
+    fails grep Redis "$T/last.out"
 }
 
 @test "the check for an ambiguous key uses the command's connection" {
@@ -253,6 +256,21 @@ END
     exits 1 '' kv keys
 }
 
+@test "hints name the other databases with matching keys, and the value of a directory" {
+    local command
+    start_server
+    kv mset s:0 0 @db1/s:1 1 @db3/s:3 3 user/@value 4 user/1 5
+    is s:0 kv keys 's:*'
+    [ "$(grep -c 'database [13] has such keys' "$T/stderr")" = 2 ]
+    has_no_warning "$T" keys '*:*'
+    for command in get del rm incr; do
+        exits 4 'use user/@value$' kv $command user
+        fails grep 'rm -r' "$T/last.out"
+    done
+    exits 0 'use user/@value$' kv expire user 1h
+    has_no_warning "$T" expire user/1 1h
+}
+
 @test "keys matches two slashes only in a Redis key, and rejects an invalid directory" {
     start_server
     kv mset a/x 1 a/%/y 2 user/@value 3 user/1 4
@@ -260,6 +278,8 @@ END
     exits 4 EINVAL kv keys './a/*'
     exits 4 EINVAL kv keys 'a/../a/*'
     exits 1 'two slashes' kv keys 'user//*'
+    exits 4 "use the pattern '.?/api/\*'$" kv keys '/api/*'
+    fails grep 'its path' "$T/last.out"
     mount_kvfs "$KV_STORE" "$T/mnt"
     is "$T/mnt/user/@value" kv keys "$T/mnt/user"
 }

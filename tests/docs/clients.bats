@@ -104,6 +104,7 @@ refuses() {
     refuses admin 'another store.*client --as NAME' 'ssh root@a kv setup client /mnt/cache <cache-setup/client'
     run_on admin 'ssh root@e kv setup reset --delete-data && kv setup reset --dir cache-setup'
     follow operating/setups.md 'A second store'
+    refuses a 'KV_CONFIG=/etc/kvfs-cache/client.conf' 'kv -s /mnt/cache get greeting'
     # After a restart of its server, a mount reads its credentials again.
     run_on a 'systemctl restart kvcored && echo first >/mnt/kv/greeting && grep -x hello /mnt/cache/greeting'
     follow operating/setups.md 'Starting again, or uninstalling'

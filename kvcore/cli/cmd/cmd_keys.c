@@ -2,6 +2,7 @@
 #include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/key_hint.h"
 #include "kvcore/cli/common/output.h"
 
 #include <inttypes.h>
@@ -85,7 +86,10 @@ int run_expire(struct cli *cli, int argc, char **argv)
     args_parse_operands(&args, cli, argc, argv, 2, 2);
     struct kv_request request = {.op = KV_OP_EXPIRE, .inode = cli_ref(args.operands[0])};
     request.ttl_ms = args_duration_ms(&args, args.operands[1]);
-    return send_boolean_request(cli, args.operands[0], &request);
+    int exit_code = send_boolean_request(cli, args.operands[0], &request);
+    if (exit_code == EXIT_OK) /* unlike in Redis, the keys below it expire too */
+        key_hint_print_value(cli, args.operands[0]);
+    return exit_code;
 }
 
 int run_persist(struct cli *cli, int argc, char **argv)

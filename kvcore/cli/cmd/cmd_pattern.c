@@ -11,6 +11,7 @@
 #include "kvcore/cli/common/key_args.h"
 #include "kvcore/cli/common/key_hint.h"
 #include "kvcore/cli/common/listing.h"
+#include "kvcore/cli/common/mount_path.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/resp/glob.h"
@@ -184,15 +185,18 @@ static int search_typed(struct key_search *search, const char *pattern)
 /* Applications often use another database than 0, and their keys then do not start as the user expects. */
 static void hint_at_database(const struct cli *cli, const char *pattern)
 {
+    if (pattern[0] == '*') /* it has matched the keys of all databases */
+        return;
     struct cli probe = key_hint_probe(cli);
     struct key_search search = {.cli = &probe, .is_probe = true};
     int rc = 0;
-    for (unsigned db = 1; db < RESP_DATABASES && !search.matches && !cli_is_unreachable(rc); db++) {
+    for (unsigned db = 1; db < RESP_DATABASES && !cli_is_unreachable(rc); db++) {
         struct kv_attr attr;
         char *in_database;
         if ((rc = cli_stat(&probe, resp_db_name(db).data, 0, &attr)) < 0)
             continue;
         CHECK(asprintf(&in_database, "%s/%s", resp_db_name(db).data, pattern) > 0);
+        search.matches = 0;
         if (resp_glob_compile(&search.glob, bytes_of(in_database)) == 0)
             search_store(&search, in_database);
         if (search.matches) {
@@ -206,6 +210,17 @@ static void hint_at_database(const struct cli *cli, const char *pattern)
     cli_disconnect(&probe);
 }
 
+static void report_outside_mounts(const struct cli *cli, const char *pattern, const char *message)
+{
+    char *escaped;
+    CHECK(asprintf(&escaped, "\\%s", pattern) > 0);
+    cli_error(cli, "%s; if you mean keys, omit the leading slash", message);
+    fputs("kv: keys: hint: for keys of Redis clients that start with a slash, use the pattern ", stderr);
+    output_name(stderr, bytes_of(escaped), true);
+    fputc('\n', stderr);
+    free(escaped);
+}
+
 /* Searches for a pattern that starts with a path inside a mount. */
 static int search_mount(struct key_search *search, const char *pattern)
 {
@@ -213,8 +228,15 @@ static int search_mount(struct key_search *search, const char *pattern)
     size_t dir_len = split_pattern(pattern, &start);
     char *typed_dir = strndup(pattern, dir_len), *dir = typed_dir;
     CHECK(dir && buf_append(&search->path, pattern, dir_len) == 0);
-    key_args_resolve(search->cli, &dir, 1, 1);
-    int exit_code = search_directory(search, cli_ref(args_directory(dir)), start);
+    struct mount_path mount;
+    struct errmsg errmsg;
+    int exit_code = EXIT_FAILED;
+    if (mount_path_find(dir, &mount, &errmsg) == -ENOENT) {
+        report_outside_mounts(search->cli, pattern, errmsg.text);
+    } else {
+        key_args_resolve(search->cli, &dir, 1, 1);
+        exit_code = search_directory(search, cli_ref(args_directory(dir)), start);
+    }
     free(typed_dir);
     return exit_code;
 }
@@ -246,7 +268,7 @@ int run_keys(struct cli *cli, int argc, char **argv)
     if (!is_path)
         select_store(cli, pattern);
     int exit_code = is_path ? search_mount(&search, pattern) : search_typed(&search, pattern);
-    if (exit_code != EXIT_UNREACHABLE && !search.matches && !is_path)
+    if (exit_code != EXIT_UNREACHABLE && !is_path)
         hint_at_database(cli, pattern);
     if (cli->json && exit_code == EXIT_OK)
         puts(search.matches ? "\n]" : "[]");

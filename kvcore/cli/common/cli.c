@@ -5,6 +5,7 @@
 #include "kvcore/base/redact.h"
 #include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/diagnose_error.h"
+#include "kvcore/cli/common/key_hint.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/client/address_cache.h"
 
@@ -319,8 +320,12 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
     const char *advice = failed.error == KV_READONLY && !cli->replica
                              ? NULL /* the server's text has the advice */
                              : diagnose_error_advice(cli->last_op, key, failed.error);
-    if (diagnose_error_login(cli, failed.error, stderr) ||
-        (failed.error == KV_NOAUTH && cli->address.login.user[0] && cli->address.login.password[0]))
+    if (diagnose_error_login(cli, failed.error, stderr))
+        return exit_for(cli->last_op, failed.error);
+    if (failed.error == KV_NOAUTH && cli->address.login.user[0] && cli->address.login.password[0])
+        advice = NULL;
+    bool names_directory = failed.error == -EISDIR && key && !to;
+    if (names_directory && key_hint_print_value(cli, key))
         advice = NULL;
     if (failed.error == -EXDEV && to && cli->client && client_map(cli->client))
         advice = diagnose_error_exdev(client_map(cli->client), cli->last_op, cli->last_options, key, to);

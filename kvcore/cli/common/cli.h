@@ -42,9 +42,10 @@ struct command {
 struct cli {
     char **argv; /* the program's original arguments */
     const struct command *command;
-    struct address address;   /* where to connect */
-    char directory[4096];     /* the data directory if the store was given as one; otherwise empty */
-    const char *store_source; /* origin of the address, for messages: "-s", "$KV_STORE" or CLI_SOURCE_DEFAULT */
+    struct address address;         /* where to connect */
+    char directory[4096];           /* the data directory if the store was given as one; otherwise empty */
+    const char *store_source;       /* origin of the address, for messages: "-s", "$KV_STORE" or CLI_SOURCE_DEFAULT */
+    const char *credentials_source; /* the client.conf that has supplied the password, or NULL */
     struct address_cache *address_cache; /* may be NULL */
     uint32_t timeout_ms;                 /* 0 means no timeout */
     bool has_timeout;                    /* --timeout was given */

@@ -9,6 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 enum socket_diagnosis {
     FOUND_NO_SOCKET,     /* the socket does not exist */
@@ -61,7 +62,7 @@ static bool report_mounted(const char *directory)
     if (!realpath(directory, real) || mount_path_find(real, &mount, &errmsg) < 0)
         return false;
     fprintf(stderr, "kv: %s is in a mount, and no store runs there; use -s %s, or name a key by its path: %s/KEY\n",
-            directory, mount.is_mountpoint && !mount.key[0] ? real : mount.store, real);
+            directory, mount.store, real);
     return true;
 }
 
@@ -134,11 +135,22 @@ static void report_socket(const char *path)
     }
 }
 
+const char *diagnose_connect_setup_advice(const struct cli *cli)
+{
+    if (strcmp(cli->store_source, CLI_SOURCE_DEFAULT) != 0 || access("kvfs-setup", F_OK) < 0)
+        return NULL;
+    return "this host is not a client of the store in kvfs-setup; run kv on one of its servers, or first run: "
+           "sudo kv setup client --private /mnt/kv < kvfs-setup/client";
+}
+
 void diagnose_connect_failure(const struct cli *cli, const char *message)
 {
     const struct address *address = &cli->address;
+    const char *setup_advice = diagnose_connect_setup_advice(cli);
     fprintf(stderr, "kv: %s\n", message);
-    if (cli->directory[0])
+    if (setup_advice)
+        fprintf(stderr, "kv: %s\n", setup_advice);
+    else if (cli->directory[0])
         report_directory(cli->directory, address->path);
     else if (address->kind == ADDRESS_UNIX)
         report_socket(address->path);

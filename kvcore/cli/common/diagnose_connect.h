@@ -11,4 +11,7 @@
 /* Prints `message`, which starts with the address, and then the advice, to stderr. */
 void diagnose_connect_failure(const struct cli *cli, const char *message);
 
+/* Returns static advice if kv has used the default address beside the directory of `kv setup init`, or else NULL. */
+const char *diagnose_connect_setup_advice(const struct cli *cli);
+
 #endif

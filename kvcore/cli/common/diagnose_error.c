@@ -6,6 +6,7 @@
 #include "kvcore/client/client_config.h"
 #include "kvcore/text/quote.h"
 
+#include <glob.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -111,10 +112,12 @@ static const char *advice_for_directory(enum kv_op op)
     switch (op) {
     case KV_OP_GET:
     case KV_OP_GETRANGE:
+        return "list it with kv ls";
+    case KV_OP_INCR:
     case KV_OP_SET:
     case KV_OP_APPEND:
     case KV_OP_SETRANGE:
-        return "list it with kv ls, or remove it with kv rm -r";
+        return "list it with kv ls; to give it a value as Redis clients do, append /" RESP_VALUE_NAME " to the key";
     case KV_OP_UNLINK:
         return "kv rm -r removes it with its contents";
     case KV_OP_RENAME:
@@ -137,19 +140,62 @@ const char *diagnose_error_exdev(const struct slot_map *map, enum kv_op op, uint
            "kv rm -r FROM";
 }
 
+/* Returns whether kv would have credentials for this address with KV_CONFIG=`path`. */
+static bool config_applies(const char *path, struct address address)
+{
+    struct client_config config = {0};
+    struct errmsg errmsg;
+    const char *given = getenv("KV_CONFIG");
+    char *saved = given ? strdup(given) : NULL;
+    CHECK(setenv("KV_CONFIG", path, true) == 0);
+    int rc = client_config_load(&config, address.text, &errmsg);
+    CHECK((saved ? setenv("KV_CONFIG", saved, true) : unsetenv("KV_CONFIG")) == 0);
+    free(saved);
+    if (config.store.is_secure && address.kind == ADDRESS_TCP)
+        address_make_secure(&address);
+    return rc == 0 && client_config_applies(&config, &address);
+}
+
+/* `kv setup client --as NAME` keeps the credentials of each further store in /etc/kvfs-NAME. */
+static bool explain_further_store(const struct address *address, FILE *out)
+{
+    glob_t paths = {0};
+    bool is_found = false;
+    glob("/etc/kvfs-*/client.conf", 0, NULL, &paths);
+    for (size_t i = 0; i < paths.gl_pathc; i++) {
+        if (!config_applies(paths.gl_pathv[i], *address))
+            continue;
+        fprintf(out, "kv: this store has its own credentials; use: sudo env KV_CONFIG=%s kv ...\n", paths.gl_pathv[i]);
+        is_found = true;
+    }
+    globfree(&paths);
+    return is_found;
+}
+
 bool diagnose_error_login(const struct cli *cli, int code, FILE *out)
 {
     const struct address *address = &cli->address;
     struct client_config config = {0};
     struct errmsg errmsg;
-    if ((code != KV_NOAUTH && code != KV_TLS) || address->login.password[0] ||
-        client_config_load(&config, address->text, &errmsg) < 0 || !config.password_file[0])
+    if (code != KV_NOAUTH && code != KV_TLS)
+        return false;
+    if (cli->credentials_source) {
+        fprintf(out, "kv: the credentials come from %s; " DIAGNOSE_ROTATION_ADVICE "\n", cli->credentials_source);
+        return true;
+    }
+    if (address->login.password[0] || client_config_load(&config, address->text, &errmsg) < 0)
+        return false;
+    if (!client_config_applies(&config, address) && explain_further_store(address, out))
+        return true;
+    if (!config.password_file[0])
         return false;
     if (client_config_applies(&config, address)) /* kv has warned that it cannot read the password */
         return code == KV_NOAUTH && strcmp(address->login.user, config.user) == 0 &&
                access(config.password_file, R_OK) < 0;
     if (address->kind != ADDRESS_TCP)
         return false;
+    if (cli->is_from_mount && !address_overlap(&config.store, address))
+        return false; /* the mount shows another store */
     fprintf(
         out,
         "kv: the credentials in %s were not used, because they apply only to %s. For another node of that store, add",

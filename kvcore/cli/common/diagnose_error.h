@@ -18,8 +18,10 @@ bool diagnose_error_key(struct cli *cli, const char *key, int code, FILE *out);
 /* Like diagnose_error_key, for a command with two keys. */
 bool diagnose_error_pair(struct cli *cli, const char *from, const char *to, int code, FILE *out);
 
-/* Explains a failed login for which kv has not used the credentials of client.conf, in a line of its own. Returns true
- * if the user needs no further advice. */
+#define DIAGNOSE_ROTATION_ADVICE "if `kv setup rotate` has replaced them, repeat this host's `kv setup client`"
+
+/* Explains what a failed login has to do with the credentials of a client.conf, in a line of its own. Returns true if
+ * the user needs no further advice. */
 bool diagnose_error_login(const struct cli *cli, int code, FILE *out);
 
 /* Returns static advice on what to do about an error, or NULL if there is none. `key` may be NULL. */

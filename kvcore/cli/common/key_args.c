@@ -132,7 +132,8 @@ void key_args_resolve(struct cli *cli, char **operands, int count, int step)
     if (!has_paths)
         select_store(cli, NULL, true);
     for (int i = 0; i < plain_count; i++)
-        if (key_hint_print_absolute(cli, plain_keys[i]) || key_hint_print_path(cli, plain_keys[i]))
+        if (key_hint_print_absolute(cli, plain_keys[i]) || key_hint_print_dots(cli, plain_keys[i]) ||
+            key_hint_print_path(cli, plain_keys[i]))
             break;
     const struct key_usage usage = {.expects_existing = flags & EXISTING, .removes = flags & (REMOVES_NAMES | EXPIRES)};
     key_ambiguity_check(cli, plain_keys, plain_count, usage);

@@ -101,6 +101,32 @@ bool key_hint_print_absolute(const struct cli *cli, const char *text)
     return has_hint;
 }
 
+bool key_hint_print_dots(const struct cli *cli, const char *text)
+{
+    size_t len = strspn(text, ".");
+    bool is_relative = (len == 1 || len == 2) && len == strcspn(text, "/");
+    if (!is_relative)
+        return false;
+    cli_error(cli, "hint: a key starts at the store's root, not in the current directory; kv ls lists the root");
+    return !text[strspn(text, "./")];
+}
+
+bool key_hint_print_value(struct cli *cli, const char *key)
+{
+    struct kv_attr attr;
+    char *path;
+    CHECK(asprintf(&path, "%s/" RESP_VALUE_NAME, key) > 0);
+    bool has_value = key[0] && cli_stat(cli, path, 0, &attr) == 0;
+    if (has_value) {
+        fprintf(stderr, "kv: %s: hint: this is a directory of keys; for the Redis key of the same name, use ",
+                cli->command->name);
+        output_name(stderr, bytes_of(path), true);
+        fputc('\n', stderr);
+    }
+    free(path);
+    return has_value;
+}
+
 bool key_hint_print_path(const struct cli *cli, const char *text)
 {
     char space[KEY_BYTES_MAX];

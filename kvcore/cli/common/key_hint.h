@@ -18,6 +18,14 @@ void key_hint_print(const struct cli *cli, const char *typed, const char *key);
 /* If `text` starts with "./" or "../" and leads into a mount, prints its absolute path, and returns true. */
 bool key_hint_print_absolute(const struct cli *cli, const char *text);
 
+/* If the first component of `text` is "." or "..", explains where keys start. Returns true if no name follows, in which
+ * case the user hardly means a Redis key. */
+bool key_hint_print_dots(const struct cli *cli, const char *text);
+
+/* If `key` is a directory that has the value of a Redis key (keymap.h), prints that value's path, and returns true.
+ * Invalidates the last reply. */
+bool key_hint_print_value(struct cli *cli, const char *key);
+
 /* If `text` is not a valid key, prints the path under which the store keeps the Redis key of that name, and returns
  * true. */
 bool key_hint_print_path(const struct cli *cli, const char *text);
