@@ -77,6 +77,8 @@ static int assign(struct config_change *change, struct bytes line, struct errmsg
     if (i == change->count)
         return suggest_fail_unknown(change->live->table, name, errmsg);
     unsigned flags = change->proposed[i].setting->flags;
+    if (flags & SETTING_SAVABLE && change->live->extension)
+        return errmsg_set(errmsg, -EINVAL, "%s cannot change temporarily: use `kv config set --save`", name);
     if (!(flags & SETTING_LIVE))
         return errmsg_set(errmsg, -EINVAL, "%s needs a restart: change it in the configuration, then restart", name);
     if (flags & SETTING_FILE_ONLY)

@@ -45,6 +45,7 @@ enum setting_flag {
     SETTING_SECRET = 1 << 6,     /* the value may contain a password, so it is never shown or logged */
     SETTING_ALIAS = 1 << 7,      /* sets the field of another row, under whose name a reload reports a change */
     SETTING_COMMA_LIST = 1 << 8, /* has a single field, but a file may write a list: `parse` gets it as "a,b" */
+    SETTING_SAVABLE = 1 << 9,    /* is not live, but suits all nodes of a store, so `kv config set --save` takes it */
 };
 
 enum tristate { TRISTATE_UNSET, TRISTATE_NO, TRISTATE_YES };

@@ -1,5 +1,6 @@
 #include "kvcore/engine/engine.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -135,6 +136,11 @@ static int make_history(struct engine *engine, uint64_t history_bytes)
     return rc < 0 ? rc : loading_open(&engine->loading, history_bytes);
 }
 
+static enum durability effective_durability(const struct store_config *config)
+{
+    return persistence_logs(config->persistence) ? config->durability : DURABILITY_MEMORY;
+}
+
 static int make_store(struct engine *engine, const struct engine_options *options)
 {
     struct store_options store = {
@@ -147,7 +153,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
         .root_mode = 0755,
         .clock = clock_system(),
         .mode = options->mode,
-        .durability = persistence_logs(engine->config.persistence) ? engine->config.durability : DURABILITY_MEMORY,
+        .durability = effective_durability(&engine->config),
     };
     if (options->mode && strcmp(options->mode, "embedded") == 0)
         store.standalone_reason =
@@ -370,6 +376,8 @@ void engine_configure(struct engine *engine, const struct store_config *config)
     engine->config = *config;
     engine->config.persistence = before.persistence; /* may have been overridden by engine_open */
     store_config_finalize(&engine->config);
+    CHECK(config->durability >= before.durability); /* see docs/dev/durability.md, "Changing the level" */
+    engine->store.options.durability = effective_durability(&engine->config);
     engine->store.options.allows_flush = config->allows_flush;
     engine->store.options.allows_scripts = config->allows_scripts;
     if (engine->has_snapshots)

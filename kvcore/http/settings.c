@@ -23,7 +23,7 @@ static int parse_listen(const struct setting_input *input, struct errmsg *errmsg
 
 static const struct setting rows[] = {
     {"http", SETTING_CUSTOM, SETTING_LIST(struct http_settings, listen, listen_count), .parse = parse_listen,
-     .format = daemon_settings_format_listen, .placeholder = "HOST:PORT",
+     .format = daemon_settings_format_listen, .placeholder = "HOST:PORT", .flags = SETTING_SAVABLE,
      .help = "serve metrics, probes and a status page over HTTP; may be repeated"},
     {0},
 };

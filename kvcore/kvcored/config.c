@@ -107,10 +107,11 @@ static const struct setting rows[] = {
      .initial = 1, .flags = SETTING_LIVE,
      .help = "reject writes while fewer members are in sync, counting the primary"},
     {"replica-timeout", SETTING_DURATION, FIELD(replica_timeout_ms), .min = REPLICA_TIMEOUT_MS_MIN,
-     .max = REPLICA_TIMEOUT_MS_MAX, .initial = REPLICA_TIMEOUT_MS_MIN,
+     .max = REPLICA_TIMEOUT_MS_MAX, .initial = REPLICA_TIMEOUT_MS_MIN, .flags = SETTING_SAVABLE,
      .help = "how long writes wait for a replica that makes no progress"},
     {"primary-lease", SETTING_DURATION, FIELD(primary_lease_ms), .min = REPLICA_TIMEOUT_MS_MIN,
-     .max = REPLICA_TIMEOUT_MS_MAX, .help = "how long one heartbeat lets the primary serve (default: replica-timeout)"},
+     .max = REPLICA_TIMEOUT_MS_MAX, .flags = SETTING_SAVABLE,
+     .help = "how long one heartbeat lets the primary serve (default: replica-timeout)"},
     {"down-after", SETTING_DURATION, FIELD(down_after_ms), .min = DOWN_AFTER_MS_MIN, .max = DOWN_AFTER_MS_MAX,
      .initial = DOWN_AFTER_MS_DEFAULT, .flags = SETTING_LIVE | SETTING_NEEDS_UNIT,
      .help = "with members or in a cluster: how long a primary may be unresponsive before a failover"},
@@ -125,14 +126,14 @@ static const struct setting rows[] = {
      .placeholder = "PORT", .help = "the forwarded port at which other hosts reach this node's sentinel"},
     {DAEMON_SETTING_MAX_CONNECTIONS(struct config)},
     {"lease", SETTING_DURATION, FIELD(lease_ms), .min = LEASE_MS_MIN, .max = LEASE_MS_MAX, .initial = LEASE_MS_DEFAULT,
-     .help = "how long an unresponsive mount keeps its session and locks"},
+     .flags = SETTING_SAVABLE, .help = "how long an unresponsive mount keeps its session and locks"},
     {"cache-lease", SETTING_DURATION, FIELD(cache_lease_ms), .min = CACHE_LEASE_MS_MIN, .max = LEASE_MS_MAX,
-     .initial = CACHE_LEASE_MS_DEFAULT,
+     .initial = CACHE_LEASE_MS_DEFAULT, .flags = SETTING_SAVABLE,
      .help = "how long an unresponsive mount can delay writes; never longer than lease"},
     {"max-leases", SETTING_NUMBER, FIELD(leases_max), .min = LEASES_SETTING_MIN, .max = LEASES_SETTING_MAX,
      .initial = LEASES_DEFAULT, .flags = SETTING_LIVE,
      .help = "how many names and inodes all mounts together may cache; each takes up to 64 bytes"},
-    {"watch-history", SETTING_SIZE, FIELD(history_bytes), .initial = HISTORY_BYTES_DEFAULT,
+    {"watch-history", SETTING_SIZE, FIELD(history_bytes), .initial = HISTORY_BYTES_DEFAULT, .flags = SETTING_SAVABLE,
      .help = "memory for the recent events that kv watch can replay; 0: none"},
     {DAEMON_SETTING_LOG_LEVEL(struct config)},
     {0},
@@ -215,6 +216,14 @@ static int find_common_port(const char *list)
     return port;
 }
 
+void config_set_default_min_in_sync(struct config *config, uint32_t member_count)
+{
+    if (config->has_min_in_sync || !config->members[0])
+        return;
+    bool lists_three = strchr(config->members, ',') != strrchr(config->members, ',');
+    config->min_in_sync = lists_three || member_count >= 3 ? 2 : 1;
+}
+
 /* The sentinel's port is fixed, so that a node that has lost its disk finds its sentinel in the cluster's list. */
 static void apply_members_defaults(struct config *config)
 {
@@ -225,8 +234,7 @@ static void apply_members_defaults(struct config *config)
         CHECK(settings_set(&table, config, "listen", wildcard, NULL) == 0);
     if (!config->sentinel_port)
         config->sentinel_port = config->listen[0].port + HOSTED_SENTINEL_PORT_OFFSET;
-    if (!config->has_min_in_sync && strchr(config->members, ',') != strrchr(config->members, ','))
-        config->min_in_sync = 2;
+    config_set_default_min_in_sync(config, 0);
     config->shard_member = TRISTATE_YES;
 }
 

@@ -59,6 +59,10 @@ bool config_load(struct config *config, int argc, char **argv);
 /* Like config_load, for a node that runs with the settings `running`. Does not exit. */
 int config_reload(struct config *config, int argc, char **argv, const struct config *running, struct errmsg *errmsg);
 
+/* With `members`, the default is 2 if that setting lists three members, or the shard has ever had as many. The
+ * setting alone does not suffice, because nothing updates it when the shard grows. */
+void config_set_default_min_in_sync(struct config *config, uint32_t member_count);
+
 /* Validates the settings as a whole. Returns -EACCES if other hosts could reach the node without a password, or -EINVAL
  * if the settings are inconsistent or the node could not be a member of the shard that they name. */
 int config_check(const struct config *config, struct errmsg *errmsg);

@@ -75,16 +75,21 @@ static void on_server_closed(void *user)
     migrator_io_free(daemon->migrator, on_migrator_closed, daemon);
 }
 
+static void close_http(struct kvcored *daemon)
+{
+    http_server_free(daemon->http);
+    daemon->http = NULL;
+    page_free(daemon->page);
+    daemon->page = NULL;
+}
+
 /* Starts the shutdown, which closes the components in order. The loop exits when it is complete. */
 static void stop(void *user)
 {
     struct kvcored *daemon = user;
     daemon_signals_close(&daemon->signals);
-    http_server_free(daemon->http);
-    daemon->http = NULL;
-    page_free(daemon->page);
-    daemon->page = NULL;
     saved_io_stop(&daemon->saved);
+    close_http(daemon);
     formation_io_close(&daemon->formation);
     hosted_sentinel_close(daemon->sentinel);
     server_free(daemon->server, on_server_closed, daemon);
@@ -211,10 +216,27 @@ static int open_http(struct kvcored *daemon, const struct config *config, struct
                                          .add_info = add_info,
                                          .is_ready = is_ready,
                                          .owner = &daemon->engine.store};
-    daemon->http_info.add = add_http_info;
-    store_add_info_source(&daemon->engine.store, &daemon->http_info);
     int rc = http_server_new(&daemon->loop, &options, &daemon->http, errmsg);
     return rc < 0 || !daemon->http ? rc : open_page(daemon, config, errmsg);
+}
+
+/* The old listeners close first, because the new ones may need the same port. */
+static int set_http(void *user, const struct http_settings *http, struct errmsg *errmsg)
+{
+    struct kvcored *daemon = user;
+    const struct http_settings before = daemon->config.http;
+    struct errmsg cause;
+    close_http(daemon);
+    daemon->config.http = *http;
+    int rc = open_http(daemon, &daemon->config, &cause);
+    if (rc == 0)
+        return 0;
+    errmsg_set(errmsg, -EINVAL, "%s; correct that, and save http again", cause.text);
+    close_http(daemon);
+    daemon->config.http = before;
+    if (open_http(daemon, &daemon->config, &cause) < 0)
+        log_error("cannot reopen the previous listeners: %s", cause.text);
+    return -EINVAL;
 }
 
 /* Starts listening before the data is loaded, so that clients can see the loading progress. */
@@ -230,8 +252,12 @@ static int serve(struct kvcored *daemon, const struct config *config, struct err
         formation_io_open(&daemon->formation, config, &daemon->replication, daemon->sentinel);
         server_use_service(daemon->server, &daemon->formation.service);
     }
+    daemon->http_info.add = add_http_info;
+    store_add_info_source(&daemon->engine.store, &daemon->http_info);
     if (rc == 0)
         rc = open_http(daemon, config, errmsg);
+    if (rc == 0)
+        saved_io_open_http(&daemon->saved, set_http);
     daemon->signals = (struct daemon_signals){.on_shutdown = on_signal,
                                               .user = daemon,
                                               .on_reload = live_config_on_signal,
@@ -367,6 +393,7 @@ static void apply_config(void *user)
     log_set_level(config->log_level);
     passwords_set(&daemon->passwords, config->auth.password, config->auth.second_password);
     engine_configure(&daemon->engine, &config->store);
+    replication_apply_durability(&daemon->replication);
     daemon->engine.coherence.leases.max = config->leases_max;
     replication_set_min_in_sync(&daemon->replication, config->min_in_sync);
     formation_io_apply_min_in_sync(&daemon->formation);

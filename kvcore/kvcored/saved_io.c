@@ -1,8 +1,10 @@
 #include "kvcore/kvcored/saved_io.h"
 
+#include "kvcore/net/listeners.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/disk.h"
 #include "kvcore/os/random.h"
+#include "kvcore/text/progress.h"
 #include "kvcore/topology/store_register.h"
 #include "sentinel/core/settings.h"
 
@@ -122,6 +124,25 @@ static struct bytes find_setting_line(struct bytes text, const char *name)
     return saved_state_find(text, "set", bytes_of(name), &entry) ? entry.line : bytes_of("");
 }
 
+static int apply_http(struct saved_io *io, struct errmsg *errmsg)
+{
+    if (!saved_settings_needs_restart(&io->settings, config_of(io), bytes_of("http")))
+        return 0;
+    return io->set_http(io->live->user, &io->settings.expected.http, errmsg);
+}
+
+/* Clients and the other members rely on the level of a running node, so it never falls (docs/dev/durability.md). */
+static void raise_durability(struct saved_io *io)
+{
+    enum durability level = io->settings.expected.store.durability;
+    if (level <= config_of(io)->store.durability)
+        return;
+    log_info("durability changed from '%s' to '%s'", durability_names[config_of(io)->store.durability],
+             durability_names[level]);
+    config_of(io)->store.durability = level;
+    io->live->apply(io->live->user);
+}
+
 /* Gives its expected value to the setting `named`, and to each whose line differs between the copy and `next`. Other
  * temporary values stay. */
 static int apply_settings(struct saved_io *io, struct bytes next, struct bytes named, struct errmsg *errmsg)
@@ -129,14 +150,19 @@ static int apply_settings(struct saved_io *io, struct bytes next, struct bytes n
     struct setting_ref refs[SETTINGS_MAX];
     bool is_selected[SETTINGS_MAX];
     size_t count = settings_list(io->live->table, NULL, refs);
+    bool selects_http = false;
     for (size_t i = 0; i < count; i++) {
         const char *name = refs[i].setting->name;
         is_selected[i] = bytes_equal(named, bytes_of(name)) ||
                          !bytes_equal(find_setting_line(buf_bytes(&io->text), name), find_setting_line(next, name));
         if (is_selected[i] && strcmp(name, "min-in-sync") == 0)
             config_of(io)->has_min_in_sync = io->settings.expected.has_min_in_sync;
+        if (is_selected[i] && strcmp(name, "durability") == 0)
+            raise_durability(io);
+        selects_http |= is_selected[i] && strcmp(name, "http") == 0;
     }
-    return live_config_take(io->live, &io->settings.expected, is_selected, errmsg);
+    int rc = live_config_take(io->live, &io->settings.expected, is_selected, errmsg);
+    return rc == 0 && selects_http ? apply_http(io, errmsg) : rc;
 }
 
 /* `value` may be a whole register. */
@@ -349,6 +375,22 @@ static void warn_of_unused_down_after(struct saved_io *io)
     io->has_warned_of_down_after = is_unused;
 }
 
+static void update_default_min_in_sync(struct saved_io *io)
+{
+    struct errmsg errmsg;
+    uint32_t before = io->settings.base.min_in_sync;
+    io->member_count = awaits_map(io) ? io->replication->member.file.peak_members : 0;
+    config_set_default_min_in_sync(&io->settings.base, io->member_count);
+    if (io->settings.base.min_in_sync == before)
+        return;
+    io->accepted_base = io->settings.base;
+    saved_settings_combine(&io->settings, buf_bytes(&io->text));
+    if (config_of(io)->has_min_in_sync)
+        return;
+    if (apply_settings(io, buf_bytes(&io->text), bytes_of("min-in-sync"), &errmsg) < 0)
+        log_error("cannot change the default of min-in-sync: %s", errmsg.text);
+}
+
 static void on_tick(uv_timer_t *timer)
 {
     struct saved_io *io = timer->data;
@@ -358,6 +400,7 @@ static void on_tick(uv_timer_t *timer)
     if (!is_running(io))
         return;
     discard_foreign_copy(io);
+    update_default_min_in_sync(io);
     warn_of_unused_down_after(io);
     if (find_register(io, name)) {
         if (!io->is_calling &&
@@ -407,14 +450,60 @@ static int check_user(const struct saved_entry *entry, struct errmsg *errmsg)
     return rc < 0 ? errmsg_set(errmsg, rc, "invalid user%s", strchr(cause.text, ':')) : 0;
 }
 
+/* A node that has never had a replica is exempt from the setting. */
+static int check_min_in_sync(const struct saved_io *io, uint32_t min_in_sync, struct errmsg *errmsg)
+{
+    const struct member *member = &io->replication->member;
+    uint32_t count = member->file.membership.config.count;
+    if (!member->in_shard || min_in_sync <= count)
+        return 0;
+    return errmsg_set(errmsg, -EINVAL,
+                      "with min-in-sync %u, every write fails, because the shard has only %u member%s: choose a lower "
+                      "value, or first add members",
+                      min_in_sync, count, count == 1 ? "" : "s");
+}
+
+static int check_setting(struct saved_io *io, const struct saved_entry *entry, struct errmsg *errmsg)
+{
+    const struct config *next = &io->settings.scratch;
+    int rc = saved_settings_check(&io->settings, entry, errmsg);
+    if (rc < 0)
+        return rc;
+    if (bytes_equal(entry->name, bytes_of("min-in-sync")))
+        return check_min_in_sync(io, next->min_in_sync, errmsg);
+    if (bytes_equal(entry->name, bytes_of("http")))
+        rc = listeners_check(next->http.listen, next->http.listen_count, "", errmsg);
+    return rc < 0 ? -EINVAL : 0;
+}
+
+/* Explains why a setting that the operator has just changed may not work as intended. */
+static void add_warning(struct saved_io *io, struct bytes name, struct kv_fields *fields)
+{
+    struct config *config = config_of(io);
+    uint64_t available_bytes = io->replication->engine->memory.budget.limit_bytes;
+    struct errmsg warning = {0};
+    if (saved_settings_needs_restart(&io->settings, config, name))
+        errmsg_set(&warning, 0, "%.*s changes only when this node restarts", (int)name.len, name.data);
+    if (bytes_equal(name, bytes_of("min-in-sync")))
+        (void)check_min_in_sync(io, config->min_in_sync, &warning);
+    if (bytes_equal(name, bytes_of("maxmemory")) && config->store.memory_bytes_max > available_bytes)
+        errmsg_set(&warning, 0,
+                   "maxmemory exceeds the %s of memory that this node can use, so the system would kill the node "
+                   "before the store is full: choose a lower value",
+                   progress_size(available_bytes).text);
+    fields_row(fields);
+    fields_text(fields, "warning", "%s", warning.text);
+}
+
 static int check_changes(struct saved_io *io, struct bytes changes, struct errmsg *errmsg)
 {
     int rc = 0;
     for (struct saved_entry entry; rc == 0 && saved_state_next(&changes, &entry);)
         if (saved_entry_is(&entry, "user"))
             rc = check_user(&entry, errmsg);
-        else if (saved_entry_is(&entry, "set") ||
-                 (saved_entry_is(&entry, "-set") && !saved_state_find(buf_bytes(&io->text), "set", entry.name, NULL)))
+        else if (saved_entry_is(&entry, "set"))
+            rc = check_setting(io, &entry, errmsg);
+        else if (saved_entry_is(&entry, "-set") && !saved_state_find(buf_bytes(&io->text), "set", entry.name, NULL))
             rc = saved_settings_check(&io->settings, &entry, errmsg);
     return rc;
 }
@@ -475,9 +564,12 @@ static int execute(struct live_config_extension *extension, struct bytes action,
         return check_written(io, errmsg);
     if (bytes_equal(action, bytes_of("saved-apply")))
         return apply_settings(io, buf_bytes(&io->text), value, errmsg);
-    if (!bytes_equal(action, bytes_of("saved-get")))
+    if (bytes_equal(action, bytes_of("saved-warning")))
+        add_warning(io, value, fields);
+    else if (bytes_equal(action, bytes_of("saved-get")))
+        add_state(io, fields);
+    else
         return errmsg_set(errmsg, -EINVAL, "unknown action");
-    add_state(io, fields);
     return 0;
 }
 
@@ -494,6 +586,7 @@ static void on_reloaded(struct live_config_extension *extension, bool is_accepte
     struct saved_io *io = (struct saved_io *)extension;
     if (is_accepted) {
         io->accepted_base = io->settings.base;
+        config_of(io)->has_min_in_sync = io->settings.expected.has_min_in_sync;
     } else {
         io->settings.base = io->accepted_base;
         saved_settings_combine(&io->settings, buf_bytes(&io->text));
@@ -504,6 +597,7 @@ void saved_io_reload(struct saved_io *io, struct config *loaded)
 {
     const struct config *running = io->live->config;
     store_config_set_default_save(&loaded->store, running->store.persistence); /* a new persistence needs a restart */
+    config_set_default_min_in_sync(loaded, io->member_count);
     io->settings.base = *loaded;
     saved_settings_combine(&io->settings, buf_bytes(&io->text));
     *loaded = io->settings.expected;
@@ -529,6 +623,15 @@ void saved_io_init(struct saved_io *io, struct live_config *live)
                   "them, or `kv config import`",
                   config->dir, rc < 0 ? error_text(rc) : "it is damaged");
     saved_io_reload(io, config);
+    config->http = io->settings.base.http;
+}
+
+void saved_io_open_http(struct saved_io *io, saved_io_set_http *set_http)
+{
+    struct errmsg errmsg;
+    io->set_http = set_http;
+    if (apply_http(io, &errmsg) < 0)
+        log_error("cannot apply a saved setting: %s", errmsg.text);
 }
 
 void saved_io_start(struct saved_io *io, struct replication *replication, const struct formation_io *formation,

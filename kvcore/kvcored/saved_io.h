@@ -5,6 +5,9 @@
  * it applies from the start and while the sentinels are down. A single server has only its copy, which cannot
  * change while that server has replicas but no sentinels.
  *
+ * Of the saved settings that are not live, `http` and a higher `durability` apply at once, and the others at the next
+ * start. A node starts without a saved `http`, and opens it afterwards, so that a port in use cannot stop a store.
+ *
  * A register in which nothing has been saved does not replace a copy. The primary of the first shard writes its copy
  * there instead, so a single server keeps its users when it grows into a replicated store.
  *
@@ -22,6 +25,9 @@
 #include "kvcore/kvcored/saved_settings.h"
 #include "replica/host/replication.h"
 
+/* Replaces the node's HTTP server, and its setting `http`. Keeps both on failure. Takes the `user` of live_config. */
+typedef int saved_io_set_http(void *user, const struct http_settings *http, struct errmsg *errmsg);
+
 /* All fields are private. */
 struct saved_io {
     struct live_config_extension extension; /* must be first */
@@ -33,7 +39,9 @@ struct saved_io {
     struct replication *replication; /* NULL until saved_io_start */
     const struct formation_io *formation;
     struct auth *auth;
+    saved_io_set_http *set_http;
     uv_timer_t timer;
+    uint32_t member_count;    /* from which the default of min-in-sync was derived */
     unsigned joins;           /* the last value of replication->joins */
     uint64_t leaving_cluster; /* the cluster whose values the node keeps as its own, or 0 */
     bool has_warned_of_replicas, has_warned_of_down_after;
@@ -60,6 +68,9 @@ void saved_io_close(struct saved_io *io);
 
 /* Applies the saved values to the valid settings that a reload has read. */
 void saved_io_reload(struct saved_io *io, struct config *loaded);
+
+/* Applies a saved `http`, and logs a failure. Call it once the node serves the `http` of its own configuration. */
+void saved_io_open_http(struct saved_io *io, saved_io_set_http *set_http);
 
 /* Start after formation_io_start. Stop before the server is freed; that accepts an `io` that has not started. */
 void saved_io_start(struct saved_io *io, struct replication *replication, const struct formation_io *formation,

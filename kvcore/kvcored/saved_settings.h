@@ -12,8 +12,9 @@
 struct saved_settings {
     struct config base;     /* from the files and the command line; set by the owner */
     struct config expected; /* `base` with the saved values */
+    struct config scratch;  /* `expected` with the value that saved_settings_check has just accepted */
     /* The fields below are private. */
-    struct config defaults, scratch;
+    struct config defaults;
     bool is_saved[SETTINGS_MAX];
 };
 
@@ -22,6 +23,9 @@ void saved_settings_combine(struct saved_settings *settings, struct bytes state)
 
 /* Returns -EINVAL unless the entry names a setting that can be saved, and for the kind "set" a valid value. */
 int saved_settings_check(struct saved_settings *settings, const struct saved_entry *entry, struct errmsg *errmsg);
+
+/* Returns whether this setting is not live, and its next start would give the node another value. */
+bool saved_settings_needs_restart(struct saved_settings *settings, struct config *running, struct bytes name);
 
 /* Returns "temporary", "command-line", "saved", "file" or "default" for the row `index` of settings_list. */
 const char *saved_settings_source(struct saved_settings *settings, struct config *running, size_t index);

@@ -346,6 +346,11 @@ void replication_set_min_in_sync(struct replication *replication, uint32_t count
              "fewer members are in sync than min-in-sync requires (%u); `kv replicas` shows which are missing", count);
 }
 
+void replication_apply_durability(struct replication *replication)
+{
+    replication->member.options.syncs_writes = replication->engine->store.options.durability == DURABILITY_SYNCED;
+}
+
 /* Lets `hello` name the shard while the store is loading, so that clients can use their cached addresses of it. */
 static void publish_saved_shard(struct replication *replication)
 {
@@ -457,7 +462,7 @@ static int start(struct replication *replication, struct errmsg *errmsg)
                           "this data directory is a copy from a node of a cluster, and may be outdated. If no other "
                           "node has the shard's data, and no slot has moved since, start once with --restored=yes");
     replication->member.options.port = replication->options.port;
-    replication->member.options.syncs_writes = replication->engine->store.options.durability == DURABILITY_SYNCED;
+    replication_apply_durability(replication);
     replication->engine->store.node_id = replication_id(replication);
     replication_search_start(replication, rc == 0);
     engine_watch_log(replication->engine, on_log, replication);

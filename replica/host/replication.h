@@ -196,5 +196,7 @@ void replication_close(struct replication *replication, void (*on_closed)(void *
 
 /* Changes the setting min-in-sync. Writes that wait for it continue at the next tick. */
 void replication_set_min_in_sync(struct replication *replication, uint32_t count);
+/* Call this after the engine's durability has risen. */
+void replication_apply_durability(struct replication *replication);
 
 #endif

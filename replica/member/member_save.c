@@ -52,6 +52,7 @@ bool member_begin_save(struct member *member, struct shard_file *ret_file)
     member_check_invariants(member);
     if (!save->is_due || save->is_running)
         return false;
+    member->file.peak_members = MAX(member->file.peak_members, member->file.membership.config.count);
     *ret_file = member->file;
     if (save->stage != STAGED_NONE) {
         ret_file->membership = save->staged;

@@ -3,6 +3,10 @@
  * A primary with the durability `synced` acknowledges a write only once every in-sync member has synced it. A member
  * that has also synced all records from before the current configuration therefore has every acknowledged write on
  * disk while that configuration lasts. The member saves that version, and the sentinels compare it with theirs.
+ *
+ * The level may rise during a configuration: the goal is the end of the primary's log when it first reports the
+ * version, which covers every write that it has acknowledged at a lower level. The level falls only with a restart,
+ * after which the node can serve only in a new configuration.
  */
 #include "replica/member/member_internal.h"
 

@@ -24,10 +24,11 @@ enum {
     TEXTS_BYTES_MAX = (SHARD_MEMBERS_MAX + SENTINELS_MAX + 1) * (2 + MEMBER_ADDRESS_BYTES) + 2 + REGISTER_NAME_BYTES,
     NUMBERS_MAX = 29 + 2 * SHARD_MEMBERS_MAX + UNLISTED_MAX + 3 * LINEAGE_MAX, /* and one flag for each member */
     PROCESSES_BYTES_MAX = LINEAGE_MAX * LINEAGE_PROCESS_BITS / 7,
+    PEAK_MEMBERS_BYTES = 1,
 };
 
 static_assert(HEADER_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + SHARD_MEMBERS_MAX +
-                      PROCESSES_BYTES_MAX + CRC_BYTES <=
+                      PROCESSES_BYTES_MAX + PEAK_MEMBERS_BYTES + CRC_BYTES <=
                   AT_COMMITTED,
               "the largest state must fit into one half");
 
@@ -64,6 +65,8 @@ static int encode(const struct shard_file *file, struct buf *out)
         rc = membership_encode_quorums(out, &file->membership);
     if (rc == 0)
         rc = lineage_encode_processes(out, &file->lineage);
+    if (rc == 0)
+        rc = PEER_CODEC_PUT(out, file->peak_members);
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
@@ -110,6 +113,7 @@ static int decode(const char *half, struct shard_file *ret_file)
     ret_file->synced_version = peer_codec_has_more(&in) ? decode_varint(&in) : 0;
     membership_decode_quorums(&in, &ret_file->membership);
     lineage_decode_processes(&in, &ret_file->lineage);
+    ret_file->peak_members = peer_codec_has_more(&in) ? (uint32_t)decode_varint_to(&in, SHARD_MEMBERS_MAX) : 0;
     return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
 }
 

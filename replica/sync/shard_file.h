@@ -38,6 +38,7 @@ struct shard_file {
     uint64_t forced_epoch; /* epoch of the last `kv promote --force`, which may discard records of earlier epochs */
     struct lineage lineage;
     uint64_t synced_version; /* while this configuration lasts, every acknowledged write is synced here; 0 for none */
+    uint32_t peak_members;   /* the most members that this node has seen in the shard; for the default of min-in-sync */
 };
 
 /* Returns -ENOENT if the node belongs to no shard, -EBADMSG if the file is corrupt, KV_VERSION if a newer kvfs wrote

@@ -33,7 +33,8 @@ fill() {
 @test "set changes all settings or none" {
     start_server --maxmemory 64mb
     exits 4 'log-level takes' kv config set maxmemory 32mb log-level loud
-    exits 4 'lease needs a restart' kv config set maxmemory 32mb lease 5s
+    exits 4 'priority needs a restart' kv config set maxmemory 32mb priority 5
+    exits 4 'lease cannot change temporarily' kv config set maxmemory 32mb lease 5s
     exits 4 "unknown setting 'nothing'" kv config set maxmemory 32mb nothing 1
     exits 4 'min-in-sync needs a data directory' kv config set maxmemory 32mb min-in-sync 2
     echo sesame >"$T/password"

@@ -3,6 +3,7 @@
 
 load ../lib/common
 load ../lib/expect
+load ../lib/ports
 
 setup_store() {
     echo sesame >"$T/password"
@@ -27,7 +28,7 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     kv config set --save maxmemory 64mb
     setting_is maxmemory 64mb saved
     exits 4 'log-level takes' kv config set --save maxmemory 16mb log-level loud
-    exits 4 'needs a restart' kv config set --save lease 5s
+    exits 4 'needs a restart' kv config set --save priority 5
     exits 4 'is a secret' kv config set --save password-file "$T/password"
     exits 4 'unknown setting' kv config reset nothing
     kill_server
@@ -37,6 +38,45 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     exits 0 'remove that option' kv config set --save save '90 5'
     kv config reset maxmemory
     setting_is maxmemory 8mb file
+    exits 0 'warning: .*maxmemory exceeds' kv config set maxmemory 2000tb
+    exits 0 'warning: .*maxmemory exceeds' kv config set --save maxmemory 2000tb
+    printf 'set maxmemory 16mb \r\n\r\nset save \r\n' | kv config import
+    setting_is maxmemory 16mb saved
+}
+
+@test "a saved durability rises at once, and falls at the next start like other settings that are not live" {
+    setup_store
+    is Saved. kv config set --save durability synced
+    [ ! -s "$T/stderr" ]
+    exits 0 'durability\W+synced' kv info persistence
+    exits 0 'durability changes only when this node restarts' kv config set --save durability memory
+    exits 0 'lease changes only when this node restarts' kv config set --save lease 5s
+    kv config reload
+    exits 0 'durability\W+synced' kv info persistence
+    setting_is durability synced temporary
+    kill_server
+    start_store
+    exits 0 'durability\W+memory' kv info persistence
+    setting_is lease 5s saved
+}
+
+@test "a saved http opens at once, and a port in use does not prevent a start" {
+    local port used
+    port=$(reserve_ports 127.0.0.1)
+    used=$(reserve_ports 127.0.0.1)
+    setup_store --listen "127.0.0.1:$used"
+    exits 4 'takes an IP address' kv config set --save http "localhost:$port"
+    kv config set --save http 127.0.0.1:0
+    kv config set --save http "127.0.0.1:$port"
+    curl --noproxy '*' -fsS "http://127.0.0.1:$port/healthz"
+    exits 4 'in use' kv config set --save http "127.0.0.1:$used"
+    curl --noproxy '*' -fsS "http://127.0.0.1:$port/healthz"
+    kv config reset http
+    fails curl --noproxy '*' -fsS "http://127.0.0.1:$port/healthz"
+    kv config set --save http "127.0.0.1:$port"
+    kill_server
+    start_store --listen "127.0.0.1:$port"
+    grep 'cannot apply a saved setting: http: .*in use' "$T/server.log"
 }
 
 @test "users change without a restart, and an export restores them" {
@@ -79,15 +119,15 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     echo first | kv user add app write=app
     kv config set --save maxmemory 4mb
     stop_server
-    printf '%s\n' 'set log-level loud' 'set lease 1s' 'user broken' >>"$T/data/saved.conf"
+    printf '%s\n' 'set log-level loud' 'set priority 1' 'user broken' >>"$T/data/saved.conf"
     sed -n 's|^user app \([^ ]*\) .*|user cut \1 read=/|p' "$T/data/saved.conf" | tr -d '\n' >"$T/line"
     cat "$T/line" >>"$T/data/saved.conf"
     start_store
     setting_is maxmemory 4mb saved
-    setting_is lease 10s default
+    setting_is priority 100 default
     KV_PASSWORD=first kv --user app ping
     KV_PASSWORD=first exits 4 NOAUTH kv --user cut ping
-    kv config reset lease log-level maxmemory
+    kv config reset priority log-level maxmemory
     kv user remove broken
     [ "$(kv get large | wc -c)" = $((6 << 20)) ]
 }

@@ -158,6 +158,16 @@ int config_run_report(struct config_run *run, size_t index, const struct kv_repl
     return cli_is_unreachable(reply->error) ? EXIT_UNREACHABLE : EXIT_FAILED;
 }
 
+/* Other daemons and earlier releases reply with an error. */
+void config_run_warn(struct config_run *run, size_t index, struct bytes name)
+{
+    json_t *rows = rows_json(config_run_call(run, index, "saved-warning", name));
+    const char *warning = row_text(json_array_get(rows, 0), "warning");
+    if (warning[0])
+        cli_error(run->cli, "warning: %s: %s", config_run_name(run, index), warning);
+    json_decref(rows);
+}
+
 /* Returns EXIT_OK unless a daemon rejects the values. */
 static int validate_on_all(struct config_run *run, struct bytes lines)
 {
@@ -202,6 +212,8 @@ static int execute_on_all(struct config_run *run, const char *action, struct byt
             json_object_set_new(row, "node", json_string(config_run_name(run, i)));
             json_object_set_new(row, "live", json_boolean(row_integer(row, "live")));
             json_array_append(run->rows, row);
+            if (strcmp(action, "set") == 0)
+                config_run_warn(run, i, bytes_of(row_text(row, "name")));
         }
         json_decref(rows);
         if (strcmp(action, "get") != 0 && json_array_size(run->targets))

@@ -312,6 +312,7 @@ static int apply_settings(struct saved_run *run, size_t index, struct bytes line
             bytes_equal(kv_reply_text(&row, "source"), bytes_of("command-line")))
             cli_error(run->config.cli, "%s ignores the saved %.*s until you remove that option from its command line",
                       config_run_name(&run->config, index), (int)entry.name.len, entry.name.data);
+        config_run_warn(&run->config, index, entry.name);
     }
     return EXIT_OK;
 }
@@ -418,12 +419,27 @@ static int export_store(struct cli *cli, const char *node, struct saved_change *
 
 int saved_export(struct cli *cli) { return for_each_store(cli, NULL, export_store); }
 
+static bool is_trailing_space(char letter) { return letter && strchr(" \t\r", letter); }
+
+/* Removes the white space at the end of each line, including the CR of CRLF. */
+static void trim_lines(struct buf *text)
+{
+    size_t len = 0;
+    for (size_t i = 0; i < text->len; i++) {
+        while (text->data[i] == '\n' && len && is_trailing_space(text->data[len - 1]))
+            len--;
+        text->data[len++] = text->data[i];
+    }
+    text->len = len;
+}
+
 int saved_import(struct cli *cli)
 {
     struct saved_change change = {0};
     struct saved_entry entry;
     size_t line = 0, count = 0;
     int rc = buf_read_all(&change.lines, STDIN_FILENO, REGISTER_VALUE_BYTES_MAX);
+    trim_lines(&change.lines);
     struct bytes rest = buf_bytes(&change.lines);
     while (rc == 0 && saved_state_next(&rest, &entry)) {
         bool is_entry = saved_entry_is(&entry, "set") || saved_entry_is(&entry, "user");

@@ -26,6 +26,8 @@ const char *config_run_name(const struct config_run *run, size_t index);
 const struct kv_reply *config_run_call(struct config_run *run, size_t index, const char *action, struct bytes value);
 /* Prints the error of one daemon. */
 int config_run_report(struct config_run *run, size_t index, const struct kv_reply *reply);
+/* Prints a node's warning about a setting that has just changed, if it has one. */
+void config_run_warn(struct config_run *run, size_t index, struct bytes name);
 
 struct saved_change {
     struct buf lines; /* as for saved_state_edit */
