@@ -85,6 +85,7 @@ static const struct rule {
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_data, SEVERITY_FAULT, RULE_NO_LINGER, 0},
     {"replica-too-small", SCOPE_MEMBER, rule_limit_below_primary, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
     {"limit-unenforced", SCOPE_MEMBER, rule_limits_unenforced, SEVERITY_PRECAUTION, RULE_NO_LINGER, 0},
+    {"durability-lower", SCOPE_MEMBER, rule_durability_lower, SEVERITY_FAULT, RULE_RACY | RULE_NO_LINGER, CONVERGE_MS},
     {"settings-differ", SCOPE_MEMBER, rule_settings_differ, SEVERITY_WARNING, RULE_NO_LINGER, 0},
     {"refused-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_refused_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},
     {"unknown-commands", SCOPE_MEMBER | SCOPE_PROXY, rule_unknown_commands, SEVERITY_CLIENT, RULE_NO_LINGER, 0},

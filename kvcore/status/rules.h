@@ -38,7 +38,7 @@ rule_condition rule_mount_blocks_writers, rule_mount_delayed_writers, rule_mount
 
 /* rules_settings.c */
 rule_condition rule_users_differ, rule_limit_below_data, rule_limit_below_primary, rule_limits_unenforced,
-    rule_settings_differ;
+    rule_settings_differ, rule_durability_lower;
 
 /* Appends a match. The text is the cause, a newline and the remedy, both as sentences; or one line in any form. */
 void rule_report(const struct rule_input *input, const char *format, ...) __attribute__((format(printf, 2, 3)));

@@ -113,11 +113,76 @@ static const char *value_text(const json_t *value)
     return json_string_length(value) ? json_string_value(value) : "unset";
 }
 
+static bool is_before_0_5(const json_t *member) { return strverscmp(row_text(member, "version"), "0.5.0") < 0; }
+
+static bool has_value(const json_t *member, const char *name, const char *value)
+{
+    return row_is(json_object_get(member, "settings"), name, value);
+}
+
+static bool has_source(const json_t *member, const char *name, const char *source)
+{
+    return row_is(json_object_get(member, "setting_sources"), name, source);
+}
+
+/* Searches the cluster; outside a cluster, the shard. */
+static const json_t *find_member(const struct rule_input *input, bool (*matches)(const json_t *member))
+{
+    const json_t *shard, *member;
+    for (size_t i = 0; (shard = json_array_get(json_object_get(input->status, "shards"), i)); i++) {
+        if (shard != input->shard && !(row_number(input->shard, "number") > 0))
+            continue;
+        for (size_t j = 0; (member = json_array_get(json_object_get(shard, "members"), j)); j++)
+            if (is_comparable(member) && matches(member))
+                return member;
+    }
+    return NULL;
+}
+
+/* A temporary level ends at the next restart, so the operator is lowering it on purpose. */
+static bool keeps_synced(const json_t *member)
+{
+    return has_value(member, "durability", "synced") && !has_source(member, "durability", "temporary");
+}
+
+/* Without sentinels, the operator chooses each primary, so the members may differ. */
+static const json_t *find_synced_member(const struct rule_input *input)
+{
+    return row_flag(input->shard, "monitored") ? find_member(input, keeps_synced) : NULL;
+}
+
+void rule_durability_lower(const struct rule_input *input)
+{
+    const json_t *synced = find_synced_member(input);
+    if (!synced || !is_comparable(input->row) || has_value(input->row, "durability", "synced"))
+        return;
+    bool can_save = !find_member(input, is_before_0_5) && !has_source(input->row, "durability", "command-line");
+    rule_report(input,
+                "%s has the durability %s, but %s has synced: while the former is the primary, a power failure can "
+                "lose acknowledged writes.\n%s.",
+                rule_title(input->shard, input->row).text,
+                row_text(json_object_get(input->row, "settings"), "durability"), row_text(synced, "address"),
+                can_save ? "Run `kv config set --save durability synced`"
+                         : "Set `durability = synced` in that node's configuration, and restart it");
+}
+
 static bool has_default_save(const json_t *member)
 {
-    bool is_old = strverscmp(row_text(member, "version"), "0.5.0") < 0;
-    return row_is(json_object_get(member, "settings"), "save",
-                  is_old ? SAVE_DEFAULT_WITHOUT_LOG : SAVE_DEFAULT_WITH_LOG);
+    return has_value(member, "save", is_before_0_5(member) ? SAVE_DEFAULT_WITHOUT_LOG : SAVE_DEFAULT_WITH_LOG);
+}
+
+/* Returns whether a difference in this setting is normal, or another rule reports it. */
+static bool is_exempt(const struct rule_input *input, const json_t *reference, const char *name)
+{
+    if (strcmp(name, "maxmemory") == 0)
+        return has_lower_limit(input);
+    if (strcmp(name, "durability") == 0)
+        return find_synced_member(input);
+    if (strcmp(name, "save") == 0) /* a rolling upgrade */
+        return has_default_save(input->row) && has_default_save(reference);
+    if (strcmp(name, "http") == 0) /* each node may have its own address, unless the store has saved one */
+        return !has_source(input->row, name, "saved") && !has_source(reference, name, "saved");
+    return false;
 }
 
 /* Compares a replica with its primary, and a primary with the first one of the cluster. */
@@ -133,18 +198,19 @@ void rule_settings_differ(const struct rule_input *input)
     {
         const json_t *expected = json_object_get(json_object_get(reference, "settings"), name);
         size_t len = strlen(list);
-        if (!expected || json_equal(value, expected) || (is_across_shards && !shared_settings_is_cluster_wide(name)) ||
-            (strcmp(name, "maxmemory") == 0 && has_lower_limit(input)))
+        if (!expected || json_equal(value, expected) || is_exempt(input, reference, name))
             continue;
-        if (strcmp(name, "save") == 0 && has_default_save(input->row) && has_default_save(reference))
-            continue; /* a rolling upgrade */
+        if (is_across_shards && !shared_settings_is_cluster_wide(name))
+            continue;
         snprintf(list + len, sizeof list - len, "%s%s is %s instead of %s", len ? ", " : "", name, value_text(value),
                  value_text(expected));
     }
-    if (list[0])
-        rule_report(input,
-                    "%s differs from %s in its settings, so %s: %s.\n"
-                    "Give both the same configuration; `kv config set` lasts only until a restart.",
-                    rule_title(input->shard, input->row).text, row_text(reference, "address"),
-                    is_across_shards ? "keys are treated differently by shard" : "a failover would change them", list);
+    if (!list[0])
+        return;
+    bool can_save = row_flag(input->shard, "monitored") && !find_member(input, is_before_0_5);
+    rule_report(input, "%s differs from %s in its settings, so %s: %s.\n%s.", rule_title(input->shard, input->row).text,
+                row_text(reference, "address"),
+                is_across_shards ? "keys are treated differently by shard" : "a failover would change them", list,
+                can_save ? "Give both the same value, for example with `kv config set --save`"
+                         : "Give both the same configuration; `kv config set` lasts only until a restart");
 }

@@ -27,6 +27,7 @@ static const struct shared_setting {
     {.name = "max-leases"},
     {.name = "watch-history"},
     {.name = "max-connections"},
+    {.name = "http", .is_cluster_wide = true},
     {.name = "tls-protocols"},
     {.name = "tls-auth-clients"},
     {.name = "tls-plaintext"},
@@ -48,6 +49,17 @@ json_t *shared_settings_read(const json_t *config, const json_t *info)
             json_object_set(values, setting->name, value);
     }
     return values;
+}
+
+json_t *shared_settings_read_sources(const json_t *config)
+{
+    json_t *sources = json_object();
+    for (const struct shared_setting *setting = settings; setting < settings + SETTINGS; setting++) {
+        json_t *source = json_object_get(row_find(config, "name", setting->name), "source");
+        if (json_is_string(source))
+            json_object_set(sources, setting->name, source);
+    }
+    return sources;
 }
 
 bool shared_settings_is_cluster_wide(const char *name)

@@ -10,6 +10,8 @@
 /* Returns a new object with a node's values of these settings, from its replies to `config get` and `info`. A setting
  * that the node does not report is omitted. */
 json_t *shared_settings_read(const json_t *config, const json_t *info);
+/* Likewise, with the source of each value, such as "saved". */
+json_t *shared_settings_read_sources(const json_t *config);
 
 /* Returns whether the shards of a cluster should share the setting too. */
 bool shared_settings_is_cluster_wide(const char *name);

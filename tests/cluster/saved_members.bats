@@ -60,11 +60,12 @@ is_rejected() { ! as "$@" >"$T/rejected" 2>&1 && grep -q NOAUTH "$T/rejected"; }
     wait_until as app -s "$proxy" set app/key 1
     KV_PASSWORD=app-password exits 4 EACCES kv --user app -s "$proxy" set web/key 1
     exits 4 'only kvcored' kv -s "$proxy" user list
+    exits 4 'has only 3 members' kv config set --save min-in-sync 4
 
     kill_node c
     wait_until kv set key 1
     exits 0 'is not available' kv user remove app
-    kv config set --save maxmemory 48mb
+    kv config set --save maxmemory 48mb durability synced http 127.0.0.1:0
     is_rejected app ping
     wait_until user_count_is p 2
     start_members c
@@ -77,6 +78,8 @@ is_rejected() { ! as "$@" >"$T/rejected" 2>&1 && grep -q NOAUTH "$T/rejected"; }
     start_members b
     wait_until user_count_is b 2
     limit_is b 48
+    exits 0 'durability\W+synced' on b info --node persistence
+    exits 0 'url\W+http://' on b info --node http
     wait_until is_healthy
 
     for name in a b c; do kill_node "$name"; done
@@ -85,6 +88,40 @@ is_rejected() { ! as "$@" >"$T/rejected" 2>&1 && grep -q NOAUTH "$T/rejected"; }
     limit_is b 48
     fails on b --timeout 2s config set --save maxmemory 16mb
     limit_is b 48
+}
+
+min_in_sync_is() { exits 0 "min_in_sync\\W+$2" on "$1" info --node replication; }
+
+@test "a third member raises the default of min-in-sync permanently, and the check fails until it has synced" {
+    is_long
+    local name all=$MEMBERS
+    echo 'durability = synced' >"$T/conf"
+    MEMBERS=${all%,*}
+    for name in a b; do
+        start_node "$name" --config "$T/conf" --members "$MEMBERS" --sentinel-port "${SENTINEL_PORT[$name]}" \
+            --password-file "$T/password"
+    done
+    wait_until kv set key 1
+    min_in_sync_is a 1
+    MEMBERS=$all
+    start_members c
+    wait_until is_healthy
+    wait_until min_in_sync_is a 2
+    wait_until min_in_sync_is b 2
+    kv config reload
+    exits 0 'all +min-in-sync +live +2 +file' kv config get min-in-sync
+    exits 1 'danger .*has the durability written.*kv config set --save durability synced' kv sentinel check
+    kv config set --save durability synced
+    kv sentinel check >"$T/check" || true # all members share a machine
+    fails grep -E 'durability|min-in-sync' "$T/check"
+    kv member remove "$(address_of c)"
+    kill_node a
+    start_node a --members "${all%,*}" --sentinel-port "${SENTINEL_PORT[a]}" --password-file "$T/password"
+    wait_until kv set key 2
+    min_in_sync_is a 2
+    wait_until kv config set --save min-in-sync 1
+    min_in_sync_is a 1
+    exits 0 'warning: .*every write fails' kv config set min-in-sync 4
 }
 
 @test "a single server keeps its users and settings when it becomes a cluster" {

@@ -18,7 +18,11 @@
 #define CACHE(fields)       PRIMARY("'maxmemory_evictions_per_s': 0.5, 'evicted_missed_ratio': 0.2," fields)
 #define REJECTED(used, max) PRIMARY("'rejected': 1, 'used_bytes': " #used ", 'max_bytes': " #max)
 #define SAVE(release, text) "'version': '" release "', 'settings': {'save': '" text "'}"
-#define OUT_OF_SYNC         REPLICA("'in_sync': false")
+#define SETTING(name, value, source)                                                                                   \
+    "'version': '0.5.0', 'settings': {'" name "': '" value "'}, 'setting_sources': {'" name "': '" source "'}"
+#define SYNCED(source) SHARD("'monitored': true") PRIMARY(SETTING("durability", "synced", source))
+#define WRITTEN        REPLICA(SETTING("durability", "written", "default"))
+#define OUT_OF_SYNC    REPLICA("'in_sync': false")
 
 static const char healthy[] =
     "'store': {'kind': 'cluster', 'time_ms': 100000, 'cluster': {'map': 5}},"
@@ -144,12 +148,22 @@ static const struct rule_case {
      PRIMARY("'keys': 5") REPLICA("'limits': 0"), NULL},
     {rule_limits_unenforced, NULL, NULL, PRIMARY("'limits': 1") REPLICA("'keys': null"), NULL},
     {rule_limits_unenforced, NULL, NULL, PRIMARY("'limits': 1") REPLICA("'keys': 0, 'role': 'sub-replica'"), NULL},
+    {rule_durability_lower, "has the durability written", SYNCED("file") WRITTEN, SYNCED("temporary") WRITTEN,
+     "durability-lower: danger fault danger second-poll waits"},
+    {rule_durability_lower, "--save durability synced", SYNCED("saved") WRITTEN,
+     SYNCED("saved") REPLICA(SETTING("durability", "synced", "temporary")), NULL},
+    {rule_durability_lower, "restart it",
+     SYNCED("saved") REPLICA("'version': '0.4.0', 'settings': {'durability': 'x'}"),
+     PRIMARY(SETTING("durability", "synced", "file")) WRITTEN, NULL},
     {rule_settings_differ, "maxmemory is 1001 instead of 1000",
      REPLICA("'max_bytes': 1001, 'settings': {'maxmemory': '1001'}"),
      REPLICA("'max_bytes': 999, 'settings': {'maxmemory': '999'}"), "settings-differ: warning warning warning"},
     {rule_settings_differ, "save is 86400 1 instead of 3600 1",
      PRIMARY(SAVE("0.5.0", "3600 1 300 100 60 10000")) REPLICA(SAVE("0.5.0", "86400 1")),
      PRIMARY(SAVE("0.4.0", "3600 1 300 100 60 10000")) REPLICA(SAVE("0.5.0", "86400 1")), NULL},
+    {rule_settings_differ, "http is unset instead of 0.0.0.0:1",
+     PRIMARY(SETTING("http", "0.0.0.0:1", "saved")) REPLICA(SETTING("http", "", "default")),
+     PRIMARY(SETTING("http", "0.0.0.0:1", "file")) REPLICA(SETTING("http", "", "default")), NULL},
     {rule_settings_differ, "differently by shard",
      STORE("'shards': [{'members': [{'settings': {'durability': 'x'}}]}]") PRIMARY("'settings': {'durability': 'y'}"),
      STORE("'shards': [{'members': [{'settings': {'lease': '1s'}}]}]"), NULL},
