@@ -64,6 +64,10 @@ rejected() {
     sed "s,$T/password,$T/old," "$KV_CONFIG" >"$T/old.conf"
     KV_CONFIG=$T/old.conf exits 4 "come from $T/old.conf; .*kv setup client" kv ls
     fails grep -e --password-file "$T/last.out"
+    KV_CONFIG=$T/old.conf rejected 'come from .*kv setup client' kv cluster status
+    needs_mount
+    mkdir "$T/first"
+    KV_CONFIG=$T/old.conf rejected 'kv setup client' kvfs "$T/first"
 }
 
 @test "kv uses TLS for kv:// with the configured hosts, unless the command has its own password" {

@@ -170,6 +170,7 @@ advised() {
     mkdir "$T/kvfs-setup"
     exits 3 'kv setup client .* < kvfs-setup/client$' "${isolated[@]}" ls
     output_lacks 'start a store'
+    exits 3 'kv setup client .* < kvfs-setup/client$' "${isolated[@]}" cluster status
 }
 
 @test "a mount point names a store only while it is mounted" {

@@ -6,6 +6,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/address_match.h"
+#include "kvcore/cli/common/diagnose_connect.h"
+#include "kvcore/cli/common/diagnose_error.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/os/clock.h"
@@ -123,7 +125,10 @@ static const struct kv_reply *call(struct cluster_admin *admin, struct peers *pe
                                                : "administer the cluster, which requires admin=/");
         exit(EXIT_FAILED);
     }
-    if (reply->error)
+    if (reply->error == KV_NOAUTH && admin->cli->credentials_source)
+        cluster_fail(admin, 0, "%s: %s; the credentials come from %s; " DIAGNOSE_ROTATION_ADVICE, address, reply->text,
+                     admin->cli->credentials_source);
+    else if (reply->error)
         cluster_fail(admin, 0, "%s: %s%s", address, reply->text[0] ? reply->text : error_text(reply->error),
                      reply->error == KV_NOAUTH && !peers->login.user[0]
                          ? "; give the nodes' password with --password-file or $KV_PASSWORD"
@@ -400,9 +405,10 @@ int cluster_locate(struct cluster_admin *admin)
                           : decode_map_reply(admin, cli->address.text, reply, &admin->map);
         cli_disconnect(cli);
     }
+    const char *advice = diagnose_connect_setup_advice(cli);
     if (rc == -ECONNREFUSED || rc == -ETIMEDOUT)
-        cluster_fail(admin, rc, "%s; -s or $KV_STORE must name a node of the cluster, or its sentinels",
-                     admin->last_error);
+        cluster_fail(admin, rc, "%s; %s", admin->last_error,
+                     advice ? advice : "-s or $KV_STORE must name a node of the cluster, or its sentinels");
     if (admin->map)
         admin->sentinel_group = admin->map->group;
     return rc;
