@@ -20,7 +20,8 @@ enum {
     POLL_MS = 25, /* timer interval while password checks are waiting */
     LOG_INTERVAL_MS = 1000,
     DAY_S = 24 * 60 * 60,
-    EXPIRY_WARNING_DAYS = 90,
+    EXPIRY_WARNING_MIN_S = 14 * DAY_S, /* as in `kv sentinel check` */
+    EXPIRY_WARNING_MAX_S = 90 * DAY_S,
     EVICT_SCAN_MAX = 256, /* unauthenticated connections examined for one eviction */
 };
 
@@ -127,6 +128,23 @@ void auth_admit(struct auth_conn *client, const struct user *user, const struct 
         auth->events->on_admit(client, hello);
 }
 
+/* Automatic renewal usually happens when a third of the lifetime is left, so the warning starts later. */
+static bool expires_soon(struct tls_expiry expiry, int64_t left_s)
+{
+    if (left_s > EXPIRY_WARNING_MAX_S)
+        return false;
+    return left_s <= EXPIRY_WARNING_MIN_S || left_s <= expiry.lifetime_s / 4;
+}
+
+static const char *renewal_advice(struct tls_expiry expiry)
+{
+    if (!expiry.is_from_setup)
+        return "get a new one from its CA, and replace the file";
+    if (expiry.part == TLS_PART_CERTIFICATE)
+        return "renew it with `kv setup renew`";
+    return "renew it with `kv setup rotate --ca`";
+}
+
 /* Logs a daily warning while the certificate, or one of its issuers, is about to expire. */
 static void check_expiry(struct auth *auth)
 {
@@ -137,14 +155,14 @@ static void check_expiry(struct auth *auth)
     int64_t left_s = expiry.at_s - time(NULL);
     char date[32] = "";
     struct tm fields;
-    if (!expiry.at_s || left_s > (int64_t)EXPIRY_WARNING_DAYS * DAY_S)
+    if (!expiry.at_s || !expires_soon(expiry, left_s))
         return;
     if (gmtime_r(&(time_t){expiry.at_s}, &fields))
         strftime(date, sizeof date, "%Y-%m-%d %H:%M UTC", &fields);
     bool is_own = expiry.part == TLS_PART_CERTIFICATE;
-    log_warning("%s %s on %s, and new TLS connections fail from then on: renew it, for example with `kv setup %s`",
+    log_warning("%s %s on %s, and new TLS connections fail from then on: %s",
                 is_own ? "the TLS certificate" : "an issuer of the TLS certificate", left_s > 0 ? "expires" : "expired",
-                date, is_own ? "renew" : "rotate --ca");
+                date, renewal_advice(expiry));
 }
 
 static void on_timer(uv_timer_t *timer)

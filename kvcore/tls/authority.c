@@ -117,7 +117,7 @@ int authority_create(int days, char **ret_identity, struct errmsg *errmsg)
 {
     struct identity ca = {0};
     char name[32];
-    snprintf(name, sizeof name, "kvfs CA %016" PRIx64, random_nonzero());
+    snprintf(name, sizeof name, AUTHORITY_NAME_PREFIX "%016" PRIx64, random_nonzero());
     bool ok = identity_generate(&ca, name, days) &&
               add_extension(ca.cert, ca.cert, NID_basic_constraints, "critical,CA:TRUE,pathlen:0") &&
               add_extension(ca.cert, ca.cert, NID_key_usage, "critical,keyCertSign") && sign(ca.cert, &ca);

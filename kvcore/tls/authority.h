@@ -10,6 +10,9 @@
 
 #include <stdbool.h>
 
+/* The common name of each CA starts with this text. */
+#define AUTHORITY_NAME_PREFIX "kvfs CA "
+
 /* Creates the identity of a new CA. */
 int authority_create(int days, char **ret_identity, struct errmsg *errmsg);
 

@@ -55,6 +55,9 @@ enum tls_part { TLS_PART_CERTIFICATE, TLS_PART_INTERMEDIATE, TLS_PART_AUTHORITY 
 struct tls_expiry {
     int64_t at_s; /* Unix time; 0 for never */
     enum tls_part part;
+    /* Known only for this process's own certificates: */
+    int64_t lifetime_s;
+    bool is_from_setup; /* the authority of `kv setup` has issued it */
 };
 
 static inline struct tls_expiry tls_expiry_earlier(struct tls_expiry a, struct tls_expiry b)

@@ -4,18 +4,29 @@
  * possible, and else from the certificate's file. Other certificates in either file do not count, so an old authority
  * may stay in a bundle after it has expired.
  */
+#include "kvcore/tls/authority.h"
 #include "kvcore/tls/tls_internal.h"
 
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
+#include <string.h>
 #include <time.h>
 
 enum { CHAIN_DEPTH_MAX = 16 };
 
-static int64_t expiry_of(const X509 *certificate)
+static int64_t unix_time_of(const ASN1_TIME *time)
 {
     struct tm parts;
-    return certificate && ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &parts) ? timegm(&parts) : 0;
+    return ASN1_TIME_to_tm(time, &parts) ? timegm(&parts) : 0;
+}
+
+static int64_t expiry_of(const X509 *certificate) { return unix_time_of(X509_get0_notAfter(certificate)); }
+
+static bool is_from_setup(const X509 *certificate)
+{
+    char issuer[sizeof AUTHORITY_NAME_PREFIX] = ""; /* the rest of the name is truncated */
+    X509_NAME_get_text_by_NID(X509_get_issuer_name(certificate), NID_commonName, issuer, sizeof issuer);
+    return strcmp(issuer, AUTHORITY_NAME_PREFIX) == 0;
 }
 
 static bool has_issued(X509 *issuer, X509 *subject)
@@ -37,7 +48,12 @@ static X509 *find_issuer(STACK_OF(X509) * candidates, X509 *subject)
 
 static void add_certificate(struct tls_expiry *first, const X509 *certificate, enum tls_part part)
 {
-    *first = tls_expiry_earlier(*first, (struct tls_expiry){expiry_of(certificate), part});
+    if (!certificate)
+        return;
+    struct tls_expiry expiry = {.at_s = expiry_of(certificate), .part = part};
+    expiry.lifetime_s = expiry.at_s - unix_time_of(X509_get0_notBefore(certificate));
+    expiry.is_from_setup = is_from_setup(certificate);
+    *first = tls_expiry_earlier(*first, expiry);
 }
 
 struct tls_expiry tls_expiry_of_context(SSL_CTX *context, bool has_authorities)

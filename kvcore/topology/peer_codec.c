@@ -46,5 +46,5 @@ void peer_codec_get_text(struct decode *decode, char *ret_text, size_t text_byte
 struct tls_expiry peer_codec_get_expiry(struct decode *decode)
 {
     int64_t at_s = (int64_t)decode_varint_to(decode, INT64_MAX);
-    return (struct tls_expiry){at_s, (enum tls_part)decode_varint_to(decode, TLS_PART_AUTHORITY)};
+    return (struct tls_expiry){.at_s = at_s, .part = (enum tls_part)decode_varint_to(decode, TLS_PART_AUTHORITY)};
 }

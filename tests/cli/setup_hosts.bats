@@ -50,9 +50,9 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
 }
 
 @test "a lost directory is recovered, and a mount survives the rotation of the password and the CA" {
-    kv setup init --days 89 --cache 64mb a
+    kv setup init --days 13 --cache 64mb a
     start_server_host a
-    wait_until grep 'certificate expires on' a/kvcored.log
+    wait_until grep 'certificate expires on.*kv setup renew' a/kvcored.log
     start_host x
     installs 0 '^mounted' x client setup client /run/kv
     simulate_ssh

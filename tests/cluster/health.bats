@@ -38,6 +38,17 @@ install_certificates() {
     cat old.crt root.crt >new && mv new authorities.pem
 }
 
+@test "a node's log warns only late in a certificate's life, and names kv setup only for its own CA" {
+    cd "$T"
+    for days in 90 13; do
+        openssl req -x509 -newkey ed25519 -noenc -days $days -keyout $days.key -out $days.pem -subj /CN=node 2>/dev/null
+        start_node n$days --tls-cert-file $days.pem --tls-key-file $days.key
+    done
+    wait_until grep 'certificate expires on .*get a new one from its CA' n13.log
+    stop_node n90
+    fails grep 'expires on' n90.log
+}
+
 @test "the first certificate of the chain to expire is reported, until it is renewed" {
     is_long
     local day=86400 year=31536000

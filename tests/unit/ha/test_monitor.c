@@ -561,7 +561,7 @@ static void certificates_warn_for_two_weeks_and_then_are_critical(void **state)
 {
     enum { EXPIRY_S = 1800000000, TWO_WEEKS_S = 14 * 24 * 3600 };
     (void)state;
-    f.nodes[B].tls_expiry = (struct tls_expiry){EXPIRY_S, TLS_PART_INTERMEDIATE};
+    f.nodes[B].tls_expiry = (struct tls_expiry){.at_s = EXPIRY_S, .part = TLS_PART_INTERMEDIATE};
     f.nodes[B].time_ms = (EXPIRY_S - TWO_WEEKS_S - 1) * 1000ll;
     receive_status(B, 0);
     assert_false(health_check_reports("warning", ""));
@@ -570,7 +570,7 @@ static void certificates_warn_for_two_weeks_and_then_are_critical(void **state)
     assert_true(
         health_check_reports("warning", "intermediate certificate of the node b:1 expires on 2027-01-15 08:00"));
     assert_true(health_check_reports("ok", "would be survived"));
-    f.peers.entries[1].reply.tls_expiry = (struct tls_expiry){EXPIRY_S, TLS_PART_AUTHORITY};
+    f.peers.entries[1].reply.tls_expiry = (struct tls_expiry){.at_s = EXPIRY_S, .part = TLS_PART_AUTHORITY};
     f.peers.entries[1].reply.time_ms = EXPIRY_S * 1000ll;
     assert_true(health_check_reports("danger", "authority's certificate of the sentinel t:1 expired"));
     assert_false(health_check_reports("ok", ""));
