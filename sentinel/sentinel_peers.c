@@ -1,4 +1,5 @@
-/* Pings the other sentinels periodically for `kv sentinel status` and `kv sentinel check`, and replies to them. */
+/* Pings the other sentinels periodically for `kv sentinel status` and `kv sentinel check`, and replies to them. After
+ * each ping, reads that sentinel's new events (event_log.h). */
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/host_id.h"
@@ -10,7 +11,7 @@
 enum { PING_MS = 1000, FAST_PING_MS = 250 /* while a sentinel is unreachable or unhealthy */ };
 enum { CLONE_EXPIRY_MS = 3 * PING_MS };
 
-struct ping_rpc {
+struct peer_rpc {
     struct sentinel *sentinel;
     char address[MEMBER_ADDRESS_BYTES];
 };
@@ -71,12 +72,48 @@ static struct sentinel_clone refresh_clone(struct sentinel *sentinel)
     return self;
 }
 
-static void on_ping_reply(void *user, const struct kv_reply *reply)
+/* Returns NULL if out of memory. */
+static struct peer_rpc *begin_call(struct sentinel *sentinel, const struct sentinel_peer *peer)
 {
-    struct ping_rpc *call = user;
+    struct peer_rpc *call = malloc(sizeof *call);
+    if (!call)
+        return NULL;
+    call->sentinel = sentinel;
+    memcpy(call->address, peer->address, sizeof call->address);
+    return call;
+}
+
+/* Frees the call. Returns its peer, or NULL if the reply is no longer needed. */
+static struct sentinel_peer *end_call(struct peer_rpc *call)
+{
     struct sentinel *sentinel = call->sentinel;
     struct sentinel_peer *peer = sentinel->closing ? NULL : sentinel_find_peer(&sentinel->peer_table, call->address);
     free(call);
+    return peer;
+}
+
+static void on_events_reply(void *user, const struct kv_reply *reply)
+{
+    struct sentinel *sentinel = ((struct peer_rpc *)user)->sentinel;
+    struct sentinel_peer *peer = end_call(user);
+    if (!peer || reply->error)
+        return; /* the next ping repeats the request */
+    if (reply->kind == KV_REPLY_ROWS && reply->count)
+        peer->event_number = event_log_copy_rows(&sentinel->events, clock_real_ns(clock_system()), reply);
+}
+
+static void request_events(struct sentinel *sentinel, const struct sentinel_peer *peer)
+{
+    const struct kv_request request = {.op = KV_OP_EVENTS, .options = KV_OPT_SINCE, .offset = peer->event_number};
+    struct peer_rpc *call = begin_call(sentinel, peer);
+    if (call && peers_call(&sentinel->peers, peer->address, &request, MONITOR_TIMEOUT_MS, on_events_reply, call) < 0)
+        free(call);
+}
+
+static void on_ping_reply(void *user, const struct kv_reply *reply)
+{
+    struct sentinel *sentinel = ((struct peer_rpc *)user)->sentinel;
+    struct sentinel_peer *peer = end_call(user);
     if (!peer)
         return;
     const char *failure = sentinel_decode_vote(sentinel, reply, &peer->reply);
@@ -90,6 +127,8 @@ static void on_ping_reply(void *user, const struct kv_reply *reply)
     peer->last_cause = reply->error ? reply->cause : ERROR_CAUSE_NONE;
     peer->is_self = !failure && peer->reply.sentinel == sentinel->id;
     peer->clock_ahead_ms = peer->reply.time_ms - sentinel_wall_ms();
+    if (!failure && !peer->is_self)
+        request_events(sentinel, peer);
 }
 
 /* Rebuilds the peers from the registers' sentinel list. Peers that remain keep their state. */
@@ -147,14 +186,11 @@ static void on_ping_timer(uv_timer_t *timer)
     for (uint32_t i = 0; i < sentinel->peer_table.count; i++) {
         struct sentinel_peer *peer = &sentinel->peer_table.entries[i];
         bool is_local = peer->is_self && own_count == 1;
-        struct ping_rpc *call = is_local ? NULL : malloc(sizeof *call);
+        struct peer_rpc *call = is_local ? NULL : begin_call(sentinel, peer);
         if (is_local)
             sentinel_peers_build_reply(sentinel, &query, &peer->reply);
-        if (!call)
-            continue;
-        call->sentinel = sentinel;
-        memcpy(call->address, peer->address, sizeof call->address);
-        sentinel_send_vote_request(sentinel, peer->address, &query, on_ping_reply, call);
+        if (call)
+            sentinel_send_vote_request(sentinel, peer->address, &query, on_ping_reply, call);
     }
 }
 

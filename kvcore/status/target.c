@@ -44,13 +44,34 @@ json_t *target_reply_json(const struct kv_reply *reply)
     return whole;
 }
 
+bool target_is_primary_change(const char *event)
+{
+    static const char *const changes[] = {"failover", "loss", "hand-over", "new-primary"};
+    for (size_t i = 0; i < sizeof changes / sizeof changes[0]; i++)
+        if (strcmp(event, changes[i]) == 0)
+            return true;
+    return false;
+}
+
+/* Changes of primary go last, so that frequent minor events do not displace them. The newest event stays, because the
+ * next poll starts at its number. */
+static void drop_old_events(json_t *events)
+{
+    for (size_t i = 0; json_array_size(events) > STATUS_EVENTS_MAX && i + 1 < json_array_size(events);)
+        if (target_is_primary_change(row_text(json_array_get(events, i), "event")))
+            i++;
+        else
+            json_array_remove(events, i);
+    while (json_array_size(events) > STATUS_EVENTS_MAX)
+        json_array_remove(events, 0);
+}
+
 /* A sentinel sends only the events since the last poll, so the earlier ones are kept in front of them. */
 static void prepend_events(json_t **events, const json_t *earlier)
 {
     json_t *all = earlier ? json_copy((json_t *)earlier) : json_array();
     json_array_extend(all, *events);
-    while (json_array_size(all) > STATUS_EVENTS_MAX)
-        json_array_remove(all, 0);
+    drop_old_events(all);
     json_decref(*events);
     *events = all;
 }

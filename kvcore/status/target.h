@@ -75,6 +75,9 @@ static inline json_t *target_last(const struct target *target, enum query query)
 /* Returns the sample if the daemon is up and the query has succeeded, and otherwise an empty sample. */
 const struct sample *target_current(const struct target *target, enum query query, int64_t now_ms);
 
+/* Returns whether an event of this name means that a shard has another primary. */
+bool target_is_primary_change(const char *event);
+
 /* Returns a map as a new object, or rows as a new array of objects. */
 json_t *target_reply_json(const struct kv_reply *reply);
 

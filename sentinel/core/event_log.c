@@ -2,14 +2,58 @@
 
 #include <stdio.h>
 
-void event_log_add(struct event_log *log, int64_t time_ns, const char *name, const char *event, const char *text)
+static struct event_log_entry *append(struct event_log *log, int64_t now_ns, struct bytes name, const char *event,
+                                      struct bytes text)
 {
     uint64_t last = log->count ? log->ring[(log->count - 1) % EVENT_LOG_ENTRIES].number : 0;
-    uint64_t time_us = (uint64_t)time_ns / 1000;
+    uint64_t time_us = (uint64_t)now_ns / 1000;
     struct event_log_entry *added = &log->ring[log->count++ % EVENT_LOG_ENTRIES];
-    *added = (struct event_log_entry){
-        .number = time_us > last ? time_us : last + 1, .time_ns = time_ns, .name = name, .event = event};
-    snprintf(added->text, sizeof added->text, "%s", text);
+    *added = (struct event_log_entry){.number = time_us > last ? time_us : last + 1, .time_ns = now_ns, .event = event};
+    snprintf(added->name, sizeof added->name, "%.*s", (int)name.len, name.data);
+    snprintf(added->text, sizeof added->text, "%.*s", (int)text.len, text.data);
+    return added;
+}
+
+static const struct event_log_entry *find(const struct event_log *log, struct bytes name, struct bytes text)
+{
+    for (uint64_t i = 0; i < log->count && i < EVENT_LOG_ENTRIES; i++)
+        if (bytes_equal(name, bytes_of(log->ring[i].name)) && bytes_equal(text, bytes_of(log->ring[i].text)))
+            return &log->ring[i];
+    return NULL;
+}
+
+void event_log_add(struct event_log *log, int64_t time_ns, const char *name, const char *event, const char *text)
+{
+    const struct event_log_entry *same = find(log, bytes_of(name), bytes_of(text));
+    if (!same || !same->is_copy)
+        append(log, time_ns, bytes_of(name), event, bytes_of(text));
+}
+
+static void copy_row(struct event_log *log, int64_t now_ns, const struct kv_reply *row)
+{
+    static const char *const primary_changes[] = {"failover", "loss", "hand-over", NULL};
+    const char *const *event = primary_changes;
+    struct bytes name = kv_reply_text(row, "name"), text = kv_reply_text(row, "text");
+    while (*event && !bytes_equal(kv_reply_text(row, "event"), bytes_of(*event)))
+        event++;
+    if (!*event || find(log, name, text))
+        return;
+    struct event_log_entry *copy = append(log, now_ns, name, *event, text);
+    copy->time_ns = (int64_t)kv_reply_number(row, "time_ns");
+    copy->is_copy = true;
+}
+
+uint64_t event_log_copy_rows(struct event_log *log, int64_t now_ns, const struct kv_reply *rows)
+{
+    struct kv_reply row = {.kind = KV_REPLY_ROWS};
+    for (size_t first = 0, end = 1; first < rows->count; first = end++) {
+        while (end < rows->count && !rows->fields[end].starts_row)
+            end++;
+        row.fields = rows->fields + first;
+        row.count = end - first;
+        copy_row(log, now_ns, &row);
+    }
+    return kv_reply_number(&row, "number");
 }
 
 void event_log_add_rows(const struct event_log *log, struct bytes name, uint64_t since, struct kv_fields *fields)

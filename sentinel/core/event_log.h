@@ -1,17 +1,23 @@
 /* An in-memory ring of a sentinel's most recent events, for `kv sentinel events`. The caller also writes each event to
  * the daemon's log. Does no I/O.
+ *
+ * A sentinel misses a failover while its host is down, and forgets its events when it restarts. The sentinels therefore
+ * copy each other's changes of primary. The text of such an event has the epoch, so it identifies the change.
  */
 #ifndef KV_SENTINEL_CORE_EVENT_LOG_H
 #define KV_SENTINEL_CORE_EVENT_LOG_H
 
 #include "kvcore/rpc/fields.h"
+#include "kvcore/topology/membership.h"
 
 enum { EVENT_LOG_ENTRIES = 1000 };
 
 struct event_log_entry {
     uint64_t number; /* strictly increasing; based on the time in microseconds, so it also increases across restarts */
     int64_t time_ns;
-    const char *name, *event;
+    char name[REGISTER_NAME_BYTES];
+    const char *event;
+    bool is_copy; /* another sentinel has recorded it */
     char text[ERROR_TEXT_BYTES];
 };
 
@@ -21,9 +27,13 @@ struct event_log {
     struct event_log_entry ring[EVENT_LOG_ENTRIES];
 };
 
-/* Adds an event, overwriting the oldest if the ring is full. `name` and `event` must outlive the log; `text` is
- * copied. */
+/* Adds an event, overwriting the oldest if the ring is full. `event` must outlive the log. Skips an event that has
+ * already been copied from another sentinel. */
 void event_log_add(struct event_log *log, int64_t time_ns, const char *name, const char *event, const char *text);
+
+/* Adds the changes of primary that the log lacks from another sentinel's rows. A copy keeps its time, but gets a new
+ * number. Returns the number of the last row, or 0 if there is none. */
+uint64_t event_log_copy_rows(struct event_log *log, int64_t now_ns, const struct kv_reply *rows);
 
 /* Adds a row for each event whose number is above `since`. If `name` is not empty, skips the events of other shards. */
 void event_log_add_rows(const struct event_log *log, struct bytes name, uint64_t since, struct kv_fields *fields);

@@ -43,6 +43,7 @@ struct sentinel_peer {
     enum error_cause last_cause;
     bool was_pinged;        /* a ping has been replied to or has failed */
     int64_t clock_ahead_ms; /* offset of its wall clock from this sentinel's */
+    uint64_t event_number;  /* of its last event that this sentinel has read */
     struct vote_reply reply;
 };
 

@@ -125,6 +125,24 @@ kv_exits() {
     kv -s "$SENTINEL_STORE" --json sentinel events | jq -en 'input | .[0].time_ns > 0'
 }
 
+@test "a failover stays in the events and in top, once, after every sentinel has restarted" {
+    is_long
+    start_monitored_shard
+    has_one_failover() { is 1 grep -c ' failover ' <(kv -s "kv://$(address_of "$1")" sentinel events); }
+    kv -s "$SENTINEL_STORE" sentinel events --follow >"$T/events" 3>&- &
+    FOLLOWER=$!
+    kill_node a
+    wait_until grep ' failover ' "$T/events"
+    for name in s1 s2 s3; do
+        kill_node $name
+        start_sentinel $name
+        wait_until has_one_failover $name
+    done
+    kv -s "$SENTINEL_STORE" sentinel events | cut -c-23 | sort -c
+    kv -s "$SENTINEL_STORE" top --json -n 1 -i 100ms | jq -en 'input | [.events[] | select(.failover)] | length == 1'
+    is 1 grep -c ' failover ' "$T/events"
+}
+
 @test "a sentinel can be added and removed" {
     start_monitored_shard
     SENTINELS=$SENTINELS,$(address_of s4) configure_sentinel s4

@@ -3,13 +3,15 @@
  * Event numbers are local to each sentinel. When a different sentinel replies, the command therefore fetches all its
  * events and continues by timestamp. Two sentinels record the same event at slightly different times, so an event that
  * matches a recently printed one is skipped.
+ *
+ * A failover that a sentinel has copied from another has a later number than its time suggests (event_log.h).
  */
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
-#include "kvcore/status/row.h"
+#include "kvcore/status/target.h"
 
 #include <stdio.h>
 #include <time.h>
@@ -18,6 +20,7 @@ enum {
     POLL_MS = 200,
     REPLY_TIMEOUT_MS = 1000, /* after this timeout, switch to another sentinel */
     RECENT_MAX = 32,
+    CHANGES_MAX = 1000, /* as many as a sentinel keeps */
     DUPLICATE_WINDOW_MS = 2000,
 };
 
@@ -26,6 +29,7 @@ struct event_tail {
     struct address_node sentinel; /* the sentinel that replied last */
     uint64_t since;               /* number of that sentinel's last event */
     json_t *recent;               /* the most recently printed events */
+    json_t *changes;              /* the printed changes of primary */
     int name_width;               /* length of the longest shard name so far */
 };
 
@@ -59,16 +63,43 @@ static bool is_duplicate(const json_t *recent, const json_t *event)
     return false;
 }
 
+/* A sentinel that has restarted sends the earlier changes of primary again. */
+static bool is_repeated_change(struct event_tail *tail, const json_t *event)
+{
+    if (row_find(tail->changes, "text", row_text(event, "text")))
+        return true;
+    json_array_append(tail->changes, (json_t *)event);
+    if (json_array_size(tail->changes) > CHANGES_MAX)
+        json_array_remove(tail->changes, 0);
+    return false;
+}
+
+/* Returns the rows of a reply, oldest first. */
+static json_t *sort_by_time(const struct kv_reply *reply)
+{
+    json_t *rows = rows_json(reply), *sorted = json_array(), *event;
+    for (size_t i = 0; (event = json_array_get(rows, i)); i++) {
+        size_t at = i;
+        while (at && time_ns_of(json_array_get(sorted, at - 1)) > time_ns_of(event))
+            at--;
+        json_array_insert(sorted, at, event);
+    }
+    json_decref(rows);
+    return sorted;
+}
+
 static void print_new_events(struct event_tail *tail, const struct kv_reply *reply)
 {
-    json_t *events = rows_json(reply), *before = tail->since ? NULL : json_copy(tail->recent);
+    json_t *events = sort_by_time(reply), *before = tail->since ? NULL : json_copy(tail->recent);
     tail->name_width = wider(tail->name_width, tail->cli->address.monitor);
     for (size_t i = 0; i < json_array_size(events); i++)
         tail->name_width = wider(tail->name_width, row_text(json_array_get(events, i), "name"));
     for (size_t i = 0; i < json_array_size(events); i++) {
         json_t *event = json_array_get(events, i);
-        tail->since = (uint64_t)row_integer(event, "number");
-        if (is_duplicate(before, event))
+        uint64_t number = (uint64_t)row_integer(event, "number");
+        tail->since = number > tail->since ? number : tail->since;
+        if (target_is_primary_change(row_text(event, "event")) ? is_repeated_change(tail, event)
+                                                               : is_duplicate(before, event))
             continue;
         if (tail->cli->json)
             output_json(json_incref(event));
@@ -128,13 +159,14 @@ int run_events(struct cli *cli, int argc, char **argv)
     const struct kv_reply *reply = sentinels_call(cli, KV_OP_EVENTS, 0);
     if (reply->error)
         return cli_check(cli, NULL, reply);
-    struct event_tail tail = {.cli = cli, .recent = json_array()};
+    struct event_tail tail = {.cli = cli, .recent = json_array(), .changes = json_array()};
     if (follows)
         exit_code = follow(&tail, reply);
     else if (cli->json)
-        output_json(rows_json(reply));
+        output_json(sort_by_time(reply));
     else
         print_new_events(&tail, reply);
     json_decref(tail.recent);
+    json_decref(tail.changes);
     return exit_code;
 }
