@@ -164,8 +164,11 @@ void sentinel_summarize(struct sentinel *sentinel, struct summary *ret_summary)
     ret_summary->can_vote = sentinel->registers->id && !sentinel->registers->last_error[0];
     ret_summary->group.registers_id = sentinel->registers->id;
     ret_summary->group.sentinels = sentinel->registers->sentinels;
-    for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
+    for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++) {
         ret_summary->peers_up += !peer->last_error[0] && !health_check_find_duplicate(peers, peer);
+        if (peer->is_self)
+            memcpy(ret_summary->address, peer->address, sizeof ret_summary->address);
+    }
     bool are_safe = health_check_sentinels(peers, sentinel->discovery.map, &findings);
     ret_summary->findings = take_findings(&findings);
     for (uint32_t i = 0; i < sentinel->monitor_count; i++) {

@@ -135,6 +135,8 @@ static const struct setting rows[] = {
      .help = "how many names and inodes all mounts together may cache; each takes up to 64 bytes"},
     {"watch-history", SETTING_SIZE, FIELD(history_bytes), .initial = HISTORY_BYTES_DEFAULT, .flags = SETTING_SAVABLE,
      .help = "memory for the recent events that kv watch can replay; 0: none"},
+    {"dump-due", SETTING_NUMBER, FIELD(dump_due_s), .flags = SETTING_LIVE, .placeholder = "TIME",
+     .help = "warn after this Unix time that the nightly dump has stopped; each such dump sets it; 0: never"},
     {DAEMON_SETTING_LOG_LEVEL(struct config)},
     {0},
 };

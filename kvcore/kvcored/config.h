@@ -43,6 +43,7 @@ struct config {
     int sentinel_port;                   /* port of a sentinel that `kv cluster` starts; 0 for the default */
     int announce_sentinel_port;          /* port at which other hosts reach that sentinel; 0 for its listening port */
     bool restored;                       /* a copied data directory may serve the slots of its cluster's shard */
+    uint64_t dump_due_s;                 /* Unix time by which the next nightly dump must succeed; 0 for none */
     enum log_level log_level;
     bool is_on_command_line[SETTINGS_MAX]; /* by the index in settings_list */
 };

@@ -41,7 +41,7 @@ struct kvcored {
     struct server *server;
     struct http_server *http; /* NULL without the setting `http` */
     struct page *page;        /* likewise */
-    struct store_info_source http_info;
+    struct store_info_source http_info, dump_info;
     struct replication replication;
     struct migrator_io *migrator; /* NULL until the data is loaded */
     struct daemon_signals signals;
@@ -181,6 +181,13 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
     daemon->sentinel_info.add = add_sentinel_info;
     store_add_info_source(&daemon->engine.store, &daemon->sentinel_info);
     return 0;
+}
+
+static void add_dump_info(struct store_info_source *source, struct kv_fields *fields)
+{
+    uint64_t due_s = container_of(source, struct kvcored, dump_info)->config.dump_due_s;
+    fields_gauge(fields, "dump.due", due_s, "When the next nightly dump must have succeeded, or 0.");
+    fields_export_as(fields, "dump.due_timestamp_seconds");
 }
 
 static void add_info(void *store, struct kv_fields *fields) { store_add_info(store, fields); }
@@ -444,6 +451,8 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
     if (rc < 0)
         return rc;
     daemon->engine.store.live_config = &daemon->live_config;
+    daemon->dump_info.add = add_dump_info;
+    store_add_info_source(&daemon->engine.store, &daemon->dump_info);
     rc = server_new(&daemon->loop, &daemon->engine.store, &server, &daemon->server);
     if (rc < 0) {
         engine_close(&daemon->engine, NULL, NULL);

@@ -176,14 +176,16 @@ static void append_remedy(struct errmsg *text, const struct outage *outage, cons
                       has_exited ? " Start the daemons that have exited." : "");
     else
         errmsg_append(text, is_one ? "Read its log, and start it again." : "Read their logs, and start them again.");
-    if (down && row_find(outage->others, "role", "sentinel"))
+    if (has_members_setting(outage) && rule_lacks_sentinel_majority(outage->status))
+        errmsg_append(text, RULE_RESTORE_STORE);
+    else if (down && row_find(outage->others, "role", "sentinel"))
         errmsg_append(text, " `kv sentinel status` shows what a failover waits for.");
     else if (down && !row_find(outage->failed, "role", "sentinel") && json_array_size(outage->others) &&
              !has_members_setting(outage))
         errmsg_append(text, " If the primary is lost, run `kv promote` on an in-sync replica.");
     else if (replica && !row_find(json_object_get(outage->status, "shards"), "state", "down") && !down)
-        errmsg_append(text, " Remove a lost replica with `%s`.",
-                      has_members_setting(outage) ? "kv member remove" : "kv forget");
+        errmsg_append(text, "%s",
+                      has_members_setting(outage) ? RULE_REPLACE_HOST : " Remove a lost replica with `kv forget`.");
 }
 
 static json_t *describe(const struct outage *outage, const char *kind)

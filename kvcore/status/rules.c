@@ -38,6 +38,15 @@ bool rule_is_cut_off(const json_t *daemon)
     return row_is(daemon, "error_code", "ETIMEDOUT") || strstr(row_text(daemon, "error"), "is unreachable");
 }
 
+bool rule_lacks_sentinel_majority(const json_t *status)
+{
+    const json_t *sentinels = json_object_get(status, "sentinels");
+    size_t down = 0;
+    for (size_t i = 0; i < json_array_size(sentinels); i++)
+        down += row_is(json_array_get(sentinels, i), "state", "down");
+    return down > 0 && 2 * down >= json_array_size(sentinels);
+}
+
 struct size_text rule_size(const json_t *row, const char *field)
 {
     return progress_size((uint64_t)row_integer(row, field));

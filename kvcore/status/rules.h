@@ -9,6 +9,12 @@
 
 enum { CONVERGE_MS = 6000 }; /* a primary reads the slot map from the sentinels every 5 s */
 
+/* The advice for hosts that are permanently lost, in a store with the setting `members`. */
+#define RULE_REPLACE_HOST                                                                                              \
+    " If a host is lost, add a new one, and then run `kv setup remove HOST`; in a store without kv setup, `kv member " \
+    "remove HOST`."
+#define RULE_RESTORE_STORE " If most hosts are lost, see \"Restore onto new hosts\" in the manual's recovery.md."
+
 struct rule_input {
     const json_t *status, *previous; /* `previous` may be NULL */
     const json_t *shard;             /* NULL unless `row` is a shard or a member */
@@ -22,9 +28,10 @@ struct rule_input {
 typedef void rule_condition(const struct rule_input *input);
 
 /* rules_availability.c */
-rule_condition rule_disk_unhealthy, rule_snapshot_failed, rule_replica_lags, rule_replica_stalls, rule_too_few_in_sync,
-    rule_primary_down, rule_daemon_down, rule_primary_unreachable, rule_daemon_unreachable, rule_shard_down,
-    rule_store_not_found, rule_view_truncated, rule_sentinel_fault, rule_sentinel_warning, rule_sentinel_ok;
+rule_condition rule_disk_unhealthy, rule_disk_almost_full, rule_dump_overdue, rule_snapshot_failed, rule_replica_lags,
+    rule_replica_stalls, rule_too_few_in_sync, rule_primary_down, rule_daemon_down, rule_primary_unreachable,
+    rule_daemon_unreachable, rule_shard_down, rule_store_not_found, rule_view_truncated, rule_sentinel_fault,
+    rule_sentinel_warning, rule_sentinel_ok;
 
 /* rules_cluster.c */
 rule_condition rule_slot_owners, rule_map_unreadable, rule_map_outdated, rule_shard_lost, rule_two_primaries,
@@ -34,7 +41,7 @@ rule_condition rule_slot_owners, rule_map_unreadable, rule_map_outdated, rule_sh
 /* rules_load.c */
 rule_condition rule_mount_blocks_writers, rule_mount_delayed_writers, rule_mount_idle, rule_lease_table_full,
     rule_cache_too_small, rule_entry_dissolved, rule_store_full, rule_store_almost_full, rule_refused_commands,
-    rule_unknown_commands, rule_history_short;
+    rule_unknown_commands, rule_history_short, rule_directory_full, rule_logins_fail;
 
 /* rules_settings.c */
 rule_condition rule_users_differ, rule_limit_below_data, rule_limit_below_primary, rule_limits_unenforced,
@@ -48,6 +55,8 @@ bool rule_has_match(const json_t *matches, const char *kind, const char *subject
 const json_t *rule_primary(const json_t *shard);
 /* Returns whether a daemon that is down may still be running. */
 bool rule_is_cut_off(const json_t *daemon);
+/* Returns whether so many sentinels are down that neither a failover nor the removal of a member is possible. */
+bool rule_lacks_sentinel_majority(const json_t *status);
 struct size_text rule_size(const json_t *row, const char *field);
 
 struct title {

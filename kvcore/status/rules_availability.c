@@ -1,11 +1,11 @@
-/* The rules about disks, replication, and daemons or shards that are down. */
+/* The rules about disks, the nightly dump, replication, and daemons or shards that are down. */
 #include "kvcore/base/limits.h"
 #include "kvcore/status/rules.h"
 #include "kvcore/text/duration.h"
 
 #include <stdio.h>
 
-enum { LAG_MS = 250 };
+enum { LAG_MS = 250, DISK_MARGIN_BYTES = 100000000 };
 
 /* --- disks --- */
 
@@ -39,12 +39,45 @@ void rule_disk_unhealthy(const struct rule_input *input)
                     disk->cause, rejects ? ", and rejects writes" : "", error[0] ? ": " : "", error, disk->remedy);
 }
 
+/* The threshold is that of the alert KvfsDiskNearlyFull. */
+void rule_disk_almost_full(const struct rule_input *input)
+{
+    const json_t *member = input->row;
+    double free_bytes = row_number(member, "disk_free_bytes");
+    if (free_bytes < 0 || disk_fault_of(member))
+        return; /* the free space is unknown, or rule_disk_unhealthy reports the disk */
+    if (free_bytes < 1.5 * row_number(member, "disk_reserved_bytes") + DISK_MARGIN_BYTES)
+        rule_report(input,
+                    "%s will soon be unable to write: its disk has %s of free space, and the next snapshot needs %s.\n"
+                    "Free space on its disk, or enlarge the disk.",
+                    rule_title(input->shard, member).text, rule_size(member, "disk_free_bytes").text,
+                    rule_size(member, "disk_reserved_bytes").text);
+}
+
 void rule_snapshot_failed(const struct rule_input *input)
 {
     const json_t *member = input->row;
     if (row_text(member, "snapshot_error")[0])
         rule_report(input, "%s failed to write a snapshot: %s.\nFree space on its disk, or repair the disk.",
                     rule_title(input->shard, member).text, row_text(member, "snapshot_error"));
+}
+
+/* --- the nightly dump --- */
+
+/* A member that was down has an outdated time for a few seconds, so the latest one counts. */
+void rule_dump_overdue(const struct rule_input *input)
+{
+    const json_t *shard, *member;
+    double due_s = 0;
+    for (size_t i = 0; (shard = json_array_get(json_object_get(input->status, "shards"), i)); i++)
+        for (size_t j = 0; (member = json_array_get(json_object_get(shard, "members"), j)); j++)
+            if (row_number(member, "dump_due") > due_s)
+                due_s = row_number(member, "dump_due");
+    if (due_s > 0 && 1000 * due_s <= row_number(input->status, "time_ms"))
+        rule_report(input,
+                    "The nightly dump has failed or stopped.\n"
+                    "Read `journalctl -u kvfs-dump` on its host. If that host is gone, enable kvfs-dump.timer on "
+                    "another. If you have ended the nightly dump, run `kv config reset dump-due`.");
 }
 
 /* --- replication --- */
@@ -138,18 +171,23 @@ void rule_too_few_in_sync(const struct rule_input *input)
 
 /* --- reachability --- */
 
+static const char *removal_advice(const struct rule_input *input)
+{
+    if (!has_members_setting(input->shard))
+        return " If it is lost, remove it with `kv forget`.";
+    return rule_lacks_sentinel_majority(input->status) ? RULE_RESTORE_STORE : RULE_REPLACE_HOST;
+}
+
 static void report_down(const struct rule_input *input)
 {
     const json_t *daemon = input->row;
     struct title title = rule_title(input->shard, daemon), lag = lag_of(daemon);
-    const char *removal = has_members_setting(input->shard) ? " If it is lost, remove it with `kv member remove`."
-                                                            : " If it is lost, remove it with `kv forget`.";
     rule_report(input, "%s is down: %s.%s%s%s\n%s%s", title.text, row_text(daemon, "error"), lag.text[0] ? " It " : "",
                 lag.text, lag.text[0] ? "." : "",
                 rule_is_cut_off(daemon)
                     ? "Check whether its process is stopped, its disk stalls, or its host is overloaded or cut off."
                     : "Read its log, and start it again.",
-                row_is(daemon, "role", "replica") ? removal : "");
+                row_is(daemon, "role", "replica") ? removal_advice(input) : "");
 }
 
 void rule_primary_down(const struct rule_input *input)
@@ -166,11 +204,12 @@ void rule_daemon_down(const struct rule_input *input)
 
 static void report_unreachable(const struct rule_input *input)
 {
-    rule_report(
-        input,
-        "%s is running, but cannot be polled from here: %s.\nCheck the network from here, and that the same login "
-        "and TLS settings are valid there, with the permission `monitor`.",
-        rule_title(input->shard, input->row).text, row_text(input->row, "error"));
+    const char *remedy = "Check the network from here, and that the same login and TLS settings are valid there, with "
+                         "the permission `monitor`.";
+    if (row_is(input->row, "role", "sentinel") && rule_is_cut_off(input->row))
+        remedy = "Open the sentinels' port to this host in the firewall, or run `kv sentinel check` on a server.";
+    rule_report(input, "%s is running, but cannot be polled from here: %s.\n%s",
+                rule_title(input->shard, input->row).text, row_text(input->row, "error"), remedy);
 }
 
 void rule_primary_unreachable(const struct rule_input *input)
@@ -195,7 +234,7 @@ static const char *shard_down_remedy(const json_t *shard)
     if (row_flag(shard, "monitored"))
         return "The sentinels promote a replica if they can; `kv sentinel status` shows what they wait for.";
     if (has_members_setting(shard))
-        return "Start the members that are down. A failover needs a majority of their sentinels.";
+        return "Start the members that are down. A failover needs a majority of their sentinels." RULE_RESTORE_STORE;
     return "Start the members that are down. If the primary is lost, run `kv promote` on an in-sync replica.";
 }
 

@@ -1,4 +1,4 @@
-/* The rules about mounts that delay writers, Redis clients, the history, and memory. */
+/* The rules about mounts that delay writers, logins, Redis clients, the history, and memory. */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/status/rules.h"
@@ -98,6 +98,18 @@ void rule_lease_table_full(const struct rule_input *input)
                     "attributes and names.\n"
                     "Find them with `kv clients`, and keep programs such as updatedb out of them, or add a shard.",
                     input->subject, max);
+}
+
+/* --- logins --- */
+
+void rule_logins_fail(const struct rule_input *input)
+{
+    if (row_number(input->row, "failed_logins_per_s") > 0)
+        rule_report(input,
+                    "Logins at %s fail: a client has a wrong password, or fails in TLS.\n"
+                    "The node's log has the client's address. Give that client the current credentials; in a store of "
+                    "kv setup, with `kv setup client`.",
+                    input->subject);
 }
 
 /* --- Redis clients --- */
@@ -266,4 +278,28 @@ void rule_store_almost_full(const struct rule_input *input)
                     rule_title(input->shard, member).text, used_percent(member), rule_size(member, "used_bytes").text,
                     rule_size(member, "max_bytes").text, describe_holder(input).text, holder_hint(input),
                     imbalance_hint(input->status, member));
+}
+
+/* A directory that evicts is meant to be at its limit. */
+static bool is_directory_full(const json_t *limit)
+{
+    if (row_number(limit, "rejected_per_s") > 0 || row_number(limit, "used_ratio") > 1)
+        return true;
+    if (row_number(limit, "evicted") > 0)
+        return false;
+    return row_number(limit, "rejected") > 0 && 100 * row_number(limit, "used_ratio") >= ALMOST_FULL_PERCENT;
+}
+
+void rule_directory_full(const struct rule_input *input)
+{
+    const json_t *limit;
+    struct rule_input about = *input;
+    for (size_t i = 0; (limit = json_array_get(json_object_get(input->status, "limits"), i)); i++) {
+        about.subject = row_text(limit, "directory");
+        if (is_directory_full(limit))
+            rule_report(&about,
+                        "The directory '%s' rejects writes for its limit: it uses %s of %s.\n"
+                        "Delete files there, or raise the limit with `kv policy --limit SIZE DIR`.",
+                        about.subject, rule_size(limit, "used_bytes").text, rule_size(limit, "max_bytes").text);
+    }
 }

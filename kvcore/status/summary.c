@@ -1,6 +1,7 @@
 #include "kvcore/status/summary.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/limits.h"
 #include "kvcore/status/activity.h"
 #include "kvcore/status/limits.h"
 #include "kvcore/status/shared_settings.h"
@@ -182,6 +183,11 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     row_set_integer(row, "history_ms", row_number(info->now, "persistence.history_ms"));
     row_set_integer(row, "history_missing_ms", row_number(info->now, "persistence.history_missing_ms"));
     row_set_text(row, "disk_health", row_text(info->now, "persistence.disk_health"));
+    row_set_integer(row, "disk_free_bytes", row_number(info->now, "persistence.disk_free"));
+    row_set_integer(row, "disk_reserved_bytes", row_number(info->now, "persistence.disk_kept"));
+    row_set_integer(row, "dump_due", row_number(info->now, "dump.due"));
+    row_set_real(row, "failed_logins_per_s",
+                 sample_rate(info, "clients.wrong_passwords") + sample_rate(info, "clients.tls_failures"));
     row_set_text(row, "log_error", strcmp(log_state, "ok") == 0 ? "" : log_state);
     row_set_text(
         row, "snapshot_error",
@@ -203,6 +209,17 @@ static json_t *describe_member(struct summary *summary, const struct layout_shar
     return row;
 }
 
+/* A node that replies shows that its own sentinel runs, even if a firewall blocks the sentinel's port. */
+static bool is_hosted_by_running_node(const struct summary *summary, const char *sentinel)
+{
+    for (size_t i = 0; i < summary->discovery->member_count; i++) {
+        const struct sample *info = target_current(summary->discovery->members[i].target, QUERY_INFO, summary->now_ms);
+        if (row_is(info->now, "sentinel.address", sentinel))
+            return true;
+    }
+    return false;
+}
+
 static void add_other_daemons(struct summary *summary)
 {
     const struct discovery *discovery = summary->discovery;
@@ -222,6 +239,8 @@ static void add_other_daemons(struct summary *summary)
         if (target->kind == TARGET_PROXY)
             describe_load(row, target_current(target, QUERY_INFO, summary->now_ms), values);
         if (target_probe(target)->error && row_is(peer, "state", "up"))
+            row_set_text(row, "state", "unreachable");
+        if (row_is(row, "state", "down") && is_hosted_by_running_node(summary, name))
             row_set_text(row, "state", "unreachable");
         json_array_append_new(list, row);
     }
@@ -327,8 +346,9 @@ static bool is_about_store(const struct summary *summary, const json_t *row)
 
 static void add_event(struct summary *summary, double time_ms, const char *shard, const char *event, const char *text)
 {
-    bool is_failover = strcmp(event, "failover") == 0 || strcmp(event, "loss") == 0 ||
-                       strcmp(event, "hand-over") == 0 || strcmp(event, "new-primary") == 0;
+    bool is_failover = target_is_primary_change(event);
+    if (is_failover && row_find(list_of(summary, "events"), "text", text))
+        return; /* a sentinel that has restarted sends it again */
     json_t *row = json_pack("{s:s,s:s,s:b,s:s}", "shard", shard, "event", event, "failover", is_failover, "text", text);
     row_set_integer(row, "time_ms", time_ms);
     json_array_insert_new(list_of(summary, "events"), 0, row);
@@ -373,6 +393,14 @@ static void add_observed_events(struct summary *summary, const json_t *previous,
                  row_number(shard, "epoch"));
         add_event(summary, (double)wall_ms, row_text(shard, "name"), "new-primary", text);
     }
+}
+
+/* Shortens the list at its old end, but keeps the changes of primary. */
+static void drop_minor_events(json_t *events)
+{
+    for (size_t i = json_array_size(events); i-- && json_array_size(events) > STATUS_ROWS_MAX;)
+        if (!row_flag(json_array_get(events, i), "failover"))
+            json_array_remove(events, i);
 }
 
 /* Sets `error` if no daemon is up, or if the sentinels do not know the shard. */
@@ -440,6 +468,7 @@ json_t *summary_build(const struct discovery *discovery, const struct summary_ti
     if (summary.sentinel)
         add_sentinel_rows(&summary);
     add_observed_events(&summary, previous, time->wall_ms);
+    drop_minor_events(list_of(&summary, "events"));
     row_sort(summary.status, "events", "time_ms");
     return summary.status;
 }

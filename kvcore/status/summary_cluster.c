@@ -109,12 +109,23 @@ static void describe_shard(struct cluster_summary *summary, uint32_t number, jso
 
 /* --- the map --- */
 
+/* A firewall may block the sentinels' port for this host only. */
+static bool is_register_used_by_nodes(const struct cluster_summary *summary)
+{
+    for (size_t i = 0; i < summary->discovery->member_count; i++) {
+        const json_t *info = target_current(summary->discovery->members[i].target, QUERY_INFO, summary->now_ms)->now;
+        if (row_number(info, "sentinel.ready") > 0 || row_number(info, "replication.sentinels_reachable") > 0)
+            return true;
+    }
+    return false;
+}
+
 /* Sets `map` to the register's version, or `error` once all sentinels have failed to read it. */
 static void describe_register(const struct cluster_summary *summary, json_t *cluster)
 {
     const char *error = "no sentinel responds";
     double version = 0;
-    bool may_be_readable = false;
+    bool may_be_readable = false, has_reply = false;
     for (size_t i = 0; i < summary->discovery->target_count; i++) {
         const struct target *sentinel = summary->discovery->targets[i];
         const struct sample *read = &sentinel->samples[QUERY_REGISTER];
@@ -123,6 +134,7 @@ static void describe_register(const struct cluster_summary *summary, json_t *clu
         may_be_readable |= target_error_is_denial(target_probe(sentinel)->error) || target_error_is_denial(read->error);
         if (target_is_down(sentinel, summary->now_ms))
             continue;
+        has_reply = true;
         if (row_text(read->now, "error")[0])
             error = row_text(read->now, "error");
         else if (read->error || (read->is_pending && summary->now_ms - read->sent_ms >= STATUS_OVERDUE_MS))
@@ -133,6 +145,8 @@ static void describe_register(const struct cluster_summary *summary, json_t *clu
         if (is_current && row_number(read->now, "version") > version)
             version = row_number(read->now, "version");
     }
+    if (!has_reply)
+        may_be_readable |= is_register_used_by_nodes(summary);
     row_set_integer(cluster, "map", version ? version : NAN);
     row_set_text(cluster, "error", may_be_readable ? "" : error);
 }

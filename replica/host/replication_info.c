@@ -110,6 +110,9 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     sentinel_list_format(&membership->group.sentinels, sentinels, sizeof sentinels);
     fields_text(fields, "replication.monitor", "%s", membership->group.name);
     fields_bytes(fields, "replication.sentinels", bytes_of(sentinels));
+    fields_gauge(fields, "replication.sentinels_reachable",
+                 !register_client_is_unreachable(&replication->member.register_client, clock_now_ms()),
+                 "1 while this node can use the state that the sentinels share.");
 }
 
 static bool is_in_sync(const struct member *member)

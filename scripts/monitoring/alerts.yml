@@ -181,6 +181,15 @@ groups:
           summary: 'The disk of {{ $labels.instance }} has little more space than the next snapshot needs'
           description: Writes will soon fail. Free some space.
 
+      - alert: KvfsDumpOverdue
+        expr: time() > max by (job) (kvfs_dump_due_timestamp_seconds > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The nightly dump of {{ $labels.job }} has failed or stopped'
+          description: >-
+            Read journalctl -u kvfs-dump on its host. If you have ended the nightly dump, run kv config reset dump-due.
+
       - alert: KvfsSlowDisk
         expr: histogram_quantile(0.99, rate(kvfs_persistence_log_sync_duration_seconds_bucket[5m])) > 0.5
         for: 10m

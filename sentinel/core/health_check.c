@@ -92,7 +92,11 @@ static void check_expiry(struct health_report *report, const char *kind, const c
         expiry.part == TLS_PART_AUTHORITY ? "it in tls-ca-cert-file" : "it in tls-cert-file or tls-client-cert-file");
 }
 
-/* `error` is why the replica or sentinel does not reply, and `removal` the command that removes it. */
+#define REPLACE_HOST                                                                                                   \
+    "add a new host, and then run `kv setup remove HOST` (in a store without kv setup, `kv member remove HOST`)"
+#define RESTORE_STORE "see \"Restore onto new hosts\" in the manual's recovery.md"
+
+/* `error` is why the replica or sentinel does not reply, and `removal` the advice if it is lost. */
 static void add_unreachable(struct health_report *report, const char *kind, const char *address, const char *error,
                             enum error_cause cause, const char *removal)
 {
@@ -101,8 +105,7 @@ static void add_unreachable(struct health_report *report, const char *kind, cons
                     error);
     else
         add_finding(attribute_to(report, address), LEVEL_WARNING,
-                    "the %s %s does not reply (%s): start it, check its network, or run `%s` if it is "
-                    "permanently gone",
+                    "the %s %s does not reply (%s): start it, or check its network; if it is permanently gone, %s",
                     kind, address, error, removal);
 }
 
@@ -162,7 +165,7 @@ static struct availability count_available(const struct sentinel_peers *peers, c
     return available;
 }
 
-/* `error_level` applies if the sentinel cannot use the registers. `removal` is the command that removes it. */
+/* `error_level` applies if the sentinel cannot use the registers. `removal` is the advice if it is lost. */
 static void check_peer(struct health_report *report, const struct sentinel_peers *peers,
                        const struct sentinel_peer *peer, enum health_level error_level, const char *removal)
 {
@@ -206,6 +209,16 @@ static bool lacks_member(const struct sentinel_peers *peers, const struct slot_m
     return surplus > 0;
 }
 
+/* `map` may be NULL. */
+static const char *removal_advice(const struct sentinel_peers *peers, const struct slot_map *map, const char *sentinel)
+{
+    if (!peers->has_members)
+        return "run `kv sentinel remove`";
+    if (find_missing_acceptor(peers))
+        return RESTORE_STORE; /* a removal needs a majority */
+    return map && lacks_member(peers, map, sentinel) ? "run `kv sentinel remove`" : REPLACE_HOST;
+}
+
 /* The members start a missing sentinel by themselves, but not while the sentinel of a former member is listed. With
  * several shards, `kv cluster rebalance` would also migrate slots. */
 static void check_placement(struct health_report *report, const struct sentinel_peers *peers,
@@ -232,11 +245,9 @@ bool health_check_sentinels(const struct sentinel_peers *peers, const struct slo
     struct availability available = count_available(peers, NULL);
     uint32_t needed = peers->are_acceptors ? peers->count / 2 + 1 : 1;
     bool lacks_etcd = !peers->are_acceptors && !available.count;
-    for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++) {
-        bool is_of_member = peers->has_members && !(map && lacks_member(peers, map, peer->address));
+    for (const struct sentinel_peer *peer = peers->entries; peer < peers->entries + peers->count; peer++)
         check_peer(&report, peers, peer, lacks_etcd ? LEVEL_FAULT : LEVEL_WARNING,
-                   is_of_member ? "kv member remove" : "kv sentinel remove");
-    }
+                   removal_advice(peers, map, peer->address));
     if (peers->has_members && map)
         check_placement(&report, peers, map);
     if (peers->clone.original[0])
@@ -348,7 +359,7 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
                     node->address, primary->address);
     else if (!monitor_is_responsive(monitor, i, now_ms))
         add_unreachable(report, "replica", node->address, node->last_error[0] ? node->last_error : "timed out",
-                        node->last_cause, report->has_members ? "kv member remove" : "kv forget");
+                        node->last_cause, report->has_members ? REPLACE_HOST : "run `kv forget`");
     else if (monitor_is_diverged(monitor, i))
         add_finding(report, LEVEL_FAULT,
                     "%s has acknowledged writes that the primary lacks; a member may have been rolled back to a "

@@ -33,6 +33,7 @@ void summary_add_info(const struct summary *summary, struct kv_fields *fields)
 {
     fields_gauge(fields, "sentinel.ready", summary->is_ready,
                  "1 while this sentinel can use the state that the sentinels share.");
+    fields_text(fields, "sentinel.address", "%s", summary->address);
     fields_gauge(fields, "sentinel.peers", summary->peers, "Sentinels in the group, including this one.");
     fields_gauge(fields, "sentinel.peers_up", summary->peers_up, "Sentinels that reply, including this one.");
     fields_gauge(fields, "sentinel.shards", summary->shard_count, "Monitored shards.");

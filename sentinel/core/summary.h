@@ -31,7 +31,8 @@ struct shard_summary {
 struct summary {
     bool is_ready; /* as readiness_of_sentinel decides */
     bool can_vote;
-    struct sentinel_group group; /* the id of the registers, and their acceptors */
+    char address[MEMBER_ADDRESS_BYTES]; /* in the list of sentinels; "" if unknown */
+    struct sentinel_group group;        /* the id of the registers, and their acceptors */
     uint32_t peers, peers_up;
     struct finding_counts findings; /* about the sentinels and all shards */
     uint32_t shard_count, shards_down;

@@ -150,18 +150,28 @@ fill_through_mount() {
     kv load --check kvfs-*Z.partial.dump
 }
 
+is_dump_overdue() { kv top --json -n 1 -i 100ms | jq -en 'input | any(.findings[]; .kind == "dump-overdue")'; }
+
 @test "the nightly dump deletes only its own older dumps, with KEEP, and after a success" {
     local nightly=(env "PATH=$KV_BIN:$PATH" "DIRECTORY=$T/dumps" "$KV_TOP/scripts/nightly-dump")
+    stop_server
+    start_server --dir "$T/data"
+    fails is_dump_overdue
     mkdir "$T/dumps" && cd "$T/dumps"
     touch kvfs-{2001,2002,2998,2999}0101T030000Z.dump kvfs-mine.dump
     KEEP=0 exits 2 'KEEP is' "${nightly[@]}"
     mkdir .kvfs-new.part
     KEEP=1 fails "${nightly[@]}"
+    is_dump_overdue
+    kv config reset dump-due
+    fails is_dump_overdue
     rmdir .kvfs-new.part
     "${nightly[@]}"
-    [ "$(ls -A | wc -l)" = 6 ]
+    fails is_dump_overdue
+    kv --json info dump | jq -en 'input | .. | numbers | . - now | . > 25 * 3600 and . <= 26 * 3600'
+    [ "$(ls -A -I '*.saved' | wc -l)" = 6 ]
     KEEP=2 "${nightly[@]}" >"$T/out"
-    [ "$(ls -A | wc -l)" = 3 ]
+    [ "$(ls -A -I '*.saved' | wc -l)" = 3 ]
     ls kvfs-mine.dump kvfs-29990101T030000Z.dump
     kv load --check "$(sed -n 's/^wrote //p' "$T/out")"
 }

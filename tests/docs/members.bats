@@ -29,6 +29,16 @@ lose_disk() {
     done <<<"$headings"
 }
 
+@test "top reports no danger behind a firewall for the sentinels' port, until two servers are gone" {
+    start_store
+    run_on admin "nft 'table inet kvfs { chain out { type filter hook output priority 0; tcp dport 27400 drop; }; }'"
+    top_reports() { run_on admin "kv top --json -n 1 | jq -en 'input | $1'"; }
+    wait_until top_reports '.health == "warning" and all(.sentinels[]; .state == "unreachable")'
+    run_on b 'systemctl kill -s KILL kvcored'
+    run_on c 'systemctl kill -s KILL kvcored'
+    wait_until top_reports '.health == "danger" and (.findings[0].remedy | contains("Restore onto new hosts"))'
+}
+
 @test "members are added, removed, replaced and renamed, and clients then find the store at none of their addresses" {
     start_store d e f
     start_load data

@@ -218,6 +218,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'kvfs_dump_due_timestamp_seconds{job="bad"}', values: 600x60}
+      - {series: 'kvfs_dump_due_timestamp_seconds{job="good"}', values: 90000x60}
+      - {series: 'kvfs_dump_due_timestamp_seconds{job="without-dumps"}', values: 0x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="KvfsDumpOverdue"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'kvfs_persistence_log_sync_duration_seconds_bucket{instance="bad",le="0.5"}', values: 0x60}
       - {series: 'kvfs_persistence_log_sync_duration_seconds_bucket{instance="good",le="0.5"}', values: 0+1x60}
       - {series: 'kvfs_persistence_log_sync_duration_seconds_bucket{instance="bad",le="1"}', values: 0+1x60}

@@ -99,8 +99,11 @@ static int run_health_check(struct cli *cli, int argc, char **argv)
     json_t *rows;
     args_parse_operands(&args, cli, argc, argv, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
-    if (exit_code == EXIT_OK)
-        exit_code = sentinels_query(cli, KV_OP_ADVICE, &rows);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    exit_code = sentinels_query(cli, KV_OP_ADVICE, &rows);
+    if (exit_code == EXIT_UNREACHABLE)
+        cli_error(cli, "if a firewall blocks the sentinels' port for this host, run the check on a server");
     if (exit_code != EXIT_OK)
         return exit_code;
     cli_disconnect(cli);

@@ -20,9 +20,12 @@
 #define SAVE(release, text) "'version': '" release "', 'settings': {'save': '" text "'}"
 #define SETTING(name, value, source)                                                                                   \
     "'version': '0.5.0', 'settings': {'" name "': '" value "'}, 'setting_sources': {'" name "': '" source "'}"
-#define SYNCED(source) SHARD("'monitored': true") PRIMARY(SETTING("durability", "synced", source))
-#define WRITTEN        REPLICA(SETTING("durability", "written", "default"))
-#define OUT_OF_SYNC    REPLICA("'in_sync': false")
+#define SYNCED(source)     SHARD("'monitored': true") PRIMARY(SETTING("durability", "synced", source))
+#define WRITTEN            REPLICA(SETTING("durability", "written", "default"))
+#define DISK(free, fields) REPLICA("'disk_reserved_bytes': 200, 'disk_free_bytes': " #free fields)
+#define LIMIT(fields)      STORE("'limits': [{'directory': 'web', 'used_bytes': 9, 'max_bytes': 10," fields "}]")
+#define LOST_REPLICA       PRIMARY("'has_members_setting': true") REPLICA("'state': 'down'")
+#define OUT_OF_SYNC        REPLICA("'in_sync': false")
 
 static const char healthy[] =
     "'store': {'kind': 'cluster', 'time_ms': 100000, 'cluster': {'map': 5}},"
@@ -83,7 +86,8 @@ static const struct rule_case {
     {rule_daemon_down, "b:1 of cache is down", REPLICA("'state': 'down'"), PRIMARY("'state': 'down'"),
      "member-down: warning warning warning lingers unless-monitored"},
     {rule_daemon_down, "`kv forget`", REPLICA("'state': 'down'"), NULL, NULL},
-    {rule_daemon_down, "`kv member remove`", PRIMARY("'has_members_setting': true") REPLICA("'state': 'down'"), NULL,
+    {rule_daemon_down, "`kv setup remove HOST`; in a store without kv setup, `kv member", LOST_REPLICA, NULL, NULL},
+    {rule_daemon_down, "Restore onto new hosts", LOST_REPLICA STORE("'sentinels': [{'state': 'down'}, {}]"), NULL,
      NULL},
     {rule_daemon_down, "p:1 is down", STORE("'proxies': [{'address': 'p:1', 'state': 'down'}]"), NULL, NULL},
     {rule_daemon_down, "s:1 is down", STORE("'sentinels': [{'address': 's:1', 'state': 'down'}]"), NULL, NULL},
@@ -95,6 +99,21 @@ static const struct rule_case {
     {rule_disk_unhealthy, "its disk is full", PRIMARY("'disk_health': 'full'"), PRIMARY("'disk_health': 'ok'"),
      "log-failed: danger fault danger lingers"},
     {rule_disk_unhealthy, "is full, and rejects writes.", PRIMARY("'disk_health': 'full'"), NULL, NULL},
+    {rule_disk_almost_full, "b:1 of cache will soon be unable to write", DISK(100000299, ""), DISK(100000300, ""),
+     "disk-almost-full: warning warning warning"},
+    {rule_disk_almost_full, NULL, NULL, DISK(-1, ""), NULL},
+    {rule_disk_almost_full, NULL, NULL, DISK(0, ", 'disk_health': 'full'"), NULL},
+    {rule_dump_overdue, "has failed or stopped", PRIMARY("'dump_due': 100"), PRIMARY("'dump_due': 101"),
+     "dump-overdue: warning warning warning"},
+    {rule_dump_overdue, NULL, NULL, PRIMARY("'dump_due': 0"), NULL},
+    {rule_dump_overdue, NULL, NULL, PRIMARY("'dump_due': 1") REPLICA("'dump_due': 101"), NULL},
+    {rule_logins_fail, "Logins at a:1 fail", PRIMARY("'failed_logins_per_s': 0.5"), PRIMARY("'failed_logins_per_s': 0"),
+     "logins-fail: warning - - lingers"},
+    {rule_directory_full, "'web' rejects writes", LIMIT("'used_ratio': 1.01"), LIMIT("'used_ratio': 1"),
+     "directory-full: warning - - lingers"},
+    {rule_directory_full, "of 10 B", LIMIT("'rejected_per_s': 1"), LIMIT("'rejected': 1, 'used_ratio': 0.89"), NULL},
+    {rule_directory_full, "uses 9 B", LIMIT("'rejected': 1, 'used_ratio': 0.9"),
+     LIMIT("'rejected': 1, 'used_ratio': 1, 'evicted': 1"), NULL},
     {rule_snapshot_failed, "snapshot: no space", PRIMARY("'snapshot_error': 'no space'"),
      PRIMARY("'snapshots_failed': 1"), "snapshot-failed: warning warning warning lingers"},
     {rule_history_short, "only 12s instead of 50s", PRIMARY("'history_ms': 12000, 'history_missing_ms': 38000"),
