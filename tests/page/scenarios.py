@@ -129,9 +129,9 @@ def cluster(page, prefix, primary, primary_pid, replica):
         for section in "#clients", "#prefixes", "#locks":
             page.wait_for_text(section, MARKUP)
         page.wait_for_text("#operations", "set", "get")
-        plots = r"Requests all errors [\d.]+k?/s .* Latency p99 p50 [\d.]+ \S?s .* Memory [\d.]+ .iB .* "
-        plots += r"Hit ratio \S unknown with mounts"
+        plots = r"Requests all errors [\d.]+k?/s .* Latency p99 p50 [\d.]+ \S?s .* Memory [\d.]+ .iB"
         page.wait_until(lambda: re.match(plots, page.text("#plots")), "the plots have values and units")
+        assert "Hit ratio" not in page.text("#plots")
         assert page.evaluate("document.querySelectorAll('main script, main img').length") == 0
         assert not any(character in page.evaluate("document.body.textContent") for character in "\x1b\u202e\u200b")
         check_layouts(page)
@@ -147,6 +147,8 @@ def cluster(page, prefix, primary, primary_pid, replica):
 def lone_node(page, pid):
     page.wait_for_text("main", "Healthy", "A single node", "the store is empty", "No mount is connected")
     assert page.text("#slots, #checks") == ""
+    page.wait_for_text("main", "Free disk", "Hit ratio")
+    assert page.text("#store").startswith("127.0.0.1:")
     with stopped(pid):
         page.wait_for_text("header", "Stale", "The page shows the state at")
     page.wait_until(lambda: page.text("#connection, #alert") == "Live", "the alert ends")

@@ -28,8 +28,8 @@ const PLOTS = [
     {
         title: "Hit ratio", format: format.percent,
         series: [{name: "hits", field: "hit_ratio"}],
-        detail: totals => totals.mounts > 0 ? "unknown with mounts"
-            : format.isKnown(totals.misses_per_s) && `${format.rate(totals.misses_per_s)} misses`,
+        detail: totals => format.isKnown(totals.misses_per_s) && `${format.rate(totals.misses_per_s)} misses`,
+        isHidden: totals => totals.mounts > 0, // no node sees the hits in a mount's cache
     },
 ];
 
@@ -43,8 +43,9 @@ let failure = null; // why the latest poll failed
 
 function createPlot(options) {
     const [caption, canvas] = [html("div", {class: "caption"}), html("div", {class: "plot"})];
-    byId("plots").append(html("section", {class: "card"}, caption, canvas));
-    return {options, caption, plot: new Plot(canvas, options)};
+    const card = html("section", {class: "card"}, caption, canvas);
+    byId("plots").append(card);
+    return {options, card, caption, plot: new Plot(canvas, options)};
 }
 
 // Leaves an element as it is while the reader has text in it selected.
@@ -57,14 +58,17 @@ function updateUnlessSelected(element, content) {
 
 function renderStatus() {
     const totals = status.totals ?? {};
-    updateUnlessSelected(byId("store"), untrusted(status.store ?? "", "mono"));
+    updateUnlessSelected(byId("store"), untrusted(sections.storeName(status), "mono"));
     for (const element of document.querySelectorAll("main > section")) {
         // Without the store's reply, an empty list would wrongly say that there is nothing.
         const isKnown = sections.hasDetails(status) || element.id === "findings" || element.id === "shards";
         updateUnlessSelected(element, isKnown && sections[element.id](status));
     }
     byId("plots").hidden = false;
-    for (const {options, caption, plot} of plots) {
+    for (const {options, card, caption, plot} of plots) {
+        card.hidden = options.isHidden?.(totals) ?? false;
+        if (card.hidden)
+            continue;
         const legend = options.series.length > 1 && options.series.map(({name}, i) => note(legendMark(i), name));
         updateUnlessSelected(caption, [
             html("h2", {}, options.title),
@@ -79,7 +83,8 @@ function renderStatus() {
 function renderConnection() {
     const isStale = failure !== null || Date.now() - Math.max(receivedMs, watchedSinceMs) > STALE_MS;
     const state = isStale ? {level: "danger", text: "No data"} : status && sections.headline(status);
-    document.title = state ? `${state.text} \u00b7 kvfs status` : "kvfs status";
+    const name = status ? sections.storeName(status) : "status";
+    document.title = state ? `${state.text} \u00b7 kvfs ${name}` : "kvfs status";
     document.body.classList.toggle("stale", isStale);
     if (isStale)
         update(byId("connection"), badge("danger", status ? "Stale" : "No data"));

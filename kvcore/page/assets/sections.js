@@ -59,6 +59,15 @@ export function headline(status) {
     return {level: status.health, text: format.plural(problems.length, "problem")};
 }
 
+// The given address is often the daemon's own socket, so the title names the members.
+export function storeName(status) {
+    const MAX = 5;
+    const names = membersOf(status).map(member => member.address.replace(/:7400$/, "")).sort();
+    if (names.length === 0 || names[0].startsWith("kv+unix:"))
+        return location.host;
+    return names.slice(0, MAX).join(", ") + (names.length > MAX ? ` and ${names.length - MAX} more` : "");
+}
+
 function describeStore(status) {
     const members = membersOf(status);
     const sentinels = status.sentinels ?? [];
@@ -147,6 +156,8 @@ function memberMemory({used_bytes: used, max_bytes: max}) {
     return [format.bytes(used), max > 0 && [note(` of ${format.bytes(max)}`), meter(used / max)]];
 }
 
+const memberDisk = ({disk_free_bytes: free}) => format.bytes(free < 0 ? null : free);
+
 const MEMBER_COLUMNS = [
     ["Node", "name", member => mono(member.address)],
     ["Role", "", ({role}) => html("span", {class: `role ${role === "primary" ? role : ""}`}, role)],
@@ -155,6 +166,7 @@ const MEMBER_COLUMNS = [
     ["Requests", "number", member => format.rate(member.requests_per_s)],
     ["p99", "number", member => format.microseconds(member.p99_us)],
     ["Memory", "number memory", memberMemory],
+    ["Free disk", "number", memberDisk],
     ["Uptime", "number", member => html("span", {title: member.version && `version ${member.version}`},
         format.age(member.uptime_s))],
 ];
@@ -186,7 +198,7 @@ export function shards(status) {
 }
 
 export function slots(status) {
-    if (status.kind !== "cluster")
+    if (status.kind !== "cluster" || status.shards.length < 2)
         return null;
     const share = slots => `${(100 * slots / SLOTS).toFixed(3)}%`;
     const number = shard => shard.name.replace(/^\D*/, "");
