@@ -248,7 +248,7 @@ static const struct command commands[] = {
      "  --node    show only the counters of the node that -s names\n",
      run_info},
     {"top", "[--node] [-i DURATION] [-n COUNT] [MOUNTPOINT]",
-     "Show the store's health, or why a program on a mount is slow",
+     "Watch the store and its problems, or see why a program is slow",
      "Polls all members, shards and sentinels. q quits. If the output is not a terminal, prints one frame after\n"
      "another; with --json, one object for each frame.\n\n"
      "With MOUNTPOINT, shows that mount's calls of the last 10 seconds instead, and mount options that would help.\n"
@@ -297,7 +297,7 @@ static const struct command commands[] = {
 
     {.summary = "Manage settings and users"},
     {"setup", "init HOST,... | apply | client MOUNTPOINT | SUBCOMMAND ...",
-     "Set up servers and clients with TLS and a password",
+     "Set up, add and remove servers and clients, with TLS and a password",
      "  init HOST,...        create a password, a CA, a file for each server and one for all clients; three servers\n"
      "                       give automatic failover\n"
      "  apply [HOST,...]     run `server` on these servers, or on all, through ssh\n"
@@ -372,37 +372,17 @@ static const struct command commands[] = {
      "that it has every acknowledged write. COPIED is the progress of a full sync, which a new replica "
      "needs.\n\n" NODE_HELP,
      run_replicas},
-    {"replicaof", "[--force] [--sub] ADDRESS | none", "Make a node a replica of another, or detach it from its shard",
-     "ADDRESS is the HOST:PORT of the primary or any of its replicas, as reachable from the node. With none, the\n"
-     "node becomes standalone and keeps its data.\n\n"
-     "  --force    discard the node's own data\n"
-     "  --sub      follow exactly that node, even a replica, as a read-only copy outside the shard\n\n" NODE_HELP,
-     run_replicaof},
     {"failover", "[NODE]", "Switch the primary role to a replica and print its address",
      "No writes are lost, and clients reconnect automatically. NODE is a replica's id or address, as shown by\n"
      "kv replicas. The default is the most up-to-date replica.\n\n"
      "In a cluster, a replica's address also selects the shard. Without NODE, the store's address must list\n"
      "only one shard.\n",
      run_failover},
-    {"forget", "NODE", "Remove a permanently lost replica from its shard",
-     "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\n"
-     "run kv replicaof none against it. With the setting members, use kv member remove, which also replaces the\n"
-     "member's sentinel.\n",
-     run_forget},
-    {"member", "remove NODE", "Remove a member from a store with the setting members",
-     "NODE is the member's address, as shown by kv replicas. It may be running, even as the primary, or lost.\n"
-     "Another member takes over its sentinel. The node stays out until it starts with an empty directory.\n"
-     "To resume an interrupted command, run it again.\n",
-     run_member},
-    {"promote", "[--force]", "Promote a replica after its primary has been lost",
-     "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n"
-     "  --force    accept the loss of acknowledged writes\n\n" NODE_HELP,
-     run_promote},
     {"sentinel", "[status|events|check|failover|add|remove|adopt|release] [ARGUMENTS]",
-     "Inspect and manage the sentinels",
+     "Check the store's health (kv sentinel check), or manage the sentinels",
      "  status [NAME]              show the shards, their nodes and the sentinels (the default)\n"
      "  events [--follow] [NAME]   show recent events and their causes; with -f or --follow, wait for more\n"
-     "  check [NAME]               check that the next failure would be survived; exit code 1 if not\n"
+     "  check [NAME]               the health check; exit code 1 unless the next failure would be survived\n"
      "  failover [NAME [NODE]]     switch the primary role to a replica, like kv failover\n"
      "  add ADDRESS                add a running sentinel\n"
      "  remove ADDRESS             remove a sentinel\n"
@@ -417,7 +397,8 @@ static const struct command commands[] = {
      "Create and manage a cluster of several shards",
      "  status                       show shards, members, slots, memory, spread directories, migrations and\n"
      "                               sentinels (the default)\n"
-     "  check                        check the slots, members and sentinels; exit code 1 on a fault\n"
+     "  check                        check the slots and the balance; exit code 1 on a fault. For the store's\n"
+     "                               health, use kv sentinel check\n"
      "  locate KEY...                show the slot and the shard of each key\n"
      "  create NODES...              create a cluster from running nodes; only the first shard may have data\n"
      "  add NODES...                 add shards, or add replicas to a shard\n"
@@ -446,6 +427,28 @@ static const struct command commands[] = {
 
     {.summary = "Get help"},
     {"help", "[COMMAND]", "List the commands, or show the usage of one", NULL, run_help},
+
+    {.summary = "Advanced: manage a store that is built by hand, without kv setup"},
+    {"replicaof", "[--force] [--sub] ADDRESS | none", "Make a node a replica of another, or detach it from its shard",
+     "ADDRESS is the HOST:PORT of the primary or any of its replicas, as reachable from the node. With none, the\n"
+     "node becomes standalone and keeps its data.\n\n"
+     "  --force    discard the node's own data\n"
+     "  --sub      follow exactly that node, even a replica, as a read-only copy outside the shard\n\n" NODE_HELP,
+     run_replicaof},
+    {"forget", "NODE", "Remove a permanently lost replica from its shard",
+     "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\n"
+     "run kv replicaof none against it. With the setting members, use kv member remove, which also replaces the\n"
+     "member's sentinel. In a store of kv setup, use kv setup remove.\n",
+     run_forget},
+    {"member", "remove NODE", "Remove a member from a store with the setting members",
+     "NODE is the member's address, as shown by kv replicas. It may be running, even as the primary, or lost.\n"
+     "Another member takes over its sentinel. The node stays out until it starts with an empty directory.\n"
+     "To resume an interrupted command, run it again. In a store of kv setup, use kv setup remove instead.\n",
+     run_member},
+    {"promote", "[--force]", "Promote a replica after its primary has been lost",
+     "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n"
+     "  --force    accept the loss of acknowledged writes\n\n" NODE_HELP,
+     run_promote},
 };
 
 enum { COMMANDS = sizeof commands / sizeof commands[0] };
@@ -466,6 +469,8 @@ static struct suggestion suggest_command(const char *word)
             suggest_consider(&nearest, commands[i].name);
     if (strcasecmp(word, "version") == 0)
         nearest.name = "--version";
+    if (strcasecmp(word, "status") == 0 || strcasecmp(word, "health") == 0)
+        return (struct suggestion){"; did you mean 'sentinel check', or 'top' for a live view?"};
     return suggest_result(&nearest);
 }
 

@@ -121,7 +121,7 @@ teardown() { teardown_nodes; }
 
 @test "an unknown command, subcommand or option gets a suggestion" {
     exits 2 "did you mean 'get'" kv cat a
-    exits 2 "did you mean 'top'" kv status
+    exits 2 "did you mean 'sentinel check', or 'top'" kv status
     exits 2 "did you mean 'watch'" kv help wacth
     exits 2 "did you mean 'rebalance'" kv cluster rebalanse
     exits 2 "did you mean 'remove'" kv user delete alice

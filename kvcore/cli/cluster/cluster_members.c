@@ -132,7 +132,7 @@ static int await_departure(struct cluster_admin *admin, const struct leaving_mem
             (void)switch_over(admin, &primary);
     } while (cluster_pause(admin, 5 * CLUSTER_POLL_MS, deadline_ms));
     return cluster_fail(admin, -ETIMEDOUT,
-                        "%s is recorded as removed, but its shard still lists it: see `kv cluster check`, and then "
+                        "%s is recorded as removed, but its shard still lists it: see `kv sentinel check`, and then "
                         "repeat this command",
                         member->address);
 }

@@ -98,7 +98,7 @@ int cli_check(struct cli *cli, const char *key, const struct kv_reply *reply);
 /* Returns whether the client has found the store to be a cluster. CLI_SHARD_DOWN is then the advice for an unreachable
  * shard. */
 bool cli_in_cluster(const struct cli *cli);
-#define CLI_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` shows what to do"
+#define CLI_SHARD_DOWN "a shard of the cluster is down: `kv sentinel check` shows what to do"
 
 /* Like cli_check, for a command with two keys: "kv: mv KEY -> TO: ...". `to` may be NULL. */
 int cli_check_pair(struct cli *cli, const char *key, const char *to, const struct kv_reply *reply);

@@ -102,7 +102,7 @@ static int discover_from_node(struct cli *cli, enum sentinels_scope scope)
         return use_local_sentinel(cli, "no sentinel monitors the node on this host");
     cli_error(cli,
               "no sentinels monitor %s; see kvsentinel(8) to set them up. If some are running, name them: -s " SCHEME
-              "HOST,HOST,HOST",
+              "HOST,HOST,HOST. To check a single server, use `kv ready`",
               cli->address.text);
     return EXIT_NO;
 }

@@ -17,7 +17,6 @@ static const char *const synonyms[][2] = {
     {"du", " df size dbsize memory usage "},
     {"watch", " monitor tail subscribe psubscribe follow "},
     {"lock", " flock "},
-    {"top", " status health "},
     {"info", " stats "},
     {"dump", " backup "},
     {"load", " restore "},

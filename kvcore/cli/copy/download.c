@@ -203,7 +203,7 @@ static int check_slots(struct attempt *attempt)
             owners += slot_set_has(&attempt->download->shards[i].owned, slot);
         if (owners != 1)
             return kv_reply_fail(&attempt->failure, -ENOENT,
-                                 "the shards disagree on the owner of slot %u; see `kv cluster check`", slot);
+                                 "the shards disagree on the owner of slot %u; see `kv sentinel check`", slot);
     }
     return 0;
 }

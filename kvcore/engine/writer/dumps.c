@@ -251,7 +251,7 @@ static const char *describe_error(int error)
     case -EBUSY:
         return "the node is serving too many dumps; try again in a minute";
     case -ECANCELED:
-        return "a shard, a cross-shard rename or a slot migration is stalled; `kv cluster check` shows which";
+        return "a shard, a cross-shard rename or a slot migration is stalled; `kv sentinel check` shows which";
     case -ENOENT:
         return "the snapshot was lost in a failover, a restart, a disconnection or a timeout";
     case -ENOMEM:
