@@ -80,7 +80,8 @@ static void on_admit(struct auth_conn *auth, const struct kv_request *hello)
     store_session_login(client->server->store, client->session, auth->user);
     client->session->credentials =
         (struct session_credentials){.password = auth->user ? 0 : XXH3_64bits(hello->value.data, hello->value.len),
-                                     .last_ca = conn_is_secure(&client->conn) ? link->ops->last_peer_ca(link) : 0};
+                                     .last_ca = conn_is_secure(&client->conn) ? link->ops->last_peer_ca(link) : 0,
+                                     .serves_data = conn_is_redis(&client->conn)};
 }
 
 static void on_users(void *owner, const struct users *users)

@@ -115,12 +115,16 @@ lose_disk() {
     for host in admin a b c; do start_store_host $host; done
     run_on admin 'kv setup init a && kv setup apply && kv setup client /mnt/kv <kvfs-setup/client'
     run_on admin 'kv setup team web && kv setup add d && kv setup remove d'
-    LOAD_STORE=kvs://a start_load data
+    run_on admin '(exec 5>>/mnt/kv/log; for ((n = 1; ; n++)); do echo $n >&5 || exit; [ ! -e done ] || break; done
+        echo $n >count) & WRITER=$!'
     follow_procedure 'Grow a single server'
     wait_until has_counts 3 3
+    run_on admin 'touch done && wait $WRITER && seq "$(<count)" | cmp - /mnt/kv/log'
+    run_on admin 'kv setup client /mnt/kv <kvfs-setup/client && grep "^kvs://a,b,c " /etc/fstab'
+    start_load data
     survives_primary_kill
     stop_load
-    run_on admin 'kv user list | grep web && kv config get members min-in-sync'
+    run_on admin 'kv user list | grep web'
 }
 
 @test "a dump is restored onto new hosts, with the credentials and a team" {

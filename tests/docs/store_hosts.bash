@@ -90,7 +90,7 @@ store_status() { run_on admin "kv cluster status --json | jq -enr $(printf %q "i
 start_load() {
     rm -f "$T/stop" "$T/load.status"
     echo 0 >"$T/rounds"
-    run_on admin "{ LOAD_PAUSE_S=0.2 /usr/bin/python3 \$KV_TOP/tests/released/upgrade_load.py \$T ${LOAD_STORE:-kvs://a,b,c} \
+    run_on admin "{ LOAD_PAUSE_S=0.2 /usr/bin/python3 \$KV_TOP/tests/released/upgrade_load.py \$T kvs://a,b,c \
         kv ${NEW_BIN:-$KV_BIN}/kv /mnt/kv $*; echo \$? >\$T/load.status; } >\$T/load.log 2>&1 &"
     load_continues
 }

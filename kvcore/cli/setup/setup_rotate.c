@@ -64,12 +64,6 @@ static int enter_stage(struct setup *setup, enum rotation stage)
 
 /* --- clients without the new credentials --- */
 
-/* The members' own connections keep their login, and the next ones use the new password. */
-static bool is_outdated(const json_t *session)
-{
-    return row_is(session, "credentials", "other") && !row_is(session, "client", "kvcored");
-}
-
 /* Makes the mounts and proxies of a server log in again. Returns its sessions, which the caller frees, or NULL. */
 static json_t *fetch_sessions(struct setup *setup, const char *entry)
 {
@@ -80,7 +74,7 @@ static json_t *fetch_sessions(struct setup *setup, const char *entry)
         return NULL;
     }
     json_t *sessions = json_loads(output, 0, NULL);
-    if (!row_find(sessions, "credentials", "same")) /* not even the command's own session */
+    if (!json_object_get(json_array_get(sessions, 0), "credentials"))
         setup_report(setup, "%s runs an earlier release, which cannot show clients with the old credentials.", entry);
     return sessions ? sessions : json_array();
 }
@@ -125,7 +119,7 @@ static int visit_outdated_clients(struct setup *setup,
         if (!sessions)
             return -EIO;
         for (size_t i = 0; rc == 0 && i < json_array_size(sessions); i++)
-            if (is_outdated(json_array_get(sessions, i))) {
+            if (row_is(json_array_get(sessions, i), "credentials", "other")) {
                 rc = visit(setup, *entry, json_array_get(sessions, i));
                 count++;
             }

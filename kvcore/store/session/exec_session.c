@@ -619,10 +619,12 @@ static uint64_t measure_held(const struct exec *exec, const struct session *sess
     return bytes;
 }
 
-/* Compares what two sessions have logged in with. Returns "" if that is unknown. */
+/* Compares the login of session `a` with that of `b`. Returns "" if the result is unknown or does not matter. */
 static const char *compare_credentials(const struct session_credentials *a, const struct session_credentials *b)
 {
     bool has_passwords = a->password && b->password, has_cas = a->last_ca && b->last_ca;
+    if (!a->serves_data)
+        return "";
     if (has_passwords && a->password != b->password)
         return "other";
     if (has_cas && a->last_ca != b->last_ca)

@@ -68,6 +68,9 @@ struct open_report {
 struct session_credentials {
     uint64_t password; /* only of a main password */
     uint32_t last_ca;  /* see tls_link_ops.last_peer_ca */
+    /* The connection is a client's main one. Daemons and mounts keep further ones for status requests, and open those
+     * again without the operator's help. */
+    bool serves_data;
 };
 
 /* The state of one client: a connection or a mount. */
