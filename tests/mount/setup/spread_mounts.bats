@@ -129,8 +129,13 @@ child_of() { key_of "$2" "$1/c"; }
     mount_kvfs "kv://alice@${KV_STORE#kv://}" "$M"
     is "$(printf 'a%s\n' {1..9})" ls "$M/users"
     mkdir "$M/users/a"{10..19}
-    exits 1 'Permission denied' mkdir "$M/users/b10"
-    exits 1 'Permission denied' stat "$M/hidden"
+    local name
+    for name in "$M"/{hidden,absent,users/b1,users/b10}; do
+        exits 1 'No such file' stat "$name"
+        exits 1 'Permission denied' mkdir "$name"
+        exits 1 'Permission denied' mv -T "$M/users/a1/f" "$name"
+        exits 1 'Permission denied' ln -T "$M/users/a1/f" "$name"
+    done
     fails chmod 700 "$M/users"
 }
 

@@ -94,7 +94,7 @@ set_keys() {
     diff -r "$T/tree" "$T/copy/blue"
     at_most $DIRS mount_stat requests.total
     at_most $FILES mount_stat data.fetched
-    exits 1 'Permission denied' cat "$M/teams/red/f0"
+    exits 1 'No such file' cat "$M/teams/red/f0"
 }
 
 @test "a mount reads a tree from a node of the previous release" {

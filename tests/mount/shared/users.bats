@@ -24,6 +24,8 @@ setup() {
 
 denied() { exits 1 'Permission denied' "$@"; }
 
+missing() { exits 1 'No such file' "$@"; }
+
 # expect_contents FD TEXT: the open file contains this text.
 expect_contents() { is "$2" /usr/bin/python3 -Sc 'import os, sys; print(os.pread(int(sys.argv[1]), 99, 0).decode())' "$1"; }
 
@@ -31,18 +33,27 @@ stats_so_far() { kv --json info calls | jq .calls.stat; }
 
 held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
 
-@test "a user can access the permitted prefixes, and other paths are denied whether or not they exist" {
+@test "a user can access the permitted prefixes, and other names are missing whether or not they exist" {
+    local name
     is $'config\njobs' ls "$M"
     is old cat "$M/config/a"
-    denied cat "$M/hidden/key"
-    denied stat "$M/missing"
+    for name in "$M"/{hidden,absent}; do
+        missing stat "$name"
+        missing cat "$name/key"
+        missing rmdir "$name"
+        denied tee "$name"
+        denied mkdir "$name"
+        denied ln -s jobs "$name"
+        denied ln -T "$M/jobs/d/1" "$name"
+        denied mv -T "$M/jobs/d" "$name"
+    done
     denied touch "$M/config/b"
     denied rm -f "$M/config/a"
     denied mv "$M/jobs/d/1" "$M/out"
     denied dd if=/dev/zero of="$M/config/a" bs=2 count=1 conv=notrunc
     is old cat "$M/config/a"
     ln -s ../hidden/key "$M/jobs/link"
-    denied cat "$M/jobs/link"
+    missing cat "$M/jobs/link"
     denied chmod u+s "$M/jobs/d/1"
     mkdir -p "$M/teams/blue"
     echo new >"$M/teams/blue/a"
@@ -71,8 +82,10 @@ held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
     expect_contents 6 old
     kv mv jobs/d hidden/d
     denied bash -c 'cat <&5'
+    missing stat "$M/hidden"
     set_permissions read=hidden
     wait_until fails test -e "$M/config/a"
+    is value cat "$M/hidden/key"
     denied bash -c 'cat <&6'
     is hidden ls "$M"
     expect_contents 5 one
@@ -92,10 +105,12 @@ held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
     exec 5<&- 6<&-
 }
 
-@test "a subdirectory can be mounted only if it is visible" {
+@test "a subdirectory can be mounted only if it is visible, and is denied after a revocation" {
     mount_kvfs "$(tcp_address)/jobs" "$T/part" -o "user=alice,password-file=$T/password"
     is one cat "$T/part/d/1"
     mkdir "$T/none"
     exits 1 "alice lacks the permission 'read' for 'hidden'" \
         kvfs -o "user=alice,password-file=$T/password" "$(tcp_address)/hidden" "$T/none"
+    kv mv jobs hidden/jobs
+    denied cat "$T/part/d/1"
 }
