@@ -167,6 +167,19 @@ on_terminal() { echo "$1" | timeout 20 env -C "$T/mnt/project" script -qec "'$KV
     [ ! -e "$T/failed" ]
 }
 
+@test "a permission takes a key, and not a path inside a mount" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/a mount"
+    ln -s 'a mount' "$T/link"
+    exits 2 'write write=orders' kv user add shop "write=$T/a%20mount/orders"
+    exits 2 'write read=session:\*' kv user permit shop write=orders "read=$T/link/session:*"
+    exits 2 'write admin=/' kv passwd shop "admin=$T/link/"
+    echo secret | kv passwd -f "$T/users" shop
+    in_directory "$T" 0 'warning: .* write write=orders' passwd -kf users shop write=link/orders
+    in_directory "$T" 0 "warning: .* the key 'no-such-dir/a'" passwd -kf users shop write=/no-such-dir/a
+    has_no_warning "$T/link" passwd -kf "$T/users" shop write=orders/ 'write=session:*' read=/
+}
+
 @test "a path with dots gets its absolute path as a hint" {
     start_server
     kv set project/cache/b 2

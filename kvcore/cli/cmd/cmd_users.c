@@ -7,6 +7,7 @@
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/cmd/config_run.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/mount_path.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/suggest.h"
 #include "kvcore/text/text.h"
@@ -74,6 +75,35 @@ static void append_permissions(struct buf *text, const struct args *args)
         CHECK(buf_printf(text, " %s", args->operands[i]) == 0);
 }
 
+/* Other commands take an operand with a leading slash as a path inside a mount, but a prefix ignores that slash. Exits
+ * if the two meanings differ. The path is not resolved, because a permission applies to a key's text, and would not
+ * follow the path's symbolic links. */
+static void reject_mount_path(const struct args *args, const struct grant *grant)
+{
+    char path[PATH_MAX];
+    struct mount_path mount;
+    struct errmsg errmsg;
+    if (!grant->prefix.len)
+        return;
+    snprintf(path, sizeof path, "/%.*s%s", (int)grant->prefix.len, grant->prefix.data, grant->is_wildcard ? "*" : "");
+    if (mount_path_find(path, &mount, &errmsg) < 0)
+        cli_error(args->cli, "warning: '%s' is not a path inside a mount, so the permission applies to the key '%s'",
+                  path, path + 1);
+    else if (strcmp(mount.key, path + 1) != 0)
+        args_fail(args, "'%s' is a path inside the mount %s, but a permission takes a key; write %s=%s", path,
+                  mount.mountpoint, permission_name(grant->permission), mount.key[0] ? mount.key : "/");
+}
+
+/* A prefix without a leading slash is always a key. The user may have meant a path, if it begins outside a mount and
+ * leads into it. The path is then longer than its key. */
+static void warn_of_relative_path(const struct args *args, const struct grant *grant)
+{
+    struct mount_path mount;
+    if (mount_path_probe(grant->text, &mount) && strlen(mount.key) < grant->prefix.len)
+        cli_error(args->cli, "warning: '%s' is a key in the store's root; for the path inside %s, write %s=%s",
+                  grant->text, mount.mountpoint, permission_name(grant->permission), mount.key[0] ? mount.key : "/");
+}
+
 /* Exits unless the operands form a valid line of the users file. */
 static void validate_operands(const struct args *args)
 {
@@ -92,6 +122,14 @@ static void validate_operands(const struct args *args)
     append_permissions(&line, args);
     if (users_parse(buf_bytes(&line), &users, &errmsg) < 0)
         args_fail(args, "%s", errmsg.text + (strncmp(errmsg.text, "line 1: ", 8) == 0 ? 8 : 0));
+    const struct permissions *permissions = &users_at(users, 0)->permissions;
+    for (size_t i = 0; i < permissions->count; i++) {
+        const struct grant *grant = &permissions->grants[i];
+        if (grant->text[0] == '/')
+            reject_mount_path(args, grant);
+        else
+            warn_of_relative_path(args, grant);
+    }
     users_free(users);
     buf_close(&line);
 }
