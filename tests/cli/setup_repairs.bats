@@ -63,6 +63,26 @@ load setup_hosts
     is $'after\nbefore' on-x ls /run/kv/web
 }
 
+@test "a team's accounts share links and locks, and a repetition clears only the directory's sticky bit" {
+    kv setup init a
+    start_server_host a
+    local team=(on-a kv setup team web --dir "$T/kvfs-setup")
+    installs 0 'can now create' a client setup client --private /run/kv
+    "${team[@]}"
+    is 777 on-a stat -c %a /run/kv/web
+    as_user a 1000 'cd /run/kv/web; umask 0; echo one >log; ln -s log current'
+    on-a sh -ec 'cd /run/kv/web; flock log echo two >>current'
+    on-a chmod 1777 /run/kv/web
+    exits 0 'removed the sticky bit' "${team[@]}"
+    is 777 on-a stat -c %a /run/kv/web
+    on-a chmod 3770 /run/kv/web
+    "${team[@]}"
+    is 3770 on-a stat -c %a /run/kv/web
+    on-a sh -ec 'cd /run/kv; mkdir -m 1777 other; rm -r web; ln -s other web'
+    "${team[@]}"
+    is 1777 on-a stat -c %a /run/kv/other
+}
+
 @test "a team's host that has missed a new CA takes a new password" {
     kv setup init a
     start_server_host a

@@ -119,9 +119,10 @@ refuses() {
     follow tutorial.md '4. Mount the store'
     run_on a 'kv set secret 1 && echo password | kv user add taken read=secret'
     follow operating/access.md 'A directory for a team'
-    refuses d denied 'cat /mnt/kv/secret'
+    refuses d 'No such file' 'cat /mnt/kv/secret'
     refuses d 'kv whoami shows' 'kv set other 1'
-    run_on d 'kv get web/index.html && setpriv --reuid 52000 touch /mnt/kv/web/mine'
+    run_on d 'kv get web/index.html && setpriv --reuid 52000 --groups 5000 mkdir /mnt/kv/web/mine'
+    refuses a denied 'setpriv --reuid 52000 --clear-groups touch /mnt/kv/web/other'
     refuses admin 'already has a user taken' 'kv setup team taken'
     run_on admin "cp kvfs-setup/web.client before && kv setup team web --limit 1mb && cmp before kvfs-setup/web.client && $install"
     refuses d 'No space|quota' 'head -c 2M /dev/zero >/mnt/kv/web/large'

@@ -85,15 +85,38 @@ static int check_owner(struct setup *setup, const char *name)
     return 0;
 }
 
-/* The mode is that of a private mount's root. An existing directory keeps its own. */
+/* With the sticky bit, fs.protected_symlinks and fs.protected_regular forbid an account to follow another account's
+ * link, and to open its file with O_CREAT, as flock(1) and >> do (proc_sys_fs(5)). */
+enum { TEAM_MODE = 0777, STICKY_TEAM_MODE = 01777 /* of release 0.4.0 */ };
+
+/* Keeps any other mode, which the operator has chosen. Neither request follows a symlink, by which a team could
+ * otherwise redirect the change to another directory. Returns the last reply. */
+static const struct kv_reply *clear_sticky_bit(struct setup *setup, const char *name)
+{
+    struct kv_request request = {.op = KV_OP_STAT, .inode = cli_ref(name)};
+    const struct kv_reply *reply = cli_call(setup->cli, &request);
+    if (reply->error || reply->attr.mode != (S_IFDIR | STICKY_TEAM_MODE))
+        return reply;
+    request =
+        (struct kv_request){.op = KV_OP_SETATTR, .inode = cli_ref(name), .options = KV_OPT_MODE, .mode = TEAM_MODE};
+    reply = cli_call(setup->cli, &request);
+    if (!reply->error)
+        setup_report(setup, "removed the sticky bit of %s, so that the team's accounts can share files there", name);
+    return reply;
+}
+
 static int create_directory(struct setup *setup, const char *name, bool is_new_team)
 {
     struct kv_request request = {
-        .op = KV_OP_MKDIR, .inode = cli_ref(name), .options = KV_OPT_PARENTS | KV_OPT_MODE, .mode = 01777};
+        .op = KV_OP_MKDIR, .inode = cli_ref(name), .options = KV_OPT_PARENTS | KV_OPT_MODE, .mode = TEAM_MODE};
     const struct kv_reply *reply = cli_call(setup->cli, &request);
     int rc = reply->error;
     if (rc == 0 && is_new_team && (rc = check_owner(setup, name)) < 0)
         return rc;
+    if (rc == 0) {
+        reply = clear_sticky_bit(setup, name);
+        rc = reply->error;
+    }
     if (rc == 0 && setup->limit) {
         request = (struct kv_request){.op = KV_OP_SETXATTR,
                                       .inode = cli_ref(name),
