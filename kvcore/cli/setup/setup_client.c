@@ -25,6 +25,7 @@ struct client_mount {
     const char *access; /* the options gid and umask, each after a comma */
     gid_t gid;
     mode_t password_mode;
+    mode_t root_mode; /* of the store's root, once mount_store has succeeded */
     bool is_mounted, is_in_fstab;
     bool was_installed;        /* the host already had this store's password */
     const char *fstab_store;   /* if is_in_fstab: the address there, which may list other servers */
@@ -276,6 +277,7 @@ static int mount_store(struct setup *setup, struct client_mount *mount)
                           "%s; check that `kv setup server` has run on every server and that their ports are open, and "
                           "then repeat this command",
                           setup->errmsg.text);
+    mount->root_mode = reply->attr.mode & 07777;
     cli_disconnect(setup->cli);
     bool is_moved = has_earlier_servers(setup, mount);
     if (is_moved) {
@@ -301,17 +303,26 @@ static int mount_store(struct setup *setup, struct client_mount *mount)
         return rc;
     setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted",
                  mount->is_mounted ? mount->mounted_store : store, mount->dir);
+    if (is_moved && mount->is_mounted && !shares_server(setup, mount->mounted_store))
+        setup_report(
+            setup, "That mount began with other servers. If they are lost, it cannot find this store: unmount it, and "
+                   "repeat this command.");
     if (setup->bundle.cache && !mount->is_in_fstab && !setup_list_has(setup->options, "writeback"))
         setup_report(setup, "To write large files faster, repeat this command with -o writeback. Other "
                             "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
     return 0;
 }
 
-/* A store that has keys, or whose root has another mode, keeps the permissions that its operator has chosen. The change
- * goes through the mount, which sends it to every shard. */
-static int open_root_to_users(struct setup *setup, const struct client_mount *mount)
+static void report_kept_mode(struct setup *setup, const char *dir)
 {
-    struct stat root;
+    setup_report(setup,
+                 "The store is in use, so %s keeps its mode. To let every user create files there, run: chmod 1777 %s",
+                 dir, dir);
+}
+
+/* The change goes through the mount, which sends it to every shard. */
+static int open_empty_root(struct setup *setup, const struct client_mount *mount)
+{
     DIR *dir = opendir(mount->dir);
     if (!dir)
         return setup_fail_errno(setup, "open", mount->dir);
@@ -319,15 +330,10 @@ static int open_root_to_users(struct setup *setup, const struct client_mount *mo
     errno = 0;
     while (entries <= 2 && readdir(dir)) /* . and .. */
         entries++;
-    if (errno || fstat(dirfd(dir), &root) < 0)
+    if (errno)
         rc = setup_fail_errno(setup, "read", mount->dir);
-    else if (root.st_mode & S_IWOTH)
-        setup_report(setup, "Every user can create files in %s. Only root can use kv.", mount->dir);
-    else if (entries > 2 || (root.st_mode & 07777) != 0755)
-        setup_report(
-            setup,
-            "The store is in use, so %s keeps its mode. To let every user create files there, run: chmod 1777 %s",
-            mount->dir, mount->dir);
+    else if (entries > 2)
+        report_kept_mode(setup, mount->dir);
     else if (fchmod(dirfd(dir), 01777) == 0)
         setup_report(setup, "Every user can now create files in %s. Only root can use kv.", mount->dir);
     else if (errno == EROFS)
@@ -336,6 +342,19 @@ static int open_root_to_users(struct setup *setup, const struct client_mount *mo
         rc = setup_fail_errno(setup, "change the mode of", mount->dir);
     closedir(dir);
     return rc;
+}
+
+/* A store that has keys, or whose root has another mode, keeps the permissions that its operator has chosen. The mode
+ * comes from the store, because a mount that has just got a new password may not have logged in yet. */
+static int open_root_to_users(struct setup *setup, const struct client_mount *mount)
+{
+    if (mount->root_mode == 0755)
+        return open_empty_root(setup, mount);
+    if (mount->root_mode & S_IWOTH)
+        setup_report(setup, "Every user can create files in %s. Only root can use kv.", mount->dir);
+    else
+        report_kept_mode(setup, mount->dir);
+    return 0;
 }
 
 /* A pipe may stay open, as under ssh, or contain the rest of the caller's script. A partly read file may be that script
