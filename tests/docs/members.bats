@@ -118,9 +118,10 @@ lose_disk() {
     run_on admin '(exec 5>>/mnt/kv/log; for ((n = 1; ; n++)); do echo $n >&5 || exit; [ ! -e done ] || break; done
         echo $n >count) & WRITER=$!'
     follow_procedure 'Grow a single server'
-    wait_until has_counts 3 3
+    wait_until store_is_healthy
     run_on admin 'touch done && wait $WRITER && seq "$(<count)" | cmp - /mnt/kv/log'
     run_on admin 'kv setup client /mnt/kv <kvfs-setup/client && grep "^kvs://a,b,c " /etc/fstab'
+    wait_until has_counts 3 3
     start_load data
     survives_primary_kill
     stop_load
