@@ -4,6 +4,7 @@
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/host/signals.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/locks/mapped_mark.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -72,8 +73,9 @@ int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t write_end,
     bool is_stale = held_locks_has_stale_mapping(held, id);
     if (!is_stale || !inode->write_back_error)
         inode->write_back_error = error;
-    bool must_fence = has_partial_page(fs, &held->locks, id, write_end) ||
-                      (!is_stale && has_partial_page(fs, &held->lost, id, write_end));
+    bool must_fence = has_partial_page(fs, &held->locks, id, write_end);
+    if (!must_fence && !is_stale) /* lost locks count too, until the mapping is recorded as stale */
+        must_fence = has_partial_page(fs, &held->lost, id, write_end);
     if (must_fence && held_locks_record_failed_write_back(held, id, error))
         release->mount.on_loss(release->mount.user, id);
     return inode->write_back_error;
@@ -100,11 +102,13 @@ static void retry_mark_later(struct fs *fs, uint64_t id, const char *reason)
 
 static const struct kv_request *finish_mark(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error == -EEXIST)
+    if (!reply->error || reply->error == -EEXIST)
         return NULL;
+    if (reply->error == -ESTALE || reply->error == -ENOENT)
+        return NULL; /* the file has been deleted */
     if (reply->error == -EPERM)
         retry_mark_later(call->fs, call->id, "the server is too old, and needs an upgrade");
-    else if (reply->error && reply->error != -ECANCELED && reply->error != -ESTALE && reply->error != -ENOENT)
+    else if (reply->error != -ECANCELED)
         retry_mark_later(call->fs, call->id, error_text(reply->error));
     return NULL;
 }
@@ -117,11 +121,7 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
         return;
     if (!has_partial_page(fs, &fs->lock_release->held.locks, id, write_end))
         return;
-    const struct kv_request mark = {.op = KV_OP_SETXATTR,
-                                    .options = KV_OPT_NX, /* keeps a user's 0 */
-                                    .inode = kv_ref_id(id),
-                                    .name = bytes_of(XATTR_MAPPED),
-                                    .value = bytes_of("1")};
+    const struct kv_request mark = mapped_mark_make_write(id);
     struct fs_call *call = fs_call_buffered(fs, finish_mark, id);
     inode->next_mark_ms = INT64_MAX;
     if (call)
@@ -131,6 +131,8 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
 }
 
 /* --- waiting for the turn --- */
+
+static int64_t loop_now_ms(const struct fs_call *call) { return (int64_t)uv_now(call->fs->deadlines.timer.loop); }
 
 static const char *advice_for(int error)
 {
@@ -192,10 +194,12 @@ static void set_turn(struct fs_call *call, enum lock_turn turn)
 static void on_check(struct fs_call *call)
 {
     struct turn_attempt *attempt = &call->lock.attempt;
-    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    int64_t now_ms = loop_now_ms(call);
     fs_set_deadline(call, -EINTR);
-    if (turn_of(call) != LOCK_TURN_WAIT || call->waiter || call->awaits_kernel || attempt->is_withdrawn)
+    if (turn_of(call) != LOCK_TURN_WAIT || attempt->is_withdrawn)
         return;
+    if (call->waiter || call->awaits_kernel)
+        return; /* the call waits in the mount, so the store has no request to withdraw */
     if (now_ms < attempt->end_ms) {
         log_wait(call, now_ms);
         return;
@@ -207,7 +211,7 @@ static void on_check(struct fs_call *call)
 /* Returns false if the request fails. */
 static bool continue_after_busy(struct fs_call *call, const struct kv_reply *reply, int *error)
 {
-    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    int64_t now_ms = loop_now_ms(call);
     bool has_locks = host_has_locks(call);
     int64_t end_ms =
         lock_turns_plan_wait(&call->fs->lock_release->turns, &call->second, has_locks, now_ms, &call->lock.turn);
@@ -267,7 +271,7 @@ static void update_trust(struct fs_call *call, const struct kv_reply *reply, int
 void mapped_files_begin_lock(struct fs_call *call)
 {
     const struct lock_turns *turns = &call->fs->lock_release->turns;
-    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    int64_t now_ms = loop_now_ms(call);
     if (!(call->second.options & KV_OPT_TURN))
         return;
     if (lock_turns_has_waited(turns, &call->second, now_ms))
@@ -286,7 +290,7 @@ bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *rep
         return true;
     if (reply->error == -EBUSY && continue_after_busy(call, reply, error))
         return true;
-    int64_t now_ms = (int64_t)uv_now(call->fs->deadlines.timer.loop);
+    int64_t now_ms = loop_now_ms(call);
     if (*error && call->second.options & KV_OPT_TURN)
         update_trust(call, reply, *error);
     if (!*error)

@@ -4,6 +4,7 @@
 #include "fsd/cache/write_buffer.h"
 #include "fsd/host/proc_status.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/locks/mapped_mark.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -252,8 +253,8 @@ static bool add_holder(void *user, uint64_t id, const struct lock_spec *lock, bo
     (void)waits;
     if (lock->start == 0 && lock->last == UINT64_MAX)
         return true; /* a lock on the whole file does not make it shared memory */
-    const struct holder *earlier =
-        dentries_visit_aliases(&fs->dentries, id, record_dir, &holder.dir) ? NULL : find_unchecked(fs, id);
+    bool has_name = dentries_visit_aliases(&fs->dentries, id, record_dir, &holder.dir) > 0;
+    const struct holder *earlier = has_name ? NULL : find_unchecked(fs, id);
     if (earlier)
         holder.dir = earlier->dir;
     if (buf_append(&fs->holder_fence.holders, &holder, sizeof holder) < 0)
@@ -324,7 +325,7 @@ static void fence_holders(struct fs *fs, uint64_t id)
 static bool is_shared_memory(const struct fs *fs, uint64_t id, const struct kv_reply *reply)
 {
     if (!reply->error)
-        return !bytes_equal(kv_reply_bytes(reply), bytes_of("0"));
+        return mapped_mark_is_set(reply);
     if (reply->error != -ESTALE && reply->error != -ENOENT)
         return reply->error != -ENODATA;
     const struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
@@ -350,7 +351,7 @@ static void on_query_reply(struct kv_call *call, const struct kv_reply *reply)
 
 static void query_mark(struct fs *fs, uint64_t id)
 {
-    const struct kv_request request = {.op = KV_OP_GETXATTR, .inode = kv_ref_id(id), .name = bytes_of(XATTR_MAPPED)};
+    const struct kv_request request = mapped_mark_make_query(id);
     struct mark_query *query = malloc(sizeof *query);
     if (!query) {
         finish_query(fs, id, &(struct kv_reply){.error = -ENOMEM});

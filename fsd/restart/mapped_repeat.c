@@ -3,12 +3,12 @@
 #include "fsd/cache/logged_path.h"
 #include "fsd/fuse/kernel_dispatch.h"
 #include "fsd/keeper/slots.h"
+#include "fsd/locks/mapped_mark.h"
 #include "fsd/ops/mapped_files.h"
 #include "fsd/request/call.h"
 #include "fsd/restart/recorder.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/locks/locks.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -64,7 +64,7 @@ static const struct kv_request *finish_mark_check(struct fs_call *call, const st
         return NULL;
     }
     struct fuse_in_header *message = load_message(call->fs, req->slot);
-    bool is_mapped = !reply->error && !bytes_equal(kv_reply_bytes(reply), bytes_of("0"));
+    bool is_mapped = mapped_mark_is_set(reply);
     kernel_request_set_interrupt(req, NULL, NULL);
     if (!message)
         fail_request(req, LOAD_ERROR);
@@ -83,7 +83,7 @@ bool mapped_repeat_defer(struct kernel_request *req, const struct fuse_in_header
     if (req->opcode != FUSE_WRITE || !req->is_repeated)
         return false;
     uint64_t id = id_of_ino(req->ino);
-    const struct kv_request query = {.op = KV_OP_GETXATTR, .inode = kv_ref_id(id), .name = bytes_of(XATTR_MAPPED)};
+    const struct kv_request query = mapped_mark_make_query(id);
     enum mapped_exclusion exclusion = find_exclusion(fs_of(req), message);
     if (exclusion == MAPPED_EXCLUDES_NO_HOST)
         fail_request(req, UNLOCKED_ERROR);
