@@ -235,10 +235,13 @@ void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode,
                            struct bytes value)
 {
     uint64_t bytes_max = sent->op == KV_OP_MGET ? META_CACHE_BATCH_BYTES : META_CACHE_FETCHED_BYTES_MAX;
-    if (!inode || !LIST_EMPTY(&inode->blocks) || value.len != inode->attr.size ||
-        value.len > meta_cache_value_bytes_max(cache, bytes_max) ||
-        meta_cache_overlaps_write(cache, inode->attr.id, sent))
+    if (!inode || !LIST_EMPTY(&inode->blocks))
         return;
+    bool is_whole = value.len == inode->attr.size;
+    if (!is_whole || value.len > meta_cache_value_bytes_max(cache, bytes_max))
+        return;
+    if (meta_cache_overlaps_write(cache, inode->attr.id, sent))
+        return; /* the value may be older than that write */
     patch_blocks(cache, inode, 0, value, PATCH_ALL);
     inode->is_fetched = !LIST_EMPTY(&inode->blocks);
     inode->is_incidental = sent->is_incidental;
@@ -359,7 +362,8 @@ static bool serve_blocks(struct meta_cache *cache, const struct kv_request *read
     bool is_locked = read->options & KV_OPT_LOCKED;
     bool is_hit = inode && !meta_cache_writes_of(cache, inode->attr.id)->in_flight &&
                   find_range(cache, inode, read, &range) && (range.was_read || !is_locked);
-    if (inode && !is_locked && (is_hit ? inode->is_fetched : read->offset == 0))
+    bool is_first_read = is_hit ? inode->is_fetched : read->offset == 0;
+    if (inode && !is_locked && is_first_read)
         meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_FILE_READ, .thread = thread, .inode = inode});
     if (!is_hit) {
         values->misses++;

@@ -13,9 +13,8 @@ static void pause_if_wasted(struct meta_cache *cache, const struct cached_dir *d
 
 static void lower_penalty(struct prefetch *prefetch, const struct cached_inode *inode)
 {
-    bool was_predicted = inode->is_fetched && !inode->is_incidental;
     if (prefetch_is_small(prefetch, inode))
-        prefetch->penalty -= MIN(was_predicted ? PENALTY_STEP : 1u, prefetch->penalty);
+        prefetch->penalty -= MIN(prefetch_was_predicted(inode) ? PENALTY_STEP : 1u, prefetch->penalty);
 }
 
 static void on_event(void *user, const struct meta_cache_event *event)

@@ -87,8 +87,10 @@ static bool next_names(struct prefetch *prefetch, struct kv_request *ret_request
     uint64_t id = prefetch->dir.names_dir;
     prefetch->dir.names_dir = 0;
     struct cached_dir *dir = meta_cache_open_dir(prefetch->cache, id);
-    if (!dir || dir->is_complete || is_too_large(dir) || prefetch_is_paused(prefetch, id))
+    if (!dir || dir->is_complete)
         return false;
+    if (is_too_large(dir) || prefetch_is_paused(prefetch, id))
+        return false; /* the listing is unlikely to pay off */
     dir->savings--;
     *ret_request = (struct kv_request){.op = KV_OP_READDIR,
                                        .options = KV_OPT_LIMIT,
@@ -225,9 +227,19 @@ void prefetch_dir_on_file_lookup(struct prefetch *prefetch, uint32_t thread)
 
 static size_t file_count(const struct read_ahead *ahead) { return ahead->files.len / sizeof(uint64_t); }
 
+/* A read that was not predicted counts only after the pass has ended. */
+static void count_late_miss(struct read_ahead *ahead)
+{
+    if (!ahead->is_listed || ahead->next != file_count(ahead))
+        return;
+    ahead->late_misses++;
+    if (ahead->late_misses > RESTART_SHARE + file_count(ahead) / RESTART_SHARE)
+        meta_cache_reset_read_ahead(ahead);
+}
+
 static void count_read(struct prefetch *prefetch, const struct cached_inode *inode, uint32_t thread)
 {
-    bool was_predicted = inode->is_fetched && !inode->is_incidental;
+    bool was_predicted = prefetch_was_predicted(inode);
     if (!prefetch_is_small(prefetch, inode))
         return;
     *reader_at(prefetch, thread) = thread;
@@ -237,10 +249,9 @@ static void count_read(struct prefetch *prefetch, const struct cached_inode *ino
     struct read_ahead *ahead = &dir->ahead;
     dir->savings += inode->is_fetched && !inode->is_from_stat;
     if (was_predicted)
-        ahead->unread_bytes -= inode->attr.size < ahead->unread_bytes ? inode->attr.size : ahead->unread_bytes;
-    else if (ahead->is_listed && ahead->next == file_count(ahead) &&
-             ++ahead->late_misses > RESTART_SHARE + file_count(ahead) / RESTART_SHARE)
-        meta_cache_reset_read_ahead(ahead);
+        ahead->unread_bytes -= MIN(inode->attr.size, ahead->unread_bytes);
+    else
+        count_late_miss(ahead);
     (void)hash_set_add(&ahead->read, inode->attr.id);
     prefetch->dir.files_dir = inode->parent;
     meta_cache_account_dir(prefetch->cache, dir);
@@ -253,8 +264,12 @@ static void record_page(struct prefetch *prefetch, struct cached_dir *dir, const
     struct read_ahead *ahead = &dir->ahead;
     if (!dir->is_complete && reply->count < META_CACHE_PAGE && has_many_misses(prefetch, sent->dir))
         prefetch->dir.names_dir = sent->dir; /* only an empty page proves that the names are complete */
-    if (!sent->leased_limit || !prefetch->cache->values.bytes_max || ahead->is_listed ||
-        (sent->cookie >= COOKIE_FIRST && sent->cookie > ahead->cookie))
+    if (!sent->leased_limit)
+        return; /* only a leased page adds its files to the cache */
+    if (!prefetch->cache->values.bytes_max)
+        return; /* the mount caches no values */
+    bool leaves_gap = sent->cookie >= COOKIE_FIRST && sent->cookie > ahead->cookie;
+    if (ahead->is_listed || leaves_gap)
         return;
     for (size_t i = 0; i < reply->count; i++) {
         const struct kv_entry *entry = &reply->entries[i];
@@ -271,10 +286,16 @@ static void record_page(struct prefetch *prefetch, struct cached_dir *dir, const
 static size_t window_end(const struct read_ahead *ahead)
 {
     size_t end = ahead->read ? (size_t)ahead->read->count * FILES_PER_READ : 0;
-    size_t batch = ahead->next < BATCH_FILES_MIN        ? BATCH_FILES_MIN
-                   : ahead->next < PREFETCH_BATCH_FILES ? ahead->next
-                                                        : PREFETCH_BATCH_FILES;
+    size_t batch = MIN(MAX(ahead->next, BATCH_FILES_MIN), PREFETCH_BATCH_FILES);
     return end >= ahead->next + batch ? end : ahead->end; /* a narrow link takes a batch in several parts */
+}
+
+static bool is_worth_fetching(const struct prefetch *prefetch, const struct read_ahead *ahead,
+                              const struct cached_inode *inode)
+{
+    if (!LIST_EMPTY(&inode->blocks))
+        return false; /* the value is cached */
+    return prefetch_is_small(prefetch, inode) && !hash_set_has(ahead->read, inode->attr.id);
 }
 
 /* Advances the pass up to `end`, and puts the files that are worth fetching into the batch. */
@@ -284,15 +305,28 @@ static void fill_batch(struct prefetch *prefetch, struct read_ahead *ahead, size
     const uint64_t *files = (const uint64_t *)(const void *)ahead->files.data;
     uint64_t bytes_max = meta_cache_value_bytes_max(prefetch->cache, MIN(link_bytes, META_CACHE_BATCH_BYTES));
     batch->count = batch->bytes = 0;
-    while (ahead->next < end && ahead->next < file_count(ahead) && batch->count < PREFETCH_BATCH_FILES &&
-           batch->bytes < bytes_max) {
+    while (ahead->next < MIN(end, file_count(ahead))) {
+        bool is_full = batch->count >= PREFETCH_BATCH_FILES || batch->bytes >= bytes_max;
+        if (is_full)
+            break;
         struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, files[ahead->next++]);
-        if (!inode || !LIST_EMPTY(&inode->blocks) || !prefetch_is_small(prefetch, inode) ||
-            hash_set_has(ahead->read, inode->attr.id))
-            continue;
-        prefetch_batch_add(batch, inode);
+        if (inode && is_worth_fetching(prefetch, ahead, inode))
+            prefetch_batch_add(batch, inode);
     }
     ahead->unread_bytes += batch->bytes;
+}
+
+static bool may_read_ahead(struct prefetch *prefetch, const struct cached_dir *dir)
+{
+    if (prefetch_is_paused(prefetch, dir->lru.key))
+        return false;
+    if (prefetch->lacks_peek)
+        return false; /* the server would reject the batch */
+    if (prefetch->penalty > PENALTY_PAUSE)
+        return false; /* many values have been dropped unread */
+    if (dir->ahead.unread_bytes > meta_cache_value_bytes_max(prefetch->cache, UINT64_MAX))
+        return false; /* the pass is too far ahead of the reads */
+    return !prefetch_tree_covers(prefetch, dir->lru.key);
 }
 
 static bool next_files(struct prefetch *prefetch, struct kv_request *ret_request)
@@ -300,10 +334,7 @@ static bool next_files(struct prefetch *prefetch, struct kv_request *ret_request
     uint64_t id = prefetch->dir.files_dir;
     struct cached_dir *dir = lru_table_find(&prefetch->cache->dirs, id);
     prefetch->dir.files_dir = 0;
-    if (!dir || prefetch_is_paused(prefetch, id) || prefetch->lacks_peek || prefetch->penalty > PENALTY_PAUSE ||
-        dir->ahead.unread_bytes > meta_cache_value_bytes_max(prefetch->cache, UINT64_MAX))
-        return false;
-    if (prefetch_tree_covers(prefetch, id))
+    if (!dir || !may_read_ahead(prefetch, dir))
         return false;
     struct read_ahead *ahead = &dir->ahead;
     size_t end = ahead->end = window_end(ahead);

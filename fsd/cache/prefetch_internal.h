@@ -42,6 +42,12 @@ static inline bool prefetch_is_small(const struct prefetch *prefetch, const stru
            inode->attr.size <= meta_cache_value_bytes_max(prefetch->cache, META_CACHE_FETCHED_BYTES_MAX);
 }
 
+/* Returns whether the inode has an unread value that was fetched because a read seemed likely. */
+static inline bool prefetch_was_predicted(const struct cached_inode *inode)
+{
+    return inode->is_fetched && !inode->is_incidental;
+}
+
 static inline struct read_link prefetch_link(const struct prefetch *prefetch, uint64_t id)
 {
     if (!prefetch->read_link)

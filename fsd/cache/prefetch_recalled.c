@@ -121,8 +121,9 @@ static bool record_recall(struct prefetch *prefetch, struct recalled_slot *recal
  * the stat, so a listed root is not fetched. With lazydirtimes, a busy directory needs no ordinary lease. */
 static bool may_lease(struct prefetch *prefetch, uint64_t id)
 {
-    return !(id == ROOT_ID && prefetch->recalled.was_root_listed) &&
-           !meta_cache_lazy_deadline(prefetch->cache, id, clock_mono_ms(prefetch->cache->clock));
+    if (id == ROOT_ID && prefetch->recalled.was_root_listed)
+        return false;
+    return !meta_cache_lazy_deadline(prefetch->cache, id, clock_mono_ms(prefetch->cache->clock));
 }
 
 bool prefetch_recalled_plan(struct prefetch *prefetch, const struct kv_invalidation *change, uint32_t value_bytes_max,
@@ -138,7 +139,11 @@ bool prefetch_recalled_plan(struct prefetch *prefetch, const struct kv_invalidat
     uint32_t value_bytes = MIN(value_bytes_max, recalled->is_read ? UINT32_MAX : META_CACHE_STAT_BYTES_MAX);
     recalled->name = is_entry ? meta_cache_entry_key(prefetch->cache, change->id, change->name) : 0;
     recalled->is_read = false;
-    if (!record_recall(prefetch, recalled) || !value_bytes_max || (!is_entry && !may_lease(prefetch, change->id)))
+    if (!record_recall(prefetch, recalled))
+        return false;
+    if (!value_bytes_max)
+        return false; /* the caller only wants the recall recorded */
+    if (!is_entry && !may_lease(prefetch, change->id))
         return false;
     add_debt(prefetch, recalled->is_trusted ? 0 : SKIPS);
     recalled->state = RECALLED_FETCHED;

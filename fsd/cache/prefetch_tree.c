@@ -154,7 +154,8 @@ static enum tree_part paid_part(const struct prefetch *prefetch, const struct tr
     if (use->lru.key == ROOT_ID && use->subdirs < TOP_DIRS_MIN)
         return TREE_NOTHING;
     bool has_unread = use->reads < size.files;
-    if (has_unread && use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE && bytes < paid_bytes)
+    bool has_enough_reads = use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE;
+    if (has_unread && has_enough_reads && bytes < paid_bytes)
         return TREE_VALUES;
     if (use->names >= NAME_USES_MIN && size.files <= use->names * FILES_PER_USE)
         return TREE_NAMES;
@@ -350,6 +351,20 @@ static bool is_listed_leaf(const struct prefetch *prefetch, const struct cached_
     return attr->nlink <= 2 && dir->is_complete && prefetch_has_kernel_listing(prefetch, attr->id);
 }
 
+/* Returns NULL if the walk skips this directory of the queue. */
+static struct cached_dir *open_walked_dir(struct prefetch *prefetch, const struct tree_use *use,
+                                          const struct kv_attr *attr)
+{
+    if (!may_enter(prefetch, attr) || prefetch_is_paused(prefetch, attr->id))
+        return NULL;
+    struct cached_dir *dir = meta_cache_open_dir(prefetch->cache, attr->id);
+    if (!dir)
+        return NULL;
+    if (use->wanted == TREE_NAMES && is_listed_leaf(prefetch, dir, attr))
+        return NULL;
+    return dir;
+}
+
 static bool next_page(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
 {
     struct prefetch_queue *queue = &prefetch->tree.dirs;
@@ -357,10 +372,7 @@ static bool next_page(struct prefetch *prefetch, struct kv_request *ret_request,
         uint64_t id = queue_first(queue);
         const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
         struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
-        bool is_wanted = use && inode && may_enter(prefetch, &inode->attr) && !prefetch_is_paused(prefetch, id);
-        struct cached_dir *dir = is_wanted ? meta_cache_open_dir(prefetch->cache, id) : NULL;
-        if (dir && use->wanted == TREE_NAMES && is_listed_leaf(prefetch, dir, &inode->attr))
-            dir = NULL;
+        struct cached_dir *dir = use && inode ? open_walked_dir(prefetch, use, &inode->attr) : NULL;
         if (dir && !dir->listing.is_complete) {
             if (!plan_page(prefetch, dir, &inode->attr, ret_request, ret_sent))
                 return false;

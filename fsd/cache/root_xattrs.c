@@ -91,14 +91,28 @@ static bool is_usable(const struct root_xattrs *xattrs, const struct kv_attr *ro
            cached->gid == root->gid;
 }
 
+static bool needs_refresh(const struct root_xattrs *xattrs, const struct kv_attr *root, uint64_t lease, int64_t now_ms)
+{
+    if (root->no_xattrs)
+        return true; /* this refresh sends no request */
+    bool is_due = now_ms >= xattrs->due_ms;
+    if (xattrs->has_failed && !is_due)
+        return false; /* back off */
+    if (!is_usable(xattrs, root))
+        return true;
+    bool is_unchanged = lease ? lease == xattrs->lease : xattrs->root.ctime_ns == root->ctime_ns;
+    return is_due && !is_unchanged;
+}
+
 void root_xattrs_refresh(struct root_xattrs *xattrs, struct backend *backend, const struct kv_attr *root,
                          uint64_t lease, int64_t now_ms)
 {
     const struct kv_request request = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(ROOT_ID)};
-    bool is_unchanged = lease ? lease == xattrs->lease : xattrs->root.ctime_ns == root->ctime_ns;
-    bool may_keep = is_unchanged || now_ms < xattrs->due_ms;
-    bool backs_off = xattrs->has_failed && now_ms < xattrs->due_ms;
-    if (!root->version || xattrs->backend || (!root->no_xattrs && (backs_off || (may_keep && is_usable(xattrs, root)))))
+    if (!root->version)
+        return; /* the root is still a placeholder */
+    if (xattrs->backend)
+        return; /* a fetch is in flight */
+    if (!needs_refresh(xattrs, root, lease, now_ms))
         return;
     for (enum root_xattr item = 0; item < ROOT_XATTRS; item++)
         xattrs->fetched[item].len = 0;

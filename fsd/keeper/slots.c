@@ -214,14 +214,19 @@ bool slots_must_run(uint32_t opcode)
     return opcode == FUSE_SETLK || opcode == FUSE_SETLKW || opcode == FUSE_FLUSH || opcode == FUSE_RELEASE;
 }
 
+static bool is_same_request(const struct slot *slot, const struct slot *other)
+{
+    size_t len = MIN(slot->message.len - sizeof slot->message, sizeof slot->body);
+    return other->message.opcode == slot->message.opcode && other->message.nodeid == slot->message.nodeid &&
+           memcmp(other->body, slot->body, len) == 0;
+}
+
 /* Frees an earlier slot with the same request, so that a program that retries cannot fill the journal. */
 static void mark_replied(struct journal *journal, struct slot *slot)
 {
-    size_t len = MIN(slot->message.len - sizeof slot->message, sizeof slot->body);
     const struct slot *other;
     for (uint32_t number = 0; (other = slots_next(journal, &number));)
-        if (other->is_used == SLOT_REPLIED && other->message.opcode == slot->message.opcode &&
-            other->message.nodeid == slot->message.nodeid && memcmp(other->body, slot->body, len) == 0)
+        if (other->is_used == SLOT_REPLIED && is_same_request(slot, other))
             slots_free(journal, number);
     slot->is_used = SLOT_REPLIED;
 }

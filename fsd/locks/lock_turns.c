@@ -62,8 +62,11 @@ void lock_turns_record_grant(struct lock_turns *turns, const struct kv_request *
 bool lock_turns_should_log(struct lock_turns *turns, struct turn_wait *wait, int64_t now_ms)
 {
     int64_t start_ms = wait->end_ms - LOCK_TURNS_WAIT_MS;
-    if (wait->has_logged_wait || now_ms - start_ms < LOCK_TURNS_QUIET_MS || now_ms < turns->next_log_ms)
+    bool is_short = now_ms - start_ms < LOCK_TURNS_QUIET_MS;
+    if (wait->has_logged_wait || is_short)
         return false;
+    if (now_ms < turns->next_log_ms)
+        return false; /* the whole mount has one rate limit */
     wait->has_logged_wait = true;
     turns->next_log_ms = now_ms + LOCK_TURNS_LOG_MS;
     return true;

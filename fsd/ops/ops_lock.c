@@ -160,10 +160,12 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
     int error;
     if (mapped_files_continue_lock(call, reply, &error))
         return prepare_attempt(call);
-    if (!error)
-        lock_calls_record_downgrade(&fs->lock_release->lock_calls, &call->second, &fs->lock_release->held);
-    if (error || !fs->recalls || inode_refresh_is_current(fs, call->id) || is_conversion(call))
+    if (error)
         return complete_lock(call, error, NULL);
+    lock_calls_record_downgrade(&fs->lock_release->lock_calls, &call->second, &fs->lock_release->held);
+    bool is_current = !fs->recalls || inode_refresh_is_current(fs, call->id);
+    if (is_current || is_conversion(call))
+        return complete_lock(call, 0, NULL);
     call->finish = finish_refresh;
     call->lock.lost_leases = fs->recalls->lost;
     call->lock.stat = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(call->id)};

@@ -111,14 +111,20 @@ static const struct kv_request *finish_with_fallback(struct fs_call *call, const
     return NULL;
 }
 
+/* Returns whether the mount point's cached xattrs serve a request without an attempt to reach the store. */
+static bool may_skip_store(struct fs *fs)
+{
+    if (has_current_xattrs(fs))
+        return true;
+    return fs_is_outage(fs) && !fs_is_taking_over(fs);
+}
+
 /* Runs a getxattr or listxattr of `item`, which is ROOT_XATTRS for any other xattr. */
 static void run_read(struct kernel_request *req, fs_finish *finish, const struct kv_request *request,
                      enum root_xattr item, size_t size)
 {
-    struct fs *fs = fs_of(req);
     bool may_fall_back = has_fallback(req, ino_of_id(request->inode.id), item);
-    bool is_current = may_fall_back && has_current_xattrs(fs);
-    if (is_current || (may_fall_back && fs_is_outage(fs) && !fs_is_taking_over(fs))) {
+    if (may_fall_back && may_skip_store(fs_of(req))) {
         reply_last_known(req, item, size);
         return;
     }
@@ -220,7 +226,10 @@ static bool buffer_as_chmod(struct kernel_request *req, uint64_t id, struct byte
 {
     struct fs *fs = fs_of(req);
     const struct kv_attr *cached = fs->buffers_writes ? fs_cached_attr(fs, id, false) : NULL;
-    if (!cached || !cached->no_xattrs || acl_check(acl) < 0 || acl_is_extended(acl))
+    if (!cached || !cached->no_xattrs)
+        return false;
+    bool is_plain_mode = acl_check(acl) == 0 && !acl_is_extended(acl);
+    if (!is_plain_mode)
         return false;
     const struct kv_attr stored = *cached;
     struct kv_attr current = stored;

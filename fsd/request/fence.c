@@ -55,9 +55,12 @@ static bool has_caller_lost(const struct fs_call *call, uint64_t id, uint64_t fh
 static bool is_fenced(const struct fs_call *call, const struct kv_request *request, uint64_t id)
 {
     struct held_locks *held = &call->fs->lock_release->held;
-    if (request->op == KV_OP_LOCK)
-        return held_locks_has_lost(held, id, request->owner) ||
-               (request->options & KV_OPT_OFFSET && held_locks_has_stale_mapping(held, id));
+    if (request->op == KV_OP_LOCK) {
+        if (held_locks_has_lost(held, id, request->owner))
+            return true;
+        bool is_record = request->options & KV_OPT_OFFSET;
+        return is_record && held_locks_has_stale_mapping(held, id);
+    }
     return has_caller_lost(call, id, call->req->fh) ||
            (request->op == KV_OP_COPY && has_caller_lost(call, request->inode.id, call->req->source_fh));
 }

@@ -31,18 +31,24 @@ static bool match_lock(void *user, uint64_t id, const struct lock_spec *spec, bo
     uint64_t last = request->length ? request->offset + request->length - 1 : UINT64_MAX;
     (void)id;
     (void)waits;
-    if (spec->owner != request->owner || is_record != (spec->kind != LOCK_FLOCK) || spec->start > last ||
-        spec->last < request->offset || (spec->shared && !search->includes_shared))
+    bool has_same_owner = spec->owner == request->owner && is_record == (spec->kind != LOCK_FLOCK);
+    bool overlaps = spec->start <= last && spec->last >= request->offset;
+    if (!has_same_owner || !overlaps)
+        return true;
+    if (spec->shared && !search->includes_shared)
         return true;
     search->holder->threads[search->holder->count++] = spec->pid;
     return false;
 }
 
+/* A close unlocks the whole file. If the file is marked, that may pass the turn to another host. */
 static bool may_end_turn(const struct fs *fs, const struct kv_request *request)
 {
     const struct open_inode *inode = open_files_find_inode(&fs->open_files, request->inode.id);
-    return request->op == KV_OP_UNLOCK && request->options & KV_OPT_OFFSET && !request->offset && !request->length &&
-           inode && inode->next_mark_ms == INT64_MAX;
+    bool is_record_unlock = request->op == KV_OP_UNLOCK && request->options & KV_OPT_OFFSET;
+    bool is_whole_file = !request->offset && !request->length;
+    bool is_marked = inode && inode->next_mark_ms == INT64_MAX;
+    return is_record_unlock && is_whole_file && is_marked;
 }
 
 /* Returns whether the request ends a lock that guards other files. If so, adds its threads to *holder. */
@@ -51,7 +57,8 @@ static bool find_holder(const struct fs *fs, const struct fs_call *call, const s
 {
     const struct held_locks *held = &fs->lock_release->held;
     struct lock_search search = {request, may_end_turn(fs, request), holder};
-    if (request->op != KV_OP_UNLOCK && !(request->op == KV_OP_LOCK && request->options & KV_OPT_SHARED))
+    bool may_downgrade = request->op == KV_OP_LOCK && request->options & KV_OPT_SHARED;
+    if (request->op != KV_OP_UNLOCK && !may_downgrade)
         return false;
     locks_each(&held->locks, request->inode.id, match_lock, &search);
     /* The locks on a stale mapping count as lost and as shared, but the store still has them. */
@@ -104,8 +111,9 @@ static void flush_truncations(struct fs *fs, const struct lock_holder *holder)
     const struct open_file *file;
     LIST_FOREACH(file, &fs->open_files.writers, writer_link) {
         const struct write_buffer_handle *handle = handle_of(file->writeback);
-        if (handle && handle->has_truncated && writeback_holds_truncation(fs, file->inode->id) &&
-            acts_for_holder(holder, handle->truncator))
+        if (!handle || !handle->has_truncated)
+            continue;
+        if (writeback_holds_truncation(fs, file->inode->id) && acts_for_holder(holder, handle->truncator))
             write_buffer_flush(&fs->writeback->buffer, file->inode->id, true);
     }
 }
@@ -120,8 +128,12 @@ bool guarded_files_take_unlock_error(const struct fs_call *call)
         return false;
     LIST_FOREACH(file, &fs->open_files.writers, writer_link) {
         struct write_buffer_handle *handle = handle_of(file->writeback);
-        if (!handle || !handle->error || handle->has_failed_unlock || !handle->opener ||
-            !is_holder(&holder, handle->opener))
+        if (!handle || !handle->error)
+            continue;
+        if (handle->has_failed_unlock)
+            continue; /* each error fails only one unlock */
+        bool is_opened_by_holder = handle->opener && is_holder(&holder, handle->opener);
+        if (!is_opened_by_holder)
             continue;
         handle->has_failed_unlock = true;
         has_error |= file->inode->id != call->id; /* the unlock reports its own file's error itself */
@@ -184,6 +196,8 @@ int guarded_files_rename_error(const struct fs_call *call)
 
 /* --- waiting --- */
 
+static bool selects_any(const struct guarded_files *files) { return files->is_all || has_dirs(files); }
+
 struct selection {
     const struct fs *fs;
     const struct guarded_files *files;
@@ -205,15 +219,18 @@ struct guarded_files guarded_files_flush(struct fs *fs, const struct fs_call *ca
         return files;
     if (call && request->op == KV_OP_RENAME)
         files = renamed_dirs(call);
-    else if ((files.is_all = find_holder(fs, call, request, &holder)))
+    else
+        files.is_all = find_holder(fs, call, request, &holder);
+    if (files.is_all)
         flush_truncations(fs, &holder);
-    if (files.is_all || has_dirs(&files))
+    if (selects_any(&files))
         write_buffer_flush_matching(buffer, is_selected, &(struct selection){fs, &files}, !files.is_all);
     return files;
 }
 
 bool guarded_files_are_flushed(const struct fs *fs, const struct guarded_files *files, uint64_t number)
 {
-    return !(files->is_all || has_dirs(files)) ||
-           write_buffer_are_flushed(&fs->writeback->buffer, is_selected, &(struct selection){fs, files}, number);
+    if (!selects_any(files))
+        return true;
+    return write_buffer_are_flushed(&fs->writeback->buffer, is_selected, &(struct selection){fs, files}, number);
 }

@@ -219,12 +219,20 @@ static bool has_lock_waiter(const struct writeback *writeback, uint64_t id, cons
     return waiter != end;
 }
 
-/* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
 static bool may_buffer(struct writeback *writeback, uint64_t id)
 {
-    return writeback->fs->buffers_writes && !write_buffer_may_be_short(&writeback->buffer, id) &&
-           !writeback->is_stopping && !writeback->fs->syncs_writes && !has_lost_lock(writeback->fs, id) &&
-           !has_lock_waiter(writeback, id, NULL) && !recovery_file_is_full(&writeback->recovery);
+    if (!writeback->fs->buffers_writes || writeback->is_stopping)
+        return false;
+    if (writeback->fs->syncs_writes)
+        return false; /* a write completes only when it is on disk */
+    if (write_buffer_may_be_short(&writeback->buffer, id))
+        return false; /* after a lost change, the write may start beyond the end of the file */
+    if (has_lost_lock(writeback->fs, id))
+        return false; /* the write must pass the check of fence.h */
+    /* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */
+    if (has_lock_waiter(writeback, id, NULL))
+        return false;
+    return !recovery_file_is_full(&writeback->recovery);
 }
 
 static bool has_space(const struct writeback *writeback, const struct kv_request *request)
@@ -288,8 +296,10 @@ static bool is_flushed(const struct writeback *writeback, const struct flush_sco
     for (size_t i = 0; i < WAITER_IDS; i++)
         if (scope->ids[i] && !write_buffer_is_flushed(&writeback->buffer, scope->ids[i], number))
             return false;
-    return guarded_files_are_flushed(writeback->fs, &scope->guarded, number) &&
-           !(scope->follows_locks && has_lock_waiter(writeback, scope->ids[0], waiter));
+    if (!guarded_files_are_flushed(writeback->fs, &scope->guarded, number))
+        return false;
+    bool awaits_lock_change = scope->follows_locks && has_lock_waiter(writeback, scope->ids[0], waiter);
+    return !awaits_lock_change;
 }
 
 /* Returns true if the request has to wait. */
