@@ -162,6 +162,14 @@ static void append_impact(struct errmsg *text, const struct outage *outage)
         errmsg_append(text, "%zu shards %s: ", count, is_down ? "are down" : "reject writes");
 }
 
+/* `kv promote` cannot succeed without a majority of the sentinels, so it is advised only for a store without any. */
+static bool may_advise_promote(const struct outage *outage)
+{
+    if (row_find(outage->failed, "role", "sentinel") || has_members_setting(outage))
+        return false;
+    return json_array_size(outage->others) > 0;
+}
+
 static void append_remedy(struct errmsg *text, const struct outage *outage, const json_t *named)
 {
     const json_t *down = row_find(outage->consequences, "kind", "shard-down"), *daemon;
@@ -180,8 +188,7 @@ static void append_remedy(struct errmsg *text, const struct outage *outage, cons
         errmsg_append(text, RULE_RESTORE_STORE);
     else if (down && row_find(outage->others, "role", "sentinel"))
         errmsg_append(text, " `kv sentinel status` shows what a failover waits for.");
-    else if (down && !row_find(outage->failed, "role", "sentinel") && json_array_size(outage->others) &&
-             !has_members_setting(outage))
+    else if (down && may_advise_promote(outage))
         errmsg_append(text, " If the primary is lost, run `kv promote` on an in-sync replica.");
     else if (replica && !row_find(json_object_get(outage->status, "shards"), "state", "down") && !down)
         errmsg_append(text, "%s",

@@ -83,6 +83,12 @@ static struct kv_request with_options(struct kv_request request, uint64_t option
     return request;
 }
 
+/* Returns the request that tests whether kv still has the file's lock. */
+static struct kv_request make_test(const struct lock_command *lock)
+{
+    return with_options(lock->request, KV_OPT_LOCKED | KV_OPT_RECLAIM);
+}
+
 /* Turns a `lock` into an `unlock` or `getlock`. */
 static struct kv_request with_op(struct kv_request request, enum kv_op op)
 {
@@ -281,7 +287,7 @@ static void refresh_key(struct lock_command *lock)
 /* Tests the lock until the supervisor has finished or the lock is lost. The first success starts the command. */
 static void hold(struct lock_command *lock)
 {
-    const struct kv_request test = with_options(lock->request, KV_OPT_LOCKED | KV_OPT_RECLAIM);
+    const struct kv_request test = make_test(lock);
     lock->is_held = true;
     for (int rejections = 0; !lock->is_finished && !lock->is_lost;) {
         int64_t sent_ms = clock_now_ms();
@@ -394,7 +400,7 @@ static int take_lock(struct lock_command *lock, struct kv_request request)
 /* Returns -ESTALE if the key has changed, or the file's lock was lost, while kv waited. */
 static int check_file(struct lock_command *lock)
 {
-    const struct kv_request test = with_options(lock->request, KV_OPT_LOCKED | KV_OPT_RECLAIM);
+    const struct kv_request test = make_test(lock);
     const struct kv_request stat = make_stat(lock);
     int rc = lock->needs_confirmation ? call_store(lock, &test) : 0;
     if (rc < 0)
@@ -463,17 +469,22 @@ static int lock_in_store(struct lock_command *lock)
     }
 }
 
+static bool is_file_at(int fd, const char *path)
+{
+    struct stat opened, named;
+    return fstat(fd, &opened) == 0 && stat(path, &named) == 0 && opened.st_ino == named.st_ino;
+}
+
 /* Returns a descriptor with the kernel's lock on the file that `path` names, or -errno. */
 static int try_flock(const char *path, bool is_shared)
 {
-    struct stat locked, named;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 && errno == ENOENT)
         fd = open(path, O_RDONLY | O_CREAT | O_CLOEXEC, 0644);
     if (fd < 0)
         return -errno;
-    if (flock(fd, (is_shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0 && fstat(fd, &locked) == 0 &&
-        stat(path, &named) == 0 && locked.st_ino == named.st_ino)
+    bool is_locked = flock(fd, (is_shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0;
+    if (is_locked && is_file_at(fd, path)) /* a file that was replaced or removed would get a second holder */
         return fd;
     close(fd);
     return -EAGAIN;

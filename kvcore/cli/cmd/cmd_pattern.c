@@ -93,7 +93,8 @@ static int search_directory(struct key_search *search, struct kv_ref dir, struct
             search->matches++;
         }
     }
-    if (rc < 0 && rc != -ENOENT && rc != -ENOTDIR && rc != -ESTALE)
+    bool is_missing = rc == -ENOENT || rc == -ENOTDIR || rc == -ESTALE;
+    if (rc < 0 && !is_missing)
         exit_code = search->is_probe ? EXIT_FAILED : cli_check(search->cli, NULL, &listing.page.reply);
     search->path.len = len;
     listing_end(&listing);

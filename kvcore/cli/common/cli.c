@@ -329,7 +329,8 @@ int cli_check_pair(struct cli *cli, const char *key, const char *to, const struc
         advice = NULL;
     if (failed.error == -EXDEV && to && cli->client && client_map(cli->client))
         advice = diagnose_error_exdev(client_map(cli->client), cli->last_op, cli->last_options, key, to);
-    if (failed.error == -ETIMEDOUT && cli->client && client_lacks_primary(cli->client))
+    bool lacks_primary = failed.error == -ETIMEDOUT && cli->client && client_lacks_primary(cli->client);
+    if (lacks_primary)
         advice = cli_in_cluster(cli) ? CLI_SHARD_DOWN
                                      : "no primary responds: start the members and sentinels that are down; kv "
                                        "replicas shows the members. In a store without sentinels, replace a lost "

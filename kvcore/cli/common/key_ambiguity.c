@@ -86,9 +86,18 @@ static void record_reply(struct candidate *candidate, const struct kv_reply *rep
         warn(candidate);
 }
 
+static bool may_send_query(void)
+{
+    if (!check.sender)
+        return false;
+    if (check.failure.error)
+        return false; /* the store is unreachable */
+    return check.in_flight < IN_FLIGHT_MAX;
+}
+
 static void send_queries(void)
 {
-    while (check.sender && !check.failure.error && check.sent < check.count && check.in_flight < IN_FLIGHT_MAX) {
+    while (check.sent < check.count && may_send_query()) {
         struct candidate *candidate = &check.candidates[check.sent++];
         if (!candidate->queried_key)
             continue;
@@ -117,12 +126,20 @@ static void on_deadline(uv_timer_t *timer)
     cli_wake(check.sender);
 }
 
+/* Returns whether a valid key is also the relative path of another key's file. */
+static bool is_path_of_other_key(const char *key, struct mount_path *ret_mount)
+{
+    if (!mount_path_probe(key, ret_mount) || ret_mount->is_redis)
+        return false;
+    return strcmp(ret_mount->key, key) != 0;
+}
+
 static void add_if_candidate(const char *operand)
 {
     struct mount_path mount;
     char *key = args_directory(copy_text(operand));
     bool is_key = key[0] && key_check(bytes_of(key), NULL) == 0;
-    if (!is_key || !mount_path_probe(key, &mount) || mount.is_redis || strcmp(mount.key, key) == 0) {
+    if (!is_key || !is_path_of_other_key(key, &mount)) {
         free(key);
         return;
     }
@@ -199,7 +216,10 @@ void key_ambiguity_check(struct cli *cli, char *const *operands, int count, stru
     CHECK(check.candidates);
     for (int i = 0; i < count; i++)
         add_if_candidate(operands[i]);
-    if (!check.count || !usage.removes || !is_interactive() || !removes_ambiguous_key(cli))
+    if (!check.count)
+        return;
+    bool may_ask = usage.removes && is_interactive(); /* only a removal on a terminal waits for the queries */
+    if (!may_ask || !removes_ambiguous_key(cli))
         return;
     cli_disconnect(cli); /* the loop does not run while the user reads the prompt */
     if (!is_confirmed(cli)) {

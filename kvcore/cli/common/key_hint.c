@@ -75,6 +75,13 @@ void key_hint_print(const struct cli *cli, const char *typed, const char *key)
     free(pattern);
 }
 
+static void print_hint(const struct cli *cli, const char *text, struct bytes name)
+{
+    fprintf(stderr, "kv: %s: hint: %s ", cli->command->name, text);
+    output_name(stderr, name, true);
+    fputc('\n', stderr);
+}
+
 bool key_hint_print_absolute(const struct cli *cli, const char *text)
 {
     char dir[PATH_MAX], *path;
@@ -92,11 +99,8 @@ bool key_hint_print_absolute(const struct cli *cli, const char *text)
     }
     CHECK(asprintf(&path, "%s%s%s", dir, rest[0] ? "/" : "", rest) >= 0);
     bool has_hint = rest != text && path[0] && mount_path_probe(path, &mount);
-    if (has_hint) {
-        fprintf(stderr, "kv: %s: hint: for the file in the mount, use ", cli->command->name);
-        output_name(stderr, bytes_of(path), true);
-        fputc('\n', stderr);
-    }
+    if (has_hint)
+        print_hint(cli, "for the file in the mount, use", bytes_of(path));
     free(path);
     return has_hint;
 }
@@ -137,8 +141,6 @@ bool key_hint_print_path(const struct cli *cli, const char *text)
         return false; /* a misplaced address may contain a password */
     if (key_check(name, NULL) == 0 || !name.len || resp_key_to_path(bytes_of(text), 0, space, &path) < 0)
         return false;
-    fprintf(stderr, "kv: %s: hint: if you mean a key of a Redis client, its path is ", cli->command->name);
-    output_name(stderr, path, true);
-    fputc('\n', stderr);
+    print_hint(cli, "if you mean a key of a Redis client, its path is", path);
     return true;
 }
