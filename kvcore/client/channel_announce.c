@@ -12,8 +12,8 @@ void channel_announce(struct channel *channel)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("logged")});
     if (session->capabilities & PEER_FILE_CACHE)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("file_cache")});
-    if (session->capabilities & PEER_FILE_CACHE &&
-        channel->options.for_mount) /* such a node ignores unknown features */
+    bool ignores_unknown_features = session->capabilities & PEER_FILE_CACHE;
+    if (ignores_unknown_features && channel->options.for_mount)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("trees")});
     if (session->capabilities & PEER_CLOSES && channel->options.for_mount)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("closes")});

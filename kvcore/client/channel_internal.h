@@ -65,6 +65,11 @@ void channel_send_waiting(struct channel *channel);
 
 bool write_hold_applies(const struct hash_set *held_ids, const struct pending_request *pending);
 
+/* --- channel_capabilities.c --- */
+
+/* Returns the options that the peer would reject: `split` is for a proxy, and an older node lacks the others. */
+uint64_t channel_unsupported_options(const struct channel *channel, enum kv_op op);
+
 /* --- channel_announce.c --- */
 
 /* Call this before the first request of a connection. */

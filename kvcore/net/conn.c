@@ -232,8 +232,12 @@ bool conn_can_send_together(const struct conn *conn)
 
 static bool must_pause(const struct conn *conn)
 {
-    return conn->paused_by_owner || conn->paused_by_reader || conn->paused_by_writer ||
-           (conn->group->paused && !conn->internal && !conn->never_pauses);
+    if (conn->paused_by_owner || conn->paused_by_reader || conn->paused_by_writer)
+        return true;
+    if (!conn->group->paused)
+        return false;
+    bool is_exempt = conn->internal || conn->never_pauses;
+    return !is_exempt;
 }
 
 static bool can_resume(const struct conn *conn)

@@ -27,7 +27,11 @@ enum {
 void link_machine_add_cached(struct link_machine *machine, uint64_t cluster, uint64_t shard, struct bytes nodes,
                              int64_t now_ms)
 {
-    if (machine->server.shard || machine->server.cluster || !nodes.len || (!cluster && !shard))
+    if (machine->server.shard || machine->server.cluster)
+        return; /* the client already knows its store */
+    if (!cluster && !shard)
+        return; /* a cached node must report the cached store's id */
+    if (!nodes.len)
         return;
     machine->cached_cluster = cluster;
     machine->cached_shard = cluster ? 0 : shard;
@@ -36,7 +40,8 @@ void link_machine_add_cached(struct link_machine *machine, uint64_t cluster, uin
 
 static bool is_waiting(const struct client_node *node)
 {
-    return node->origin == NODE_CACHED && node->dial == DIAL_IDLE && !node->failed && !node->code;
+    bool has_failed = node->failed || node->code;
+    return node->origin == NODE_CACHED && node->dial == DIAL_IDLE && !has_failed;
 }
 
 static void schedule_waiting_nodes(struct link_machine *machine, int64_t due_ms)
@@ -112,9 +117,14 @@ void cached_nodes_check_unreachable(struct link_machine *machine)
 static bool awaits_given_node(const struct link_machine *machine, uint64_t shard)
 {
     const struct client_node *node;
-    TAILQ_FOREACH(node, &machine->nodes.list, list)
-        if (node->given_bit && node->is_unidentified && (!shard || node->reported_shard != shard))
+    TAILQ_FOREACH(node, &machine->nodes.list, list) {
+        if (!node->given_bit || !node->is_unidentified)
+            continue;
+        /* A member of a cluster reports its shard's id before it has loaded the cluster's. */
+        bool is_in_shard = shard && node->reported_shard == shard;
+        if (!is_in_shard)
             return true;
+    }
     return false;
 }
 

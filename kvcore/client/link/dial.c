@@ -66,7 +66,17 @@ static bool has_received(void *user)
     return false;
 }
 
+static bool knows_store(const struct link_machine *machine) { return machine->server.shard || machine->server.cluster; }
+
 /* Only an address from the user can be of the wrong kind, and only until a node of the store has replied. */
+static bool may_be_wrong_kind(const struct link_machine *machine, const struct client_node *node)
+{
+    if (node->origin != NODE_GIVEN)
+        return false;
+    bool has_found_store = machine->was_up || knows_store(machine) || nodes_have_shard(&machine->nodes, NULL);
+    return !has_found_store;
+}
+
 static void start_probe(struct primary_conn *link, struct client_node *node, enum probe_symptom symptom)
 {
     const struct link_machine *machine = &link->machine;
@@ -80,8 +90,7 @@ static void start_probe(struct primary_conn *link, struct client_node *node, enu
     node->probe = NULL;
     /* A Redis sends no reply to hello, and must not count as unreachable (cached_nodes.c). */
     bool needs_probe = machine->options.probes_protocol || machine->cached_cluster || machine->cached_shard;
-    if (needs_probe && node->origin == NODE_GIVEN && !machine->was_up && !machine->server.shard &&
-        !machine->server.cluster && !nodes_have_shard(&machine->nodes, NULL))
+    if (needs_probe && may_be_wrong_kind(machine, node))
         node->probe = protocol_probe_start(link->group.loop, &options, on_probed, node);
 }
 
@@ -229,8 +238,7 @@ static void start_attempt(struct primary_conn *link, struct client_node *node)
         return;
     }
     int rc = 0;
-    bool knows_store = link->machine.server.shard || link->machine.server.cluster;
-    if (node->at.host[0] && knows_store)
+    if (node->at.host[0] && knows_store(&link->machine)) /* an old address needs the check of the store's identity */
         rc = resolver_start_or_reuse(link->group.loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
     else if (node->at.host[0])
         rc = resolver_start(link->group.loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);

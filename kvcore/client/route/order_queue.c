@@ -17,15 +17,22 @@ static bool checks_lock(const struct kv_request *request)
     return request->op == KV_OP_STAT && (request->options & ~(uint64_t)KV_OPT_MAP) == KV_OPT_LOCKED;
 }
 
-/* A request that may block joins no queue, because it would delay the others. Neither does a request for the root,
- * which is on every shard. */
+static bool bypasses_queues(const struct kv_request *request)
+{
+    if (route_may_block(request->op, request->options))
+        return true; /* it would delay the others */
+    if (request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
+        return true;
+    return checks_lock(request);
+}
+
+/* A request for the root joins no queue, because the root is on every shard. */
 void order_queue_assign(struct order_queue_set *set, const struct spread_table *spreads, bool has_one_shard,
                         const struct kv_request *request)
 {
     const struct kv_ref *inode = route_inode(request), *target = route_target(request);
     set->count = 0;
-    if (!inode || route_may_block(request->op, request->options) || request->op == KV_OP_KEEP ||
-        request->op == KV_OP_RELEASE || checks_lock(request))
+    if (!inode || bypasses_queues(request))
         return;
     for (size_t i = 0; i < request->inode_count; i++)
         set->indexes[set->count++] = kv_op_is_resp(request->op)

@@ -1,0 +1,46 @@
+/* Finds the options that a channel must omit from a request, because its peer would reject them. No I/O. */
+#include "kvcore/client/channel_internal.h"
+
+/* Returns `options` if the peer lacks the capability, and otherwise 0. */
+static uint64_t unless_capable(const struct link_session *session, unsigned capability, uint64_t options)
+{
+    return session->capabilities & capability ? 0 : options;
+}
+
+/* Returns the options that an older node rejects for this operation alone. */
+static uint64_t unsupported_for_op(const struct link_session *session, enum kv_op op)
+{
+    switch (op) {
+    case KV_OP_STAT:
+        return unless_capable(session, PEER_DESCENDANTS, KV_OPT_LONG) |
+               unless_capable(session, PEER_SHORT_STAT, KV_OPT_SHORT) |
+               unless_capable(session, PEER_PEEK_STAT, KV_OPT_PEEK);
+    case KV_OP_WATCH:
+        return unless_capable(session, PEER_CLOSES, KV_OPT_LONG);
+    case KV_OP_WRITE:
+        return unless_capable(session, PEER_MIN_SIZE, KV_OPT_SIZE);
+    case KV_OP_LOCK:
+    case KV_OP_UNLOCK:
+    case KV_OP_GETLOCK:
+        return unless_capable(session, PEER_TURNS, KV_OPT_TURN);
+    default:
+        return 0;
+    }
+}
+
+uint64_t channel_unsupported_options(const struct channel *channel, enum kv_op op)
+{
+    const struct link_machine *machine = &channel->link.machine;
+    const struct link_session *session = &machine->session;
+    uint64_t options = unsupported_for_op(session, op);
+    options |= unless_capable(session, PEER_TRAVERSE, KV_OPT_TRAVERSE);
+    options |= unless_capable(session, PEER_VALUE, KV_OPT_VALUE);
+    options |= unless_capable(session, PEER_STATFS_ID, KV_OPT_ID);
+    if (!machine->server.is_proxy)
+        options |= KV_OPT_SPLIT;
+    if (op != KV_OP_CLAIM) /* for `claim`, the same bit is KV_OPT_CHECKED */
+        options |= unless_capable(session, PEER_LIMITS, KV_OPT_KEEP_LIMITS);
+    if (session->key) /* a node reports `fencing` only to a resumable session */
+        options |= unless_capable(session, PEER_FENCING, KV_FENCING_OPTIONS);
+    return options;
+}
