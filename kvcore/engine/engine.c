@@ -228,13 +228,18 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     if (rc == 0 && engine->has_writer)
         record_builder_reserve(&engine->writer.builder, need->record_bytes);
     engine->disk_rejections += disk_is_full_error(rc) || rc == -EIO;
-    if (disk_is_full_error(rc) && reply && !is_oversized && engine->admission.expects_switchover)
+    if (!reply)
+        return rc; /* the rules below are for the writes of clients */
+    bool may_fit_elsewhere = disk_is_full_error(rc) && !is_oversized;
+    if (may_fit_elsewhere && engine->admission.expects_switchover)
         return delay_write(engine, "the primary's disk is full, and a replica is about to take over", reply);
-    if (rc == 0 && reply && !need->shrinks && engine->admission.needs_full_replica)
+    if (rc != 0 || need->shrinks)
+        return rc;
+    if (engine->admission.needs_full_replica) /* that replica's remaining space is for deletes */
         return kv_reply_fail(reply, -ENOSPC,
                              "no disk space on a replica that min-in-sync requires (see `kv replicas`); free some "
                              "space there, or delete keys, which still works");
-    return rc;
+    return 0;
 }
 
 void engine_set_admission(struct engine *engine, struct engine_admission admission)

@@ -19,10 +19,11 @@ void engine_add_clock_step(struct engine *engine, uint64_t index);
 int loading_open(struct engine_loading *loading, uint64_t history_bytes);
 void loading_close(struct engine_loading *loading);
 
-/* The steps that open the files at the end of the log that engine->loading describes, in this order. Only
- * load_open_files blocks. load_start_writing hands its files over to the loop. `last` is the newest snapshot. */
+/* The steps that open the files at the end of the log that engine->loading describes, in this order.
+ * load_work_open_files runs in the thread pool, and stores its result in engine->loading; work->data is the engine.
+ * load_start_writing hands its files over to the loop. `last` is the newest snapshot. */
 int load_plan_files(struct engine *engine, struct errmsg *errmsg);
-int load_open_files(struct engine *engine, struct errmsg *errmsg);
+void load_work_open_files(uv_work_t *work);
 void load_start_writing(struct engine *engine);
 void load_start_snapshots(struct engine *engine, const struct snapshot_info *last);
 

@@ -124,8 +124,10 @@ static bool has_outgrown_limit(const struct memory *memory)
 {
     const struct store *store = memory->store;
     uint64_t used = store_used(store), limit = store_limit(store);
-    return store->evict.policy != EVICT_NONE && !store->evict.exhausted && store->last_write &&
-           used > memory->last_used && used > limit + allowance_attribute_bytes(store->options.memory_bytes_max);
+    if (store->evict.policy == EVICT_NONE || store->evict.exhausted)
+        return false; /* nothing can be evicted */
+    bool has_grown = store->last_write && used > memory->last_used;
+    return has_grown && used > limit + allowance_attribute_bytes(store->options.memory_bytes_max);
 }
 
 static void on_timer(uv_timer_t *timer)

@@ -47,12 +47,6 @@ static void report_result(struct engine *engine)
     engine->on_loaded(engine->loaded_user, rc, rc < 0 ? errmsg.text : "");
 }
 
-static void work_open(uv_work_t *work)
-{
-    struct engine *engine = work->data;
-    engine->loading.rc = load_open_files(engine, &engine->loading.errmsg);
-}
-
 static void on_opened(uv_work_t *work, int status)
 {
     (void)status;
@@ -73,7 +67,7 @@ static void work_truncate(uv_work_t *work)
         loading->rc = startup_identify(loading, engine->disk);
 }
 
-/* Fills in what recovery would have found, and decides what load_open_files writes. */
+/* Fills in what recovery would have found, and decides what load_work_open_files writes. */
 static int plan_files(struct engine *engine)
 {
     struct recovery *recovery = &engine->loading.recovery;
@@ -95,7 +89,7 @@ static void on_truncated(uv_work_t *work, int status)
     if (engine->loading.rc == 0)
         engine->loading.rc = plan_files(engine);
     if (engine->loading.rc == 0)
-        CHECK(uv_queue_work(engine->loop, work, work_open, on_opened) == 0);
+        CHECK(uv_queue_work(engine->loop, work, load_work_open_files, on_opened) == 0);
     else
         report_result(engine);
 }
