@@ -100,7 +100,8 @@ static void fail_dependent_waits(struct locks *locks, struct lock_wait *wait, co
         const struct lock_spec *spec = &wait->spec;
         next = TAILQ_NEXT(wait, of_file);
         bool loses_locks = spec->locker != lost && locks_find_record_owner(spec->locker->set, wait->file);
-        if (!loses_locks && (!spec->shared || spec->turn == LOCK_TURN_NONE))
+        bool may_trust_memory = spec->shared && spec->turn != LOCK_TURN_NONE; /* see locks_abort_turns */
+        if (!loses_locks && !may_trust_memory)
             continue;
         lock_queue_remove(locks, wait);
         wait->on_granted(wait, -EOWNERDEAD);

@@ -148,6 +148,13 @@ static bool is_allowed(const struct evict_search *search, const struct inode *in
 
 /* Under LRU and LFU, a unit that is being written has a low idleness. Under volatile-ttl, only its ctimes reveal
  * that. */
+static bool may_be_written(const struct evict_search *search, const struct inode *inode)
+{
+    if (search->evict->policy != EVICT_TTL)
+        return false;
+    return inode_is_file(inode) && inode_ctime_ns(inode) > search->owner->recent_ns;
+}
+
 static bool is_member_allowed(const struct evict_search *search, const struct inode *inode)
 {
     if (inode_is_dir(inode) && dir_policy_has_setting(inode)) {
@@ -156,8 +163,7 @@ static bool is_member_allowed(const struct evict_search *search, const struct in
     }
     if (is_excluded_by_policy(search->evict, inode))
         return false;
-    if (search->evict->policy == EVICT_TTL && !is_last_resort(search) && inode_is_file(inode) &&
-        inode_ctime_ns(inode) > search->owner->recent_ns)
+    if (!is_last_resort(search) && may_be_written(search, inode))
         return false;
     return is_allowed(search, inode);
 }
@@ -249,8 +255,14 @@ static void count_candidate(struct evict *evict, unsigned idleness)
 static inline bool is_due(const struct evict_search *search, const struct inode *inode)
 {
     const struct evict *evict = search->evict;
-    return search->evicts && (is_last_resort(search) || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff ||
-                              (search->tree->has_entries && dir_policy_is_damaged(inode)));
+    if (!search->evicts)
+        return false;
+    if (is_last_resort(search))
+        return true; /* the later stages have no cutoff */
+    if (lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff)
+        return true;
+    /* An incomplete package is evicted first, so that its program fetches it again. */
+    return search->tree->has_entries && dir_policy_is_damaged(inode);
 }
 
 /* Returns whether the candidate is the victim. A victim is counted as the new file that will replace it; otherwise a
@@ -418,7 +430,9 @@ static struct inode *next_by_idleness(struct evict_search *search, uint64_t *ste
         if (search->owner->has_deferred && !is_last_resort(search))
             passes = 0;
         search->owner->has_deferred = false;
-        if (++passes > 1 && passes < NORMAL_PASSES && !evict->last.candidates && !has_excess_secondary(search))
+        bool was_whole_pass = ++passes > 1; /* a search may start in the middle of a pass */
+        bool has_candidates = evict->last.candidates || has_excess_secondary(search);
+        if (was_whole_pass && !has_candidates && passes < NORMAL_PASSES)
             passes = NORMAL_PASSES;
         if (passes == PASSES_MAX)
             break;

@@ -127,8 +127,10 @@ static bool probe(struct evict_owner *owner, struct inode *inode)
     struct store *store = chooser->store;
     if (!recall_cached(store, inode))
         return false;
-    if ((chooser->limit || store->evict.policy == EVICT_LFU) && !entries_is_spared_entry(&chooser->spared, inode) &&
-        entries_record_probe(store, inode)) {
+    bool may_return_soon = chooser->limit || store->evict.policy == EVICT_LFU;
+    if (!may_return_soon || entries_is_spared_entry(&chooser->spared, inode))
+        return true;
+    if (entries_record_probe(store, inode)) {
         entries_find_spared(store, chooser->limit, &chooser->spared);
         owner->has_deferred = true;
     }

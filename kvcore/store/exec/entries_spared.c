@@ -57,9 +57,13 @@ static bool is_emptied(const struct inode *dir)
 static bool is_spared_after_use(const struct store *store, const struct inode *inode)
 {
     const struct tree *tree = store->state.tree;
-    return tree->has_entries && entries_are_used(store) && inode_is_dir(inode) &&
-           (is_emptied(inode) ||
-            (dir_policy_is_entry(tree, inode) && dir_policy_entry(tree, inode_dir_dentry(inode)) == inode));
+    if (!tree->has_entries || !entries_are_used(store))
+        return false;
+    if (!inode_is_dir(inode))
+        return false;
+    if (is_emptied(inode))
+        return true;
+    return dir_policy_is_entry(tree, inode) && dir_policy_entry(tree, inode_dir_dentry(inode)) == inode;
 }
 
 bool entries_record_probe(struct store *store, const struct inode *inode)
@@ -157,7 +161,10 @@ void entries_find_spared(const struct store *store, const struct dir_limit *limi
     uint64_t capacity = evictable_capacity(store, limit), left = capacity / 100 * SPARED_PERCENT;
     ret_spared->born_ns = store->evict.policy == EVICT_LFU ? recent_start_ns(recent, capacity) : INT64_MAX;
     ret_spared->dir_count = 0;
-    if (!entries_are_used(store) || !(filling->id || used[0]->id || used[1]->id))
+    if (!entries_are_used(store))
+        return;
+    bool has_recent_dirs = filling->id || used[0]->id || used[1]->id;
+    if (!has_recent_dirs)
         return;
     int64_t since_ns = clock_real_ns(store->options.clock) - SPARED_MS * 1000000ll;
     /* Nothing shows when an entry that is filled in place is complete, so only the last few rank above those in use. */

@@ -300,9 +300,8 @@ int exec_REMOVEXATTR(struct exec *exec)
     if (rc < 0)
         return rc;
     if (is_protected_limit(exec->request)) {
-        const struct inode_ext *ext = inode_ext(inode);
         struct bytes limit;
-        return ext && xattrs_get(ext->xattrs, exec->request->name, &limit) ? exec_reject_limit_change(exec) : -ENODATA;
+        return inode_get_xattr(inode, exec->request->name, &limit) ? exec_reject_limit_change(exec) : -ENODATA;
     }
     if (is_virtual(exec->request->name)) {
         if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))

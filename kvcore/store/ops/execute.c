@@ -424,8 +424,11 @@ static void wait_for_disk(struct store *store, struct session *session, const st
 static bool is_behind_disk_wait(const struct store *store, const struct session *session,
                                 const struct kv_request *request)
 {
-    return store->disk_wait && session->disk_wait == store->state.ownership.generation + 1 &&
-           request->op != KV_OP_HELLO && !store_is_status_request(request);
+    bool has_parked_request = store->disk_wait && session->disk_wait == store->state.ownership.generation + 1;
+    if (!has_parked_request)
+        return false;
+    bool may_overtake = request->op == KV_OP_HELLO || store_is_status_request(request);
+    return !may_overtake;
 }
 
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,

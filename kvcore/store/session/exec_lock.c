@@ -340,11 +340,13 @@ static bool was_refused_turn(const struct store *store, uint64_t id, const struc
 {
     const struct lock_request *request;
     TAILQ_FOREACH(request, &store->grace_lock_requests, list) {
+        if (request->id != id || request->spec.locker != locker)
+            continue;
         struct lock_spec whole = request->spec;
         whole.start = 0;
         whole.last = UINT64_MAX;
         bool is_retry = whole.turn == LOCK_TURN_WAIT || whole.turn == LOCK_TURN_JOIN;
-        if (request->id == id && whole.locker == locker && is_retry && locks_has_own(&store->locks, id, &whole))
+        if (is_retry && locks_has_own(&store->locks, id, &whole))
             return true;
     }
     return false;
@@ -357,8 +359,10 @@ static bool may_wait_for(const struct lock_request *request, const struct resuma
     const struct locks *locks = &request->store->locks;
     if (request->spec.turn == LOCK_TURN_NONE || !lease_scope_has(&lost->lock_scope, request->id))
         return false;
+    if (!locks->is_mapped(locks, request->id))
+        return false;
     const struct locker *holder = locks_turn_holder(locks, request->id);
-    return locks->is_mapped(locks, request->id) && (!holder || was_refused_turn(request->store, request->id, holder));
+    return !holder || was_refused_turn(request->store, request->id, holder);
 }
 
 /* Does what locks_abort_turns would have done before the failover. */
@@ -395,8 +399,11 @@ void store_cancel_unauthorized_locks(struct store *store, struct session *sessio
         return;
     LIST_FOREACH(deferred, &session->deferred.all, in_session) {
         struct lock_request *request = (struct lock_request *)deferred;
-        if (deferred->kind != &lock_kind || deferred->ready || name_lock_matches(request->id) ||
-            fencing_may_lock(store, session, request->id, request->spec.shared))
+        if (deferred->kind != &lock_kind || deferred->ready)
+            continue;
+        if (name_lock_matches(request->id))
+            continue; /* its key is not stored, so the permission cannot be checked */
+        if (fencing_may_lock(store, session, request->id, request->spec.shared))
             continue;
         withdraw(deferred);
         on_granted(&request->wait, -EACCES);
