@@ -70,16 +70,22 @@ enum disk_health member_disk_health(const struct member *member)
     return of_log > of_file ? of_log : of_file;
 }
 
+static bool is_full_replica(const struct member *member, uint64_t node)
+{
+    struct member_replica replica;
+    if (node == member->file.node)
+        return false;
+    return member->host->find_replica(member->host, node, &replica) && replica.ack.disk_health == DISK_FULL;
+}
+
 bool member_needs_full_replica(const struct member *member)
 {
     const struct shard_config *config = &member->shard.config;
-    struct member_replica replica;
     uint32_t full = 0;
     if (!member_is_primary(member))
         return false;
     for (const struct shard_member *entry = config->members; entry < config->members + config->count; entry++)
-        full += entry->in_sync && entry->node != member->file.node &&
-                member->host->find_replica(member->host, entry->node, &replica) && replica.ack.disk_health == DISK_FULL;
+        full += entry->in_sync && is_full_replica(member, entry->node);
     return full && shard_config_count_in_sync(config) - full < member->options.min_in_sync;
 }
 

@@ -28,11 +28,16 @@ static bool is_diverged_and_out_of_sync(const struct monitor *monitor, uint32_t 
 bool monitor_lacks_committed(const struct monitor *monitor, uint32_t i)
 {
     const struct shard_config *config = &monitor->membership.config;
-    for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + config->count; node++)
-        if (node->last.shard == monitor->membership.shard && node->last.committed.epoch == config->epoch &&
-            !is_diverged_and_out_of_sync(monitor, (uint32_t)(node - monitor->nodes)) &&
-            log_position_is_after(node->last.committed, monitor->nodes[i].promise.tail))
+    for (uint32_t other = 0; other < config->count; other++) {
+        const struct node_status *last = &monitor->nodes[other].last;
+        bool is_of_this_epoch = last->shard == monitor->membership.shard && last->committed.epoch == config->epoch;
+        if (!is_of_this_epoch)
+            continue;
+        if (is_diverged_and_out_of_sync(monitor, other))
+            continue; /* the shard has continued without its records */
+        if (log_position_is_after(last->committed, monitor->nodes[i].promise.tail))
             return true;
+    }
     return false;
 }
 

@@ -144,8 +144,8 @@ static void start_lookup(struct http_request *request)
 {
     request->needs_lookup = false;
     curl_multi_remove_handle(request->http->multi, request->easy);
-    if (resolver_start_or_reuse(request->http->timer.loop, request->host, 0, on_resolved, request, &request->lookup) <
-        0)
+    uv_loop_t *loop = request->http->timer.loop;
+    if (resolver_start_or_reuse(loop, request->host, 0, on_resolved, request, &request->lookup) < 0)
         finish(request, 0, curl_easy_strerror(CURLE_OUT_OF_MEMORY));
 }
 
