@@ -138,7 +138,7 @@ static void status_request_and_member_status_round_trip(void **state)
                                    14,
                                    15,
                                    true,
-                                   {16, TLS_PART_AUTHORITY},
+                                   {.at_s = 16, .part = TLS_PART_AUTHORITY},
                                    .disk_health = DISK_FULL,
                                    .is_busy = true,
                                    .cluster = 17,
