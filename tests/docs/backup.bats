@@ -54,6 +54,14 @@ follow_steps() {
     done
 }
 
+# restore HEADING HOST...: moves the data of those hosts aside, and follows that section.
+restore() {
+    # shellcheck disable=SC2034 # the page's commands read it
+    local nodes=${*:2}
+    follow_steps 'Move the old data aside'
+    follow_steps "$1"
+}
+
 take_dump() { kv_by_names dump "$T/backup/kvfs.dump"; }
 
 write_keys() {
@@ -85,7 +93,7 @@ start_unmonitored_shard() {
     write_keys a
     take_dump
     modify_keys a
-    follow_steps 'Restore a node from a dump'
+    restore 'Restore a node from a dump' a
     is_restored "kv://$(address_of a)"
 }
 
@@ -130,7 +138,7 @@ start_unmonitored_shard() {
     write_keys b
     follow_steps 'Copy a data directory'
     modify_keys b
-    follow_steps 'Restore a node from its directory'
+    restore 'Restore a node from its directory' b
     is_restored "kv://$(address_of b)"
 }
 
@@ -139,7 +147,7 @@ restore_shard_from_dump() {
     write_keys a
     take_dump
     modify_keys a
-    follow_steps 'Restore a shard from a dump'
+    restore 'Restore a shard from a dump' a b c
     wait_until shard_is_healthy 3 s1 s2 s3
     kill_node a
     is_restored "$SENTINEL_STORE"
@@ -163,7 +171,7 @@ restore_shard_from_directory() {
     follow_steps 'Copy a data directory'
     wait_until in_sync a b c
     modify_keys a
-    follow_steps "Restore a shard from one member's directory"
+    restore "Restore a shard from one member's directory" a b c
     wait_until in_sync b a c
     is_restored "kv://$(address_of a)"
 }
@@ -187,7 +195,7 @@ restore_shard_from_directory() {
     is_long
     start_monitored_shard
     write_keys a
-    follow_steps 'Replace one member'
+    restore 'Replace one member' a
     wait_until node_has a one 'old one'
     wait_until shard_is_healthy 3 s1 s2 s3
 }
@@ -205,7 +213,7 @@ restore_shard_from_directory() {
     stop_load renames
     stop_node p
     modify_keys a
-    follow_steps 'Restore a cluster from a dump'
+    restore 'Restore a cluster from a dump' a b c d e f
     kv export --json | jq -r 'keys[]' | has_each_file_once
     is_restored "kv://$(address_of e)"
 }
@@ -216,6 +224,7 @@ restore_shard_from_directory() {
     kv_by_names cluster create --quiet a,b c,d e,f
     write_keys a
     SENTINEL_OF_A=$(on a cluster status --json | jq -r '.sentinels[0].address')
+    restore 'Replace one member' a
     follow_steps 'Replace one member of a cluster'
     wait_until in_sync b a
     kill_node c
