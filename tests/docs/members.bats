@@ -70,7 +70,7 @@ lose_disk() {
     run_on admin 'setpriv --reuid 52000 --regid 52000 --clear-groups env -C / HOME=/nonexistent /run/user/bin/kv get data/0'
 }
 
-@test "a shard is added, and loses a disk" {
+@test "a shard is added, loses a disk, and is removed" {
     start_store d e f
     start_load one two three four
     follow_procedure 'Add a shard'
@@ -78,6 +78,8 @@ lose_disk() {
     wait_until store_is_healthy
     lose_disk e
     survives_primary_kill
+    follow_procedure 'Remove a shard'
+    wait_until has_counts 3 3
     stop_load
 }
 
