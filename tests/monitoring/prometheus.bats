@@ -113,7 +113,7 @@ holds() { query "$1" 'length > 0' >/dev/null; }
     exports c 'kvfs_replication_role\{role="replica"\} 1'
     exports p 'kvfs_server_mode_info\{mode="proxy"\} 1'
     is '' comm -13 <(sed -E 's/^# TYPE //; s/[{ ].*//' ./*.metrics | sort -u) \
-        <(grep -ohE '\<kvfs_[a-z_]*[a-z]\>' "$SHIPPED"/* "$MANUAL" "$KV_TOP/docs/reference/info.md" | sort -u)
+        <(grep -ohE '\<kvfs_[a-z_]*[a-z]\>' "$SHIPPED"/* "$MANUAL" "$KV_TOP/docs/dev/info.md" | sort -u)
 }
 
 @test "Prometheus scrapes a cluster over TLS, and sees the role, the epoch and the count change in a failover" {

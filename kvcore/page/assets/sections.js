@@ -1,5 +1,5 @@
 // One function for each section of the page, named after the section's id. Each takes the status, which
-// docs/reference/status.md describes, and returns the content, or null if the section does not apply to this store.
+// docs/dev/status.md describes, and returns the content, or null if the section does not apply to this store.
 
 import {html, svg, untrusted} from "./dom.js";
 import * as format from "./format.js";

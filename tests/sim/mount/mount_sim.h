@@ -178,7 +178,7 @@ enum mount_violation { MOUNT_VIOLATION_LIST(X) MOUNT_VIOLATIONS };
 enum mount_bug { MOUNT_BUG_LIST(X) MOUNT_BUGS };
 #undef X
 
-/* The exceptions under "Rare stale results" and "Page cache" in filesystem.md. They only get counted. */
+/* The exceptions in mount-limits.md, and under "Page cache" in filesystem.md. They only get counted. */
 enum {
     MOUNT_EXCEPTIONS =
         1 << VIOLATION_BESIDE | 1 << VIOLATION_OVERTAKING | 1 << VIOLATION_EINTR | 1 << VIOLATION_UNCACHED_LISTING
