@@ -12,15 +12,15 @@ load setup_hosts
     start_host x
     installs 0 '^mounted' x client setup client /run/kv
     simulate_ssh
+    cp kvfs-setup/password old-password
     kv setup rotate
     mkdir kvfs-setup/password.kv-setup.tmp
     exits 4 'cannot write' kv setup rotate --finish --force
     rm -r kvfs-setup
-    kv setup init --from a
-    kv setup rotate
+    exits 0 'First run: kv setup rotate --finish' kv setup init --from a
     installs 0 'kept the mount' x client setup client /run/kv
-    [ ! -e x/kvfs/password.second ]
     kv setup rotate --finish
+    fails cmp old-password a/kvfs/password
     on-x kv set key value
 }
 
@@ -213,4 +213,6 @@ load setup_hosts
     exits 4 'kvfs-setup is outdated' kv setup apply
     kv setup init --dir other b
     exits 4 'has another CA' kv setup init --from a --dir other
+    kv setup init --dir foreign a
+    exits 4 'their CAs differ' kv setup apply --dir foreign
 }

@@ -44,8 +44,8 @@ END
 
 attempt() { echo "kv setup $*" && run_on admin "kv setup $*"; }
 
-# complete ARGUMENT...: runs kv setup, and repeats it after an interruption, as its message advises.
-complete() {
+# run_job ARGUMENT...: runs kv setup, and repeats it after an interruption, as its message advises.
+run_job() {
     local status=0
     rm -f "$T/drops-late"
     ((RANDOM % 2)) || touch "$T/drops-late"
@@ -87,11 +87,15 @@ survives_failover() {
 all_members_have() { run_on admin "kv config get $1 | grep -E '^all +$1 +[a-z]+ +$2 '" || pause_and_fail; }
 
 check_store() {
+    local host
     list_members
     wait_until store_is_healthy
     wait_until store_status ".shards[0].members | length == ${#MEMBERS[@]}"
     wait_until all_members_have durability "$DURABILITY"
     wait_until all_members_have min-in-sync 2
+    for host in "${SERVER_HOSTS[@]}"; do
+        [[ " ${MEMBERS[*]} " = *" $host "* ]] || run_on "$host" '[ ! -e /etc/kvfs/node.pem ]'
+    done
     survives_failover
 }
 
@@ -99,13 +103,13 @@ add_host() {
     pick_free_host || return 0
     local host=$PICKED
     attempt add "$host"
-    complete apply "$host"
+    run_job apply "$host"
 }
 
 remove_host() {
     pick_member
     ((${#MEMBERS[@]} > 3)) || return 0
-    complete remove --delete-data "$PICKED"
+    run_job remove --delete-data "$PICKED"
 }
 
 replace_lost_host() {
@@ -116,17 +120,17 @@ replace_lost_host() {
     run_on "$lost" 'systemctl kill -s KILL kvcored'
     touch "$T/$lost/absent"
     clients_work
-    run_on admin '! kv setup rotate'
+    run_on admin '! kv setup rotate 2>errors && grep "Start that host" errors'
     attempt add "$new"
-    complete apply "$new"
-    complete remove "$lost"
+    run_job apply "$new"
+    run_job remove "$lost"
     rm "$T/$lost/absent"
     run_on "$lost" 'kv setup reset --server --delete-data'
 }
 
 renew() {
     attempt renew
-    complete apply
+    run_job apply
 }
 
 rotate() {
@@ -135,7 +139,7 @@ rotate() {
     option=$PICKED
     pick admin f none
     forgotten=$PICKED
-    complete rotate "$option"
+    run_job rotate "$option"
     for host in admin f; do [ $host = "$forgotten" ] || update_client $host; done
     if [[ $forgotten = admin || $forgotten$option = f--ca ]]; then
         fails attempt rotate --finish
@@ -144,7 +148,7 @@ rotate() {
         survives_failover
         update_client "$forgotten"
     fi
-    complete rotate --finish
+    run_job rotate --finish
 }
 
 save_setting() {
@@ -188,7 +192,7 @@ use_old_copy() {
     update_client f
     cp -a "$T/admin/home/kvfs-setup" "$T/admin/home/backup.0"
     attempt add a,b,c
-    complete apply
+    run_job apply
     check_store
     for ((step = 1; step <= ${KV_TEST_STEPS:-4}; step++)); do
         pick "${JOBS[@]}"

@@ -30,7 +30,8 @@ static void add_rows(struct rows *rows, const struct cli *cli, const struct kv_r
     const struct kv_field column = {.name = "server", .text = bytes_of(server)};
     struct buf fields = {0};
     for (size_t i = 0; i < reply->count; i++) {
-        CHECK(buf_append(&fields, &reply->fields[i], sizeof column) == 0);
+        if (cli->json || strcmp(reply->fields[i].name, "credentials") != 0) /* scripts count the table's columns */
+            CHECK(buf_append(&fields, &reply->fields[i], sizeof column) == 0);
         if (*server && (i + 1 == reply->count || reply->fields[i + 1].starts_row))
             CHECK(buf_append(&fields, &column, sizeof column) == 0);
     }
@@ -67,7 +68,6 @@ static int show_clients(struct cli *cli, bool all)
     while (all && shards_next(&shards))
         worst = cli_worst(worst, read_clients(cli, shards.address, &rows));
     rows_move_last(&rows, "HELD_BYTES"); /* keeps the positions that the other columns had in 0.3.0 */
-    rows_move_last(&rows, "CREDENTIALS");
     if (worst == EXIT_OK || shards.map)
         rows_print(&rows);
     rows_close(&rows);

@@ -39,6 +39,18 @@ static void put_single_server_last(struct setup *setup, const char *entries[MEMB
     entries[count] = NULL;
 }
 
+/* Release 0.4.0 installs such a bundle without an error, and remains a single server. */
+static int check_growth(struct setup *setup)
+{
+    const char *single = setup_find_single_server(setup);
+    if (!single || !strchr(setup->bundle.servers, ',') || setup_survey_server(setup, single, "").has_members)
+        return 0;
+    return errmsg_set(&setup->errmsg, -ENOTSUP,
+                      "%s is still a single server, because its release cannot add replicas. Upgrade kvfs there, and "
+                      "repeat this command",
+                      single);
+}
+
 static int await_ready(struct setup *setup, const char *entry)
 {
     if (setup_run_on(setup, entry, setup_node_kv(setup, entry, "ready --wait 1m"), NULL, NULL) == 0)
@@ -58,10 +70,10 @@ int setup_apply(struct setup *setup)
     const char *entries[MEMBERS_MAX + 1];
     if (setup_open_directory(setup, false) < 0 || setup_select_servers(setup, setup->operand, entries) < 0)
         return -EIO;
-    if (setup_check_revision(setup) < 0 || setup_record_revision(setup) < 0)
+    if (setup_check_revision(setup, "") < 0 || setup_record_revision(setup) < 0)
         return -EIO;
     put_single_server_last(setup, entries);
-    if (setup_install_servers(setup, entries) < 0)
+    if (setup_install_servers(setup, entries) < 0 || check_growth(setup) < 0)
         return -EIO;
     for (const char **entry = entries; *entry && !setup->no_start; entry++)
         if (setup_list_has(setup->bundle.servers, *entry) && await_ready(setup, *entry) < 0)

@@ -138,7 +138,7 @@ void setup_replace_shard(struct setup *setup, const char *old_list, const char *
     bundle->shards = padded[1] ? setup_take(setup, strndup(padded + 1, strlen(padded) - 2)) : NULL;
 }
 
-static const char *fingerprint_of(struct setup *setup, const char *text)
+const char *setup_fingerprint(struct setup *setup, const char *text)
 {
     char *compact = strdup(text + text_bom_len(bytes_of(text)));
     size_t len = 0;
@@ -154,18 +154,18 @@ static const char *fingerprint_of(struct setup *setup, const char *text)
 
 bool setup_may_replace(struct setup *setup, const char *text)
 {
-    return setup->bundle.replaces && setup_list_has(setup->bundle.replaces, fingerprint_of(setup, text));
+    return setup->bundle.replaces && setup_list_has(setup->bundle.replaces, setup_fingerprint(setup, text));
 }
 
 bool setup_is_newer(struct setup *setup, const char *text, const char *other)
 {
-    const char *at = setup->bundle.replaces ? strstr(setup->bundle.replaces, fingerprint_of(setup, other)) : NULL;
-    return at && strstr(at + 1, fingerprint_of(setup, text));
+    const char *at = setup->bundle.replaces ? strstr(setup->bundle.replaces, setup_fingerprint(setup, other)) : NULL;
+    return at && strstr(at + 1, setup_fingerprint(setup, text));
 }
 
 void setup_allow_replacing(struct setup *setup, const char *text)
 {
-    const char *list = setup->bundle.replaces, *fingerprint = fingerprint_of(setup, text);
+    const char *list = setup->bundle.replaces, *fingerprint = setup_fingerprint(setup, text);
     if (!setup_may_replace(setup, text))
         setup->bundle.replaces = list ? setup_format(setup, "%s,%s", list, fingerprint) : fingerprint;
 }
@@ -185,11 +185,11 @@ const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle
     json_t *json = json_pack("{si ss ss* ss* ss* ss* ss*}", "format", format, "servers", bundle->servers, "cache",
                              bundle->cache, "server", bundle->server, "password", bundle->password, "ca", bundle->ca,
                              "identity", bundle->identity);
-    CHECK(json_object_update_new(json, json_pack("{ss* ss* ss* ss* ss* so* so*}", "user", bundle->user, "revisions",
-                                                 bundle->revisions, "shards", bundle->shards, "second_password",
-                                                 bundle->second_password, "replaces", bundle->replaces, "rotation",
-                                                 bundle->rotation ? json_integer(bundle->rotation) : NULL, "days",
-                                                 bundle->days ? json_integer(bundle->days) : NULL)) == 0);
+    CHECK(json_object_update_new(json,
+                                 json_pack("{ss* ss* ss* ss* so* so*}", "user", bundle->user, "shards", bundle->shards,
+                                           "second_password", bundle->second_password, "replaces", bundle->replaces,
+                                           "rotation", bundle->rotation ? json_integer(bundle->rotation) : NULL, "days",
+                                           bundle->days ? json_integer(bundle->days) : NULL)) == 0);
     const char *text = setup_take(setup, json_dumps(json, JSON_INDENT(2)));
     json_decref(json);
     return setup_format(setup, "%s\n", text);
@@ -209,7 +209,6 @@ static const char *decode_fields(json_t *json, struct bundle *bundle)
                    {"user", &bundle->user},
                    {"shards", &bundle->shards},
                    {"replaces", &bundle->replaces},
-                   {"revisions", &bundle->revisions},
                    {"second_password", &bundle->second_password}};
     for (size_t i = 0; i < sizeof strings / sizeof strings[0]; i++)
         if (json_unpack(json, "{s?s}", strings[i].name, strings[i].value) < 0)
@@ -223,8 +222,6 @@ static const char *decode_fields(json_t *json, struct bundle *bundle)
         return "second_password";
     if (bundle->user && !consists_of(bundle->user, ALPHANUMERIC "_-"))
         return "user";
-    if (bundle->revisions && !consists_of(bundle->revisions, ALPHANUMERIC ","))
-        return "revisions";
     return bundle->servers ? NULL : "servers";
 }
 

@@ -88,13 +88,12 @@ int setup_fail_conflict(struct setup *setup, const char *path)
                           "probably older than a rotation. " OUTDATED_ADVICE,
                           path);
     if (is_installed && strcmp(path, setup_config_path(setup, "ca.pem")) == 0)
-        return errmsg_set(
-            &setup->errmsg, -EEXIST,
-            "%s belongs to another store, or the input is older than a rotation, so no file was changed.\n"
-            "If the input is for the same store: " OUTDATED_ADVICE ".\n"
-            "Only if it is for another store: mount it with `kv setup client --as NAME`, or give up the "
-            "present store with `kv setup reset%s`",
-            path, reset_options(setup));
+        return errmsg_set(&setup->errmsg, -EEXIST,
+                          "%s belongs to another store, or the input is older than a rotation, so no file was changed. "
+                          "If the input is for the same store: " OUTDATED_ADVICE ". "
+                          "Only if it is for another store: mount it with `kv setup client --as NAME`, or give up the "
+                          "present store with `kv setup reset%s`",
+                          path, reset_options(setup));
     return errmsg_set(&setup->errmsg, -EEXIST,
                       "%s has contents that do not come from this setup, so no file was changed. To replace it, move "
                       "it away and repeat the command",

@@ -54,7 +54,6 @@ struct bundle {
     const char *replaces;        /* fingerprints of earlier passwords, CAs, server lists and "removed HOST", or NULL */
     int rotation;                /* enum rotation; only in store.json */
     int days;                    /* the --days of the running rotation, or 0; only in store.json */
-    const char *revisions;       /* see setup_survey.c; only in store.json. May be NULL. */
     const char *user;            /* in a team's bundle, the user that `password` belongs to; otherwise NULL */
 };
 
@@ -70,10 +69,14 @@ struct setup_file {
 /* What setup_survey has found on a server. */
 struct surveyed_server {
     const char *entry;
-    const char *revision; /* "" if it has none */
-    bool is_installed;    /* ssh has reached a host that has a server */
-    bool is_ours;         /* it is installed, with the CA of the setup directory */
-    bool has_members;     /* its kvcored.conf has that setting, unlike a single server's */
+    const char *failure;      /* why the host could not be examined, or NULL */
+    const char *revision;     /* "" if it has none */
+    const char *new_password; /* the fingerprint of the running rotation's password, or "" */
+    bool is_installed;        /* the host has a server */
+    bool is_ours;             /* that server has the CA of the setup directory */
+    bool is_foreign;          /* it has another CA */
+    bool has_members;         /* its kvcored.conf has that setting, unlike a single server's */
+    bool has_shard;           /* its data belongs to a replicated store */
 };
 
 struct setup {
@@ -157,8 +160,10 @@ int setup_fail_unknown_server(struct setup *setup, const char *name);
 const char *setup_find_shard(struct setup *setup, const char *entry);
 /* Replaces a list in setup->bundle. An empty list removes a further shard. */
 void setup_replace_shard(struct setup *setup, const char *old_list, const char *list);
+/* Returns a hash that identifies a password or a CA. White space is ignored. */
+const char *setup_fingerprint(struct setup *setup, const char *text);
 /* Records in setup->bundle that `text` comes from this store, so that a host may overwrite it. A bundle does not know
- * later passwords, so an outdated one cannot undo a rotation. White space is ignored. */
+ * later passwords, so an outdated one cannot undo a rotation. */
 void setup_allow_replacing(struct setup *setup, const char *text);
 bool setup_may_replace(struct setup *setup, const char *text);
 /* Returns whether setup_allow_replacing has recorded both texts, and `text` later than `other`. */
@@ -237,14 +242,16 @@ const char *setup_node_kv(struct setup *setup, const char *entry, const char *ar
 
 /* Fills setup->surveyed for all servers in setup->bundle. A server that fails, or lacks `ca`, is not ours. */
 int setup_survey(struct setup *setup, const char *ca);
+struct surveyed_server setup_survey_server(struct setup *setup, const char *entry, const char *ca);
 /* Returns a surveyed server that has a revision which the directory lacks, or NULL. */
-const struct surveyed_server *setup_find_newer_server(const struct setup *setup);
-/* Surveys the servers, and fails if the directory is outdated. */
-int setup_check_revision(struct setup *setup);
+const struct surveyed_server *setup_find_newer_server(struct setup *setup);
+/* Surveys the servers, and fails if the directory is outdated. The hosts in the list `leaving` may belong to another
+ * store by now. */
+int setup_check_revision(struct setup *setup, const char *leaving);
 /* Gives the directory's revision to its surveyed servers. */
 int setup_record_revision(struct setup *setup);
-/* Adds a revision to setup->bundle, as the current one. */
-void setup_add_revision(struct setup *setup, const char *revision);
+/* Writes a revision to the directory, as the current one. Leaves the plan unchanged. */
+int setup_add_revision(struct setup *setup, const char *revision);
 /* Returns whether a host's ca.pem has the CA of the setup directory. */
 bool setup_is_own_ca(struct setup *setup, const char *installed);
 /* Returns the entry of a surveyed server that is installed as a single server, or NULL. */

@@ -1,6 +1,7 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
- *   store.json     the servers, the cache size, the revisions (setup_survey.c), and the state of a rotation
+ *   revisions      see setup_survey.c
+ *   store.json     the servers, the cache size, and the state of a rotation
  *   password
  *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated
  *   ca.pem         the certificate alone. Once it exists, no lost password or key is generated again: hosts may use it.
@@ -251,10 +252,13 @@ int setup_write_directory(struct setup *setup, bool renews)
     for (const char **entry = entries; *entry; entry++)
         if (plan_bundle(setup, &common, *entry, renews) < 0)
             return -EINVAL;
-    if (changes_servers(setup, first_server))
-        setup_add_revision(setup, setup_format(setup, "%016" PRIx64, random_nonzero()));
+    bool is_new_revision = changes_servers(setup, first_server);
     file->text = setup_encode_bundle(setup, store);
-    if (plan_bundle(setup, &common, NULL, false) < 0 || setup_commit(setup) < 0)
+    if (plan_bundle(setup, &common, NULL, false) < 0)
+        return -EINVAL;
+    if (is_new_revision && setup_add_revision(setup, setup_format(setup, "%016" PRIx64, random_nonzero())) < 0)
+        return -EINVAL;
+    if (setup_commit(setup) < 0)
         return -EINVAL;
     char date[sizeof "YYYY-MM-DD"];
     struct tm expiry;

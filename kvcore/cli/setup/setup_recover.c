@@ -56,27 +56,48 @@ static bool load_outdated(struct setup *setup, const char *store_ca, struct bund
     return ca && strcmp(ca, store_ca) == 0; /* otherwise the directory may have the key of another store's CA */
 }
 
-/* The servers cannot tell which password of a rotation is the new one, so a current directory keeps its rotation. */
+/* The servers lack the key of a rotation's new CA, so a current directory keeps its rotation. */
 static bool has_current_rotation(struct setup *setup, const struct bundle *old)
 {
     return old->rotation && !setup_find_newer_server(setup);
 }
 
 /* The revision of the named server comes last, so that it becomes the current one. */
-static void adopt_revisions(struct setup *setup)
+static int adopt_revisions(struct setup *setup)
 {
     const char *from = setup_find_server(setup, setup->from);
     for (int is_last = 0; is_last <= 1; is_last++)
         for (int i = 0; i < setup->surveyed_count; i++) {
             const struct surveyed_server *server = &setup->surveyed[i];
             bool is_named = from && strcmp(server->entry, from) == 0;
-            if (server->is_ours && *server->revision && is_named == is_last)
-                setup_add_revision(setup, server->revision);
+            if (!server->is_ours || !*server->revision || is_named != is_last)
+                continue;
+            if (setup_add_revision(setup, server->revision) < 0)
+                return -EINVAL;
         }
+    return 0;
+}
+
+/* fetch_store assumes that the server's second password is the new one. After --finish has begun, it is the old one.
+ * Returns the old password. */
+static const char *find_rotation_stage(struct setup *setup, const struct bundle *common)
+{
+    const char *first = setup_fingerprint(setup, common->password);
+    bool has_switched = false;
+    for (int i = 0; i < setup->surveyed_count; i++)
+        has_switched |= setup->surveyed[i].is_ours && strcmp(setup->surveyed[i].new_password, first) == 0;
+    if (!common->second_password || !has_switched)
+        return common->password;
+    setup->bundle.rotation = ROTATION_SWITCH;
+    setup->bundle.second_password = common->password;
+    setup_allow_replacing(setup, common->second_password);
+    setup_allow_replacing(setup, common->password);
+    return common->second_password;
 }
 
 struct recovery {
     struct bundle common;
+    const char *password; /* during a rotation, the old one */
     bool replaces_files;
     const char *unreachable; /* a server that has got no bundle, or NULL */
 };
@@ -91,12 +112,25 @@ static int plan_file(struct setup *setup, const struct recovery *recovery, const
     return file ? 0 : -EINVAL;
 }
 
+/* Returns the identity in the directory's outdated bundle of a server, or NULL. */
+static const char *find_kept_identity(struct setup *setup, const char *entry)
+{
+    const char *path = setup_bundle_path(setup, entry), *text = setup_read_text(setup, path);
+    struct bundle old;
+    return text && setup_decode_bundle(setup, path, text, &old) == 0 ? old.identity : NULL;
+}
+
+/* An outdated bundle must not remain for a server that cannot be read, because `apply` would install its password. */
 static int plan_server(struct setup *setup, struct recovery *recovery, const struct surveyed_server *server)
 {
     struct bundle bundle = recovery->common;
     const char *config, *entry = server->entry, *shard = setup_find_shard(setup, entry);
     if (!server->is_ours || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0 ||
         setup_fetch(setup, entry, "kvcored.conf", &config) != 0) {
+        config = "";
+        bundle.identity = recovery->replaces_files ? find_kept_identity(setup, entry) : NULL;
+    }
+    if (!bundle.identity) {
         recovery->unreachable = entry;
         return 0;
     }
@@ -110,11 +144,11 @@ static int plan_server(struct setup *setup, struct recovery *recovery, const str
     return plan_file(setup, recovery, setup_bundle_path(setup, entry), setup_encode_bundle(setup, &bundle));
 }
 
-static int write_files(struct setup *setup, struct recovery *recovery)
+static int plan_files(struct setup *setup, struct recovery *recovery)
 {
     const struct bundle *common = &recovery->common;
-    if (plan_file(setup, recovery, setup_dir_path(setup, "password"), setup_format(setup, "%s\n", common->password)) <
-        0)
+    const char *password = setup_format(setup, "%s\n", recovery->password);
+    if (plan_file(setup, recovery, setup_dir_path(setup, "password"), password) < 0)
         return -EINVAL;
     if (!setup_plan_exact(setup, setup_dir_path(setup, "ca.pem"), 0644, common->ca) ||
         plan_file(setup, recovery, setup_bundle_path(setup, NULL), setup_encode_bundle(setup, common)) < 0)
@@ -122,9 +156,7 @@ static int write_files(struct setup *setup, struct recovery *recovery)
     for (int i = 0; i < setup->surveyed_count; i++)
         if (plan_server(setup, recovery, &setup->surveyed[i]) < 0)
             return -EINVAL;
-    if (plan_file(setup, recovery, setup_dir_path(setup, "store.json"), setup_encode_bundle(setup, &setup->bundle)) < 0)
-        return -EINVAL;
-    return setup_commit(setup);
+    return plan_file(setup, recovery, setup_dir_path(setup, "store.json"), setup_encode_bundle(setup, &setup->bundle));
 }
 
 /* Keeps what the outdated directory knows of earlier states, so that a host which still has one can be updated. */
@@ -154,7 +186,9 @@ static int remove_former_bundles(struct setup *setup, const struct bundle *old)
 
 static void report_next_steps(struct setup *setup)
 {
-    bool is_rotating = setup->bundle.rotation;
+    bool is_rotating = setup->bundle.rotation == ROTATION_ACCEPT;
+    if (setup->bundle.rotation == ROTATION_SWITCH)
+        setup_report(setup, "A rotation is unfinished. First run: kv setup rotate --finish%s", setup_dir_option(setup));
     if (access(setup_dir_path(setup, "ca.key"), F_OK) == 0) {
         if (is_rotating)
             setup_report(setup, "A rotation is unfinished. Complete it, and rotate again to get a new password.");
@@ -181,25 +215,24 @@ int setup_recover(struct setup *setup)
         return -EINVAL;
     if (setup_lock(setup, setup->dir) < 0 || setup_survey(setup, recovery.common.ca) < 0)
         return -EINVAL;
-    if (load_outdated(setup, recovery.common.ca, &old)) {
-        store->revisions = old.revisions;
-        recovery.replaces_files = !has_current_rotation(setup, &old);
-        store->revisions = NULL;
-    }
+    recovery.replaces_files = load_outdated(setup, recovery.common.ca, &old) && !has_current_rotation(setup, &old);
     if (recovery.replaces_files && continue_history(setup, &old, recovery.common.password) < 0)
         return -EINVAL;
-    adopt_revisions(setup);
+    recovery.password = find_rotation_stage(setup, &recovery.common);
     recovery.common.servers = store->servers;
     recovery.common.replaces = store->replaces;
-    int rc = write_files(setup, &recovery);
+    int rc = plan_files(setup, &recovery);
     if (rc < 0 && old.servers && !recovery.replaces_files)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s has another CA than the store, or an unfinished rotation, so it was kept; create a new "
                           "directory with --dir",
                           setup->dir);
-    if (rc < 0 || (recovery.replaces_files && remove_former_bundles(setup, &old) < 0))
+    if (rc < 0 || setup_commit(setup) < 0)
         return -EINVAL;
-    if (setup_refresh_teams(setup, &recovery.common) < 0)
+    if (recovery.replaces_files && remove_former_bundles(setup, &old) < 0)
+        return -EINVAL;
+    /* The revisions come last, so that an interrupted update leaves the directory outdated. */
+    if (setup_refresh_teams(setup, &recovery.common) < 0 || adopt_revisions(setup) < 0)
         return -EINVAL;
     report_next_steps(setup);
     if (recovery.unreachable)

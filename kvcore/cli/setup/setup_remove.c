@@ -21,7 +21,11 @@ static const char *find_working_server(struct setup *setup, const char *list, co
     errmsg_set(&setup->errmsg, 0, "none of the remaining servers is installed and reachable");
     for (int i = 0; i < setup->surveyed_count; i++) {
         const struct surveyed_server *server = &setup->surveyed[i];
-        if (!server->is_installed || (list && !setup_list_has(list, server->entry)))
+        if (list && !setup_list_has(list, server->entry))
+            continue;
+        if (server->failure)
+            errmsg_set(&setup->errmsg, 0, "%s", server->failure);
+        if (!server->is_installed || server->is_foreign)
             continue;
         if (setup_run_on(setup, server->entry, command, NULL, &output) == 0)
             return server->entry;
@@ -141,13 +145,35 @@ static bool can_form_store(const struct setup *setup, const char *remaining)
     return *remaining;
 }
 
+/* A host that remains must be known to be empty, because it would wait for the removed ones forever. */
+static int check_new_store(struct setup *setup, const char *remaining, const char *leaving)
+{
+    if (!can_form_store(setup, remaining))
+        return fail_too_few(setup);
+    for (int i = 0; i < setup->surveyed_count; i++) {
+        const struct surveyed_server *server = &setup->surveyed[i];
+        if (setup_list_has(leaving, server->entry))
+            continue;
+        if (server->failure)
+            return errmsg_set(&setup->errmsg, -EIO,
+                              "%s, so nothing was changed. Correct that, or remove that host too if it is lost",
+                              server->failure);
+        if (server->is_ours && server->has_shard)
+            return errmsg_set(&setup->errmsg, -EEXIST,
+                              "%s has data of the store, so nothing was changed. Save it as in \"Recover from a single "
+                              "disk\" in docs/operating/recovery.md, and then remove that host too",
+                              server->entry);
+    }
+    return 0;
+}
+
 /* Finds the server through which the hosts leave the store. *ret_working is NULL if they belong to no running store. */
-static int find_store(struct setup *setup, const char *remaining, const char **ret_working)
+static int find_store(struct setup *setup, const char *remaining, const char *leaving, const char **ret_working)
 {
     const char *single = setup_find_single_server(setup);
     *ret_working = NULL;
     if (setup->is_forced && !find_working_server(setup, NULL, "ready --wait 5s"))
-        return can_form_store(setup, remaining) ? 0 : fail_too_few(setup);
+        return check_new_store(setup, remaining, leaving);
     *ret_working = find_working_server(setup, remaining, "cluster status");
     if (!*ret_working && single && setup_list_has(remaining, single))
         return 0; /* the single server has not grown yet */
@@ -184,12 +210,18 @@ int setup_remove(struct setup *setup)
         if (entry && setup_list_has(remaining, entry))
             remaining = list_without(setup, remaining, entry);
     }
-    if (setup_check_revision(setup) < 0 || (count && find_store(setup, remaining, &working) < 0))
+    const char *leaving = "";
+    for (int i = 0; i < count; i++)
+        leaving = setup_format(setup, "%s%s%s", leaving, i ? "," : "", entries[i]);
+    if (setup_check_revision(setup, leaving) < 0 || (count && find_store(setup, remaining, leaving, &working) < 0))
         return -EIO;
     if (check_further_shards(setup, entries, count, working) < 0 || remove_servers(setup, entries, count, working) < 0)
         return -EIO;
     if (count && !working)
         setup_report(setup, "Next, run: kv setup apply%s", setup_dir_option(setup));
+    if (count && !working && setup->is_forced)
+        setup_report(setup, "To bring back a lost store's data, follow \"Restore onto new hosts\" in "
+                            "docs/operating/recovery.md.");
     setup_report(setup,
                  "A removed host has known the password. If you no longer trust it, run `kv setup rotate --ca`.");
     return 0;

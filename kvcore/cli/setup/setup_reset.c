@@ -421,7 +421,7 @@ static int reset_directory(struct setup *setup)
         return errmsg_set(&setup->errmsg, -ENOENT, "%s has no store.json from `kv setup init`, so it was kept",
                           setup->dir);
     if (!store || !ca || setup_decode_bundle(setup, path, store, &setup->bundle) < 0 || remove_bundles(setup, ca) < 0 ||
-        remove_config(setup, "@(password|ca.key|ca.pem)") < 0 || remove_config(setup, "store.json") < 0)
+        remove_config(setup, "@(password|ca.key|ca.pem|revisions)") < 0 || remove_config(setup, "store.json") < 0)
         return -EINVAL;
     if (rmdir(setup->dir) == 0)
         setup_report(setup, "removed %s", setup->dir);

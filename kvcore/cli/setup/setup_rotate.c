@@ -18,12 +18,12 @@
 #include "kvcore/status/row.h"
 
 /* A stage cannot be undone, and would lock out a member that the directory does not list. An interrupted stage has
- * passed this check already. */
+ * passed this check already, but days may lie between two attempts of ROTATION_SWITCH. */
 static int check_servers(struct setup *setup)
 {
     const char *entries[MEMBERS_MAX + 1];
     struct bundle live = {.servers = setup->bundle.servers};
-    if (setup->bundle.rotation != ROTATION_NONE && setup->bundle.rotation != ROTATION_CLIENTS)
+    if (setup->bundle.rotation == ROTATION_ACCEPT || setup->bundle.rotation == ROTATION_WITHDRAW)
         return 0;
     if (setup_select_servers(setup, NULL, entries) < 0)
         return -EINVAL;
@@ -74,6 +74,11 @@ static json_t *fetch_sessions(struct setup *setup, const char *entry)
         return NULL;
     }
     json_t *sessions = json_loads(output, 0, NULL);
+    if (!sessions && status == EXIT_OK && *output) {
+        errmsg_set(&setup->errmsg, -EIO, "the output of `kv clients --json` on %s is not JSON", entry);
+        setup_fail_on_host(setup);
+        return NULL;
+    }
     if (!json_object_get(json_array_get(sessions, 0), "credentials"))
         setup_report(setup, "%s runs an earlier release, which cannot show clients with the old credentials.", entry);
     return sessions ? sessions : json_array();
@@ -99,9 +104,9 @@ static int name_client(struct setup *setup, const char *entry, const json_t *ses
 static int disconnect_client(struct setup *setup, const char *entry, const json_t *session)
 {
     const char *arguments = setup_format(setup, "clients --kill %lld", (long long)row_integer(session, "session"));
-    int status = EXIT_OK;
-    if (row_is(session, "state", "connected"))
-        status = setup_run_on(setup, entry, setup_node_kv(setup, entry, arguments), NULL, NULL);
+    if (!row_is(session, "state", "connected"))
+        return 0;
+    int status = setup_run_on(setup, entry, setup_node_kv(setup, entry, arguments), NULL, NULL);
     if (status != EXIT_OK && status != EXIT_NO) /* the session may have ended meanwhile */
         return setup_fail_on_host(setup);
     setup_report(setup, "disconnected %s", describe_session(setup, session));
@@ -169,6 +174,7 @@ static int finish_rotation(struct setup *setup)
     if (enter_stage(setup, ROTATION_NONE) < 0)
         return -EIO;
     setup_report(setup, "The servers no longer accept the old password.");
+    setup_report(setup, "A client's proxy accepts it until the next `kv setup client` there.");
     if (has_new_ca)
         setup_report(setup, "A client trusts the old CA until its next `kv setup client`.");
     return 0;
@@ -177,7 +183,7 @@ static int finish_rotation(struct setup *setup)
 int setup_rotate(struct setup *setup)
 {
     struct bundle *store = &setup->bundle;
-    if (setup_open_directory(setup, false) < 0 || setup_check_revision(setup) < 0)
+    if (setup_open_directory(setup, false) < 0 || setup_check_revision(setup, "") < 0)
         return -EINVAL;
     /* Most certificates are created by --finish, so the rotation keeps its --days until then. */
     if (setup->days || !store->rotation)

@@ -1,9 +1,10 @@
 /* Compares the setup directory with the servers, before a command changes any of them.
  *
  * A backup of the directory, or a colleague's copy, may be older than the store. It would reinstall a removed host, or
- * send it the next password. So each change of the servers' bundles adds a random revision to store.json, and the
- * commands that use ssh write the latest one to SETUP_REVISION_FILE on the servers. A directory is outdated if a server
- * has a revision that it lacks. Rejected: a counter, which two copies can advance to the same number.
+ * send it the next password. So each change of the servers' bundles adds a random line to the file `revisions`, and
+ * the commands that use ssh write the latest one to SETUP_REVISION_FILE on the servers. A directory is outdated if a
+ * server has a revision that it lacks. Rejected: a counter, which two copies can advance to the same number, and a
+ * field of store.json, which release 0.4.0 would drop.
  *
  * A directory has no revision before its first change, nor does a server that only release 0.4.0 has changed.
  */
@@ -11,10 +12,12 @@
 
 #include "kvcore/tls/authority.h"
 
-/* Prints the revision, the number of lines with `members`, and the CA. Fails on a host without a server. */
+#define NO_SERVER "none"
+/* Prints NO_SERVER, or a line for each fact in setup_survey_server, and then the CA. */
 #define SURVEY_COMMAND                                                                                                 \
-    "sh -c 'test -e " SETUP_IDENTITY_FILE " || exit; cd " SETUP_CONFIG_DIR "; "                                        \
-    "echo $(cat revision 2>/dev/null); echo $(grep -cs \"^ *members\" kvcored.conf); cat ca.pem'"
+    "sh -c 'test -e " SETUP_IDENTITY_FILE " || exec echo " NO_SERVER "; cd " SETUP_CONFIG_DIR "; "                     \
+    "for line in 1 2; do echo $(sed -n ${line}p revision 2>/dev/null); done; "                                         \
+    "echo $(grep -cs \"^ *members\" kvcored.conf); echo $(ls " SETUP_DATA_DIR "/shard.conf 2>/dev/null); cat ca.pem'"
 
 /* During a rotation, either side may have the old CA, both, or only the new one. */
 static bool shares_ca(const char *a, const char *b) { return authority_has_signed(a, b) || authority_has_signed(b, a); }
@@ -33,14 +36,23 @@ static const char *next_line(struct setup *setup, const char **text)
     return line;
 }
 
-static struct surveyed_server survey_server(struct setup *setup, const char *entry, const char *ca)
+struct surveyed_server setup_survey_server(struct setup *setup, const char *entry, const char *ca)
 {
     const char *output = "";
-    int status = setup_run_on(setup, entry, SURVEY_COMMAND, NULL, &output);
-    struct surveyed_server server = {.entry = entry, .is_installed = status == 0};
+    struct surveyed_server server = {.entry = entry, .revision = "", .new_password = ""};
+    if (setup_run_on(setup, entry, SURVEY_COMMAND, NULL, &output) != 0) {
+        server.failure = setup_format(setup, "cannot read %s on %s through ssh", SETUP_CONFIG_DIR, entry);
+        return server;
+    }
+    if (strcmp(output, NO_SERVER "\n") == 0)
+        return server;
+    server.is_installed = true;
     server.revision = next_line(setup, &output);
+    server.new_password = next_line(setup, &output);
     server.has_members = strcmp(next_line(setup, &output), "0") != 0;
-    server.is_ours = server.is_installed && shares_ca(output, ca);
+    server.has_shard = *next_line(setup, &output);
+    server.is_ours = shares_ca(output, ca);
+    server.is_foreign = *output && !server.is_ours;
     return server;
 }
 
@@ -51,7 +63,7 @@ int setup_survey(struct setup *setup, const char *ca)
         return -EINVAL;
     setup->surveyed_count = 0;
     for (const char **entry = entries; *entry; entry++)
-        setup->surveyed[setup->surveyed_count++] = survey_server(setup, *entry, ca);
+        setup->surveyed[setup->surveyed_count++] = setup_survey_server(setup, *entry, ca);
     return 0;
 }
 
@@ -61,23 +73,45 @@ const char *setup_find_single_server(const struct setup *setup)
     return first->is_ours && !first->has_members ? first->entry : NULL;
 }
 
-const struct surveyed_server *setup_find_newer_server(const struct setup *setup)
+static const char *revisions_path(struct setup *setup) { return setup_dir_path(setup, "revisions"); }
+
+const struct surveyed_server *setup_find_newer_server(struct setup *setup)
 {
-    const char *known = setup->bundle.revisions ? setup->bundle.revisions : "";
+    const char *known = setup_read_text(setup, revisions_path(setup));
     for (int i = 0; i < setup->surveyed_count; i++) {
         const struct surveyed_server *server = &setup->surveyed[i];
-        if (server->is_ours && *server->revision && !setup_list_has(known, server->revision))
+        if (server->is_ours && !strstr(known ? known : "", server->revision))
             return server;
     }
     return NULL;
 }
 
-int setup_check_revision(struct setup *setup)
+/* Returns a server with another CA, unless some server confirms the CA of the directory. */
+static const struct surveyed_server *find_other_ca(const struct setup *setup, const char *leaving)
+{
+    const struct surveyed_server *found = NULL;
+    for (int i = 0; i < setup->surveyed_count; i++) {
+        const struct surveyed_server *server = &setup->surveyed[i];
+        if (server->is_ours)
+            return NULL;
+        if (server->is_foreign && !setup_list_has(leaving, server->entry))
+            found = server;
+    }
+    return found;
+}
+
+int setup_check_revision(struct setup *setup, const char *leaving)
 {
     const char *ca = setup_read_text(setup, setup_dir_path(setup, "ca.pem"));
-    if (!ca || setup_survey(setup, ca) < 0)
+    if (!ca || !setup_read_text(setup, revisions_path(setup)) || setup_survey(setup, ca) < 0)
         return -EINVAL;
-    const struct surveyed_server *newer = setup_find_newer_server(setup);
+    const struct surveyed_server *other = find_other_ca(setup, leaving), *newer = setup_find_newer_server(setup);
+    if (other)
+        return errmsg_set(&setup->errmsg, -ESTALE,
+                          "%s is outdated, or %s belongs to another store, so nothing was changed: their CAs differ. "
+                          "Use the current setup directory. If it is lost, create a new one with `kv setup init --from "
+                          "%s --dir NEW`",
+                          setup->dir, other->entry, other->entry);
     if (!newer)
         return 0;
     return errmsg_set(&setup->errmsg, -ESTALE,
@@ -87,19 +121,38 @@ int setup_check_revision(struct setup *setup)
                       setup->dir, newer->entry, newer->entry, setup_dir_option(setup));
 }
 
-void setup_add_revision(struct setup *setup, const char *revision)
+int setup_add_revision(struct setup *setup, const char *revision)
 {
-    const char *known = setup->bundle.revisions;
-    setup->bundle.revisions = known ? setup_format(setup, "%s,%s", known, revision) : revision;
+    struct setup_file *file = setup_plan(setup, revisions_path(setup), 0600);
+    if (!file)
+        return -EINVAL;
+    file->text = setup_append_line(setup, file->text ? file->text : "", setup_format(setup, "%s\n", revision));
+    return setup_commit_last(setup);
 }
 
+/* Returns "" if the directory has no revision, and NULL with a message after an error. */
+static const char *read_latest_revision(struct setup *setup)
+{
+    const char *known = setup_read_text(setup, revisions_path(setup)), *latest = "";
+    if (!known)
+        return NULL;
+    while (*known) {
+        const char *line = next_line(setup, &known);
+        size_t len = strspn(line, "0123456789abcdef"); /* the revision becomes part of a shell command */
+        if (len)
+            latest = setup_format(setup, "%.*s", (int)len, line);
+    }
+    return latest;
+}
+
+/* A server that accepts two passwords cannot tell `init --from` which is the new one, so the file says that too. */
 int setup_record_revision(struct setup *setup)
 {
-    const char *known = setup->bundle.revisions;
-    if (!known)
-        return 0;
-    const char *comma = strrchr(known, ','), *latest = comma ? comma + 1 : known;
-    const char *command = setup_format(setup, "sh -c 'echo %s >" SETUP_REVISION_FILE "'", latest);
+    const char *latest = read_latest_revision(setup), *password = setup->bundle.second_password;
+    if (!latest || !*latest)
+        return latest ? 0 : -EINVAL;
+    const char *command = setup_format(setup, "sh -c '{ echo %s; echo %s; } >" SETUP_REVISION_FILE "'", latest,
+                                       password ? setup_fingerprint(setup, password) : "");
     for (int i = 0; i < setup->surveyed_count; i++) {
         struct surveyed_server *server = &setup->surveyed[i];
         if (!server->is_ours || strcmp(server->revision, latest) == 0)
