@@ -19,7 +19,8 @@ existingSecret: ""
 existingTlsSecret: ""
 
 # Creates a ResourceQuota that admits the pods of the priority classes system-*. GKE rejects them without one.
-priorityQuota: true
+# With null, the chart creates it only on GKE.
+priorityQuota: null
 
 # server, redis and mount also take these values for their pods:
 #   podLabels, podAnnotations, priorityClassName, serviceAccountName, extraEnv, extraVolumes, extraVolumeMounts

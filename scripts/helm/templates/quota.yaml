@@ -6,8 +6,11 @@
 {{- $classes = append $classes $class | uniq }}
 {{- end }}
 {{- end }}
-{{- /* An upgrade with --reuse-values may lack the value. */}}
-{{- $isWanted := ne (toString .Values.priorityQuota) "false" }}
+{{- /* The administrator of a namespace may not create quotas, so the default is to create one only on GKE. */}}
+{{- $isWanted := contains "-gke" .Capabilities.KubeVersion.Version }}
+{{- if kindIs "bool" .Values.priorityQuota }}
+{{- $isWanted = .Values.priorityQuota }}
+{{- end }}
 {{- if and $isWanted $classes (ne .Release.Namespace "kube-system") }}
 apiVersion: v1
 kind: ResourceQuota
