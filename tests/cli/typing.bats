@@ -274,7 +274,10 @@ END
     start_server
     kv mset s:0 0 @db1/s:1 1 @db3/s:3 3 user/@value 4 user/1 5
     is s:0 kv keys 's:*'
-    [ "$(grep -c 'database [13] has such keys' "$T/stderr")" = 2 ]
+    [ ! -s "$T/stderr" ]
+    script -qec "'$KV_BIN/kv' keys 's:*'" /dev/null </dev/null >"$T/screen"
+    is 2 grep -c 'database [13] has such keys' "$T/screen"
+    exits 1 'database 3 has such keys' kv keys s:3
     has_no_warning "$T" keys '*:*'
     for command in get del rm incr; do
         exits 4 'use user/@value$' kv $command user

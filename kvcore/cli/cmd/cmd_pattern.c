@@ -20,6 +20,7 @@
 #include <stdlib.h>
 #include <sys/param.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 struct key_search {
     struct cli *cli;
@@ -269,7 +270,8 @@ int run_keys(struct cli *cli, int argc, char **argv)
     if (!is_path)
         select_store(cli, pattern);
     int exit_code = is_path ? search_mount(&search, pattern) : search_typed(&search, pattern);
-    if (exit_code != EXIT_UNREACHABLE && !is_path)
+    bool needs_hint = !search.matches || isatty(STDOUT_FILENO); /* a script should not wait for the probes */
+    if (exit_code != EXIT_UNREACHABLE && !is_path && needs_hint)
         hint_at_database(cli, pattern);
     if (cli->json && exit_code == EXIT_OK)
         puts(search.matches ? "\n]" : "[]");
