@@ -163,6 +163,7 @@ is_dump_overdue() { kv top --json -n 1 -i 100ms | jq -en 'input | any(.findings[
     mkdir .kvfs-new.part
     KEEP=1 fails "${nightly[@]}"
     is_dump_overdue
+    is '' kv config export
     kv config reset dump-due
     fails is_dump_overdue
     rmdir .kvfs-new.part

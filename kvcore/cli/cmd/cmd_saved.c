@@ -396,6 +396,14 @@ int saved_write(struct cli *cli, struct saved_change *change)
 
 /* --- export and import --- */
 
+/* The deadline of the nightly dump is state: it would be overdue after a restore, and 0.4.0 cannot import it. */
+static bool is_exported(const struct saved_entry *entry)
+{
+    if (saved_entry_is(entry, "set"))
+        return !bytes_equal(entry->name, bytes_of("dump-due"));
+    return !saved_entry_is(entry, "saved");
+}
+
 /* `import` rejects the line `node`, so it cannot merge the users of separate stores. */
 static int export_store(struct cli *cli, const char *node, struct saved_change *unused)
 {
@@ -409,9 +417,9 @@ static int export_store(struct cli *cli, const char *node, struct saved_change *
         exit_code = EXIT_FAILED;
     }
     for (struct bytes rest = buf_bytes(&run.text); exit_code == EXIT_OK && saved_state_next(&rest, &entry);)
-        if (!saved_entry_is(&entry, "saved"))
+        if (is_exported(&entry))
             fwrite(entry.line.data, 1, entry.line.len, stdout);
-        else if (node)
+        else if (node && saved_entry_is(&entry, "saved"))
             printf("node %s\n", node);
     close_run(&run);
     return exit_code;
