@@ -185,7 +185,9 @@ static int open_hosted_sentinel(struct kvcored *daemon, const struct config *con
 
 static void add_dump_info(struct store_info_source *source, struct kv_fields *fields)
 {
-    uint64_t due_s = container_of(source, struct kvcored, dump_info)->config.dump_due_s;
+    const struct kvcored *daemon = container_of(source, struct kvcored, dump_info);
+    /* While the node cannot save, neither a dump nor the operator can change the deadline. */
+    uint64_t due_s = saved_io_can_save(&daemon->saved) ? daemon->config.dump_due_s : 0;
     fields_gauge(fields, "dump.due", due_s, "When the next nightly dump must have succeeded, or 0.");
     fields_export_as(fields, "dump.due_timestamp_seconds");
 }

@@ -476,6 +476,11 @@ static int check_setting(struct saved_io *io, const struct saved_entry *entry, s
     return rc < 0 ? -EINVAL : 0;
 }
 
+static bool is_synced_without_log(const struct store_config *store)
+{
+    return store->durability == DURABILITY_SYNCED && !persistence_logs(store->persistence);
+}
+
 /* Explains why a setting that the operator has just changed may not work as intended. */
 static void add_warning(struct saved_io *io, struct bytes name, struct kv_fields *fields)
 {
@@ -486,6 +491,10 @@ static void add_warning(struct saved_io *io, struct bytes name, struct kv_fields
         errmsg_set(&warning, 0, "%.*s changes only when this node restarts", (int)name.len, name.data);
     if (bytes_equal(name, bytes_of("min-in-sync")))
         (void)check_min_in_sync(io, config->min_in_sync, &warning);
+    if (bytes_equal(name, bytes_of("durability")) && is_synced_without_log(&io->settings.expected.store))
+        errmsg_set(&warning, 0,
+                   "durability synced has no effect, because this node has no log: set `persistence = both` in its "
+                   "configuration, and restart it");
     if (bytes_equal(name, bytes_of("maxmemory")) && config->store.memory_bytes_max > available_bytes)
         errmsg_set(&warning, 0,
                    "maxmemory exceeds the %s of memory that this node can use, so the system would kill the node "
@@ -506,6 +515,14 @@ static int check_changes(struct saved_io *io, struct bytes changes, struct errms
         else if (saved_entry_is(&entry, "-set") && !saved_state_find(buf_bytes(&io->text), "set", entry.name, NULL))
             rc = saved_settings_check(&io->settings, &entry, errmsg);
     return rc;
+}
+
+bool saved_io_can_save(const struct saved_io *io)
+{
+    char name[REGISTER_NAME_BYTES];
+    if (!is_running(io))
+        return false;
+    return find_register(io, name) || !is_replicated(io);
 }
 
 /* The generation makes this a compare-and-swap, as on the register. */

@@ -72,6 +72,9 @@ void saved_io_reload(struct saved_io *io, struct config *loaded);
 /* Applies a saved `http`, and logs a failure. Call it once the node serves the `http` of its own configuration. */
 void saved_io_open_http(struct saved_io *io, saved_io_set_http *set_http);
 
+/* Returns false before the node has started, and while it has replicas but no sentinels. */
+bool saved_io_can_save(const struct saved_io *io);
+
 /* Start after formation_io_start. Stop before the server is freed; that accepts an `io` that has not started. */
 void saved_io_start(struct saved_io *io, struct replication *replication, const struct formation_io *formation,
                     struct auth *auth);

@@ -75,6 +75,7 @@ void saved_settings_combine(struct saved_settings *settings, struct bytes state)
         } else if (!settings->base.is_on_command_line[index]) {
             settings->expected = settings->scratch;
             settings->is_saved[index] = true;
+            settings->has_been_saved[index] = true;
         }
     }
 }
@@ -101,8 +102,11 @@ const char *saved_settings_source(struct saved_settings *settings, struct config
 {
     struct setting_ref refs[SETTINGS_MAX];
     settings_list(config_schema.table, running, refs);
-    if (is_savable(refs[index].setting) && !is_equal(running, &settings->expected, index))
+    bool differs = !is_equal(running, &settings->expected, index);
+    if (differs && refs[index].setting->flags & SETTING_LIVE)
         return "temporary";
+    if (differs && settings->has_been_saved[index])
+        return "pending"; /* unlike a temporary value, it outlasts a reload */
     if (settings->base.is_on_command_line[index])
         return "command-line";
     if (settings->is_saved[index])

@@ -16,6 +16,7 @@ struct saved_settings {
     /* The fields below are private. */
     struct config defaults;
     bool is_saved[SETTINGS_MAX];
+    bool has_been_saved[SETTINGS_MAX]; /* at any time since the node started */
 };
 
 /* Computes `expected`. Logs and skips a saved value that this node cannot use. */
@@ -27,7 +28,7 @@ int saved_settings_check(struct saved_settings *settings, const struct saved_ent
 /* Returns whether this setting is not live, and its next start would give the node another value. */
 bool saved_settings_needs_restart(struct saved_settings *settings, struct config *running, struct bytes name);
 
-/* Returns "temporary", "command-line", "saved", "file" or "default" for the row `index` of settings_list. */
+/* Returns "temporary", "pending", "command-line", "saved", "file" or "default" for the row `index` of settings_list. */
 const char *saved_settings_source(struct saved_settings *settings, struct config *running, size_t index);
 
 #endif

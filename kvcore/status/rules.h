@@ -6,14 +6,12 @@
 
 #include "kvcore/status/row.h"
 #include "kvcore/text/progress.h"
+#include "kvcore/topology/lost_host.h"
 
 enum { CONVERGE_MS = 6000 }; /* a primary reads the slot map from the sentinels every 5 s */
 
-/* The advice for hosts that are permanently lost, in a store with the setting `members`. */
-#define RULE_REPLACE_HOST                                                                                              \
-    " If a host is lost, add a new one, and then run `kv setup remove HOST`; in a store without kv setup, `kv member " \
-    "remove HOST`."
-#define RULE_RESTORE_STORE " If most hosts are lost, see \"Restore onto new hosts\" in the manual's recovery.md."
+#define RULE_REPLACE_HOST  " If a host is lost, " LOST_HOST_REPLACE "."
+#define RULE_RESTORE_STORE " If most hosts are lost, " LOST_HOST_RESTORE "."
 
 struct rule_input {
     const json_t *status, *previous; /* `previous` may be NULL */
@@ -57,6 +55,8 @@ const json_t *rule_primary(const json_t *shard);
 bool rule_is_cut_off(const json_t *daemon);
 /* Returns whether so many sentinels are down that neither a failover nor the removal of a member is possible. */
 bool rule_lacks_sentinel_majority(const json_t *status);
+/* Also returns true if the version is unknown. */
+bool rule_is_before_0_5(const json_t *member);
 struct size_text rule_size(const json_t *row, const char *field);
 
 struct title {

@@ -2,6 +2,7 @@
 #include "kvcore/config/save_defaults.h"
 #include "kvcore/status/rules.h"
 #include "kvcore/status/shared_settings.h"
+#include "kvcore/topology/member_address.h"
 
 #include <stdio.h>
 
@@ -113,7 +114,7 @@ static const char *value_text(const json_t *value)
     return json_string_length(value) ? json_string_value(value) : "unset";
 }
 
-static bool is_before_0_5(const json_t *member) { return strverscmp(row_text(member, "version"), "0.5.0") < 0; }
+bool rule_is_before_0_5(const json_t *member) { return strverscmp(row_text(member, "version"), "0.5.0") < 0; }
 
 static bool has_value(const json_t *member, const char *name, const char *value)
 {
@@ -139,10 +140,10 @@ static const json_t *find_member(const struct rule_input *input, bool (*matches)
     return NULL;
 }
 
-/* A temporary level ends at the next restart, so the operator is lowering it on purpose. */
+/* A pending level ends at the next restart, so the operator is lowering it on purpose. */
 static bool keeps_synced(const json_t *member)
 {
-    return has_value(member, "durability", "synced") && !has_source(member, "durability", "temporary");
+    return has_value(member, "durability", "synced") && !has_source(member, "durability", "pending");
 }
 
 /* Without sentinels, the operator chooses each primary, so the members may differ. */
@@ -156,7 +157,7 @@ void rule_durability_lower(const struct rule_input *input)
     const json_t *synced = find_synced_member(input);
     if (!synced || !is_comparable(input->row) || has_value(input->row, "durability", "synced"))
         return;
-    bool can_save = !find_member(input, is_before_0_5) && !has_source(input->row, "durability", "command-line");
+    bool can_save = !find_member(input, rule_is_before_0_5) && !has_source(input->row, "durability", "command-line");
     rule_report(input,
                 "%s has the durability %s, but %s has synced: while the former is the primary, a power failure can "
                 "lose acknowledged writes.\n%s.",
@@ -168,7 +169,7 @@ void rule_durability_lower(const struct rule_input *input)
 
 static bool has_default_save(const json_t *member)
 {
-    return has_value(member, "save", is_before_0_5(member) ? SAVE_DEFAULT_WITHOUT_LOG : SAVE_DEFAULT_WITH_LOG);
+    return has_value(member, "save", rule_is_before_0_5(member) ? SAVE_DEFAULT_WITHOUT_LOG : SAVE_DEFAULT_WITH_LOG);
 }
 
 /* Returns whether a difference in this setting is normal, or another rule reports it. */
@@ -180,18 +181,38 @@ static bool is_exempt(const struct rule_input *input, const json_t *reference, c
         return find_synced_member(input);
     if (strcmp(name, "save") == 0) /* a rolling upgrade */
         return has_default_save(input->row) && has_default_save(reference);
+    if (strcmp(name, "http") == 0 && has_source(reference, name, "pending"))
+        return true;               /* the finding of that member reports it */
     if (strcmp(name, "http") == 0) /* each node may have its own address, unless the store has saved one */
         return !has_source(input->row, name, "saved") && !has_source(reference, name, "saved");
     return false;
 }
 
+static void report_differences(const struct rule_input *input, const json_t *reference, const json_t *pending,
+                               const char *list)
+{
+    char advice[MEMBER_ADDRESS_BYTES + 100];
+    if (pending)
+        snprintf(advice, sizeof advice, "%s needs a restart to apply the saved settings", row_text(pending, "address"));
+    else if (row_flag(input->shard, "monitored") && !find_member(input, rule_is_before_0_5))
+        strcpy(advice, "Give both the same value, for example with `kv config set --save`");
+    else
+        strcpy(advice, "Give both the same configuration; `kv config set` lasts only until a restart");
+    bool is_across_shards = first_comparable(input->shard) == input->row;
+    rule_report(input, "%s differs from %s in its settings, so %s: %s.\n%s.", rule_title(input->shard, input->row).text,
+                row_text(reference, "address"),
+                is_across_shards ? "keys are treated differently by shard" : "a failover would change them", list,
+                advice);
+}
+
 /* Compares a replica with its primary, and a primary with the first one of the cluster. */
-void rule_settings_differ(const struct rule_input *input)
+static void compare_settings(const struct rule_input *input)
 {
     const json_t *first = first_comparable(input->shard);
     bool is_across_shards = first == input->row;
     const json_t *reference = is_across_shards ? find_reference(input) : first;
     json_t *settings = is_comparable(input->row) ? json_object_get(input->row, "settings") : NULL, *value;
+    const json_t *pending = NULL;
     char list[2048] = "";
     const char *name;
     json_object_foreach(settings, name, value)
@@ -204,13 +225,23 @@ void rule_settings_differ(const struct rule_input *input)
             continue;
         snprintf(list + len, sizeof list - len, "%s%s is %s instead of %s", len ? ", " : "", name, value_text(value),
                  value_text(expected));
+        if (has_source(reference, name, "pending"))
+            pending = reference;
+        if (has_source(input->row, name, "pending"))
+            pending = input->row;
     }
-    if (!list[0])
-        return;
-    bool can_save = row_flag(input->shard, "monitored") && !find_member(input, is_before_0_5);
-    rule_report(input, "%s differs from %s in its settings, so %s: %s.\n%s.", rule_title(input->shard, input->row).text,
-                row_text(reference, "address"),
-                is_across_shards ? "keys are treated differently by shard" : "a failover would change them", list,
-                can_save ? "Give both the same value, for example with `kv config set --save`"
-                         : "Give both the same configuration; `kv config set` lasts only until a restart");
+    if (list[0])
+        report_differences(input, reference, pending, list);
+}
+
+void rule_settings_differ(const struct rule_input *input)
+{
+    /* A saved http applies at once, so it is pending only after a failure. */
+    if (has_source(input->row, "http", "pending"))
+        rule_report(input,
+                    "%s cannot open the saved http address.\n"
+                    "Its log has the reason. Save another address, or free the port and save the same one again.",
+                    rule_title(input->shard, input->row).text);
+    else
+        compare_settings(input);
 }

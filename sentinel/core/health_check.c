@@ -1,6 +1,7 @@
 #include "sentinel/core/health_check.h"
 
 #include "kvcore/text/progress.h"
+#include "kvcore/topology/lost_host.h"
 #include "kvcore/topology/sentinel_count.h"
 #include "sentinel/core/registers.h"
 
@@ -91,10 +92,6 @@ static void check_expiry(struct health_report *report, const char *kind, const c
         kind, address, has_expired ? "expired" : "expires", date, has_expired ? "so" : "after which",
         expiry.part == TLS_PART_AUTHORITY ? "it in tls-ca-cert-file" : "it in tls-cert-file or tls-client-cert-file");
 }
-
-#define REPLACE_HOST                                                                                                   \
-    "add a new host, and then run `kv setup remove HOST` (in a store without kv setup, `kv member remove HOST`)"
-#define RESTORE_STORE "see \"Restore onto new hosts\" in the manual's recovery.md"
 
 /* `error` is why the replica or sentinel does not reply, and `removal` the advice if it is lost. */
 static void add_unreachable(struct health_report *report, const char *kind, const char *address, const char *error,
@@ -215,8 +212,8 @@ static const char *removal_advice(const struct sentinel_peers *peers, const stru
     if (!peers->has_members)
         return "run `kv sentinel remove`";
     if (find_missing_acceptor(peers))
-        return RESTORE_STORE; /* a removal needs a majority */
-    return map && lacks_member(peers, map, sentinel) ? "run `kv sentinel remove`" : REPLACE_HOST;
+        return LOST_HOST_RESTORE; /* a removal needs a majority */
+    return map && lacks_member(peers, map, sentinel) ? "run `kv sentinel remove`" : LOST_HOST_REPLACE;
 }
 
 /* The members start a missing sentinel by themselves, but not while the sentinel of a former member is listed. With
@@ -359,7 +356,7 @@ static bool check_replica(struct health_report *report, const struct monitor *mo
                     node->address, primary->address);
     else if (!monitor_is_responsive(monitor, i, now_ms))
         add_unreachable(report, "replica", node->address, node->last_error[0] ? node->last_error : "timed out",
-                        node->last_cause, report->has_members ? REPLACE_HOST : "run `kv forget`");
+                        node->last_cause, report->has_members ? LOST_HOST_REPLACE : "run `kv forget`");
     else if (monitor_is_diverged(monitor, i))
         add_finding(report, LEVEL_FAULT,
                     "%s has acknowledged writes that the primary lacks; a member may have been rolled back to a "

@@ -112,8 +112,8 @@ min_in_sync_is() { exits 0 "min_in_sync\\W+$2" on "$1" info --node replication; 
     exits 0 'all +min-in-sync +live +2 +file' kv config get min-in-sync
     exits 1 'danger .*has the durability written.*kv config set --save durability synced' kv sentinel check
     kv config set --save durability synced
-    kv sentinel check >"$T/check" || true # all members share a machine
-    fails grep -E 'durability|min-in-sync' "$T/check"
+    exits 1 machine kv sentinel check # all members share one
+    fails grep -E 'durability|min-in-sync' "$T/last.out"
     kv member remove "$(address_of c)"
     kill_node a
     start_node a --members "${all%,*}" --sentinel-port "${SENTINEL_PORT[a]}" --password-file "$T/password"
@@ -491,4 +491,21 @@ start_monitoring() {
     echo another >"$T/other"
     start_node a --password-file "$T/other"
     exits 4 "dissolve: $(address_of a): the password is wrong" kv --timeout 1s cluster dissolve
+}
+
+@test "after a saved durability has risen, each member records that its log is synced" {
+    is_long
+    local name
+    start_members a b c
+    wait_until is_healthy
+    for name in a b c; do cp "$T/$name/shard.conf" "$T/$name.before"; done
+    kv config set --save durability synced
+    for name in a b c; do wait_until fails cmp -s "$T/$name/shard.conf" "$T/$name.before"; done
+}
+
+@test "a node with a replica but no sentinels reports no deadline for the nightly dump" {
+    is_long
+    start_pair_with_user
+    on a config set dump-due 1
+    on a --json info --node dump | jq -en 'input | [.. | numbers] == [0]'
 }

@@ -53,11 +53,17 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     exits 0 'lease changes only when this node restarts' kv config set --save lease 5s
     kv config reload
     exits 0 'durability\W+synced' kv info persistence
-    setting_is durability synced temporary
+    setting_is durability synced pending
     kill_server
     start_store
     exits 0 'durability\W+memory' kv info persistence
     setting_is lease 5s saved
+    echo 'cache-lease = 2s' >>"$T/conf"
+    kv config reload
+    exits 0 ' default$' kv config get cache-lease
+    kill_server
+    start_store --persistence snapshots
+    exits 0 'warning: .*has no log' kv config set --save durability synced
 }
 
 @test "a saved http opens at once, and a port in use does not prevent a start" {
@@ -77,6 +83,7 @@ setting_is() { exits 0 "^$1 +[a-z]+ +$2 +$3\$" kv config get "$1"; }
     kill_server
     start_store --listen "127.0.0.1:$port"
     grep 'cannot apply a saved setting: http: .*in use' "$T/server.log"
+    kv top --json -n 1 -i 100ms | grep 'cannot open the saved http'
 }
 
 @test "users change without a restart, and an export restores them" {
