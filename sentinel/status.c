@@ -95,14 +95,21 @@ static void add_sentinels(const struct sentinel *sentinel, struct kv_fields *fie
         add_sentinel(fields, "", "this", sentinel->registers->last_error);
 }
 
+static void add_events(const struct sentinel *sentinel, const struct kv_request *request, struct bytes name,
+                       struct kv_fields *fields)
+{
+    bool has_since = request->options & KV_OPT_SINCE;
+    bool with_copies = has_since && request->offset == 0; /* see event_log.h */
+    event_log_add_rows(&sentinel->events, name, has_since ? request->offset : 0, with_copies, fields);
+}
+
 void status_add_rows(struct sentinel *sentinel, const struct kv_request *request, const struct monitor_io *only,
                      struct kv_fields *fields)
 {
     if (request->op == KV_OP_SENTINELS)
         add_sentinels(sentinel, fields);
     if (request->op == KV_OP_EVENTS)
-        event_log_add_rows(&sentinel->events, only ? request->name : bytes_of(""),
-                           request->options & KV_OPT_SINCE ? request->offset : 0, fields);
+        add_events(sentinel, request, only ? request->name : bytes_of(""), fields);
     bool are_safe =
         request->op == KV_OP_ADVICE && health_check_sentinels(&sentinel->peer_table, sentinel->discovery.map, fields);
     for (uint32_t i = 0; i < sentinel->monitor_count; i++) {

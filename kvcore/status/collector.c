@@ -61,7 +61,7 @@ static struct kv_request request_for(const struct target *target, enum query que
         [QUERY_SHARDS] = {.op = KV_OP_SHARDS},
         [QUERY_NODES] = {.op = KV_OP_NODES},
         [QUERY_ADVICE] = {.op = KV_OP_ADVICE},
-        [QUERY_EVENTS] = {.op = KV_OP_EVENTS},
+        [QUERY_EVENTS] = {.op = KV_OP_EVENTS, .options = KV_OPT_SINCE},
         [QUERY_REGISTER] = {.op = KV_OP_REGISTER},
         [QUERY_ANY_NODE] = {.op = KV_OP_HELLO, .options = KV_OPT_MONITOR, .after = bytes_of(CLUSTER_REGISTER)},
     };
@@ -69,7 +69,6 @@ static struct kv_request request_for(const struct target *target, enum query que
     const json_t *events = query == QUERY_EVENTS ? target_last(target, query) : NULL;
     if (json_array_size(events)) {
         const json_t *last = json_array_get(events, json_array_size(events) - 1);
-        request.options = KV_OPT_SINCE;
         request.offset = (uint64_t)row_integer(last, "number");
     }
     return request;

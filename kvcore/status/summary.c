@@ -346,8 +346,9 @@ static bool is_about_store(const struct summary *summary, const json_t *row)
 
 static void add_event(struct summary *summary, double time_ms, const char *shard, const char *event, const char *text)
 {
-    bool is_failover = target_is_primary_change(event);
-    if (is_failover && row_find(list_of(summary, "events"), "text", text))
+    bool is_failover = primary_change_kind(event);
+    if (is_failover &&
+        target_has_primary_change(list_of(summary, "events"), "shard", (struct primary_change){shard, event, text}))
         return; /* a sentinel that has restarted sends it again */
     json_t *row = json_pack("{s:s,s:s,s:b,s:s}", "shard", shard, "event", event, "failover", is_failover, "text", text);
     row_set_integer(row, "time_ms", time_ms);
@@ -393,14 +394,6 @@ static void add_observed_events(struct summary *summary, const json_t *previous,
                  row_number(shard, "epoch"));
         add_event(summary, (double)wall_ms, row_text(shard, "name"), "new-primary", text);
     }
-}
-
-/* Shortens the list at its old end, but keeps the changes of primary. */
-static void drop_minor_events(json_t *events)
-{
-    for (size_t i = json_array_size(events); i-- && json_array_size(events) > STATUS_ROWS_MAX;)
-        if (!row_flag(json_array_get(events, i), "failover"))
-            json_array_remove(events, i);
 }
 
 /* Sets `error` if no daemon is up, or if the sentinels do not know the shard. */
@@ -468,7 +461,7 @@ json_t *summary_build(const struct discovery *discovery, const struct summary_ti
     if (summary.sentinel)
         add_sentinel_rows(&summary);
     add_observed_events(&summary, previous, time->wall_ms);
-    drop_minor_events(list_of(&summary, "events"));
+    target_drop_minor_events(list_of(&summary, "events"), STATUS_ROWS_MAX, true);
     row_sort(summary.status, "events", "time_ms");
     return summary.status;
 }

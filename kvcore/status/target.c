@@ -44,26 +44,26 @@ json_t *target_reply_json(const struct kv_reply *reply)
     return whole;
 }
 
-bool target_is_primary_change(const char *event)
+bool target_has_primary_change(const json_t *events, const char *shard_field, struct primary_change change)
 {
-    static const char *const changes[] = {"failover", "loss", "hand-over", "new-primary"};
-    for (size_t i = 0; i < sizeof changes / sizeof changes[0]; i++)
-        if (strcmp(event, changes[i]) == 0)
+    const json_t *row;
+    for (size_t i = 0; (row = json_array_get(events, i)); i++) {
+        struct primary_change listed = {row_text(row, shard_field), row_text(row, "event"), row_text(row, "text")};
+        if (primary_change_equal(listed, change))
             return true;
+    }
     return false;
 }
 
-/* Changes of primary go last, so that frequent minor events do not displace them. The newest event stays, because the
- * next poll starts at its number. */
-static void drop_old_events(json_t *events)
+void target_drop_minor_events(json_t *events, size_t max, bool is_newest_first)
 {
-    for (size_t i = 0; json_array_size(events) > STATUS_EVENTS_MAX && i + 1 < json_array_size(events);)
-        if (target_is_primary_change(row_text(json_array_get(events, i), "event")))
-            i++;
+    for (size_t kept = 0; json_array_size(events) > max && kept + 1 < json_array_size(events);) {
+        size_t oldest = is_newest_first ? json_array_size(events) - 1 - kept : kept;
+        if (primary_change_kind(row_text(json_array_get(events, oldest), "event")))
+            kept++;
         else
-            json_array_remove(events, i);
-    while (json_array_size(events) > STATUS_EVENTS_MAX)
-        json_array_remove(events, 0);
+            json_array_remove(events, oldest);
+    }
 }
 
 /* A sentinel sends only the events since the last poll, so the earlier ones are kept in front of them. */
@@ -71,7 +71,9 @@ static void prepend_events(json_t **events, const json_t *earlier)
 {
     json_t *all = earlier ? json_copy((json_t *)earlier) : json_array();
     json_array_extend(all, *events);
-    drop_old_events(all);
+    target_drop_minor_events(all, STATUS_EVENTS_MAX, false);
+    while (json_array_size(all) > STATUS_EVENTS_MAX)
+        json_array_remove(all, 0);
     json_decref(*events);
     *events = all;
 }

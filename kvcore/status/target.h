@@ -6,6 +6,7 @@
 #include "kvcore/rpc/request.h"
 #include "kvcore/status/row.h"
 #include "kvcore/topology/member_address.h"
+#include "kvcore/topology/primary_change.h"
 #include "kvcore/topology/slot_map.h"
 
 enum target_kind { TARGET_UNKNOWN, TARGET_NODE, TARGET_PROXY, TARGET_SENTINEL };
@@ -75,8 +76,12 @@ static inline json_t *target_last(const struct target *target, enum query query)
 /* Returns the sample if the daemon is up and the query has succeeded, and otherwise an empty sample. */
 const struct sample *target_current(const struct target *target, enum query query, int64_t now_ms);
 
-/* Returns whether an event of this name means that a shard has another primary. */
-bool target_is_primary_change(const char *event);
+/* Returns whether `events` has this change. `shard_field` is the field of an event that has the shard's name. */
+bool target_has_primary_change(const json_t *events, const char *shard_field, struct primary_change change);
+
+/* Removes the oldest events until `max` remain, but keeps the changes of primary. The newest event also stays, because
+ * the next poll starts at its number. */
+void target_drop_minor_events(json_t *events, size_t max, bool is_newest_first);
 
 /* Returns a map as a new object, or rows as a new array of objects. */
 json_t *target_reply_json(const struct kv_reply *reply);

@@ -1,6 +1,10 @@
 #include "sentinel/core/event_log.h"
 
+#include "kvcore/topology/primary_change.h"
+
 #include <stdio.h>
+
+enum { EVENT_NAME_BYTES = 32 };
 
 static struct event_log_entry *append(struct event_log *log, int64_t now_ns, struct bytes name, const char *event,
                                       struct bytes text)
@@ -14,31 +18,40 @@ static struct event_log_entry *append(struct event_log *log, int64_t now_ns, str
     return added;
 }
 
-static const struct event_log_entry *find(const struct event_log *log, struct bytes name, struct bytes text)
+static struct event_log_entry *find(struct event_log *log, struct primary_change change)
 {
-    for (uint64_t i = 0; i < log->count && i < EVENT_LOG_ENTRIES; i++)
-        if (bytes_equal(name, bytes_of(log->ring[i].name)) && bytes_equal(text, bytes_of(log->ring[i].text)))
-            return &log->ring[i];
+    for (uint64_t i = 0; i < log->count && i < EVENT_LOG_ENTRIES; i++) {
+        struct event_log_entry *entry = &log->ring[i];
+        if (primary_change_equal(change, (struct primary_change){entry->name, entry->event, entry->text}))
+            return entry;
+    }
     return NULL;
 }
 
 void event_log_add(struct event_log *log, int64_t time_ns, const char *name, const char *event, const char *text)
 {
-    const struct event_log_entry *same = find(log, bytes_of(name), bytes_of(text));
-    if (!same || !same->is_copy)
-        append(log, time_ns, bytes_of(name), event, bytes_of(text));
+    struct event_log_entry *same = find(log, (struct primary_change){name, event, text});
+    if (same && same->is_copy)
+        same->is_replaced = true;
+    append(log, time_ns, bytes_of(name), event, bytes_of(text));
+}
+
+static void read_text(const struct kv_reply *row, const char *field, char *out, size_t size)
+{
+    struct bytes text = kv_reply_text(row, field);
+    snprintf(out, size, "%.*s", (int)text.len, text.len ? text.data : "");
 }
 
 static void copy_row(struct event_log *log, int64_t now_ns, const struct kv_reply *row)
 {
-    static const char *const primary_changes[] = {"failover", "loss", "hand-over", NULL};
-    const char *const *event = primary_changes;
-    struct bytes name = kv_reply_text(row, "name"), text = kv_reply_text(row, "text");
-    while (*event && !bytes_equal(kv_reply_text(row, "event"), bytes_of(*event)))
-        event++;
-    if (!*event || find(log, name, text))
+    char name[REGISTER_NAME_BYTES], event[EVENT_NAME_BYTES], text[ERROR_TEXT_BYTES];
+    read_text(row, "name", name, sizeof name);
+    read_text(row, "event", event, sizeof event);
+    read_text(row, "text", text, sizeof text);
+    const char *kind = primary_change_kind(event);
+    if (!kind || find(log, (struct primary_change){name, kind, text}))
         return;
-    struct event_log_entry *copy = append(log, now_ns, name, *event, text);
+    struct event_log_entry *copy = append(log, now_ns, bytes_of(name), kind, bytes_of(text));
     copy->time_ns = (int64_t)kv_reply_number(row, "time_ns");
     copy->is_copy = true;
 }
@@ -56,12 +69,15 @@ uint64_t event_log_copy_rows(struct event_log *log, int64_t now_ns, const struct
     return kv_reply_number(&row, "number");
 }
 
-void event_log_add_rows(const struct event_log *log, struct bytes name, uint64_t since, struct kv_fields *fields)
+void event_log_add_rows(const struct event_log *log, struct bytes name, uint64_t since, bool with_copies,
+                        struct kv_fields *fields)
 {
     uint64_t first = log->count > EVENT_LOG_ENTRIES ? log->count - EVENT_LOG_ENTRIES : 0;
     for (uint64_t i = first; i < log->count; i++) {
         const struct event_log_entry *event = &log->ring[i % EVENT_LOG_ENTRIES];
         if (event->number <= since || (name.len && event->name[0] && !bytes_equal(name, bytes_of(event->name))))
+            continue;
+        if (event->is_replaced || (event->is_copy && !with_copies))
             continue;
         fields_row(fields);
         fields_number(fields, "number", event->number);

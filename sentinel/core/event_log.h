@@ -2,7 +2,10 @@
  * the daemon's log. Does no I/O.
  *
  * A sentinel misses a failover while its host is down, and forgets its events when it restarts. The sentinels therefore
- * copy each other's changes of primary. The text of such an event has the epoch, so it identifies the change.
+ * copy each other's changes of primary.
+ *
+ * A copy is out of order, and `kv` 0.4.0 would print it as a new event. Only a request with an explicit `since` of 0
+ * therefore gets copies. Release 0.4.0 never sends that request, but accepts it, whereas it rejects a new option.
  */
 #ifndef KV_SENTINEL_CORE_EVENT_LOG_H
 #define KV_SENTINEL_CORE_EVENT_LOG_H
@@ -17,7 +20,8 @@ struct event_log_entry {
     int64_t time_ns;
     char name[REGISTER_NAME_BYTES];
     const char *event;
-    bool is_copy; /* another sentinel has recorded it */
+    bool is_copy;     /* another sentinel has recorded it */
+    bool is_replaced; /* a copy of an event that this sentinel has recorded afterwards */
     char text[ERROR_TEXT_BYTES];
 };
 
@@ -27,8 +31,8 @@ struct event_log {
     struct event_log_entry ring[EVENT_LOG_ENTRIES];
 };
 
-/* Adds an event, overwriting the oldest if the ring is full. `event` must outlive the log. Skips an event that has
- * already been copied from another sentinel. */
+/* Adds an event, overwriting the oldest if the ring is full. `event` must outlive the log. Replaces a copy of the
+ * same event. */
 void event_log_add(struct event_log *log, int64_t time_ns, const char *name, const char *event, const char *text);
 
 /* Adds the changes of primary that the log lacks from another sentinel's rows. A copy keeps its time, but gets a new
@@ -36,6 +40,7 @@ void event_log_add(struct event_log *log, int64_t time_ns, const char *name, con
 uint64_t event_log_copy_rows(struct event_log *log, int64_t now_ns, const struct kv_reply *rows);
 
 /* Adds a row for each event whose number is above `since`. If `name` is not empty, skips the events of other shards. */
-void event_log_add_rows(const struct event_log *log, struct bytes name, uint64_t since, struct kv_fields *fields);
+void event_log_add_rows(const struct event_log *log, struct bytes name, uint64_t since, bool with_copies,
+                        struct kv_fields *fields);
 
 #endif

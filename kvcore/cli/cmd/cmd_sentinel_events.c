@@ -66,7 +66,8 @@ static bool is_duplicate(const json_t *recent, const json_t *event)
 /* A sentinel that has restarted sends the earlier changes of primary again. */
 static bool is_repeated_change(struct event_tail *tail, const json_t *event)
 {
-    if (row_find(tail->changes, "text", row_text(event, "text")))
+    struct primary_change change = {row_text(event, "name"), row_text(event, "event"), row_text(event, "text")};
+    if (target_has_primary_change(tail->changes, "name", change))
         return true;
     json_array_append(tail->changes, (json_t *)event);
     if (json_array_size(tail->changes) > CHANGES_MAX)
@@ -98,8 +99,8 @@ static void print_new_events(struct event_tail *tail, const struct kv_reply *rep
         json_t *event = json_array_get(events, i);
         uint64_t number = (uint64_t)row_integer(event, "number");
         tail->since = number > tail->since ? number : tail->since;
-        if (target_is_primary_change(row_text(event, "event")) ? is_repeated_change(tail, event)
-                                                               : is_duplicate(before, event))
+        if (primary_change_kind(row_text(event, "event")) ? is_repeated_change(tail, event)
+                                                          : is_duplicate(before, event))
             continue;
         if (tail->cli->json)
             output_json(json_incref(event));

@@ -164,7 +164,7 @@ const struct kv_reply *sentinels_call(struct cli *cli, enum kv_op op, uint64_t s
 {
     enum { OTHERS_MS = 250 }; /* an unresponsive sentinel must not delay the "no such shard" error */
     static struct kv_reply not_found;
-    struct kv_request request = {.op = op, .options = since ? KV_OPT_SINCE : 0, .offset = since};
+    struct kv_request request = {.op = op, .options = op == KV_OP_EVENTS ? KV_OPT_SINCE : 0, .offset = since};
     struct address_node queried;
     uint32_t timeout_ms = cli->timeout_ms;
     if (op != KV_OP_SENTINELS && cli->address.monitor[0])
