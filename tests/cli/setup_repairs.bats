@@ -173,14 +173,15 @@ load setup_hosts
     wait_until on-a kv get visits
     kv setup rotate --ca
     installs 0 'kept the mount' updated client setup client /run/kv
-    run -4 kv setup rotate --finish
+    run kv setup rotate --finish
+    [ "$status" = 4 ]
     is 3 grep -c 'lacks the new credentials' <<<"$output"
     is 1 grep -c 'lacks the new credentials: .*/run/kv at .*, of the user web' <<<"$output"
     on-stolen touch /run/kv/before
     on-team touch /run/kv/web/before
 
     installs 0 'kept the mount' team web.client setup client /run/kv
-    run -0 kv setup rotate --finish --force
+    output=$(kv setup rotate --finish --force)
     is 2 grep -c '^disconnected' <<<"$output"
     wait_until process_ended $writer
     fails on-stolen timeout -s KILL 1 touch /run/kv/after

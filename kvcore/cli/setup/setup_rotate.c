@@ -104,9 +104,9 @@ static int name_client(struct setup *setup, const char *entry, const json_t *ses
 static int disconnect_client(struct setup *setup, const char *entry, const json_t *session)
 {
     const char *arguments = setup_format(setup, "clients --kill %lld", (long long)row_integer(session, "session"));
-    if (!row_is(session, "state", "connected"))
-        return 0;
-    int status = setup_run_on(setup, entry, setup_node_kv(setup, entry, arguments), NULL, NULL);
+    int status = EXIT_OK;
+    if (row_is(session, "state", "connected"))
+        status = setup_run_on(setup, entry, setup_node_kv(setup, entry, arguments), NULL, NULL);
     if (status != EXIT_OK && status != EXIT_NO) /* the session may have ended meanwhile */
         return setup_fail_on_host(setup);
     setup_report(setup, "disconnected %s", describe_session(setup, session));
