@@ -144,7 +144,7 @@ lose_disk() {
     run_on admin '[ "$(grep -c "d,e,f /mnt" /etc/fstab)" = 2 ] && kv sentinel check'
 
     # The members' own connections do not delay a rotation. An update of an old copy covers a wiped host too.
-    run_on admin 'cp -a kvfs-setup old && kv setup rotate && kv setup client --private /mnt/kv <kvfs-setup/client'
+    run_on admin 'cp -a kvfs-setup old && kv setup rotate && kv setup client /mnt/kv <kvfs-setup/client'
     run_on admin 'kv setup rotate --finish'
     run_on f 'kv setup reset --server --delete-data'
     run_on admin 'kv setup init --from d --dir old && grep -qFf kvfs-setup/password old/f.server'
