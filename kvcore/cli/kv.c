@@ -264,7 +264,8 @@ static const struct command commands[] = {
      "  --all             query the primaries of all shards, not only the node that -s names\n"
      "  --kill SESSION    end the session: close its connection and release all that it holds;\n"
      "                    each node numbers its own sessions, so in a cluster use -s kv://SERVER\n"
-     "  --reconnect       first make the mounts and proxies whose credentials differ from yours log in again\n",
+     "  --reconnect       first make the mounts and proxies whose credentials differ from yours log in again;\n"
+     "                    --json shows which clients still differ\n",
      run_clients},
     {"locks", "[KEY]", "List file locks and their waiters",
      "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n"

@@ -209,6 +209,7 @@ load setup_hosts
     is "$before" grep -r '' a/kvfs
     kv setup init --from a --dir 'old copy'
     cmp {kvfs-setup,'old copy'}/password
+    is "$(tail -n 1 kvfs-setup/revisions)" grep . a/kvfs/revision
     kv setup renew --dir 'old copy'
     kv setup apply --dir 'old copy'
     exits 4 'kvfs-setup is outdated' kv setup apply

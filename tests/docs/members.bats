@@ -137,7 +137,7 @@ lose_disk() {
     run_on admin 'cp -a kvfs-setup early && kv setup add --dir early d,e,f'
     run_on admin '! kv setup remove --dir early --force a,b,c 2>errors && grep "still runs" errors'
     for host in a b; do run_on $host 'systemctl kill -s KILL kvcored' && touch "$T/$host/absent"; done
-    run_on admin '! kv setup remove --dir early --force a,b 2>errors && grep "c has data of the store" errors'
+    run_on admin '! kv setup remove --dir early --force a,b 2>errors && grep "c has data of a store" errors'
     run_on admin '! kv setup remove --dir early --force a,c 2>errors && grep "cannot read /etc/kvfs on b" errors'
     follow operating/recovery.md 'Restore onto new hosts'
     run_on admin 'kv setup client --as web /mnt/web <kvfs-setup/web.client && grep -x page /mnt/web/web/index'
@@ -146,7 +146,9 @@ lose_disk() {
     # The members' own connections do not delay a rotation. An update of an old copy covers a wiped host too.
     run_on admin 'cp -a kvfs-setup old && kv setup rotate && kv setup client /mnt/kv <kvfs-setup/client'
     run_on admin 'kv setup rotate --finish'
-    run_on f 'kv setup reset --server --delete-data'
+    run_on f 'cp /etc/kvfs/password /run/password && echo withdrawn >/etc/kvfs/password'
+    run_on admin '! kv setup init --from d --dir old 2>errors && grep "f has another password" errors'
+    run_on f 'cp /run/password /etc/kvfs/password && kv setup reset --server --delete-data'
     run_on admin 'kv setup init --from d --dir old && grep -qFf kvfs-setup/password old/f.server'
 }
 

@@ -43,8 +43,15 @@ static void put_single_server_last(struct setup *setup, const char *entries[MEMB
 static int check_growth(struct setup *setup)
 {
     const char *single = setup_find_single_server(setup);
-    if (!single || !strchr(setup->bundle.servers, ',') || setup_survey_server(setup, single, "").has_members)
+    if (!single || !strchr(setup->bundle.servers, ','))
         return 0;
+    struct probed_server server = setup_probe_server(setup, single, "");
+    if (server.has_members)
+        return 0;
+    if (server.failure) {
+        errmsg_set(&setup->errmsg, -EIO, "%s", server.failure);
+        return setup_fail_on_host(setup);
+    }
     return errmsg_set(&setup->errmsg, -ENOTSUP,
                       "%s is still a single server, because its release cannot add replicas. Upgrade kvfs there, and "
                       "repeat this command",

@@ -66,8 +66,8 @@ struct setup_file {
     gid_t gid;
 };
 
-/* What setup_survey has found on a server. */
-struct surveyed_server {
+/* What setup_probe has found on a server. */
+struct probed_server {
     const char *entry;
     const char *failure;      /* why the host could not be examined, or NULL */
     const char *revision;     /* "" if it has none */
@@ -102,8 +102,8 @@ struct setup {
     const char *ca_path;    /* of a memory file with the bundle's CA; NULL before the first setup_call */
     time_t expiry_s;        /* of the certificates that setup_write_directory is creating, or 0 */
     bool switches_ca;       /* setup_write_directory gives the servers certificates from the rotation's new CA */
-    struct surveyed_server surveyed[MEMBERS_MAX];
-    int surveyed_count;
+    struct probed_server probed[MEMBERS_MAX];
+    int probed_count;
     struct setup_file files[SETUP_FILES_MAX];
     int file_count;
     json_t *strings;
@@ -238,23 +238,23 @@ int setup_fetch_shards(struct setup *setup, const char *entry, struct bundle *st
 /* Returns a kv command for the server's own node, whatever its role. */
 const char *setup_node_kv(struct setup *setup, const char *entry, const char *arguments);
 
-/* --- setup_survey.c --- */
+/* --- setup_probe.c --- */
 
-/* Fills setup->surveyed for all servers in setup->bundle. A server that fails, or lacks `ca`, is not ours. */
-int setup_survey(struct setup *setup, const char *ca);
-struct surveyed_server setup_survey_server(struct setup *setup, const char *entry, const char *ca);
-/* Returns a surveyed server that has a revision which the directory lacks, or NULL. */
-const struct surveyed_server *setup_find_newer_server(struct setup *setup);
-/* Surveys the servers, and fails if the directory is outdated. The hosts in the list `leaving` may belong to another
+/* Fills setup->probed for all servers in setup->bundle. A server that fails, or lacks `ca`, is not ours. */
+int setup_probe(struct setup *setup, const char *ca);
+struct probed_server setup_probe_server(struct setup *setup, const char *entry, const char *ca);
+/* Returns a probed server that has a revision which the directory lacks, or NULL. */
+const struct probed_server *setup_find_newer_server(struct setup *setup);
+/* Probes the servers, and fails if the directory is outdated. The hosts in the list `leaving` may belong to another
  * store by now. */
 int setup_check_revision(struct setup *setup, const char *leaving);
-/* Gives the directory's revision to its surveyed servers. */
+/* Gives the directory's revision to its probed servers. */
 int setup_record_revision(struct setup *setup);
 /* Writes a revision to the directory, as the current one. Leaves the plan unchanged. */
 int setup_add_revision(struct setup *setup, const char *revision);
 /* Returns whether a host's ca.pem has the CA of the setup directory. */
 bool setup_is_own_ca(struct setup *setup, const char *installed);
-/* Returns the entry of a surveyed server that is installed as a single server, or NULL. */
+/* Returns the entry of a probed server that is installed as a single server, or NULL. */
 const char *setup_find_single_server(const struct setup *setup);
 
 /* --- setup_apply.c --- */
@@ -303,6 +303,11 @@ const char *setup_merge_options(struct setup *setup, const char *list);
 int setup_change_address(struct setup *setup, const char *store);
 /* Applies -o and --unset to the mount point's line in fstab, and to its mount. */
 int setup_change_options(struct setup *setup);
+
+/* --- setup_remove.c --- */
+
+/* Returns the text with which a bundle's `replaces` records that a host has been removed. */
+const char *setup_format_removal(struct setup *setup, const char *entry);
 
 /* --- setup_reset.c --- */
 

@@ -1,6 +1,6 @@
 /* kv setup init, add and renew: maintain the setup directory. Its files are written in this order:
  *
- *   revisions      see setup_survey.c
+ *   revisions      see setup_probe.c
  *   store.json     the servers, the cache size, and the state of a rotation
  *   password
  *   ca.key         the CA's certificate and private key; missing after `init --from`, until the CA is rotated

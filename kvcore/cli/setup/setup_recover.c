@@ -23,6 +23,7 @@ static const char *find_simple_value(struct setup *setup, const char *config, co
     return "";
 }
 
+/* Assumes that a second password is the new one; see correct_rotation_stage. */
 static int fetch_store(struct setup *setup, struct bundle *common)
 {
     struct bundle *store = &setup->bundle;
@@ -67,8 +68,8 @@ static int adopt_revisions(struct setup *setup)
 {
     const char *from = setup_find_server(setup, setup->from);
     for (int is_last = 0; is_last <= 1; is_last++)
-        for (int i = 0; i < setup->surveyed_count; i++) {
-            const struct surveyed_server *server = &setup->surveyed[i];
+        for (int i = 0; i < setup->probed_count; i++) {
+            const struct probed_server *server = &setup->probed[i];
             bool is_named = from && strcmp(server->entry, from) == 0;
             if (!server->is_ours || !*server->revision || is_named != is_last)
                 continue;
@@ -78,14 +79,13 @@ static int adopt_revisions(struct setup *setup)
     return 0;
 }
 
-/* fetch_store assumes that the server's second password is the new one. After --finish has begun, it is the old one.
- * Returns the old password. */
-static const char *find_rotation_stage(struct setup *setup, const struct bundle *common)
+/* After --finish has begun, a server's second password is the old one. Returns the old password in either case. */
+static const char *correct_rotation_stage(struct setup *setup, const struct bundle *common)
 {
     const char *first = setup_fingerprint(setup, common->password);
     bool has_switched = false;
-    for (int i = 0; i < setup->surveyed_count; i++)
-        has_switched |= setup->surveyed[i].is_ours && strcmp(setup->surveyed[i].new_password, first) == 0;
+    for (int i = 0; i < setup->probed_count; i++)
+        has_switched |= setup->probed[i].is_ours && strcmp(setup->probed[i].new_password, first) == 0;
     if (!common->second_password || !has_switched)
         return common->password;
     setup->bundle.rotation = ROTATION_SWITCH;
@@ -93,6 +93,71 @@ static const char *find_rotation_stage(struct setup *setup, const struct bundle 
     setup_allow_replacing(setup, common->second_password);
     setup_allow_replacing(setup, common->password);
     return common->second_password;
+}
+
+static int fail_removed(struct setup *setup, const char *reason)
+{
+    return errmsg_set(&setup->errmsg, -ESTALE,
+                      "%s is probably no longer a member, so nothing was changed: %s. Name a current server with "
+                      "--from",
+                      setup->from, reason);
+}
+
+/* A host that was removed while it was down still has the old list of servers, and the old password. */
+static int check_not_removed(struct setup *setup, const struct bundle *old)
+{
+    const struct bundle current = setup->bundle;
+    const char *entry = setup_find_server(setup, setup->from);
+    if (!entry || !old->servers)
+        return 0;
+    setup->bundle = *old;
+    bool is_removed = !setup_find_server(setup, entry) && setup_may_replace(setup, setup_format_removal(setup, entry));
+    setup->bundle = current;
+    if (!is_removed || setup_find_newer_server(setup)) /* another copy may have added it again */
+        return 0;
+    return fail_removed(setup, "the setup directory records its removal");
+}
+
+static bool accepts_password(const struct bundle *common, const char *password)
+{
+    if (common->second_password && strcmp(password, common->second_password) == 0)
+        return true;
+    return strcmp(password, common->password) == 0;
+}
+
+/* In every stage of a rotation, any two members share a password. An interrupted stage may leave them with different
+ * CAs, and some with the withdrawn password, which the next stage must replace. */
+static int compare_credentials(struct setup *setup, const struct bundle *common, const struct probed_server *server)
+{
+    const char *password, *second, *ca;
+    const char *print_second = "sh -c 'cat " SETUP_PASSWORD_FILE ".second 2>/dev/null || true'";
+    if (setup_fetch(setup, server->entry, "password", &password) != 0 ||
+        setup_fetch(setup, server->entry, "ca.pem", &ca) != 0 ||
+        setup_run_on(setup, server->entry, print_second, NULL, &second) != 0)
+        return setup_fail_on_host(setup);
+    password = first_line(setup, password);
+    second = first_line(setup, second);
+    if (!accepts_password(common, password) && !accepts_password(common, second))
+        return fail_removed(setup, setup_format(setup, "%s has another password", server->entry));
+    if (strcmp(ca, common->ca) != 0)
+        setup_allow_replacing(setup, ca);
+    bool has_switched = strcmp(server->new_password, setup_fingerprint(setup, password)) == 0;
+    if (has_switched && !*second && common->second_password)
+        return errmsg_set(&setup->errmsg, -ESTALE,
+                          "%s has withdrawn a password that %s still accepts, so nothing was changed. Repeat the "
+                          "command with --from %s",
+                          server->entry, setup->from, server->entry);
+    if (has_switched && *second)
+        setup_allow_replacing(setup, second);
+    return 0;
+}
+
+static int compare_servers(struct setup *setup, const struct bundle *common)
+{
+    for (int i = 0; i < setup->probed_count; i++)
+        if (setup->probed[i].is_ours && compare_credentials(setup, common, &setup->probed[i]) < 0)
+            return -EIO;
+    return 0;
 }
 
 struct recovery {
@@ -121,7 +186,7 @@ static const char *find_kept_identity(struct setup *setup, const char *entry)
 }
 
 /* An outdated bundle must not remain for a server that cannot be read, because `apply` would install its password. */
-static int plan_server(struct setup *setup, struct recovery *recovery, const struct surveyed_server *server)
+static int plan_server(struct setup *setup, struct recovery *recovery, const struct probed_server *server)
 {
     struct bundle bundle = recovery->common;
     const char *config, *entry = server->entry, *shard = setup_find_shard(setup, entry);
@@ -129,6 +194,9 @@ static int plan_server(struct setup *setup, struct recovery *recovery, const str
         setup_fetch(setup, entry, "kvcored.conf", &config) != 0) {
         config = "";
         bundle.identity = recovery->replaces_files ? find_kept_identity(setup, entry) : NULL;
+        if (bundle.identity)
+            setup_report(setup, "%s could not be read, so its file keeps an earlier certificate. Run: kv setup renew%s",
+                         entry, setup_dir_option(setup));
     }
     if (!bundle.identity) {
         recovery->unreachable = entry;
@@ -153,8 +221,8 @@ static int plan_files(struct setup *setup, struct recovery *recovery)
     if (!setup_plan_exact(setup, setup_dir_path(setup, "ca.pem"), 0644, common->ca) ||
         plan_file(setup, recovery, setup_bundle_path(setup, NULL), setup_encode_bundle(setup, common)) < 0)
         return -EINVAL;
-    for (int i = 0; i < setup->surveyed_count; i++)
-        if (plan_server(setup, recovery, &setup->surveyed[i]) < 0)
+    for (int i = 0; i < setup->probed_count; i++)
+        if (plan_server(setup, recovery, &setup->probed[i]) < 0)
             return -EINVAL;
     return plan_file(setup, recovery, setup_dir_path(setup, "store.json"), setup_encode_bundle(setup, &setup->bundle));
 }
@@ -213,12 +281,14 @@ int setup_recover(struct setup *setup)
         return setup_fail_on_host(setup);
     if (setup_check_cache(setup, store->cache) < 0 || setup_mkdir(setup, setup->dir, 0700) < 0)
         return -EINVAL;
-    if (setup_lock(setup, setup->dir) < 0 || setup_survey(setup, recovery.common.ca) < 0)
+    if (setup_lock(setup, setup->dir) < 0 || setup_probe(setup, recovery.common.ca) < 0)
         return -EINVAL;
     recovery.replaces_files = load_outdated(setup, recovery.common.ca, &old) && !has_current_rotation(setup, &old);
     if (recovery.replaces_files && continue_history(setup, &old, recovery.common.password) < 0)
         return -EINVAL;
-    recovery.password = find_rotation_stage(setup, &recovery.common);
+    if (check_not_removed(setup, &old) < 0 || compare_servers(setup, &recovery.common) < 0)
+        return -EIO;
+    recovery.password = correct_rotation_stage(setup, &recovery.common);
     recovery.common.servers = store->servers;
     recovery.common.replaces = store->replaces;
     int rc = plan_files(setup, &recovery);

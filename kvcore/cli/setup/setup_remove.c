@@ -19,8 +19,8 @@ static const char *find_working_server(struct setup *setup, const char *list, co
 {
     const char *command = setup_format(setup, SETUP_STORE_KV " %s", arguments), *output;
     errmsg_set(&setup->errmsg, 0, "none of the remaining servers is installed and reachable");
-    for (int i = 0; i < setup->surveyed_count; i++) {
-        const struct surveyed_server *server = &setup->surveyed[i];
+    for (int i = 0; i < setup->probed_count; i++) {
+        const struct probed_server *server = &setup->probed[i];
         if (list && !setup_list_has(list, server->entry))
             continue;
         if (server->failure)
@@ -56,7 +56,7 @@ static int reset_server(struct setup *setup, const char *entry)
     return 0;
 }
 
-static const char *format_removal(struct setup *setup, const char *entry)
+const char *setup_format_removal(struct setup *setup, const char *entry)
 {
     return setup_format(setup, "removed %s", setup_parse_server(entry).host);
 }
@@ -82,7 +82,7 @@ static int remove_server(struct setup *setup, const char *entry, const char *wor
     else if (errno != ENOENT)
         return setup_fail_errno(setup, "remove", path);
     setup_replace_shard(setup, shard, list_without(setup, shard, entry));
-    setup_allow_replacing(setup, format_removal(setup, entry));
+    setup_allow_replacing(setup, setup_format_removal(setup, entry));
     return 0;
 }
 
@@ -139,9 +139,9 @@ static int fail_too_few(struct setup *setup)
 /* A host that is installed with the setting `members` cannot become a single server. */
 static bool can_form_store(const struct setup *setup, const char *remaining)
 {
-    for (int i = 0; i < setup->surveyed_count; i++)
-        if (strcmp(setup->surveyed[i].entry, remaining) == 0)
-            return !setup->surveyed[i].is_ours || !setup->surveyed[i].has_members;
+    for (int i = 0; i < setup->probed_count; i++)
+        if (strcmp(setup->probed[i].entry, remaining) == 0)
+            return !setup->probed[i].is_ours || !setup->probed[i].has_members;
     return *remaining;
 }
 
@@ -150,17 +150,17 @@ static int check_new_store(struct setup *setup, const char *remaining, const cha
 {
     if (!can_form_store(setup, remaining))
         return fail_too_few(setup);
-    for (int i = 0; i < setup->surveyed_count; i++) {
-        const struct surveyed_server *server = &setup->surveyed[i];
+    for (int i = 0; i < setup->probed_count; i++) {
+        const struct probed_server *server = &setup->probed[i];
         if (setup_list_has(leaving, server->entry))
             continue;
         if (server->failure)
             return errmsg_set(&setup->errmsg, -EIO,
                               "%s, so nothing was changed. Correct that, or remove that host too if it is lost",
                               server->failure);
-        if (server->is_ours && server->has_shard)
+        if (server->has_shard)
             return errmsg_set(&setup->errmsg, -EEXIST,
-                              "%s has data of the store, so nothing was changed. Save it as in \"Recover from a single "
+                              "%s has data of a store, so nothing was changed. Save it as in \"Recover from a single "
                               "disk\" in docs/operating/recovery.md, and then remove that host too",
                               server->entry);
     }
@@ -203,7 +203,7 @@ int setup_remove(struct setup *setup)
         const char *entry = setup_find_server(setup, *name);
         if (entry)
             entries[count++] = entry;
-        else if (setup_may_replace(setup, format_removal(setup, *name)))
+        else if (setup_may_replace(setup, setup_format_removal(setup, *name)))
             setup_report(setup, "%s was removed earlier, and is left as it is.", *name);
         else
             return setup_fail_unknown_server(setup, *name);

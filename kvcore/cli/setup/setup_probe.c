@@ -13,11 +13,12 @@
 #include "kvcore/tls/authority.h"
 
 #define NO_SERVER "none"
-/* Prints NO_SERVER, or a line for each fact in setup_survey_server, and then the CA. */
-#define SURVEY_COMMAND                                                                                                 \
-    "sh -c 'test -e " SETUP_IDENTITY_FILE " || exec echo " NO_SERVER "; cd " SETUP_CONFIG_DIR "; "                     \
+/* Prints a line for each fact in setup_probe_server, and then the CA. */
+#define PROBE_COMMAND                                                                                                  \
+    "sh -c 'echo $(ls " SETUP_DATA_DIR "/shard.conf 2>/dev/null); "                                                    \
+    "test -e " SETUP_IDENTITY_FILE " || exec echo " NO_SERVER "; cd " SETUP_CONFIG_DIR "; "                            \
     "for line in 1 2; do echo $(sed -n ${line}p revision 2>/dev/null); done; "                                         \
-    "echo $(grep -cs \"^ *members\" kvcored.conf); echo $(ls " SETUP_DATA_DIR "/shard.conf 2>/dev/null); cat ca.pem'"
+    "echo $(grep -cs \"^ *members\" kvcored.conf); cat ca.pem'"
 
 /* During a rotation, either side may have the old CA, both, or only the new one. */
 static bool shares_ca(const char *a, const char *b) { return authority_has_signed(a, b) || authority_has_signed(b, a); }
@@ -36,82 +37,79 @@ static const char *next_line(struct setup *setup, const char **text)
     return line;
 }
 
-struct surveyed_server setup_survey_server(struct setup *setup, const char *entry, const char *ca)
+struct probed_server setup_probe_server(struct setup *setup, const char *entry, const char *ca)
 {
     const char *output = "";
-    struct surveyed_server server = {.entry = entry, .revision = "", .new_password = ""};
-    if (setup_run_on(setup, entry, SURVEY_COMMAND, NULL, &output) != 0) {
+    struct probed_server server = {.entry = entry, .revision = "", .new_password = ""};
+    if (setup_run_on(setup, entry, PROBE_COMMAND, NULL, &output) != 0) {
         server.failure = setup_format(setup, "cannot read %s on %s through ssh", SETUP_CONFIG_DIR, entry);
         return server;
     }
+    server.has_shard = *next_line(setup, &output);
     if (strcmp(output, NO_SERVER "\n") == 0)
         return server;
     server.is_installed = true;
     server.revision = next_line(setup, &output);
     server.new_password = next_line(setup, &output);
     server.has_members = strcmp(next_line(setup, &output), "0") != 0;
-    server.has_shard = *next_line(setup, &output);
     server.is_ours = shares_ca(output, ca);
     server.is_foreign = *output && !server.is_ours;
     return server;
 }
 
-int setup_survey(struct setup *setup, const char *ca)
+int setup_probe(struct setup *setup, const char *ca)
 {
     const char *entries[MEMBERS_MAX + 1];
     if (setup_split_all_servers(setup, &setup->bundle, entries) < 0)
         return -EINVAL;
-    setup->surveyed_count = 0;
+    setup->probed_count = 0;
     for (const char **entry = entries; *entry; entry++)
-        setup->surveyed[setup->surveyed_count++] = setup_survey_server(setup, *entry, ca);
+        setup->probed[setup->probed_count++] = setup_probe_server(setup, *entry, ca);
     return 0;
 }
 
 const char *setup_find_single_server(const struct setup *setup)
 {
-    const struct surveyed_server *first = &setup->surveyed[0];
+    const struct probed_server *first = &setup->probed[0];
     return first->is_ours && !first->has_members ? first->entry : NULL;
 }
 
 static const char *revisions_path(struct setup *setup) { return setup_dir_path(setup, "revisions"); }
 
-const struct surveyed_server *setup_find_newer_server(struct setup *setup)
+const struct probed_server *setup_find_newer_server(struct setup *setup)
 {
     const char *known = setup_read_text(setup, revisions_path(setup));
-    for (int i = 0; i < setup->surveyed_count; i++) {
-        const struct surveyed_server *server = &setup->surveyed[i];
+    for (int i = 0; i < setup->probed_count; i++) {
+        const struct probed_server *server = &setup->probed[i];
         if (server->is_ours && !strstr(known ? known : "", server->revision))
             return server;
     }
     return NULL;
 }
 
-/* Returns a server with another CA, unless some server confirms the CA of the directory. */
-static const struct surveyed_server *find_other_ca(const struct setup *setup, const char *leaving)
+static const struct probed_server *find_other_ca(const struct setup *setup, const char *leaving)
 {
-    const struct surveyed_server *found = NULL;
-    for (int i = 0; i < setup->surveyed_count; i++) {
-        const struct surveyed_server *server = &setup->surveyed[i];
-        if (server->is_ours)
-            return NULL;
+    for (int i = 0; i < setup->probed_count; i++) {
+        const struct probed_server *server = &setup->probed[i];
         if (server->is_foreign && !setup_list_has(leaving, server->entry))
-            found = server;
+            return server;
     }
-    return found;
+    return NULL;
 }
 
 int setup_check_revision(struct setup *setup, const char *leaving)
 {
     const char *ca = setup_read_text(setup, setup_dir_path(setup, "ca.pem"));
-    if (!ca || !setup_read_text(setup, revisions_path(setup)) || setup_survey(setup, ca) < 0)
+    if (!ca || !setup_read_text(setup, revisions_path(setup)) || setup_probe(setup, ca) < 0)
         return -EINVAL;
-    const struct surveyed_server *other = find_other_ca(setup, leaving), *newer = setup_find_newer_server(setup);
+    const struct probed_server *other = find_other_ca(setup, leaving), *newer = setup_find_newer_server(setup);
     if (other)
-        return errmsg_set(&setup->errmsg, -ESTALE,
-                          "%s is outdated, or %s belongs to another store, so nothing was changed: their CAs differ. "
-                          "Use the current setup directory. If it is lost, create a new one with `kv setup init --from "
-                          "%s --dir NEW`",
-                          setup->dir, other->entry, other->entry);
+        return errmsg_set(
+            &setup->errmsg, -ESTALE,
+            "%s is outdated, or %s belongs to another store, so nothing was changed: their CAs differ. "
+            "If it is the same store, use the current setup directory, or create one with `kv setup init "
+            "--from %s --dir NEW`. Otherwise run `kv setup reset` on that host, or `kv setup remove` here",
+            setup->dir, other->entry, other->entry);
     if (!newer)
         return 0;
     return errmsg_set(&setup->errmsg, -ESTALE,
@@ -151,17 +149,20 @@ int setup_record_revision(struct setup *setup)
     const char *latest = read_latest_revision(setup), *password = setup->bundle.second_password;
     if (!latest || !*latest)
         return latest ? 0 : -EINVAL;
-    const char *command = setup_format(setup, "sh -c '{ echo %s; echo %s; } >" SETUP_REVISION_FILE "'", latest,
-                                       password ? setup_fingerprint(setup, password) : "");
-    for (int i = 0; i < setup->surveyed_count; i++) {
-        struct surveyed_server *server = &setup->surveyed[i];
-        if (!server->is_ours || strcmp(server->revision, latest) == 0)
+    const char *fingerprint = password ? setup_fingerprint(setup, password) : "";
+    const char *command =
+        setup_format(setup, "sh -c '{ echo %s; echo %s; } >" SETUP_REVISION_FILE "'", latest, fingerprint);
+    for (int i = 0; i < setup->probed_count; i++) {
+        struct probed_server *server = &setup->probed[i];
+        bool is_current = strcmp(server->revision, latest) == 0 && strcmp(server->new_password, fingerprint) == 0;
+        if (!server->is_ours || is_current)
             continue;
         if (!setup_find_server(setup, server->entry))
             continue; /* it has just been removed */
         if (setup_run_on(setup, server->entry, command, NULL, NULL) != 0)
             return setup_fail_on_host(setup);
         server->revision = latest;
+        server->new_password = fingerprint;
     }
     return 0;
 }
