@@ -170,6 +170,11 @@ void setup_allow_replacing(struct setup *setup, const char *text)
         setup->bundle.replaces = list ? setup_format(setup, "%s,%s", list, fingerprint) : fingerprint;
 }
 
+const char *setup_format_removal(struct setup *setup, const char *entry)
+{
+    return setup_format(setup, "removed %s", setup_parse_server(entry).host);
+}
+
 int setup_check_cache(struct setup *setup, const char *size)
 {
     uint64_t bytes;

@@ -168,6 +168,8 @@ void setup_allow_replacing(struct setup *setup, const char *text);
 bool setup_may_replace(struct setup *setup, const char *text);
 /* Returns whether setup_allow_replacing has recorded both texts, and `text` later than `other`. */
 bool setup_is_newer(struct setup *setup, const char *text, const char *other);
+/* Returns the text with which a bundle's `replaces` records that a host has been removed. */
+const char *setup_format_removal(struct setup *setup, const char *entry);
 int setup_check_cache(struct setup *setup, const char *size);
 const char *setup_encode_bundle(struct setup *setup, const struct bundle *bundle);
 /* Requires only `servers`. `name` is for messages. */
@@ -303,11 +305,6 @@ const char *setup_merge_options(struct setup *setup, const char *list);
 int setup_change_address(struct setup *setup, const char *store);
 /* Applies -o and --unset to the mount point's line in fstab, and to its mount. */
 int setup_change_options(struct setup *setup);
-
-/* --- setup_remove.c --- */
-
-/* Returns the text with which a bundle's `replaces` records that a host has been removed. */
-const char *setup_format_removal(struct setup *setup, const char *entry);
 
 /* --- setup_reset.c --- */
 

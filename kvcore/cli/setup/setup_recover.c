@@ -138,7 +138,11 @@ static int compare_credentials(struct setup *setup, const struct bundle *common,
     password = first_line(setup, password);
     second = first_line(setup, second);
     if (!accepts_password(common, password) && !accepts_password(common, second))
-        return fail_removed(setup, setup_format(setup, "%s has another password", server->entry));
+        return errmsg_set(&setup->errmsg, -ESTALE,
+                          "%s has another password than %s, so nothing was changed. If the host of --from was removed, "
+                          "name a current "
+                          "server. Otherwise run `kv setup reset --server` on %s, and repeat this command",
+                          server->entry, setup->from, server->entry);
     if (strcmp(ca, common->ca) != 0)
         setup_allow_replacing(setup, ca);
     bool has_switched = strcmp(server->new_password, setup_fingerprint(setup, password)) == 0;
@@ -147,13 +151,34 @@ static int compare_credentials(struct setup *setup, const struct bundle *common,
                           "%s has withdrawn a password that %s still accepts, so nothing was changed. Repeat the "
                           "command with --from %s",
                           server->entry, setup->from, server->entry);
-    if (has_switched && *second)
+    if (!*second)
+        return 0;
+    bool has_new_password = has_switched && strcmp(password, common->password) == 0;
+    if (!common->second_password && !has_new_password)
+        return errmsg_set(
+            &setup->errmsg, -ESTALE,
+            "%s has begun a rotation that %s has not, so nothing was changed. Repeat the command with --from %s",
+            server->entry, setup->from, server->entry);
+    if (has_switched)
         setup_allow_replacing(setup, second);
     return 0;
 }
 
+/* Returns whether the other servers that reply all have another CA than the named one. */
+static bool is_alone_with_ca(const struct setup *setup)
+{
+    int ours = 0, foreign = 0;
+    for (int i = 0; i < setup->probed_count; i++) {
+        ours += setup->probed[i].is_ours;
+        foreign += setup->probed[i].is_foreign;
+    }
+    return foreign && ours <= 1;
+}
+
 static int compare_servers(struct setup *setup, const struct bundle *common)
 {
+    if (is_alone_with_ca(setup))
+        return fail_removed(setup, "the other servers have another CA");
     for (int i = 0; i < setup->probed_count; i++)
         if (setup->probed[i].is_ours && compare_credentials(setup, common, &setup->probed[i]) < 0)
             return -EIO;

@@ -56,11 +56,6 @@ static int reset_server(struct setup *setup, const char *entry)
     return 0;
 }
 
-const char *setup_format_removal(struct setup *setup, const char *entry)
-{
-    return setup_format(setup, "removed %s", setup_parse_server(entry).host);
-}
-
 /* Exit status 1 of `kv member remove` means "not a member". It cannot come from sudo, which has worked on `working`. */
 static int leave_store(struct setup *setup, const char *entry, const char *working)
 {
