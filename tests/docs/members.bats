@@ -147,8 +147,12 @@ lose_disk() {
     run_on admin 'cp -a kvfs-setup old && kv setup rotate && kv setup client /mnt/kv <kvfs-setup/client'
     run_on admin 'kv setup rotate --finish'
     run_on f 'cp /etc/kvfs/password /run/password && echo withdrawn >/etc/kvfs/password'
-    run_on admin '! kv setup init --from d --dir old 2>errors && grep "f has another password" errors'
-    run_on f 'cp /run/password /etc/kvfs/password && kv setup reset --server --delete-data'
+    run_on admin '! kv setup init --from d --dir old 2>errors && grep "d and f have different passwords" errors'
+    run_on f 'cp /etc/kvfs/password /etc/kvfs/password.second && cp /run/password /etc/kvfs/password'
+    run_on f 'echo "second-password-file = \"/etc/kvfs/password.second\"" >>/etc/kvfs/kvcored.conf'
+    run_on admin '! kv setup init --from f --dir old 2>errors && grep "at a later step of a rotation than f" errors'
+    run_on admin 'kv setup init --from d --dir new && ! grep -r withdrawn new'
+    run_on f 'kv setup reset --server --delete-data'
     run_on admin 'kv setup init --from d --dir old && grep -qFf kvfs-setup/password old/f.server'
 }
 

@@ -79,28 +79,26 @@ static int adopt_revisions(struct setup *setup)
     return 0;
 }
 
+/* Returns whether a server records that a running rotation introduces the password. */
+static bool is_new_password(struct setup *setup, const char *password)
+{
+    const char *fingerprint = setup_fingerprint(setup, password);
+    for (int i = 0; i < setup->probed_count; i++)
+        if (setup->probed[i].is_ours && strcmp(setup->probed[i].new_password, fingerprint) == 0)
+            return true;
+    return false;
+}
+
 /* After --finish has begun, a server's second password is the old one. Returns the old password in either case. */
 static const char *correct_rotation_stage(struct setup *setup, const struct bundle *common)
 {
-    const char *first = setup_fingerprint(setup, common->password);
-    bool has_switched = false;
-    for (int i = 0; i < setup->probed_count; i++)
-        has_switched |= setup->probed[i].is_ours && strcmp(setup->probed[i].new_password, first) == 0;
-    if (!common->second_password || !has_switched)
+    if (!common->second_password || !is_new_password(setup, common->password))
         return common->password;
     setup->bundle.rotation = ROTATION_SWITCH;
     setup->bundle.second_password = common->password;
     setup_allow_replacing(setup, common->second_password);
     setup_allow_replacing(setup, common->password);
     return common->second_password;
-}
-
-static int fail_removed(struct setup *setup, const char *reason)
-{
-    return errmsg_set(&setup->errmsg, -ESTALE,
-                      "%s is probably no longer a member, so nothing was changed: %s. Name a current server with "
-                      "--from",
-                      setup->from, reason);
 }
 
 /* A host that was removed while it was down still has the old list of servers, and the old password. */
@@ -115,72 +113,105 @@ static int check_not_removed(struct setup *setup, const struct bundle *old)
     setup->bundle = current;
     if (!is_removed || setup_find_newer_server(setup)) /* another copy may have added it again */
         return 0;
-    return fail_removed(setup, "the setup directory records its removal");
+    return errmsg_set(&setup->errmsg, -ESTALE,
+                      "%s was removed from the store, so nothing was changed. Name a current server with --from",
+                      entry);
 }
 
-static bool accepts_password(const struct bundle *common, const char *password)
+static bool accepts_password(const struct bundle *server, const char *password)
 {
-    if (common->second_password && strcmp(password, common->second_password) == 0)
+    if (server->second_password && strcmp(password, server->second_password) == 0)
         return true;
-    return strcmp(password, common->password) == 0;
+    return strcmp(password, server->password) == 0;
 }
 
-/* In every stage of a rotation, any two members share a password. An interrupted stage may leave them with different
- * CAs, and some with the withdrawn password, which the next stage must replace. */
-static int compare_credentials(struct setup *setup, const struct bundle *common, const struct probed_server *server)
+static bool accepts_all_of(const struct bundle *server, const struct bundle *other)
 {
-    const char *password, *second, *ca;
-    const char *print_second = "sh -c 'cat " SETUP_PASSWORD_FILE ".second 2>/dev/null || true'";
-    if (setup_fetch(setup, server->entry, "password", &password) != 0 ||
-        setup_fetch(setup, server->entry, "ca.pem", &ca) != 0 ||
-        setup_run_on(setup, server->entry, print_second, NULL, &second) != 0)
-        return setup_fail_on_host(setup);
-    password = first_line(setup, password);
-    second = first_line(setup, second);
-    if (!accepts_password(common, password) && !accepts_password(common, second))
-        return errmsg_set(&setup->errmsg, -ESTALE,
-                          "%s has another password than %s, so nothing was changed. If the host of --from was removed, "
-                          "name a current "
-                          "server. Otherwise run `kv setup reset --server` on %s, and repeat this command",
-                          server->entry, setup->from, server->entry);
-    if (strcmp(ca, common->ca) != 0)
-        setup_allow_replacing(setup, ca);
-    bool has_switched = strcmp(server->new_password, setup_fingerprint(setup, password)) == 0;
-    if (has_switched && !*second && common->second_password)
-        return errmsg_set(&setup->errmsg, -ESTALE,
-                          "%s has withdrawn a password that %s still accepts, so nothing was changed. Repeat the "
-                          "command with --from %s",
-                          server->entry, setup->from, server->entry);
-    if (!*second)
+    if (other->second_password && !accepts_password(server, other->second_password))
+        return false;
+    return accepts_password(server, other->password);
+}
+
+/* An interrupted rotation leaves some servers with a further password. Those are ahead if it is known to be the new
+ * one. Otherwise it is withdrawn, or no client has it yet, so it can be dropped. */
+static bool is_ahead(struct setup *setup, const struct bundle *both, const struct bundle *single)
+{
+    const char *further = accepts_password(single, both->password) ? both->second_password : both->password;
+    return is_new_password(setup, further);
+}
+
+/* Fails unless the named server, which has `named`, is at least as current as the server `entry`. */
+static int compare_passwords(struct setup *setup, const struct bundle *named, const char *entry,
+                             const struct bundle *other)
+{
+    bool has_all = accepts_all_of(named, other), other_has_all = accepts_all_of(other, named);
+    if (has_all && other_has_all)
         return 0;
-    bool has_new_password = has_switched && strcmp(password, common->password) == 0;
-    if (!common->second_password && !has_new_password)
-        return errmsg_set(
-            &setup->errmsg, -ESTALE,
-            "%s has begun a rotation that %s has not, so nothing was changed. Repeat the command with --from %s",
-            server->entry, setup->from, server->entry);
-    if (has_switched)
+    if (!has_all && !other_has_all)
+        return errmsg_set(&setup->errmsg, -ESTALE,
+                          "%s and %s have different passwords, so nothing was changed. One of them was removed, or has "
+                          "an old state. Find out which one lacks the clients' /etc/kvfs/password, run `kv setup reset "
+                          "--server` there, and name the other with --from",
+                          setup->from, entry);
+    bool is_current = has_all ? is_ahead(setup, named, other) : !is_ahead(setup, other, named);
+    if (is_current)
+        return 0;
+    return errmsg_set(&setup->errmsg, -ESTALE,
+                      "%s is at a later step of a rotation than %s, so nothing was changed. Repeat the command with "
+                      "--from %s",
+                      entry, setup->from, entry);
+}
+
+/* Also lets the next rotation replace what an interrupted one has left on the server. */
+static int compare_server(struct setup *setup, const struct bundle *named, const char *entry)
+{
+    const char *config, *password, *second, *ca;
+    const char *print_second = "sh -c 'cat " SETUP_PASSWORD_FILE ".second 2>/dev/null || true'";
+    if (setup_fetch(setup, entry, "kvcored.conf", &config) != 0)
+        config = ""; /* a server whose configuration is lost accepts no second password */
+    if (setup_fetch(setup, entry, "password", &password) != 0 || setup_fetch(setup, entry, "ca.pem", &ca) != 0)
+        return setup_fail_on_host(setup);
+    if (setup_run_on(setup, entry, print_second, NULL, &second) != 0)
+        return setup_fail_on_host(setup);
+    struct bundle other = {.password = first_line(setup, password)};
+    second = first_line(setup, second);
+    if (*second && strstr(config, "\n" SETUP_SECOND_SETTING))
+        other.second_password = second;
+    if (compare_passwords(setup, named, entry, &other) < 0)
+        return -ESTALE;
+    if (strcmp(ca, named->ca) != 0)
+        setup_allow_replacing(setup, ca);
+    if (*second && !accepts_password(named, second))
         setup_allow_replacing(setup, second);
     return 0;
 }
 
-/* Returns whether the other servers that reply all have another CA than the named one. */
-static bool is_alone_with_ca(const struct setup *setup)
+/* A host that was removed before a new CA lists servers that have that CA. */
+static int check_shared_ca(struct setup *setup)
 {
-    int ours = 0, foreign = 0;
+    const char *other = NULL;
+    int own_count = 0, other_count = 0;
     for (int i = 0; i < setup->probed_count; i++) {
-        ours += setup->probed[i].is_ours;
-        foreign += setup->probed[i].is_foreign;
+        own_count += setup->probed[i].is_ours;
+        other_count += setup->probed[i].is_foreign;
+        if (setup->probed[i].is_foreign)
+            other = setup->probed[i].entry;
     }
-    return foreign && ours <= 1;
+    if (!other || own_count > other_count)
+        return 0;
+    return errmsg_set(
+        &setup->errmsg, -ESTALE,
+        "%s and %s have different CAs, so nothing was changed. If %s was removed from the store, name a "
+        "current server with --from. If %s now belongs to another store, block ssh to it for this command",
+        setup->from, other, setup->from, other);
 }
 
-static int compare_servers(struct setup *setup, const struct bundle *common)
+static int compare_servers(struct setup *setup, const struct bundle *named)
 {
-    if (is_alone_with_ca(setup))
-        return fail_removed(setup, "the other servers have another CA");
+    if (check_shared_ca(setup) < 0)
+        return -ESTALE;
     for (int i = 0; i < setup->probed_count; i++)
-        if (setup->probed[i].is_ours && compare_credentials(setup, common, &setup->probed[i]) < 0)
+        if (setup->probed[i].is_ours && compare_server(setup, named, setup->probed[i].entry) < 0)
             return -EIO;
     return 0;
 }
