@@ -150,8 +150,10 @@ lose_disk() {
     run_on admin '! kv setup init --from d --dir old 2>errors && grep "d and f have different passwords" errors'
     run_on f 'cp /etc/kvfs/password /etc/kvfs/password.second && cp /run/password /etc/kvfs/password'
     run_on f 'echo "second-password-file = \"/etc/kvfs/password.second\"" >>/etc/kvfs/kvcored.conf'
-    run_on admin '! kv setup init --from f --dir old 2>errors && grep "at a later step of a rotation than f" errors'
-    run_on admin 'kv setup init --from d --dir new && ! grep -r withdrawn new'
+    run_on admin '! kv setup init --from f --dir old 2>errors && grep "at a later stage of a rotation than f" errors'
+    run_on admin 'kv setup init --from d --dir new | grep "First run: kv setup rotate --finish"'
+    run_on admin 'kv setup rotate --finish --dir new'
+    run_on f '! grep -r withdrawn /etc/kvfs'
     run_on f 'kv setup reset --server --delete-data'
     run_on admin 'kv setup init --from d --dir old && grep -qFf kvfs-setup/password old/f.server'
 }

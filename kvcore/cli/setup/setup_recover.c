@@ -150,14 +150,19 @@ static int compare_passwords(struct setup *setup, const struct bundle *named, co
     if (!has_all && !other_has_all)
         return errmsg_set(&setup->errmsg, -ESTALE,
                           "%s and %s have different passwords, so nothing was changed. One of them was removed, or has "
-                          "an old state. Find out which one lacks the clients' /etc/kvfs/password, run `kv setup reset "
-                          "--server` there, and name the other with --from",
+                          "an old state: a working client's password is in neither of its files /etc/kvfs/password*. "
+                          "Run `kv setup reset --server` there, and name the other with --from",
                           setup->from, entry);
-    bool is_current = has_all ? is_ahead(setup, named, other) : !is_ahead(setup, other, named);
-    if (is_current)
+    if (has_all && is_ahead(setup, named, other))
+        return 0; /* the other server has yet to accept the new password */
+    if (other_has_all && !is_ahead(setup, other, named)) {
+        /* The other server has yet to withdraw the old password, which `rotate --finish` does. */
+        setup->bundle.rotation = ROTATION_WITHDRAW;
+        setup->bundle.second_password = named->password;
         return 0;
+    }
     return errmsg_set(&setup->errmsg, -ESTALE,
-                      "%s is at a later step of a rotation than %s, so nothing was changed. Repeat the command with "
+                      "%s is at a later stage of a rotation than %s, so nothing was changed. Repeat the command with "
                       "--from %s",
                       entry, setup->from, entry);
 }
@@ -167,15 +172,18 @@ static int compare_server(struct setup *setup, const struct bundle *named, const
 {
     const char *config, *password, *second, *ca;
     const char *print_second = "sh -c 'cat " SETUP_PASSWORD_FILE ".second 2>/dev/null || true'";
-    if (setup_fetch(setup, entry, "kvcored.conf", &config) != 0)
-        config = ""; /* a server whose configuration is lost accepts no second password */
+    int config_status = setup_fetch(setup, entry, "kvcored.conf", &config);
+    if (config_status < 0 || config_status == SETUP_SSH_FAILED)
+        return setup_fail_on_host(setup);
+    bool is_config_lost = config_status != 0;
     if (setup_fetch(setup, entry, "password", &password) != 0 || setup_fetch(setup, entry, "ca.pem", &ca) != 0)
         return setup_fail_on_host(setup);
     if (setup_run_on(setup, entry, print_second, NULL, &second) != 0)
         return setup_fail_on_host(setup);
     struct bundle other = {.password = first_line(setup, password)};
     second = first_line(setup, second);
-    if (*second && strstr(config, "\n" SETUP_SECOND_SETTING))
+    bool uses_second = is_config_lost || strstr(config, "\n" SETUP_SECOND_SETTING);
+    if (*second && uses_second)
         other.second_password = second;
     if (compare_passwords(setup, named, entry, &other) < 0)
         return -ESTALE;
@@ -201,7 +209,7 @@ static int check_shared_ca(struct setup *setup)
         return 0;
     return errmsg_set(
         &setup->errmsg, -ESTALE,
-        "%s and %s have different CAs, so nothing was changed. If %s was removed from the store, name a "
+        "%s and %s have different CAs, so nothing was changed. If %s was removed, or has an old state, name a "
         "current server with --from. If %s now belongs to another store, block ssh to it for this command",
         setup->from, other, setup->from, other);
 }
@@ -311,7 +319,7 @@ static int remove_former_bundles(struct setup *setup, const struct bundle *old)
 static void report_next_steps(struct setup *setup)
 {
     bool is_rotating = setup->bundle.rotation == ROTATION_ACCEPT;
-    if (setup->bundle.rotation == ROTATION_SWITCH)
+    if (setup->bundle.rotation >= ROTATION_SWITCH)
         setup_report(setup, "A rotation is unfinished. First run: kv setup rotate --finish%s", setup_dir_option(setup));
     if (access(setup_dir_path(setup, "ca.key"), F_OK) == 0) {
         if (is_rotating)
