@@ -140,7 +140,8 @@ static bool is_ahead(struct setup *setup, const struct bundle *both, const struc
     return is_new_password(setup, further);
 }
 
-/* Fails unless the named server, which has `named`, is at least as current as the server `entry`. */
+/* Fails unless the named server, which has `named`, is at least as current as the server `entry`. Resumes the last stage
+ * of a rotation if `entry` accepts a password that the named server does not. */
 static int compare_passwords(struct setup *setup, const struct bundle *named, const char *entry,
                              const struct bundle *other)
 {
@@ -148,11 +149,12 @@ static int compare_passwords(struct setup *setup, const struct bundle *named, co
     if (has_all && other_has_all)
         return 0;
     if (!has_all && !other_has_all)
-        return errmsg_set(&setup->errmsg, -ESTALE,
-                          "%s and %s have different passwords, so nothing was changed. One of them was removed, or has "
-                          "an old state: a working client's password is in neither of its files /etc/kvfs/password*. "
-                          "Run `kv setup reset --server` there, and name the other with --from",
-                          setup->from, entry);
+        return errmsg_set(
+            &setup->errmsg, -ESTALE,
+            "%s and %s have different passwords, so nothing was changed. One of them was removed, or has "
+            "an old state. Find the server whose files /etc/kvfs/password* lack a working client's password. "
+            "Run `kv setup reset --server` on that server, and name the other with --from",
+            setup->from, entry);
     if (has_all && is_ahead(setup, named, other))
         return 0; /* the other server has yet to accept the new password */
     if (other_has_all && !is_ahead(setup, other, named)) {
@@ -254,9 +256,9 @@ static int plan_server(struct setup *setup, struct recovery *recovery, const str
 {
     struct bundle bundle = recovery->common;
     const char *config, *entry = server->entry, *shard = setup_find_shard(setup, entry);
-    if (!server->is_ours || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0 ||
-        setup_fetch(setup, entry, "kvcored.conf", &config) != 0) {
+    if (!server->is_ours || setup_fetch(setup, entry, "kvcored.conf", &config) != 0)
         config = "";
+    if (!server->is_ours || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0) {
         bundle.identity = recovery->replaces_files ? find_kept_identity(setup, entry) : NULL;
         if (bundle.identity)
             setup_report(setup, "%s could not be read, so its file keeps an earlier certificate. Run: kv setup renew%s",
@@ -321,6 +323,8 @@ static void report_next_steps(struct setup *setup)
     bool is_rotating = setup->bundle.rotation == ROTATION_ACCEPT;
     if (setup->bundle.rotation >= ROTATION_SWITCH)
         setup_report(setup, "A rotation is unfinished. First run: kv setup rotate --finish%s", setup_dir_option(setup));
+    if (setup->bundle.rotation == ROTATION_WITHDRAW && !is_new_password(setup, setup->bundle.second_password))
+        setup_report(setup, "No server records which password is the new one, so rotate again afterwards.");
     if (access(setup_dir_path(setup, "ca.key"), F_OK) == 0) {
         if (is_rotating)
             setup_report(setup, "A rotation is unfinished. Complete it, and rotate again to get a new password.");
