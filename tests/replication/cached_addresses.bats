@@ -203,7 +203,7 @@ raw_client.RawClient(sys.argv[1]).expect_error("ETIMEDOUT", "", "lock", "key")' 
     cache_node b key
     mkdir "$T/mnt"
     # A mount succeeds if no node replies within a second.
-    is_rejected() { unmount_store && KV_PASSWORD=wrong exits 1 'give the password' kvfs "$KV_STORE" "$T/mnt" 3>&-; }
+    is_rejected() { unmount_store && KV_PASSWORD=wrong exits 1 'the password is wrong' kvfs "$KV_STORE" "$T/mnt" 3>&-; }
     kill -STOP "${NODE_PID[b]}"
     wait_until is_rejected
     kill_node a
@@ -226,7 +226,7 @@ raw_client.RawClient(sys.argv[1]).expect_error("ETIMEDOUT", "", "lock", "key")' 
     wait_until is_proxy_rejected
     needs_mount
     mkdir "$T/mnt"
-    is_mount_rejected() { unmount_store && exits 1 'give the password' kvfs "$KV_STORE" "$T/mnt" 3>&-; }
+    is_mount_rejected() { unmount_store && exits 1 'the password is wrong' kvfs "$KV_STORE" "$T/mnt" 3>&-; }
     wait_until is_mount_rejected
 }
 
