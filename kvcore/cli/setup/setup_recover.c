@@ -140,8 +140,8 @@ static bool is_ahead(struct setup *setup, const struct bundle *both, const struc
     return is_new_password(setup, further);
 }
 
-/* Fails unless the named server, which has `named`, is at least as current as the server `entry`. Resumes the last stage
- * of a rotation if `entry` accepts a password that the named server does not. */
+/* Fails unless the named server, which has `named`, is at least as current as the server `entry`. Resumes the last
+ * stage of a rotation if `entry` accepts a password that the named server does not. */
 static int compare_passwords(struct setup *setup, const struct bundle *named, const char *entry,
                              const struct bundle *other)
 {
