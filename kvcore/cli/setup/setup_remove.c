@@ -181,9 +181,8 @@ static int find_store(struct setup *setup, const char *remaining, const char *le
                           "the store still runs, so nothing was changed. First let the new servers join it with `kv "
                           "setup apply%s`",
                           setup_dir_option(setup));
-    errmsg_append(&setup->errmsg,
-                  "; correct that, and repeat this command. If the store is lost for good, or has never "
-                  "formed, add --force");
+    errmsg_append(&setup->errmsg, "; correct that, and repeat this command. If the store is destroyed, or has never "
+                                  "formed, add --force");
     return -EIO;
 }
 
