@@ -263,6 +263,18 @@ static bool has_earlier_servers(struct setup *setup, const struct client_mount *
     return setup_may_replace(setup, user_end ? user_end + 1 : servers);
 }
 
+static void report_mount_advice(struct setup *setup, const struct client_mount *mount, bool has_new_address)
+{
+    bool is_mounted_with_old_address = has_new_address && mount->is_mounted;
+    if (is_mounted_with_old_address && !shares_server(setup, mount->mounted_store))
+        setup_report(setup, "That mount began with other servers. If they are lost, it cannot find this store: "
+                            "unmount it, and repeat this command.");
+    bool is_new_cache = setup->bundle.cache && !mount->is_in_fstab;
+    if (is_new_cache && !setup_list_has(setup->options, "writeback"))
+        setup_report(setup, "To write large files faster, repeat this command with -o writeback. Other "
+                            "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
+}
+
 static int mount_store(struct setup *setup, struct client_mount *mount)
 {
     const struct kv_reply *reply;
@@ -279,8 +291,8 @@ static int mount_store(struct setup *setup, struct client_mount *mount)
                           setup->errmsg.text);
     mount->root_mode = reply->attr.mode & 07777;
     cli_disconnect(setup->cli);
-    bool is_moved = has_earlier_servers(setup, mount);
-    if (is_moved) {
+    bool has_new_address = has_earlier_servers(setup, mount);
+    if (has_new_address) {
         if (setup_change_address(setup, mount->store) < 0)
             return -EINVAL;
         mount->fstab_store = mount->store;
@@ -288,28 +300,22 @@ static int mount_store(struct setup *setup, struct client_mount *mount)
     if (mount->is_in_fstab && setup_has_options(setup))
         return setup_change_options(setup);
     const char *store = mount->is_in_fstab ? mount->fstab_store : mount->store;
-    if (strcmp(store, mount->store) != 0)
+    if (!mount->is_in_fstab)
+        rc = add_fstab_entry(setup, mount);
+    else if (strcmp(store, mount->store) != 0)
         setup_report(setup,
                      FSTAB " keeps %s instead of %s. The mount finds new servers by itself; edit the line only if all "
                            "its servers were replaced while this host was down.",
                      store, mount->store);
-    else if (mount->is_in_fstab && !is_moved)
+    else if (!has_new_address)
         setup_report(setup, "kept " FSTAB);
-    else if (!mount->is_in_fstab)
-        rc = add_fstab_entry(setup, mount);
     if (rc == 0 && !mount->is_mounted)
         rc = setup_start_mount(setup, mount->dir);
     if (rc < 0)
         return rc;
     setup_report(setup, "%s %s at %s", mount->is_mounted ? "kept the mount of" : "mounted",
                  mount->is_mounted ? mount->mounted_store : store, mount->dir);
-    if (is_moved && mount->is_mounted && !shares_server(setup, mount->mounted_store))
-        setup_report(
-            setup, "That mount began with other servers. If they are lost, it cannot find this store: unmount it, and "
-                   "repeat this command.");
-    if (setup->bundle.cache && !mount->is_in_fstab && !setup_list_has(setup->options, "writeback"))
-        setup_report(setup, "To write large files faster, repeat this command with -o writeback. Other "
-                            "hosts may then see a file's writes only when it is closed; see WRITE-BACK in kvfs(8).");
+    report_mount_advice(setup, mount, has_new_address);
     return 0;
 }
 
@@ -357,16 +363,27 @@ static int open_root_to_users(struct setup *setup, const struct client_mount *mo
     return 0;
 }
 
-/* A pipe may stay open, as under ssh, or contain the rest of the caller's script. A partly read file may be that script
- * too. A change of options therefore reads standard input only if it is an unread file. */
+static bool is_unread_file(int fd)
+{
+    struct stat file;
+    if (fstat(fd, &file) < 0 || file.st_size == 0)
+        return false;
+    return lseek(fd, 0, SEEK_CUR) == 0;
+}
+
 static bool needs_bundle(struct setup *setup)
 {
-    struct stat input;
-    if (setup->root_only || setup->group || setup->name || setup->redis)
+    if (setup->root_only || setup->group)
+        return true; /* these set the permissions of the password file */
+    if (setup->name || setup->redis)
+        return true; /* these install further files */
+    if (!setup_has_options(setup))
         return true;
-    if (!setup_has_options(setup) || !setup_is_in_fstab(setup))
-        return true;
-    return fstat(STDIN_FILENO, &input) == 0 && input.st_size > 0 && lseek(STDIN_FILENO, 0, SEEK_CUR) == 0;
+    if (!setup_is_in_fstab(setup))
+        return true; /* the options are for a new mount */
+    /* A pipe may stay open, as under ssh, or contain the rest of the caller's script. A partly read file may be that
+     * script too. */
+    return is_unread_file(STDIN_FILENO);
 }
 
 static int change_only_options(struct setup *setup)
@@ -391,8 +408,9 @@ int setup_install_client(struct setup *setup)
         return -EINVAL;
     if (setup_has_options(setup) && setup_check_options(setup) < 0)
         return -EINVAL;
-    if (choose_access(setup, &mount) < 0 || check_first_user(setup) < 0 ||
-        (setup->redis && setup_check_proxy(setup) < 0))
+    if (choose_access(setup, &mount) < 0 || check_first_user(setup) < 0)
+        return -EINVAL;
+    if (setup->redis && setup_check_proxy(setup) < 0)
         return -EINVAL;
     /* The user is part of the address, because user= in fstab has a meaning for mount(8). */
     const char *user = setup->bundle.user;

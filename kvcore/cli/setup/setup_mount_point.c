@@ -46,7 +46,8 @@ static int set_immutable(int fd, bool is_immutable)
     int flags = 0;
     if (ioctl(fd, FS_IOC_GETFLAGS, &flags) < 0)
         return is_immutable ? -errno : 0; /* the file system has no attributes */
-    if (!(flags & FS_IMMUTABLE_FL) == !is_immutable)
+    bool was_immutable = flags & FS_IMMUTABLE_FL;
+    if (was_immutable == is_immutable)
         return 0;
     flags ^= FS_IMMUTABLE_FL;
     return ioctl(fd, FS_IOC_SETFLAGS, &flags) < 0 ? -errno : 1;

@@ -99,8 +99,9 @@ static int find_line(struct setup *setup, struct fstab_line *line)
     for (const char *at = text; *(at += strspn(at, "\n")); at = strchrnul(at, '\n')) {
         const char *row = setup_format(setup, "%.*s", (int)strcspn(at, "\n"), at);
         const struct mntent *entry = setup_parse_fstab_line(row);
-        if (!entry || !setup_list_has("kvfs,fuse.kvfs", entry->mnt_type) ||
-            !setup_is_mount_point(setup, line->dir, entry->mnt_dir))
+        if (!entry || !setup_list_has("kvfs,fuse.kvfs", entry->mnt_type))
+            continue;
+        if (!setup_is_mount_point(setup, line->dir, entry->mnt_dir))
             continue;
         int type_end = 0, options_end = (int)strlen(row);
         (void)sscanf(row, "%*s %*s %*s%n %*s%n", &type_end, &options_end);
@@ -110,6 +111,16 @@ static int find_line(struct setup *setup, struct fstab_line *line)
         line->after = at + options_end;
         break;
     }
+    return 0;
+}
+
+/* For a line that the command has found before. */
+static int find_line_again(struct setup *setup, struct fstab_line *line)
+{
+    if (find_line(setup, line) < 0)
+        return -EINVAL;
+    if (!line->store)
+        return errmsg_set(&setup->errmsg, -ENOENT, SETUP_FSTAB " has changed meanwhile; repeat the command");
     return 0;
 }
 
@@ -214,10 +225,9 @@ static int replace_options(struct setup *setup, const struct fstab_line *line, c
 int setup_change_address(struct setup *setup, const char *store)
 {
     struct fstab_line line;
-    if (find_line(setup, &line) < 0)
-        return -EINVAL;
-    if (!line.store)
-        return errmsg_set(&setup->errmsg, -ENOENT, SETUP_FSTAB " has changed meanwhile; repeat the command");
+    int rc = find_line_again(setup, &line);
+    if (rc < 0)
+        return rc;
     const char *newline = strrchr(line.before, '\n'), *address = newline ? newline + 1 : line.before;
     address += strspn(address, " \t");
     line.before = setup_format(setup, "%.*s%s%s", (int)(address - line.before), line.before, store,
@@ -228,11 +238,12 @@ int setup_change_address(struct setup *setup, const char *store)
 int setup_change_options(struct setup *setup)
 {
     struct fstab_line line;
-    const char *type = find_line(setup, &line) < 0 ? NULL : setup_find_mount_type(setup, line.dir);
+    int rc = find_line_again(setup, &line);
+    if (rc < 0)
+        return rc;
+    const char *type = setup_find_mount_type(setup, line.dir);
     if (!type)
         return -EINVAL;
-    if (!line.store)
-        return errmsg_set(&setup->errmsg, -ENOENT, SETUP_FSTAB " has changed meanwhile; repeat the command");
     const char *options = setup_merge_options(setup, line.options);
     bool is_mounted = strcmp(type, "fuse.kvfs") == 0;
     if (is_mounted && strcmp(options, line.options) == 0) {
@@ -244,7 +255,8 @@ int setup_change_options(struct setup *setup)
     }
     if (is_mounted && check_bind_mounts(setup, line.dir) < 0)
         return -EBUSY;
-    int rc = strcmp(type, "autofs") == 0 ? 0 : setup_unmount(setup, line.dir);
+    if (strcmp(type, "autofs") != 0) /* an automount point without a mount has nothing to unmount */
+        rc = setup_unmount(setup, line.dir);
     if (rc == 0)
         rc = replace_options(setup, &line, options);
     if (rc == 0)

@@ -271,9 +271,9 @@ int setup_write_directory(struct setup *setup, bool renews)
 
 const char *setup_dir_option(struct setup *setup)
 {
-    return strcmp(setup->dir, SETUP_DIR_DEFAULT) == 0
-               ? ""
-               : setup_format(setup, " --dir %s", setup_quote(setup, setup->dir));
+    if (strcmp(setup->dir, SETUP_DIR_DEFAULT) == 0)
+        return "";
+    return setup_format(setup, " --dir %s", setup_quote(setup, setup->dir));
 }
 
 int setup_init(struct setup *setup)

@@ -100,7 +100,11 @@ static const struct probed_server *find_other_ca(const struct setup *setup, cons
 int setup_check_revision(struct setup *setup, const char *leaving)
 {
     const char *ca = setup_read_text(setup, setup_dir_path(setup, "ca.pem"));
-    if (!ca || !setup_read_text(setup, revisions_path(setup)) || setup_probe(setup, ca) < 0)
+    if (!ca)
+        return -EINVAL;
+    if (!setup_read_text(setup, revisions_path(setup)))
+        return -EINVAL; /* an unreadable file would make the directory seem outdated */
+    if (setup_probe(setup, ca) < 0)
         return -EINVAL;
     const struct probed_server *other = find_other_ca(setup, leaving), *newer = setup_find_newer_server(setup);
     if (other)
@@ -147,8 +151,10 @@ static const char *read_latest_revision(struct setup *setup)
 int setup_record_revision(struct setup *setup)
 {
     const char *latest = read_latest_revision(setup), *password = setup->bundle.second_password;
-    if (!latest || !*latest)
-        return latest ? 0 : -EINVAL;
+    if (!latest)
+        return -EINVAL;
+    if (!*latest)
+        return 0; /* the directory has never changed */
     const char *fingerprint = password ? setup_fingerprint(setup, password) : "";
     const char *command =
         setup_format(setup, "sh -c '{ echo %s; echo %s; } >" SETUP_REVISION_FILE "'", latest, fingerprint);

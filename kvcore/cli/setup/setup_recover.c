@@ -23,18 +23,31 @@ static const char *find_simple_value(struct setup *setup, const char *config, co
     return "";
 }
 
+static bool has_second_setting(const char *config) { return strstr(config, "\n" SETUP_SECOND_SETTING); }
+
+/* Sets the CA of `server`, and the password that it sends. */
+static int fetch_credentials(struct setup *setup, const char *entry, struct bundle *server)
+{
+    const char *password;
+    if (setup_fetch(setup, entry, "password", &password) != 0 || setup_fetch(setup, entry, "ca.pem", &server->ca) != 0)
+        return -EIO;
+    server->password = first_line(setup, password);
+    return 0;
+}
+
 /* Assumes that a second password is the new one; see correct_rotation_stage. */
 static int fetch_store(struct setup *setup, struct bundle *common)
 {
     struct bundle *store = &setup->bundle;
-    const char *config, *client, *password, *second = NULL;
-    if (setup_fetch(setup, setup->from, "kvcored.conf", &config) != 0 ||
-        setup_fetch(setup, setup->from, "client.conf", &client) != 0 ||
-        setup_fetch(setup, setup->from, "password", &password) != 0 ||
-        setup_fetch(setup, setup->from, "ca.pem", &common->ca) != 0 ||
-        (strstr(config, "\n" SETUP_SECOND_SETTING) && setup_fetch(setup, setup->from, "password.second", &second) != 0))
+    const char *config, *client, *second = NULL;
+    if (setup_fetch(setup, setup->from, "kvcored.conf", &config) != 0)
         return -EIO;
-    common->password = first_line(setup, password);
+    if (setup_fetch(setup, setup->from, "client.conf", &client) != 0)
+        return -EIO;
+    if (fetch_credentials(setup, setup->from, common) < 0)
+        return -EIO;
+    if (has_second_setting(config) && setup_fetch(setup, setup->from, "password.second", &second) != 0)
+        return -EIO;
     if (second) { /* clients may send it already, so the rotation continues */
         store->second_password = common->second_password = first_line(setup, second);
         store->rotation = ROTATION_ACCEPT;
@@ -63,20 +76,26 @@ static bool has_current_rotation(struct setup *setup, const struct bundle *old)
     return old->rotation && !setup_find_newer_server(setup);
 }
 
+static int adopt_revision(struct setup *setup, const struct probed_server *server)
+{
+    if (!server->is_ours || !*server->revision)
+        return 0;
+    return setup_add_revision(setup, server->revision);
+}
+
 /* The revision of the named server comes last, so that it becomes the current one. */
 static int adopt_revisions(struct setup *setup)
 {
     const char *from = setup_find_server(setup, setup->from);
-    for (int is_last = 0; is_last <= 1; is_last++)
-        for (int i = 0; i < setup->probed_count; i++) {
-            const struct probed_server *server = &setup->probed[i];
-            bool is_named = from && strcmp(server->entry, from) == 0;
-            if (!server->is_ours || !*server->revision || is_named != is_last)
-                continue;
-            if (setup_add_revision(setup, server->revision) < 0)
-                return -EINVAL;
-        }
-    return 0;
+    const struct probed_server *named = NULL;
+    for (int i = 0; i < setup->probed_count; i++) {
+        const struct probed_server *server = &setup->probed[i];
+        if (from && strcmp(server->entry, from) == 0)
+            named = server;
+        else if (adopt_revision(setup, server) < 0)
+            return -EINVAL;
+    }
+    return named ? adopt_revision(setup, named) : 0;
 }
 
 /* Returns whether a server records that a running rotation introduces the password. */
@@ -111,8 +130,10 @@ static int check_not_removed(struct setup *setup, const struct bundle *old)
     setup->bundle = *old;
     bool is_removed = !setup_find_server(setup, entry) && setup_may_replace(setup, setup_format_removal(setup, entry));
     setup->bundle = current;
-    if (!is_removed || setup_find_newer_server(setup)) /* another copy may have added it again */
+    if (!is_removed)
         return 0;
+    if (setup_find_newer_server(setup))
+        return 0; /* another copy of the directory may have added it again */
     return errmsg_set(&setup->errmsg, -ESTALE,
                       "%s was removed from the store, so nothing was changed. Name a current server with --from",
                       entry);
@@ -172,25 +193,25 @@ static int compare_passwords(struct setup *setup, const struct bundle *named, co
 /* Also lets the next rotation replace what an interrupted one has left on the server. */
 static int compare_server(struct setup *setup, const struct bundle *named, const char *entry)
 {
-    const char *config, *password, *second, *ca;
+    struct bundle other = {0};
+    const char *config, *second;
     const char *print_second = "sh -c 'cat " SETUP_PASSWORD_FILE ".second 2>/dev/null || true'";
     int config_status = setup_fetch(setup, entry, "kvcored.conf", &config);
     if (config_status < 0 || config_status == SETUP_SSH_FAILED)
         return setup_fail_on_host(setup);
     bool is_config_lost = config_status != 0;
-    if (setup_fetch(setup, entry, "password", &password) != 0 || setup_fetch(setup, entry, "ca.pem", &ca) != 0)
+    if (fetch_credentials(setup, entry, &other) < 0)
         return setup_fail_on_host(setup);
     if (setup_run_on(setup, entry, print_second, NULL, &second) != 0)
         return setup_fail_on_host(setup);
-    struct bundle other = {.password = first_line(setup, password)};
     second = first_line(setup, second);
-    bool uses_second = is_config_lost || strstr(config, "\n" SETUP_SECOND_SETTING);
+    bool uses_second = is_config_lost || has_second_setting(config);
     if (*second && uses_second)
         other.second_password = second;
     if (compare_passwords(setup, named, entry, &other) < 0)
         return -ESTALE;
-    if (strcmp(ca, named->ca) != 0)
-        setup_allow_replacing(setup, ca);
+    if (strcmp(other.ca, named->ca) != 0)
+        setup_allow_replacing(setup, other.ca);
     if (*second && !accepts_password(named, second))
         setup_allow_replacing(setup, second);
     return 0;
@@ -207,8 +228,10 @@ static int check_shared_ca(struct setup *setup)
         if (setup->probed[i].is_foreign)
             other = setup->probed[i].entry;
     }
-    if (!other || own_count > other_count)
+    if (!other)
         return 0;
+    if (own_count > other_count)
+        return 0; /* most servers have the named server's CA, so the others have left its store */
     return errmsg_set(
         &setup->errmsg, -ESTALE,
         "%s and %s have different CAs, so nothing was changed. If %s was removed, or has an old state, name a "
@@ -238,9 +261,10 @@ static int plan_file(struct setup *setup, const struct recovery *recovery, const
     if (!recovery->replaces_files)
         return setup_plan_exact(setup, path, 0600, text) ? 0 : -EEXIST;
     struct setup_file *file = setup_plan(setup, path, 0600);
-    if (file)
-        file->text = text;
-    return file ? 0 : -EINVAL;
+    if (!file)
+        return -EINVAL;
+    file->text = text;
+    return 0;
 }
 
 /* Returns the identity in the directory's outdated bundle of a server, or NULL. */
@@ -248,7 +272,9 @@ static const char *find_kept_identity(struct setup *setup, const char *entry)
 {
     const char *path = setup_bundle_path(setup, entry), *text = setup_read_text(setup, path);
     struct bundle old;
-    return text && setup_decode_bundle(setup, path, text, &old) == 0 ? old.identity : NULL;
+    if (!text || setup_decode_bundle(setup, path, text, &old) < 0)
+        return NULL;
+    return old.identity;
 }
 
 /* An outdated bundle must not remain for a server that cannot be read, because `apply` would install its password. */
@@ -360,7 +386,8 @@ int setup_recover(struct setup *setup)
     recovery.common.servers = store->servers;
     recovery.common.replaces = store->replaces;
     int rc = plan_files(setup, &recovery);
-    if (rc < 0 && old.servers && !recovery.replaces_files)
+    bool keeps_directory = old.servers && !recovery.replaces_files;
+    if (rc < 0 && keeps_directory)
         return errmsg_set(&setup->errmsg, -EEXIST,
                           "%s has another CA than the store, or an unfinished rotation, so it was kept; create a new "
                           "directory with --dir",

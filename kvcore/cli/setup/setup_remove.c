@@ -106,10 +106,12 @@ static int check_further_shards(struct setup *setup, const char *const *entries,
         for (int j = 0; j < count; j++)
             if (setup_list_has(remaining, entries[j]))
                 remaining = list_without(setup, remaining, entries[j]);
-        if (strchr(remaining, ',') || strcmp(shard, setup->bundle.servers) == 0)
-            continue;
+        if (strcmp(shard, setup->bundle.servers) == 0)
+            continue; /* find_store checks the first shard */
+        if (strchr(remaining, ','))
+            continue; /* at least two servers remain */
         if (!working && !*remaining)
-            continue;
+            continue; /* no store runs, and the whole shard leaves the directory */
         if (!working)
             return errmsg_set(&setup->errmsg, -EINVAL, "only %s would remain in its shard; remove it too", remaining);
         if (setup_fetch_shards(setup, working, &live) < 0 || setup_split_all_servers(setup, &live, members) < 0)
@@ -170,7 +172,8 @@ static int find_store(struct setup *setup, const char *remaining, const char *le
     if (setup->is_forced && !find_working_server(setup, NULL, "ready --wait 5s"))
         return check_new_store(setup, remaining, leaving);
     *ret_working = find_working_server(setup, remaining, "cluster status");
-    if (!*ret_working && single && setup_list_has(remaining, single))
+    bool keeps_single = single && setup_list_has(remaining, single);
+    if (keeps_single && !*ret_working)
         return 0; /* the single server has not grown yet */
     if (!strchr(remaining, ','))
         return fail_too_few(setup);
@@ -184,6 +187,14 @@ static int find_store(struct setup *setup, const char *remaining, const char *le
     errmsg_append(&setup->errmsg, "; correct that, and repeat this command. If the store is destroyed, or has never "
                                   "formed, add --force");
     return -EIO;
+}
+
+static void report_next_steps(struct setup *setup)
+{
+    setup_report(setup, "Next, run: kv setup apply%s", setup_dir_option(setup));
+    if (setup->is_forced)
+        setup_report(setup, "To bring back a lost store's data, follow \"Restore onto new hosts\" in "
+                            "docs/operating/recovery.md.");
 }
 
 int setup_remove(struct setup *setup)
@@ -207,15 +218,14 @@ int setup_remove(struct setup *setup)
     const char *leaving = "";
     for (int i = 0; i < count; i++)
         leaving = setup_format(setup, "%s%s%s", leaving, i ? "," : "", entries[i]);
-    if (setup_check_revision(setup, leaving) < 0 || (count && find_store(setup, remaining, leaving, &working) < 0))
+    if (setup_check_revision(setup, leaving) < 0)
+        return -EIO;
+    if (count && find_store(setup, remaining, leaving, &working) < 0)
         return -EIO;
     if (check_further_shards(setup, entries, count, working) < 0 || remove_servers(setup, entries, count, working) < 0)
         return -EIO;
-    if (count && !working)
-        setup_report(setup, "Next, run: kv setup apply%s", setup_dir_option(setup));
-    if (count && !working && setup->is_forced)
-        setup_report(setup, "To bring back a lost store's data, follow \"Restore onto new hosts\" in "
-                            "docs/operating/recovery.md.");
+    if (count && !working) /* the hosts have left only the directory */
+        report_next_steps(setup);
     setup_report(setup,
                  "A removed host has known the password. If you no longer trust it, run `kv setup rotate --ca`.");
     return 0;

@@ -173,11 +173,12 @@ static int release_mount_points(struct setup *setup, const char *config)
         at += strlen(SETUP_MOUNT_RECORD);
         const struct mntent *record =
             setup_parse_fstab_line(setup_format(setup, "%.*s\n", (int)strcspn(at, " \n"), at));
-        const char *dir =
-            record ? setup_format(setup, "%s", record->mnt_fsname) : NULL; /* the first field, unescaped */
-        if (dir && has_fstab_line(setup, fstab, dir))
+        if (!record)
+            continue;
+        const char *dir = setup_format(setup, "%s", record->mnt_fsname); /* the first field, unescaped */
+        if (has_fstab_line(setup, fstab, dir))
             setup_warn_if_immutable(setup, dir);
-        else if (dir)
+        else
             setup_release_mount_point(setup, dir);
     }
     return 0;
@@ -360,7 +361,10 @@ static int reset_host(struct setup *setup)
         return -EINVAL;
     if (!*client && !*proxy && !*server)
         setup_report(setup, "%s has no configuration from kv setup.", setup->config_dir);
-    if (*client && !setup->server_only && (remove_mounts(setup, client) < 0 || release_mount_points(setup, client) < 0))
+    bool resets_client = *client && !setup->server_only;
+    if (resets_client && remove_mounts(setup, client) < 0)
+        return -EIO;
+    if (resets_client && release_mount_points(setup, client) < 0)
         return -EIO;
     if (*proxy && !setup->server_only &&
         (disable_service(setup, "kvproxy") < 0 || remove_config(setup, "kvproxy.conf") < 0))
@@ -420,8 +424,13 @@ static int reset_directory(struct setup *setup)
     if (store && !*store)
         return errmsg_set(&setup->errmsg, -ENOENT, "%s has no store.json from `kv setup init`, so it was kept",
                           setup->dir);
-    if (!store || !ca || setup_decode_bundle(setup, path, store, &setup->bundle) < 0 || remove_bundles(setup, ca) < 0 ||
-        remove_config(setup, "@(password|ca.key|ca.pem|revisions)") < 0 || remove_config(setup, "store.json") < 0)
+    if (!store || !ca)
+        return -EINVAL;
+    if (setup_decode_bundle(setup, path, store, &setup->bundle) < 0 || remove_bundles(setup, ca) < 0)
+        return -EINVAL;
+    if (remove_config(setup, "@(password|ca.key|ca.pem|revisions)") < 0)
+        return -EINVAL;
+    if (remove_config(setup, "store.json") < 0) /* last, because a repeated command needs it */
         return -EINVAL;
     if (rmdir(setup->dir) == 0)
         setup_report(setup, "removed %s", setup->dir);

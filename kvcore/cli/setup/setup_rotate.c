@@ -39,8 +39,10 @@ static int check_servers(struct setup *setup)
                                       "\"Changing the password\" in docs/advanced/tls.md");
         return -EIO;
     }
-    if ((entries[1] && setup_fetch_shards(setup, entries[0], &live) < 0) ||
-        setup_split_all_servers(setup, &live, entries) < 0)
+    bool is_replicated = entries[1];
+    if (is_replicated && setup_fetch_shards(setup, entries[0], &live) < 0)
+        return setup_fail_on_host(setup);
+    if (setup_split_all_servers(setup, &live, entries) < 0)
         return setup_fail_on_host(setup);
     for (const char **entry = entries; *entry; entry++)
         if (!setup_find_server(setup, *entry))
@@ -59,7 +61,9 @@ static int enter_stage(struct setup *setup, enum rotation stage)
         return -EINVAL;
     if (setup_record_revision(setup) < 0)
         return -EIO;
-    return stage == ROTATION_NONE || stage == ROTATION_CLIENTS ? 0 : setup_install_servers(setup, entries);
+    if (stage == ROTATION_NONE || stage == ROTATION_CLIENTS)
+        return 0; /* the servers have the same credentials as in the previous stage */
+    return setup_install_servers(setup, entries);
 }
 
 /* --- clients without the new credentials --- */
@@ -69,12 +73,13 @@ static json_t *fetch_sessions(struct setup *setup, const char *entry)
 {
     const char *output = "";
     int status = setup_run_on(setup, entry, setup_node_kv(setup, entry, "clients --json --reconnect"), NULL, &output);
-    if (status != EXIT_OK && status != EXIT_USAGE) {
+    if (status != EXIT_OK && status != EXIT_USAGE) { /* an earlier release lacks --reconnect */
         setup_fail_on_host(setup);
         return NULL;
     }
     json_t *sessions = json_loads(output, 0, NULL);
-    if (!sessions && status == EXIT_OK && *output) {
+    bool expects_json = status == EXIT_OK && *output;
+    if (expects_json && !sessions) {
         errmsg_set(&setup->errmsg, -EIO, "the output of `kv clients --json` on %s is not JSON", entry);
         setup_fail_on_host(setup);
         return NULL;
@@ -136,8 +141,10 @@ static int visit_outdated_clients(struct setup *setup,
 static int check_clients(struct setup *setup)
 {
     int count = visit_outdated_clients(setup, name_client);
-    if (count <= 0 || setup->is_forced)
-        return count < 0 ? count : 0;
+    if (count <= 0)
+        return count;
+    if (setup->is_forced)
+        return 0; /* finish_rotation disconnects them */
     return errmsg_set(&setup->errmsg, -EBUSY,
                       "the rotation is not finished, because the clients above would fail at their next connection. "
                       "Run `kv setup client` on their hosts, restart programs that have their own copy of the "
@@ -164,7 +171,10 @@ static int finish_rotation(struct setup *setup)
         setup_report(setup, "No rotation is in progress.");
         return 0;
     }
-    if (check_servers(setup) < 0 || (store->rotation != ROTATION_WITHDRAW && switch_servers(setup) < 0))
+    if (check_servers(setup) < 0)
+        return -EIO;
+    bool has_switched = store->rotation == ROTATION_WITHDRAW;
+    if (!has_switched && switch_servers(setup) < 0)
         return -EIO;
     if (enter_stage(setup, ROTATION_WITHDRAW) < 0 || visit_outdated_clients(setup, disconnect_client) < 0)
         return -EIO;

@@ -126,8 +126,10 @@ static int check_kept_data(struct setup *setup)
 static bool is_growing(struct setup *setup)
 {
     const char *servers = setup->bundle.servers, *config = setup_read_text(setup, CONFIG_FILE);
-    if (!strchr(servers, ',') || !setup_list_extends(servers, setup->bundle.server))
-        return false; /* `kv setup add` appends to the list */
+    if (!strchr(servers, ','))
+        return false;
+    if (!setup_list_extends(servers, setup->bundle.server))
+        return false; /* `kv setup add` appends to the list, so the single server is its first entry */
     if (!config || !strstr(config, SETUP_CONFIG_HEADER))
         return false;
     return fnmatch("*\n*( )members*", config, FNM_EXTMATCH) != 0;
@@ -246,7 +248,9 @@ static bool needs_new_members(struct setup *setup, const char *node)
     json_decref(rows);
     if (!*running)
         return is_in_shard; /* a single server has grown; outside a shard, the setting would stop it from serving */
-    return !is_in_shard && !is_same_list(setup, running, list); /* a shard's own list takes precedence */
+    if (is_in_shard)
+        return false; /* a shard's own list takes precedence */
+    return !is_same_list(setup, running, list);
 }
 
 /* A node that already accepts the credentials is only reloaded, so that a renewal causes no failover. */
@@ -282,8 +286,10 @@ static int grow_store(struct setup *setup, int port)
             servers);
     setup_report(setup, "the servers %s replicate the store", servers);
     struct setup_file *file = setup_plan(setup, CONFIG_FILE, 0644);
-    if (!file || !file->text)
-        return file ? setup_fail_errno(setup, "read", CONFIG_FILE) : -EINVAL;
+    if (!file)
+        return -EINVAL;
+    if (!file->text)
+        return setup_fail_errno(setup, "read", CONFIG_FILE);
     file->text = setup_append_line(setup, file->text, setup_format(setup, "members = \"%s\"\n", servers));
     if (setup_commit(setup) < 0)
         return -EINVAL;
