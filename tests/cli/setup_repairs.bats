@@ -121,7 +121,9 @@ load setup_hosts
     is other sh -c 'cat a/fstab.*'
 }
 
-@test "a recovered directory gives all members the same list" {
+# Installs the files of the members a and b:7401. No server runs, so ssh replies in place of the store.
+install_stopped_members() {
+    local host
     kv setup init a,b:7401
     for host in a b; do
         start_host $host
@@ -130,10 +132,51 @@ load setup_hosts
     simulate_ssh
     echo '{"shards": [{"members": [{"address": "b:7401"}, {"address": "a:7400"}]}]}' >status
     sed -i "1a case \$3 in *'status --json') exec cat $T/status ;; esac" network/ssh
+}
+
+@test "a recovered directory gives all members the same list" {
+    install_stopped_members
     rm -r kvfs-setup
     kv setup init --from a
     kv setup apply --no-start
     is 'members = "b:7401,a"' sh -c 'grep -h ^members ?/kvfs/kvcored.conf | uniq'
+}
+
+@test "a directory is not recovered from servers whose CAs differ" {
+    install_stopped_members
+    kv setup init --dir other b
+    cp other/ca.pem b/kvfs
+    exits 4 'a and b:7401 have different CAs, so nothing was changed' kv setup init --from a --dir new
+    is '' ls -A new
+}
+
+@test "a recovery does not take a failure of ssh for a lost configuration" {
+    install_stopped_members
+    # The first read of that file succeeds, and the second fails.
+    sed -i "1a case \$2\$3 in root@b*/kvcored.conf) mkdir $T/read || exit 255 ;; esac" network/ssh
+    exits 4 'lacks the current file of b:7401' kv setup init --from a --dir new
+}
+
+@test "a recovered directory finishes a rotation while a server still sends the old password" {
+    install_stopped_members
+    # shellcheck disable=SC2016
+    sed -i '1a case $3 in *"setup server") set -- "$1" "$2" "$3 --no-start" ;; *--reconnect) exit ;; esac' network/ssh
+    kv setup rotate
+    cp -a b/kvfs unswitched
+    # This stop leaves the new password in both files of a.
+    mkdir a/kvfs/password.second.kv-setup.tmp
+    exits 4 'cannot write /etc/kvfs/password.second:' kv setup rotate --finish
+    rm -r a/kvfs/password.second.kv-setup.tmp kvfs-setup
+    exits 0 'First run: kv setup rotate --finish' kv setup init --from a
+    is "$(<unswitched/password)" jq -r .second_password kvfs-setup/a.server
+    kv setup rotate --finish
+    cmp unswitched/password.second b/kvfs/password
+    # b returns with its earlier files, after a has withdrawn the old password.
+    cp -a unswitched/. b/kvfs
+    exits 0 'First run: kv setup rotate --finish' kv setup init --from a --dir new
+    kv setup rotate --finish --dir new
+    cmp unswitched/password.second b/kvfs/password
+    [ ! -e b/kvfs/password.second ]
 }
 
 @test "a removed member is not installed again with its data" {

@@ -5,6 +5,14 @@
 
 #include <unistd.h>
 
+struct recovery {
+    struct bundle common;
+    const char *password;         /* during a rotation, the old one */
+    const char *further_password; /* one that only other servers than the named one accept, or NULL */
+    bool replaces_files;
+    const char *unreachable; /* a server that has got no bundle, or NULL */
+};
+
 static const char *first_line(struct setup *setup, const char *text)
 {
     return setup_take(setup, strndup(text, strcspn(text, "\r\n")));
@@ -32,6 +40,17 @@ static int fetch_credentials(struct setup *setup, const char *entry, struct bund
     if (setup_fetch(setup, entry, "password", &password) != 0 || setup_fetch(setup, entry, "ca.pem", &server->ca) != 0)
         return -EIO;
     server->password = first_line(setup, password);
+    return 0;
+}
+
+/* *ret_config is NULL if the server has lost the file. A failure of ssh does not show that, so it is an error. */
+static int fetch_config(struct setup *setup, const char *entry, const char **ret_config)
+{
+    const char *config;
+    int status = setup_fetch(setup, entry, "kvcored.conf", &config);
+    if (status < 0 || status == SETUP_SSH_FAILED)
+        return -EIO;
+    *ret_config = status == 0 ? config : NULL;
     return 0;
 }
 
@@ -109,10 +128,14 @@ static bool is_new_password(struct setup *setup, const char *password)
 }
 
 /* After --finish has begun, a server's second password is the old one. Returns the old password in either case. */
-static const char *correct_rotation_stage(struct setup *setup, const struct bundle *common)
+static const char *correct_rotation_stage(struct setup *setup, struct recovery *recovery)
 {
+    struct bundle *common = &recovery->common;
     if (!common->second_password || !is_new_password(setup, common->password))
         return common->password;
+    /* A server that was interrupted between its two files has the new password in both. */
+    if (recovery->further_password)
+        common->second_password = recovery->further_password;
     setup->bundle.rotation = ROTATION_SWITCH;
     setup->bundle.second_password = common->password;
     setup_allow_replacing(setup, common->second_password);
@@ -153,12 +176,17 @@ static bool accepts_all_of(const struct bundle *server, const struct bundle *oth
     return accepts_password(server, other->password);
 }
 
+/* Returns the password of `both` that `single` does not accept. */
+static const char *find_further_password(const struct bundle *both, const struct bundle *single)
+{
+    return accepts_password(single, both->password) ? both->second_password : both->password;
+}
+
 /* An interrupted rotation leaves some servers with a further password. Those are ahead if it is known to be the new
  * one. Otherwise it is withdrawn, or no client has it yet, so it can be dropped. */
 static bool is_ahead(struct setup *setup, const struct bundle *both, const struct bundle *single)
 {
-    const char *further = accepts_password(single, both->password) ? both->second_password : both->password;
-    return is_new_password(setup, further);
+    return is_new_password(setup, find_further_password(both, single));
 }
 
 /* Fails unless the named server, which has `named`, is at least as current as the server `entry`. Resumes the last
@@ -191,21 +219,18 @@ static int compare_passwords(struct setup *setup, const struct bundle *named, co
 }
 
 /* Also lets the next rotation replace what an interrupted one has left on the server. */
-static int compare_server(struct setup *setup, const struct bundle *named, const char *entry)
+static int compare_server(struct setup *setup, struct recovery *recovery, const char *entry)
 {
+    const struct bundle *named = &recovery->common;
     struct bundle other = {0};
     const char *config, *second;
     const char *print_second = "sh -c 'cat " SETUP_PASSWORD_FILE ".second 2>/dev/null || true'";
-    int config_status = setup_fetch(setup, entry, "kvcored.conf", &config);
-    if (config_status < 0 || config_status == SETUP_SSH_FAILED)
-        return setup_fail_on_host(setup);
-    bool is_config_lost = config_status != 0;
-    if (fetch_credentials(setup, entry, &other) < 0)
+    if (fetch_config(setup, entry, &config) < 0 || fetch_credentials(setup, entry, &other) < 0)
         return setup_fail_on_host(setup);
     if (setup_run_on(setup, entry, print_second, NULL, &second) != 0)
         return setup_fail_on_host(setup);
     second = first_line(setup, second);
-    bool uses_second = is_config_lost || has_second_setting(config);
+    bool uses_second = !config || has_second_setting(config); /* a lost file may have had the setting */
     if (*second && uses_second)
         other.second_password = second;
     if (compare_passwords(setup, named, entry, &other) < 0)
@@ -214,6 +239,13 @@ static int compare_server(struct setup *setup, const struct bundle *named, const
         setup_allow_replacing(setup, other.ca);
     if (*second && !accepts_password(named, second))
         setup_allow_replacing(setup, second);
+    if (accepts_all_of(named, &other))
+        return 0;
+    recovery->further_password = find_further_password(&other, named);
+    if (!is_new_password(setup, named->password))
+        return 0; /* a password that a server still sends is replaced only by one that is known to be newer */
+    setup_allow_replacing(setup, recovery->further_password);
+    setup_allow_replacing(setup, named->password); /* it may be in password.second, which must be removed */
     return 0;
 }
 
@@ -239,22 +271,15 @@ static int check_shared_ca(struct setup *setup)
         setup->from, other, setup->from, other);
 }
 
-static int compare_servers(struct setup *setup, const struct bundle *named)
+static int compare_servers(struct setup *setup, struct recovery *recovery)
 {
     if (check_shared_ca(setup) < 0)
         return -ESTALE;
     for (int i = 0; i < setup->probed_count; i++)
-        if (setup->probed[i].is_ours && compare_server(setup, named, setup->probed[i].entry) < 0)
+        if (setup->probed[i].is_ours && compare_server(setup, recovery, setup->probed[i].entry) < 0)
             return -EIO;
     return 0;
 }
-
-struct recovery {
-    struct bundle common;
-    const char *password; /* during a rotation, the old one */
-    bool replaces_files;
-    const char *unreachable; /* a server that has got no bundle, or NULL */
-};
 
 static int plan_file(struct setup *setup, const struct recovery *recovery, const char *path, const char *text)
 {
@@ -281,10 +306,9 @@ static const char *find_kept_identity(struct setup *setup, const char *entry)
 static int plan_server(struct setup *setup, struct recovery *recovery, const struct probed_server *server)
 {
     struct bundle bundle = recovery->common;
-    const char *config, *entry = server->entry, *shard = setup_find_shard(setup, entry);
-    if (!server->is_ours || setup_fetch(setup, entry, "kvcored.conf", &config) != 0)
-        config = "";
-    if (!server->is_ours || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0) {
+    const char *config = NULL, *entry = server->entry, *shard = setup_find_shard(setup, entry);
+    bool is_reachable = server->is_ours && fetch_config(setup, entry, &config) == 0;
+    if (!is_reachable || setup_fetch(setup, entry, "node.pem", &bundle.identity) != 0) {
         bundle.identity = recovery->replaces_files ? find_kept_identity(setup, entry) : NULL;
         if (bundle.identity)
             setup_report(setup, "%s could not be read, so its file keeps an earlier certificate. Run: kv setup renew%s",
@@ -295,7 +319,7 @@ static int plan_server(struct setup *setup, struct recovery *recovery, const str
         return 0;
     }
     /* The store reports its members in another order, and a shard forms again only if all lists are equal. */
-    const char *members = setup_find_setting(setup, config, "members");
+    const char *members = config ? setup_find_setting(setup, config, "members") : "";
     if (*members && strcmp(members, shard) != 0)
         setup_allow_replacing(setup, members);
     bundle.server = entry;
@@ -380,9 +404,9 @@ int setup_recover(struct setup *setup)
     recovery.replaces_files = load_outdated(setup, recovery.common.ca, &old) && !has_current_rotation(setup, &old);
     if (recovery.replaces_files && continue_history(setup, &old, recovery.common.password) < 0)
         return -EINVAL;
-    if (check_not_removed(setup, &old) < 0 || compare_servers(setup, &recovery.common) < 0)
+    if (check_not_removed(setup, &old) < 0 || compare_servers(setup, &recovery) < 0)
         return -EIO;
-    recovery.password = correct_rotation_stage(setup, &recovery.common);
+    recovery.password = correct_rotation_stage(setup, &recovery);
     recovery.common.servers = store->servers;
     recovery.common.replaces = store->replaces;
     int rc = plan_files(setup, &recovery);
