@@ -50,7 +50,7 @@ verifies() { identity "$1" | openssl verify -x509_strict -CAfile kvfs-setup/ca.p
 @test "add keeps the certificates, and renew replaces only them" {
     kv setup init --days 1 a,b,c
     identity a >old.pem
-    kv setup add d
+    exits 0 'are destroyed, run .kv setup remove --force. before' kv setup add d
     exits 0 'kept kvfs-setup/d.server' kv setup add d
     verifies d -verify_hostname d
     is a,b,c,d jq -r .servers kvfs-setup/a.server

@@ -352,6 +352,9 @@ int setup_add(struct setup *setup)
     setup_report(setup, "Next, run: kv setup apply%s %s", setup_dir_option(setup), setup->operand);
     if (setup->is_shard)
         setup_report(setup, "Then, as root on a server: kv cluster add %s", setup->operand);
+    else if (!setup->shard_of) /* this command connects to no host, so it cannot tell */
+        setup_report(setup, "If the earlier servers are destroyed, run `kv setup remove --force` before that; see "
+                            "\"Restore onto new hosts\" in docs/operating/recovery.md.");
     return 0;
 }
 
