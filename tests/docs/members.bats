@@ -86,6 +86,7 @@ lose_disk() {
 @test "a lost disk is replaced, and the store is recovered from its last disk" {
     start_store
     follow tutorial.md '4. Mount the store'
+    run_on admin 'kv config set --save maxmemory 1gb && kv setup team web'
     start_load before
     lose_disk b
     survives_primary_kill
@@ -95,6 +96,8 @@ lose_disk() {
     run_on a 'systemctl kill -s KILL kvcored && rm -r /var/lib/private/kvfs/*'
     run_on b 'systemctl kill -s KILL kvcored && rm -r /var/lib/private/kvfs/*'
     follow operating/recovery.md 'Recover from a single disk'
+    follow_on c operating/backup.md 'Restore into empty servers'
+    run_on admin 'kv config get maxmemory | grep saved && kv user list | grep web'
     run_on admin 'systemctl restart /mnt/kv'
     start_load after
     survives_primary_kill
@@ -139,7 +142,10 @@ lose_disk() {
     for host in a b; do run_on $host 'systemctl kill -s KILL kvcored' && touch "$T/$host/absent"; done
     run_on admin '! kv setup remove --dir early --force a,b 2>errors && grep "c has data of a store" errors'
     run_on admin '! kv setup remove --dir early --force a,c 2>errors && grep "cannot read /etc/kvfs on b" errors'
-    follow operating/recovery.md 'Restore onto new hosts'
+    follow operating/recovery.md 'Start the new servers'
+    run_on d 'mkdir /var/backups/kvfs && cp $T/admin/home/kvfs.{dump,saved} /var/backups/kvfs'
+    follow_on d operating/backup.md 'Load the dump'
+    follow operating/recovery.md 'Move the clients'
     run_on admin 'kv setup client --as web /mnt/web <kvfs-setup/web.client && grep -x page /mnt/web/web/index'
     run_on admin '[ "$(grep -c "d,e,f /mnt" /etc/fstab)" = 2 ] && kv sentinel check'
 

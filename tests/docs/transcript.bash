@@ -42,6 +42,12 @@ follow() {
     check_command "$host" "$command" "$expected"
 }
 
+# follow_on HOST PAGE HEADING: like follow, but HOST runs the commands of the host a.
+follow_on() {
+    local -A HOST_OF_PROMPT=([a]=$1)
+    follow "${@:2}"
+}
+
 # check_command HOST COMMAND EXPECTED: runs the command and compares its output.
 check_command() {
     local pattern normalize='s/[[:space:]]+/ /g'
