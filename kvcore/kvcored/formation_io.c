@@ -358,7 +358,7 @@ static void observe_self(struct formation_io *io)
     formation->has_unmanaged_shard = has_unmanaged_shard(io);
     formation->polling_primary = suspension_polling_primary(&io->replication->suspension);
     formation->sentinels = map ? map->group.sentinels : (struct sentinel_list){0};
-    formation->voters = io->group.sentinels;
+    formation->voters = io->group.registers_id ? io->group.sentinels : (struct sentinel_list){0};
     if (map ? !slot_map_shard(map, ownership_of(io)->number) : io->was_in_cluster)
         snprintf(formation->own.error, sizeof formation->own.error,
                  "this node has left its cluster; remove the setting `members`");

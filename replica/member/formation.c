@@ -335,6 +335,12 @@ static bool is_sentinel_needed(const struct formation *formation)
     return own->can_host && is_hosted && count < formation->wanted_sentinels;
 }
 
+/* A sentinel learns of its removal before its node receives the slot map without it. */
+static bool is_outside_voters(const struct formation *formation)
+{
+    return formation->voters.count && !sentinel_list_contains(&formation->voters, formation->own.sentinel);
+}
+
 /* `kv cluster` may move sentinels to other nodes, so an unlisted sentinel is added only to a group that is too
  * small. */
 static bool restore_sentinel(const struct formation *formation, uint32_t self, struct formation_step *step)
@@ -352,6 +358,8 @@ static bool restore_sentinel(const struct formation *formation, uint32_t self, s
         return decide(step, FORMATION_DONE, "this node is the member %s", step->name);
     if (!formation->has_primary) /* the list may be outdated */
         return decide(step, FORMATION_WAIT, "waiting for a primary");
+    if (is_listed && is_outside_voters(formation)) /* adding it again would undo a removal by `kv cluster` */
+        return decide(step, FORMATION_WAIT, "waiting for the slot map to omit this node's sentinel");
     return join_sentinels(formation, step);
 }
 

@@ -66,7 +66,8 @@ struct formation {
     bool may_remove_sentinel;       /* `kv member remove` has had the time to replace this node's sentinel */
     bool has_unmanaged_shard;       /* its shard has sentinels that belong to no cluster */
     struct sentinel_list sentinels; /* as in the slot map */
-    struct sentinel_list voters;    /* as this node's sentinel lists them, at the time of own.can_vote */
+    /* As this node's sentinel lists them, at the time of own.can_vote; empty until it has found the registers. */
+    struct sentinel_list voters;
 };
 
 enum formation_action {

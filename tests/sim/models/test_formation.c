@@ -273,7 +273,7 @@ static void run_plan(struct sim_node *node)
     formation->may_remove_sentinel = true;
     if (node->volume.cluster)
         formation->sentinels = run.sentinels;
-    if (node->machine->registers)
+    if (node->machine->registers && node->machine->registers->id)
         formation->voters = node->machine->registers->sentinels;
     formation_plan(formation, &step);
     override_step(node, &step);
@@ -651,6 +651,22 @@ static void a_sentinel_follows_its_renamed_member(void **state)
     assert_int_equal(plan_at(1), FORMATION_ENROLL);
 }
 
+static void an_outdated_map_does_not_undo_the_removal_of_a_sentinel(void **state)
+{
+    (void)state;
+    init_cluster("a:2,b:2,c:2", "");
+    cluster.wanted_sentinels = 0;
+    cluster.sentinels = (struct sentinel_list){3, {"a:1", "b:1", "c:1"}};
+    strcpy(cluster.reports[2].sentinel, "c:1");
+    assert_int_equal(plan_at(2), FORMATION_WAIT);
+    cluster.voters = cluster.sentinels; /* c has lost its disk, so its address has another acceptor's id */
+    assert_int_equal(plan_at(2), FORMATION_ENROLL);
+    cluster.voters.count = 0;
+    assert_int_equal(plan_at(2), FORMATION_ENROLL);
+    cluster.sentinels.count = 2;
+    assert_int_equal(plan_at(2), FORMATION_DONE);
+}
+
 static void a_member_with_an_outdated_list_replaces_its_disk(void **state)
 {
     (void)state;
@@ -749,6 +765,7 @@ int main(void)
         cmocka_unit_test(only_one_member_starts_a_missing_sentinel),
         cmocka_unit_test(no_member_joins_separate_sentinels),
         cmocka_unit_test(a_sentinel_follows_its_renamed_member),
+        cmocka_unit_test(an_outdated_map_does_not_undo_the_removal_of_a_sentinel),
         cmocka_unit_test(a_member_with_an_outdated_list_replaces_its_disk),
         cmocka_unit_test(a_shard_outside_a_cluster_is_served_or_waits_to_be_added),
         cmocka_unit_test(a_removed_host_joins_again_with_its_first_list),
