@@ -357,7 +357,6 @@ static void observe_self(struct formation_io *io)
     formation->may_remove_sentinel = !io->primary_ms || clock_now_ms() - io->primary_ms > REMOVAL_MS;
     formation->has_unmanaged_shard = has_unmanaged_shard(io);
     formation->polling_primary = suspension_polling_primary(&io->replication->suspension);
-    formation->sentinels = map ? map->group.sentinels : (struct sentinel_list){0};
     formation->voters = io->group.registers_id ? io->group.sentinels : (struct sentinel_list){0};
     if (map ? !slot_map_shard(map, ownership_of(io)->number) : io->was_in_cluster)
         snprintf(formation->own.error, sizeof formation->own.error,
@@ -440,12 +439,28 @@ static void run_step(struct formation_io *io)
     }
 }
 
+static const struct slot_map *loaded_map(const struct formation_io *io)
+{
+    return engine_is_loading(io->replication->engine) ? NULL : ownership_of(io)->map;
+}
+
+static struct sentinel_list sentinels_of(const struct slot_map *map)
+{
+    return map ? map->group.sentinels : (struct sentinel_list){0};
+}
+
 static void on_report(void *user, const struct kv_reply *reply)
 {
     struct formation_query *query = user;
+    struct formation_io *io = query->io;
     parse_report(reply, query->report);
-    if (--query->io->pending_queries == 0 && !is_closing(query->io))
-        run_step(query->io);
+    if (--io->pending_queries > 0 || is_closing(io))
+        return;
+    const struct sentinel_list sentinels = sentinels_of(loaded_map(io));
+    if (sentinel_list_equal(&sentinels, &io->formation.sentinels))
+        run_step(io);
+    else /* select_nodes has decided by the previous list whether a sentinel is missing */
+        uv_timer_start(&io->timer, on_round_due, 0, 0);
 }
 
 /* A node whose address is not in its setting may have been renamed, so it queries the listed names to find its own. */
@@ -453,8 +468,7 @@ static void select_nodes(struct formation_io *io)
 {
     const struct config *config = io->config;
     const struct shard_file *file = &io->replication->member.file;
-    bool is_loading = engine_is_loading(io->replication->engine);
-    const struct slot_map *map = is_loading ? NULL : ownership_of(io)->map;
+    const struct slot_map *map = loaded_map(io);
     char members[FORMATION_LIST_BYTES];
     if (map && formation_list_contains(config->members, membership_address(&file->membership, file->node)))
         list_members(io, members);
@@ -462,6 +476,7 @@ static void select_nodes(struct formation_io *io)
         snprintf(members, sizeof members, "%s", config->members);
     formation_init(&io->formation, members,
                    config->announce_sentinel_port ? config->announce_sentinel_port : config->sentinel_port);
+    io->formation.sentinels = sentinels_of(map);
     if (!map || map->group.sentinels.count >= sentinel_count_for_map(map))
         return;
     io->formation.wanted_sentinels = sentinel_count_for_map(map);

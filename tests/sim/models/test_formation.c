@@ -665,6 +665,9 @@ static void an_outdated_map_does_not_undo_the_removal_of_a_sentinel(void **state
     assert_int_equal(plan_at(2), FORMATION_ENROLL);
     cluster.sentinels.count = 2;
     assert_int_equal(plan_at(2), FORMATION_DONE);
+    cluster.voters = cluster.sentinels; /* a replacement has only removed the lost acceptor */
+    cluster.wanted_sentinels = 3;
+    assert_int_equal(plan_at(2), FORMATION_ENROLL);
 }
 
 static void a_member_with_an_outdated_list_replaces_its_disk(void **state)
