@@ -121,7 +121,8 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
     installs 0 'kept the mount' x client setup client /run/kv
 }
 
-@test "expired certificates are replaced without the setup directory" {
+install_expired_certificates() {
+    local host
     kv setup init a,b:7401
     for host in a b; do
         start_host $host
@@ -133,6 +134,17 @@ has_members() { [ "$(on-a kv replicas | grep -cE ' [a-d]:740. +(primary|replica)
         cp expired.pem $host/kvfs/node.pem
     done
     simulate_ssh
+}
+
+@test "expired certificates are renewed" {
+    install_expired_certificates
+    kv setup renew
+    kv setup apply
+    for host in a b; do openssl verify -CAfile a/kvfs/ca.pem $host/kvfs/node.pem; done
+}
+
+@test "expired certificates are replaced without the setup directory" {
+    install_expired_certificates
     rm -r kvfs-setup
     exits 0 'has expired' kv setup init --from a
     kv setup rotate --ca
