@@ -71,7 +71,7 @@ class Results:
             self.counts.update({(program, "hits"): hits, (program, "misses"): misses})
             self.slowest_s = max(self.slowest_s, took_s)
         for message in errors:
-            self.fail(program, message)
+            self.fail(program, f"in a step of {took_s:.1f} s: {message}")
 
     def copy_counts(self):
         with self.lock:
