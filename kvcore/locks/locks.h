@@ -37,7 +37,7 @@
 
 enum lock_kind { LOCK_FLOCK, LOCK_POSIX, LOCK_OFD };
 
-/* 1 on a mapped file. A mount sets it when it writes back a mapping while a program has locked part of a page. */
+/* 1 on a mapped file. A mount sets it when a program uses the file as shared memory (fsd/ops/mapped_files.h). */
 #define XATTR_MAPPED "user.kv.mapped"
 
 /* How a request for a record lock on a mapped file takes turns. The numbers are part of the protocol. */

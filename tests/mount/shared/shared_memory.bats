@@ -59,10 +59,16 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     grep -E 'sqlite-shm +waits .* yes' "$T/top"
 }
 
-@test "only a mapping under a lock on part of a page makes hosts take turns" {
+@test "a mapping makes hosts take turns only under a lock on part of a page" {
     single_node
     mount_both
     check marks
+}
+
+@test "a reset of shared memory makes hosts take turns, unlike other uses of a lock file" {
+    single_node
+    mount_both
+    check resets
 }
 
 @test "user.kv.mapped=0 lets hosts lock a mapped file together" {
@@ -155,6 +161,14 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     mount_both
     STOPPED=$(daemon_of "$A")
     check death "kill -STOP $STOPPED; $FAILOVER" "kill -CONT $STOPPED"
+}
+
+@test "SQLite continues if a host dies that has opened the database at the same moment" {
+    is_long
+    single_node --lease 1s
+    mount_both
+    STOPPED=$(daemon_of "$A")
+    check simultaneous_opens_and_death "kill -STOP $STOPPED" "kill -CONT $STOPPED"
 }
 
 @test "LMDB does not use a dead host's memory after its exclusive lock has failed" {

@@ -20,6 +20,8 @@ import lmdb
 
 check, A, B, *arguments = sys.argv[1:]
 
+SQLITE_WRITE_LOCK = 120  # the byte that SQLite locks before it writes to its shared memory
+
 
 class Sqlite:
     def __init__(self, directory):
@@ -347,6 +349,74 @@ class Mapping:
             return False
 
 
+class LockFile(Mapping):
+    """A file that the program locks and truncates, but never maps."""
+
+    def __init__(self, path):
+        self.fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+
+    def truncate(self, size):
+        os.ftruncate(self.fd, size)
+
+    def append(self, count):
+        os.write(self.fd, bytes(count))
+
+    def share_range(self, start, length):
+        fcntl.lockf(self.fd, fcntl.LOCK_SH | fcntl.LOCK_NB, length, start)
+
+
+def resets():
+    """Each of the other cases differs from a reset of shared memory in one respect."""
+    cases = {
+        "reset": [("lock", 128, 1), ("truncate", 3), ("share", 128)],
+        "no truncation": [("lock", 128, 1), ("share", 128)],
+        "earlier truncation": [("truncate", 3), ("lock", 128, 1), ("share", 128)],
+        "no exclusive lock": [("share", 128), ("truncate", 3), ("share", 128)],
+        "no downgrade": [("lock", 128, 1), ("truncate", 3), ("lock", 128, 1), ("unlock",)],
+        "another byte": [("lock", 128, 1), ("truncate", 3), ("share", 129)],
+        "two bytes": [("lock", 128, 2), ("truncate", 3), ("share_range", 128, 2)],
+        "first byte": [("lock", 0, 1), ("truncate", 0), ("share", 0)],
+        "later page": [("lock", 1 << 30, 1), ("truncate", 3), ("share", 1 << 30)],
+        "rewrite": [("lock", 128, 1), ("truncate", 0), ("append", 200), ("share", 128)],
+    }
+    for name, steps in cases.items():
+        program = Program(LockFile, f"{A}/{name}")
+        for step in steps:
+            program.do(*step)
+        expect((name, program.call("is_marked")), (name, name == "reset"))
+
+
+def await_memory_lock(program):
+    """Waits until SQLite has a shared lock on its shared memory, or waits for a lock there."""
+    deadline = time.monotonic() + 20
+    while True:
+        rows = locks("waits") + [row for row in locks("held") if row["mode"] == "shared"]
+        if any(row["pid"] == program.process.pid and row["key"].endswith("-shm") for row in rows):
+            return
+        assert time.monotonic() < deadline, rows
+        time.sleep(0.02)
+
+
+def simultaneous_opens_and_death(command, cleanup):
+    """B opens the database after A has reset the shared memory, but before A has written to it."""
+    Sqlite.create(A)
+    blocker = Program(LockFile, f"{A}/sqlite-shm").do("lock", SQLITE_WRITE_LOCK, 1)
+    holder = Program(Sqlite, A).start("add", "a")
+    await_memory_lock(holder)
+    waiter = Program(Sqlite, B).start("add", "b")
+    await_memory_lock(waiter)
+    os.kill(waiter.process.pid, signal.SIGSTOP)
+    try:
+        blocker.do("unlock")
+        expect(holder.result(), None)
+    finally:
+        os.kill(waiter.process.pid, signal.SIGCONT)
+    await_waiting(waiter)
+    with stopped_host([holder], command, cleanup):
+        expect(waiter.result(), None)
+        expect(waiter.call("keys"), ["a", "b"])
+
+
 def marks():
     for name, lock in ("flock", ["flock"]), ("page", ["lock", 0, mmap.PAGESIZE]), ("file", ["lock", 0, 0]):
         expect(Program(Mapping, f"{A}/{name}").do(*lock).do("write").call("is_marked"), False)
@@ -360,7 +430,7 @@ def marks():
 
 
 def start_earlier_holders():
-    """Both hosts lock a byte before the first write-back, as SQLite does. B is first, but A gets the turn."""
+    """Both hosts lock a byte before the first write-back. B is first, but A gets the turn."""
     other = Program(Mapping, f"{B}/byte").do("share", 0)
     holder = Program(Mapping, f"{A}/byte").do("share", 0).do("lock", 1, 1).do("write").do("share", 1)
     await_waiting(other.start("lock", 2, 1))
