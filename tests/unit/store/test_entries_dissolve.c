@@ -219,6 +219,60 @@ static void caches_that_fill_the_store_together_are_dissolved_before_it_evicts(v
     }
 }
 
+enum { SMALL_ENTRIES = 12 }; /* none is large when they fill the store together */
+
+/* Stores results as joblib does, in all caches at once. Returns how many temporary files were evicted. */
+static unsigned count_failed_renames(void)
+{
+    unsigned failed = 0;
+    for (unsigned result = 0; result < 2 * CAPACITY / SMALL_ENTRIES; result++) {
+        for (unsigned i = 0; i < SMALL_ENTRIES; i++, advance_ms(10)) {
+            DO(MKDIR, key("c/%u/function/%u", i, result), .options = KV_OPT_PARENTS);
+            DO(SET, key("c/%u/function/%u/tmp", i, result), .value = ZEROS(VALUE));
+        }
+        for (unsigned i = 0; i < SMALL_ENTRIES; i++) {
+            struct kv_ref output = key("c/%u/function/%u/output", i, result);
+            failed += RUN(RENAME, key("c/%u/function/%u/tmp", i, result), .target = output) == -ENOENT;
+        }
+    }
+    return failed;
+}
+
+/* The store cannot tell these caches from the packages of the next test. */
+static void many_small_caches_need_a_setting_to_keep_their_newest_files(void **state)
+{
+    FOR_EACH_POLICY(state) { assert_true(count_failed_renames() > 0); }
+    FOR_EACH_POLICY(state)
+    {
+        for (unsigned i = 0; i < SMALL_ENTRIES; i++) {
+            DO(MKDIR, key("c/%u/function", i), .options = KV_OPT_PARENTS);
+            assert_int_equal(SETTING(key("c/%u/function", i), XATTR_EVICT, "entries"), 0);
+        }
+        assert_int_equal(count_failed_renames(), 0);
+    }
+}
+
+static void packages_that_have_just_filled_the_store_together_are_evicted_whole(void **state)
+{
+    enum { PACKAGE_FILES = CAPACITY / SMALL_ENTRIES };
+    FOR_EACH_POLICY(state)
+    {
+        char dir[16];
+        for (unsigned i = 0; i < SMALL_ENTRIES * PACKAGE_FILES; i++, advance_ms(10)) {
+            snprintf(dir, sizeof dir, "c/%u", i % SMALL_ENTRIES);
+            unpack(dir, i / SMALL_ENTRIES, i / SMALL_ENTRIES + 1);
+        }
+        assert_int_equal(cache.store.stats.evicted, 0);
+        while (!cache.store.stats.evicted)
+            DO(SET, key("download%u", cache.filled++), .value = ZEROS(LIMIT / 8));
+        for (unsigned i = 0; i < SMALL_ENTRIES; i++) {
+            snprintf(dir, sizeof dir, "c/%u", i);
+            if (exists(key("%s", dir)))
+                assert_int_equal(count_files(dir, PACKAGE_FILES), PACKAGE_FILES);
+        }
+    }
+}
+
 /* About six files share each directory here, which is hard to recognize. */
 static void hashed_directories_cost_at_most_two_points_of_hit_ratio(void **state)
 {
@@ -413,6 +467,8 @@ int main(void)
         cmocka_unit_test(restored_directories_of_sessions_keep_their_newest_files),
         cmocka_unit_test(new_download_stays_while_a_tool_reads_from_every_package),
         cmocka_unit_test(caches_that_fill_the_store_together_are_dissolved_before_it_evicts),
+        cmocka_unit_test(many_small_caches_need_a_setting_to_keep_their_newest_files),
+        cmocka_unit_test(packages_that_have_just_filled_the_store_together_are_evicted_whole),
         cmocka_unit_test(hashed_directories_cost_at_most_two_points_of_hit_ratio),
         cmocka_unit_test(directories_that_are_created_in_advance_stay_entries),
         cmocka_unit_test(download_after_a_lock_file_is_no_second_single_file),
