@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 enum { MARK_RETRY_MS = 1000, MARK_WARNING_MS = 60000 };
+enum { WAL_INDEX_IN_USE_BYTE = 128, WAL_INDEX_RESET_BYTES = 3 }; /* unixLockSharedMemory in SQLite's os_unix.c */
 
 /* --- what the mount's locks cover --- */
 
@@ -130,32 +131,24 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
         retry_mark_later(fs, id, error_text(-ENOMEM));
 }
 
-void mapped_files_on_truncate(struct fs *fs, uint64_t fh)
-{
-    struct open_file *file = open_files_find(&fs->open_files, fh);
-    if (file)
-        file->has_truncated = true;
-}
-
-/* The first user of shared memory resets it: it locks one byte exclusively, truncates the file, and downgrades the lock
- * (unixLockSharedMemory in SQLite's os_unix.c). Later users take that shared lock as proof that the memory is valid.
- * No page has been written by then. Without a mark, another host would get its shared lock too, and would have to lose
- * it if this host died.
+/* The first user of a WAL index resets it: it locks one byte exclusively, truncates the file, and downgrades the lock.
+ * Later users take that shared lock as proof that the memory is valid, but no page has been written back yet. Without a
+ * mark, another host would get its shared lock too, and would have to lose it if this host died. The downgrade is an
+ * F_SETLK, so it cannot overtake the mark (order_queue.h).
  *
- * A wrong mark would make the readers of an ordinary file wait for each other, so every step must match. */
-static bool completes_reset(struct fs *fs, const struct open_file *file, const struct kv_request *lock)
+ * Rejected: marking at every downgrade after a truncation. Hosts would then take turns at ordinary lock files. */
+static void mark_if_reset(struct fs *fs, const struct kv_request *lock)
 {
-    if (!file->has_truncated || !(lock->options & KV_OPT_SHARED))
-        return false;
-    if (lock->length != 1)
-        return false;
-    if (lock->offset >= (uint64_t)getpagesize())
-        return false; /* not in a header: a lock file can have a byte for each resource */
-    if (lock->offset <= attr_barrier_state(fs->barrier, lock->inode.id)->bytes)
-        return false; /* the lock may guard contents that the program has rewritten */
+    if (!(lock->options & KV_OPT_SHARED))
+        return;
+    if (lock->offset != WAL_INDEX_IN_USE_BYTE || lock->length != 1)
+        return;
+    if (attr_barrier_state(fs->barrier, lock->inode.id)->bytes != WAL_INDEX_RESET_BYTES)
+        return;
     struct kv_request exclusive = *lock;
     exclusive.options &= ~(uint64_t)KV_OPT_SHARED;
-    return held_locks_covers(&fs->lock_release->held, &exclusive);
+    if (held_locks_covers(&fs->lock_release->held, &exclusive))
+        mapped_files_mark(fs, lock->inode.id, WAL_INDEX_RESET_BYTES);
 }
 
 /* --- waiting for the turn --- */
@@ -302,16 +295,12 @@ void mapped_files_begin_lock(struct fs_call *call)
     int64_t now_ms = loop_now_ms(call);
     if (!(call->second.options & KV_OPT_TURN))
         return;
+    mark_if_reset(call->fs, &call->second);
     if (lock_turns_has_waited(turns, &call->second, now_ms))
         call->second.mode = LOCK_TURN_JOIN;
-    struct open_file *file = open_files_find(&call->fs->open_files, call->req->fh);
-    if (!file)
-        return;
-    if (call->second.options & KV_OPT_SHARED && file->trusts_memory)
+    const struct open_file *file = open_files_find(&call->fs->open_files, call->req->fh);
+    if (call->second.options & KV_OPT_SHARED && file && file->trusts_memory)
         call->second.mode |= LOCK_TURN_TRUSTS_MEMORY;
-    if (completes_reset(call->fs, file, &call->second))
-        mapped_files_mark(call->fs, call->id, 0);
-    file->has_truncated = false;
 }
 
 bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error)

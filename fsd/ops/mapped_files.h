@@ -12,16 +12,13 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end);
  * Returns the error to report, which is that of the first failure while the fence lasts. */
 int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t write_end, int error);
 
-/* Call this when a program sets a file's size through a handle. */
-void mapped_files_on_truncate(struct fs *fs, uint64_t fh);
-
 enum mapped_exclusion { MAPPED_EXCLUDES_NO_HOST, MAPPED_EXCLUDES_IF_MARKED, MAPPED_EXCLUDES_HOSTS };
 
 /* Returns whether the mount's locks keep other hosts from a range of the file. */
 enum mapped_exclusion mapped_files_find_exclusion(struct fs *fs, uint64_t id, uint64_t start, uint64_t end);
 
 /* Call this before call->second, a lock request, is first sent. Marks the file if the request completes a reset of
- * its shared memory. */
+ * its shared memory, which counts as the first write-back. */
 void mapped_files_begin_lock(struct fs_call *call);
 
 /* Call this with each reply to a lock request. Returns true if call->second has been changed and must be sent again.

@@ -71,6 +71,12 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     check resets
 }
 
+@test "a reset of shared memory makes hosts take turns with writeback" {
+    single_node
+    mount_both -o writeback
+    check resets
+}
+
 @test "user.kv.mapped=0 lets hosts lock a mapped file together" {
     single_node
     mount_both

@@ -358,9 +358,6 @@ class LockFile(Mapping):
     def truncate(self, size):
         os.ftruncate(self.fd, size)
 
-    def append(self, count):
-        os.write(self.fd, bytes(count))
-
     def share_range(self, start, length):
         fcntl.lockf(self.fd, fcntl.LOCK_SH | fcntl.LOCK_NB, length, start)
 
@@ -369,15 +366,12 @@ def resets():
     """Each of the other cases differs from a reset of shared memory in one respect."""
     cases = {
         "reset": [("lock", 128, 1), ("truncate", 3), ("share", 128)],
-        "no truncation": [("lock", 128, 1), ("share", 128)],
-        "earlier truncation": [("truncate", 3), ("lock", 128, 1), ("share", 128)],
+        "empty file": [("lock", 128, 1), ("truncate", 0), ("share", 128)],
+        "longer file": [("lock", 128, 1), ("truncate", 16), ("share", 128)],
         "no exclusive lock": [("share", 128), ("truncate", 3), ("share", 128)],
-        "no downgrade": [("lock", 128, 1), ("truncate", 3), ("lock", 128, 1), ("unlock",)],
-        "another byte": [("lock", 128, 1), ("truncate", 3), ("share", 129)],
+        "no downgrade": [("lock", 128, 1), ("truncate", 3), ("lock", 128, 1)],
+        "another byte": [("lock", 40, 1), ("truncate", 3), ("share", 40)],
         "two bytes": [("lock", 128, 2), ("truncate", 3), ("share_range", 128, 2)],
-        "first byte": [("lock", 0, 1), ("truncate", 0), ("share", 0)],
-        "later page": [("lock", 1 << 30, 1), ("truncate", 3), ("share", 1 << 30)],
-        "rewrite": [("lock", 128, 1), ("truncate", 0), ("append", 200), ("share", 128)],
     }
     for name, steps in cases.items():
         program = Program(LockFile, f"{A}/{name}")
