@@ -133,8 +133,8 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
 
 /* The first user of a WAL index resets it: it locks one byte exclusively, truncates the file, and downgrades the lock.
  * Later users take that shared lock as proof that the memory is valid, but no page has been written back yet. Without a
- * mark, another host would get its shared lock too, and would have to lose it if this host died. The downgrade is an
- * F_SETLK, so it cannot overtake the mark (order_queue.h).
+ * mark, another host would get its shared lock too, and would have to lose it if this host died. SQLite downgrades
+ * with F_SETLK, which cannot overtake the mark (bypasses_queues in order_queue.c).
  *
  * Rejected: marking at every downgrade after a truncation. Hosts would then take turns at ordinary lock files. */
 static void mark_if_reset(struct fs *fs, const struct kv_request *lock)

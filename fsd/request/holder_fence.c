@@ -320,8 +320,8 @@ static void fence_holders(struct fs *fs, uint64_t id)
     fail_writes(fs);
 }
 
-/* If the store cannot tell, the file counts as shared memory. The exception is a deleted file, such as a pid file, of
- * which this mount has never written back a page. An earlier daemon's write-backs are unknown. */
+/* If the store cannot tell, the file counts as shared memory. The exception is a deleted file, such as a pid file,
+ * which this mount has never tried to mark. An earlier daemon's attempts are unknown. */
 static bool is_shared_memory(const struct fs *fs, uint64_t id, const struct kv_reply *reply)
 {
     if (!reply->error)

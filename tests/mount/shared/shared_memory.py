@@ -391,20 +391,27 @@ def await_memory_lock(program):
         time.sleep(0.02)
 
 
+@contextlib.contextmanager
+def stopped(program):
+    os.kill(program.process.pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(program.process.pid, signal.SIGCONT)
+
+
 def simultaneous_opens_and_death(command, cleanup):
     """B opens the database after A has reset the shared memory, but before A has written to it."""
     Sqlite.create(A)
     blocker = Program(LockFile, f"{A}/sqlite-shm").do("lock", SQLITE_WRITE_LOCK, 1)
     holder = Program(Sqlite, A).start("add", "a")
     await_memory_lock(holder)
-    waiter = Program(Sqlite, B).start("add", "b")
-    await_memory_lock(waiter)
-    os.kill(waiter.process.pid, signal.SIGSTOP)
-    try:
+    with stopped(holder):  # SQLite gives up after 100 attempts to get the blocked lock
+        waiter = Program(Sqlite, B).start("add", "b")
+        await_memory_lock(waiter)
+    with stopped(waiter):
         blocker.do("unlock")
         expect(holder.result(), None)
-    finally:
-        os.kill(waiter.process.pid, signal.SIGCONT)
     await_waiting(waiter)
     with stopped_host([holder], command, cleanup):
         expect(waiter.result(), None)

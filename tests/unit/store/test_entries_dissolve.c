@@ -265,11 +265,15 @@ static void packages_that_have_just_filled_the_store_together_are_evicted_whole(
         assert_int_equal(cache.store.stats.evicted, 0);
         while (!cache.store.stats.evicted)
             DO(SET, key("download%u", cache.filled++), .value = ZEROS(LIMIT / 8));
+        unsigned evicted = 0;
         for (unsigned i = 0; i < SMALL_ENTRIES; i++) {
             snprintf(dir, sizeof dir, "c/%u", i);
             if (exists(key("%s", dir)))
                 assert_int_equal(count_files(dir, PACKAGE_FILES), PACKAGE_FILES);
+            else
+                evicted++;
         }
+        assert_true(evicted > 0);
     }
 }
 
