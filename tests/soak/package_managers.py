@@ -338,7 +338,8 @@ class Conda(PackageManager):
 
     PROGRAM = "conda"
     # conda first reads from every package, so the store cannot tell which ones it needs. It stops with one of these
-    # errors if its own downloads then evict such a package. The manual says to run it again.
+    # errors if its own downloads then evict such a package, or urls.txt. Without that file, a command that has nothing to
+    # download fails every time, on a local disk too. The manual says to create the file and repeat the command.
     EVICTED_ERROR = re.compile(r"SpecNotFoundInPackageCache|in _make_single_record")
 
     def __init__(self, home, cache, registry):
@@ -391,7 +392,8 @@ class Conda(PackageManager):
         except ToolError as error:
             if not self.EVICTED_ERROR.search(str(error)):
                 raise
-            print("conda: a package was evicted during the command, which runs once more", flush=True)
+            print("conda: a file that the command needs was evicted, so it runs once more", flush=True)
+            Path(self.cache, "urls.txt").touch()
             self.create_environment(packages)
 
     def create_environment(self, packages):
