@@ -16,8 +16,7 @@ setup() {
 }
 
 teardown() {
-    kill -KILL "${PROGRAMS[@]}" 2>/dev/null || true
-    wait "${PROGRAMS[@]}" 2>/dev/null || true
+    kill_and_wait "${PROGRAMS[@]}"
     stop_network
     teardown_kvfs
 }

@@ -47,6 +47,13 @@ stop_network() {
     kill "${HOSTS[@]}"
 }
 
+# kill_and_wait [PID...]: for a teardown. A failed setup leaves no ids, and a plain `wait` would wait for the hosts.
+kill_and_wait() {
+    (($#)) || return 0
+    kill -KILL "$@" 2>/dev/null || true
+    wait "$@" 2>/dev/null || true
+}
+
 # at NAME COMMAND... runs the command on that host. start_at does so in the background, and sets STARTED_PID.
 at() { nsenter --net="/proc/${HOSTS[$1]}/ns/net" "${@:2}"; }
 

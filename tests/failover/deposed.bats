@@ -17,8 +17,7 @@ setup() {
 
 teardown() {
     [ -n "${T:-}" ] || return 0
-    kill -KILL "${PIDS[@]}" 2>/dev/null || true
-    wait "${PIDS[@]}" 2>/dev/null || true
+    kill_and_wait "${PIDS[@]}"
     umount --lazy --no-canonicalize "$T/direct" "$T/proxied" 2>/dev/null || true
     tail -n 15 "$T"/*.log || true
     stop_network

@@ -14,8 +14,7 @@ setup() {
 }
 
 teardown() {
-    kill -KILL "${NODES[@]}" "${SENTINELS[@]}" ${WATCHER:-} 2>/dev/null || true
-    wait "${NODES[@]}" "${SENTINELS[@]}" ${WATCHER:-} 2>/dev/null || true
+    kill_and_wait "${NODES[@]}" "${SENTINELS[@]}" ${WATCHER:-}
     tail -n 25 "$T"/*.log || true
     stop_network
     teardown_kvfs

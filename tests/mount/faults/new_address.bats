@@ -21,8 +21,7 @@ setup() {
 teardown() {
     exec 7>&-
     umount_all || true
-    kill -KILL "${NODES[@]}" 2>/dev/null || true
-    wait "${NODES[@]}" 2>/dev/null || true
+    kill_and_wait "${NODES[@]}"
     tail -n 25 "$T"/*.log || true
     stop_network
     teardown_kvfs
