@@ -16,7 +16,7 @@
 #include <unistd.h>
 
 enum { MARK_RETRY_MS = 1000, MARK_WARNING_MS = 60000 };
-enum { WAL_INDEX_IN_USE_BYTE = 128, WAL_INDEX_RESET_BYTES = 3 }; /* unixLockSharedMemory in SQLite's os_unix.c */
+enum { WAL_INDEX_IN_USE_BYTE = 128, WAL_INDEX_RESET_BYTES = 3 }; /* as in SQLite's unixLockSharedMemory */
 
 /* --- what the mount's locks cover --- */
 
