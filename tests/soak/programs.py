@@ -198,11 +198,20 @@ class Npm(Program):
 
     Without a lock file npm also caches the registry's metadata. It then fails once with ENOENT if that file is gone while its
     index entry remains, on any file system. The two are in separate trees, so no eviction setting keeps them together.
+
+    With a lock file, npm deletes a tarball that it has missed, and tries again. If another npm has just downloaded that
+    tarball, the second attempt fails too, also on a local disk. The manual says to repeat the command.
     """
 
     ENTRY_BYTES, STEPS_PER_S = registry.PAYLOAD_BYTES, 0.25
     DIRECTORIES = ("npm",)
     PACKAGES = 8
+    MISSING_TARBALL_ERROR = re.compile(rb"npm (error|ERR!) enoent ENOENT: .*/_cacache/content-v2/")
+
+    def install(self):
+        return self.run("npm", "ci", f"--cache={self.settings.cache}/npm",
+                        f"--registry={self.settings.registry}", f"--globalconfig={self.home}/npmrc", "--no-audit", "--no-fund",
+                        "--no-update-notifier", "--ignore-scripts", "--loglevel=verbose")
 
     def step(self):
         numbers = {self.choose_entry() for _ in range(self.PACKAGES)}
@@ -210,9 +219,9 @@ class Npm(Program):
         locked = {f"node_modules/soak-{number}": registry.lock_entry(self.settings.registry, number) for number in numbers}
         (self.home / "package.json").write_text(json.dumps(manifest))
         (self.home / "package-lock.json").write_text(json.dumps({"lockfileVersion": 3, "packages": {"": manifest, **locked}}))
-        done = self.run("npm", "ci", f"--cache={self.settings.cache}/npm",
-                        f"--registry={self.settings.registry}", f"--globalconfig={self.home}/npmrc", "--no-audit", "--no-fund",
-                        "--no-update-notifier", "--ignore-scripts", "--loglevel=verbose")
+        done = self.install()
+        if done.returncode and self.MISSING_TARBALL_ERROR.search(done.stderr):
+            done = self.install()
         lines = done.stderr.decode().splitlines()
         if done.returncode:
             raise OSError(f"exit status {done.returncode}: " + "; ".join(
