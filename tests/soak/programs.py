@@ -9,6 +9,8 @@ Caches hide most I/O errors and treat them as misses. Each class therefore also 
 An entry that is missing when it is read is a miss, not an error.
 """
 import errno
+import fcntl
+import hashlib
 import itertools
 import json
 import logging
@@ -199,19 +201,60 @@ class Npm(Program):
     Without a lock file npm also caches the registry's metadata. It then fails once with ENOENT if that file is gone while its
     index entry remains, on any file system. The two are in separate trees, so no eviction setting keeps them together.
 
-    With a lock file, npm deletes a tarball that it has missed, and tries again. If another npm has just downloaded that
-    tarball, the second attempt fails too, also on a local disk. The manual says to repeat the command.
+    With a lock file, npm deletes the index entry of a tarball that is gone, and tries once more. Another npm that looks up
+    the same package writes that entry back. The second attempt then fails too, also on a local disk, and the manual says
+    to repeat the command. The test repeats it only if the other host missed that tarball at the same time.
     """
 
     ENTRY_BYTES, STEPS_PER_S = registry.PAYLOAD_BYTES, 0.25
     DIRECTORIES = ("npm",)
     PACKAGES = 8
-    MISSING_TARBALL_ERROR = re.compile(rb"npm (error|ERR!) enoent ENOENT: .*/_cacache/content-v2/")
+
+    def __init__(self, settings):
+        super().__init__(settings)
+        self.history = self.home / "history"  # a line of JSON for each installation; locked while npm runs
+        self.other_history = Path(settings.scratch, f"npm-{1 - settings.host}", self.history.name)
 
     def install(self):
-        return self.run("npm", "ci", f"--cache={self.settings.cache}/npm",
-                        f"--registry={self.settings.registry}", f"--globalconfig={self.home}/npmrc", "--no-audit", "--no-fund",
-                        "--no-update-notifier", "--ignore-scripts", "--loglevel=verbose")
+        """Returns the exit status and the log. Records when npm ran, and which tarballs it missed."""
+        with self.history.open("a") as history:
+            fcntl.flock(history, fcntl.LOCK_EX)
+            start_s = time.monotonic()
+            done = self.run("npm", "ci", f"--cache={self.settings.cache}/npm", f"--registry={self.settings.registry}",
+                            f"--globalconfig={self.home}/npmrc", "--no-audit", "--no-fund", "--no-update-notifier",
+                            "--ignore-scripts", "--loglevel=verbose")
+            log = done.stderr.decode()
+            missed = [int(number) for number in re.findall(r"tarball data for soak-(\d+)@", log)]
+            print(json.dumps([start_s, time.monotonic(), missed]), file=history)
+        self.errors += [line for line in log.splitlines() if IO_ERRORS.search(line)]
+        return done.returncode, log
+
+    def missed_by_other_host(self, start_s, end_s):
+        """Returns the packages whose tarballs the other host missed in an installation that overlapped this time."""
+        if not self.other_history.exists():  # the other host has not started yet
+            return set()
+        with self.other_history.open() as history:
+            fcntl.flock(history, fcntl.LOCK_SH)  # waits for an installation that still runs
+            records = [json.loads(line) for line in history]
+        return {number for other_start_s, other_end_s, missed in records
+                if other_start_s < end_s and start_s < other_end_s for number in missed}
+
+    @staticmethod
+    def has_failed_for_tarball(log, number):
+        digest = hashlib.sha512(registry.package_tarball(number)).hexdigest()
+        path = f"/_cacache/content-v2/sha512/{digest[:2]}/{digest[2:4]}/{digest[4:]}"
+        return bool(re.search(f"npm (error|ERR!) enoent ENOENT: .*{path}", log))
+
+    def install_with_retry(self):
+        start_s = time.monotonic()
+        status, log = self.install()
+        if not status:
+            return status, log
+        missed = self.missed_by_other_host(start_s, time.monotonic())
+        if not any(self.has_failed_for_tarball(log, number) for number in missed):
+            return status, log
+        print("npm: repeating an installation, because both hosts missed one tarball", file=sys.stderr)
+        return self.install()
 
     def step(self):
         numbers = {self.choose_entry() for _ in range(self.PACKAGES)}
@@ -219,14 +262,11 @@ class Npm(Program):
         locked = {f"node_modules/soak-{number}": registry.lock_entry(self.settings.registry, number) for number in numbers}
         (self.home / "package.json").write_text(json.dumps(manifest))
         (self.home / "package-lock.json").write_text(json.dumps({"lockfileVersion": 3, "packages": {"": manifest, **locked}}))
-        done = self.install()
-        if done.returncode and self.MISSING_TARBALL_ERROR.search(done.stderr):
-            done = self.install()
-        lines = done.stderr.decode().splitlines()
-        if done.returncode:
-            raise OSError(f"exit status {done.returncode}: " + "; ".join(
+        status, log = self.install_with_retry()
+        lines = log.splitlines()
+        if status:
+            raise OSError(f"exit status {status}: " + "; ".join(
                 [line for line in lines if re.match("npm (error|ERR!)", line)][:5]))
-        self.errors += [line for line in lines if IO_ERRORS.search(line)]
         for number in numbers:
             self.verify(f"soak-{number}", (self.home / f"node_modules/soak-{number}/payload").read_bytes(),
                         registry.package_payload(number))
