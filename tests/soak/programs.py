@@ -201,9 +201,10 @@ class Npm(Program):
     Without a lock file npm also caches the registry's metadata. It then fails once with ENOENT if that file is gone while its
     index entry remains, on any file system. The two are in separate trees, so no eviction setting keeps them together.
 
-    With a lock file, npm deletes the index entry of a tarball that is gone, and tries once more. Another npm that looks up
-    the same package writes that entry back. The second attempt then fails too, also on a local disk, and the manual says
-    to repeat the command. The test repeats it only if the other host missed that tarball at the same time.
+    With a lock file, npm tries once more after it has missed a tarball. It first deletes the index entry and the tarball.
+    Another npm can meanwhile write that entry back, or download the tarball that the first then deletes. The second attempt
+    then fails too, also on a local disk, and the manual says to repeat the command. The test repeats it only if the other
+    host missed that tarball at the same time.
     """
 
     ENTRY_BYTES, STEPS_PER_S = registry.PAYLOAD_BYTES, 0.25
@@ -215,6 +216,14 @@ class Npm(Program):
         self.history = self.home / "history"  # a line of JSON for each installation; locked while npm runs
         self.other_history = Path(settings.scratch, f"npm-{1 - settings.host}", self.history.name)
 
+    @staticmethod
+    def missed_packages(log):
+        """Returns the packages whose tarballs npm downloaded, or did not find although its index listed them."""
+        downloads = [line for line in log.splitlines() if "http fetch GET 200" in line and "(cache hit)" not in line]
+        downloaded = re.findall(r"/soak-(\d+)-1\.0\.0\.tgz", "\n".join(downloads))
+        not_found = re.findall(r"tarball data for soak-(\d+)@", log)
+        return sorted({int(number) for number in downloaded + not_found})
+
     def install(self):
         """Returns the exit status and the log. Records when npm ran, and which tarballs it missed."""
         with self.history.open("a") as history:
@@ -224,8 +233,7 @@ class Npm(Program):
                             f"--globalconfig={self.home}/npmrc", "--no-audit", "--no-fund", "--no-update-notifier",
                             "--ignore-scripts", "--loglevel=verbose")
             log = done.stderr.decode()
-            missed = [int(number) for number in re.findall(r"tarball data for soak-(\d+)@", log)]
-            print(json.dumps([start_s, time.monotonic(), missed]), file=history)
+            print(json.dumps([start_s, time.monotonic(), self.missed_packages(log)]), file=history)
         self.errors += [line for line in log.splitlines() if IO_ERRORS.search(line)]
         return done.returncode, log
 
@@ -263,15 +271,14 @@ class Npm(Program):
         (self.home / "package.json").write_text(json.dumps(manifest))
         (self.home / "package-lock.json").write_text(json.dumps({"lockfileVersion": 3, "packages": {"": manifest, **locked}}))
         status, log = self.install_with_retry()
-        lines = log.splitlines()
         if status:
             raise OSError(f"exit status {status}: " + "; ".join(
-                [line for line in lines if re.match("npm (error|ERR!)", line)][:5]))
+                [line for line in log.splitlines() if re.match("npm (error|ERR!)", line)][:5]))
         for number in numbers:
             self.verify(f"soak-{number}", (self.home / f"node_modules/soak-{number}/payload").read_bytes(),
                         registry.package_payload(number))
-        downloads = [line for line in lines if "http fetch GET 200" in line and "(cache hit)" not in line]
-        return [not any(f"/soak-{number}-1.0.0.tgz" in line for line in downloads) for number in numbers]
+        missed = self.missed_packages(log)
+        return [number not in missed for number in numbers]
 
 
 # --- key-value clients ---
