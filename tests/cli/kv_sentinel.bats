@@ -241,3 +241,18 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     grep -q 'no sentinel responds at 127.0.0.1:27400' "$T/before"
     grep -qE '^127.0.0.1:27400 +this' "$T/after"
 }
+
+@test "a command for one node uses the primary, although an empty member is listed first" {
+    local store members name
+    start_monitored_shard
+    # The other two members never start, so the node stays empty.
+    for name in empty second third; do
+        NODE_PORT[$name]=$(reserve_ports 127.0.0.1)
+        members+=${members:+,}127.0.0.1:${NODE_PORT[$name]}
+    done
+    launch_node empty --members "$members" --sentinel-port "$(reserve_ports 127.0.0.1)"
+    store=kv://127.0.0.1:${NODE_PORT[empty]}
+    wait_until kv_exits 4 'not serving yet' -s "$store" snapshot
+    # Either node can reply first.
+    for _ in {1..10}; do kv_exits 0 '^[0-9]+$' -s "$store,$(address_of a)" snapshot; done
+}

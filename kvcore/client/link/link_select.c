@@ -95,6 +95,9 @@ static int64_t delay_ms(const struct link_machine *machine, const struct link_so
     if (candidate->lacks_lease && link_needs_lease(machine) &&
         !(machine->server.epoch && candidate->epoch > machine->server.epoch))
         return PREFERENCE_WAIT_MS;
+    /* An empty member replies like a standalone node until it has joined, so it would be mistaken for the primary. */
+    if (machine->options.mode == CONNECT_ANY_NODE && !candidate->in_shard)
+        return PREFERENCE_WAIT_MS - has_preferred_role;
     return has_preferred_role ? 0 : PREFERENCE_WAIT_MS;
 }
 
