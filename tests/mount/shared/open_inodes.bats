@@ -229,7 +229,8 @@ expect_open_inodes_survive() {
     start_program "cd $M/units/cwd/sub"
     start_program "cd $M/cache/cwd && exec 4>>../written"
     write_megabytes 3
-    wait_until has_reports
+    # An earlier report can lack the second program.
+    wait_until is_in_use "$KV_STORE" 3
     write_megabytes 8
     fails kv stat cache/closed
     wait_until is_evicted_by_write cache/unused/f
