@@ -83,6 +83,14 @@ static void reject_candidates(struct link_machine *machine)
     }
 }
 
+/* A sentinel reports no node id. */
+static bool is_empty_node(const struct identity *identity)
+{
+    if (!identity->node || identity->is_proxy)
+        return false;
+    return !identity->in_shard && !identity->is_standalone_with_keys;
+}
+
 /* Returns how long to wait for better candidates before selecting this one. */
 static int64_t delay_ms(const struct link_machine *machine, const struct link_socket *sock)
 {
@@ -96,7 +104,7 @@ static int64_t delay_ms(const struct link_machine *machine, const struct link_so
         !(machine->server.epoch && candidate->epoch > machine->server.epoch))
         return PREFERENCE_WAIT_MS;
     /* An empty member replies like a standalone node until it has joined, so it would be mistaken for the primary. */
-    if (machine->options.mode == CONNECT_ANY_NODE && !candidate->in_shard)
+    if (machine->options.mode == CONNECT_ANY_NODE && is_empty_node(candidate))
         return PREFERENCE_WAIT_MS - has_preferred_role;
     return has_preferred_role ? 0 : PREFERENCE_WAIT_MS;
 }
