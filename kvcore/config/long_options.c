@@ -97,6 +97,11 @@ static const struct released_options {
     {"lock", "shared exclusive nonblock nb wait timeout conflict-exit-code command"},
     {"policy", "limit"},
     {"setup", "private as server delete-data redis from shard shard-of name ssh-user limit ca finish"},
+
+    /* daaddcf4 */
+    {"kvcored", "down-after dump-due"},
+    {"clients", "reconnect"},
+    {"setup", "options unset force"},
 };
 
 /* Rewritten arguments must live as long as argv, so they are never freed. The list keeps them reachable. */

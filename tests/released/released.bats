@@ -5,6 +5,7 @@
 
 load ../lib/common
 load ../lib/expect
+load release
 
 # unpack COMMIT STORE: sets DATA to a copy of the data directory.
 unpack() {
@@ -40,6 +41,10 @@ opens_intact() {
     cmp "$T/first" "$T/second"
 }
 
+@test "no test builds a release without LONG" {
+    exits 77 'make check LONG=yes' env -u LONG -u "KV_RELEASED_BIN_$PREVIOUS_RELEASE" "$BATS_TEST_DIRNAME/programs"
+}
+
 @test "a log of d53e597 loads after a crash" { opens_intact d53e597 log lease many; }
 
 @test "a snapshot of d53e597 and the log after it load" {
@@ -67,7 +72,12 @@ opens_intact() {
     opens_intact 5eb34997 upgraded lease/token moved
 }
 
-@test "a store that was upgraded to 93b7c9a9 loads" { opens_intact 93b7c9a9 upgraded lease/token moved; }
+@test "a store that was upgraded to 93b7c9a9 loads" {
+    is_long
+    opens_intact 93b7c9a9 upgraded lease/token moved
+}
+
+@test "a store that was upgraded to daaddcf4 loads" { opens_intact daaddcf4 upgraded lease/token moved; }
 
 @test "a server loads the policies, TTLs and Redis keys of 5609303" {
     unpack 5609303 upgraded
@@ -98,4 +108,14 @@ opens_intact() {
         exits 0 '^evict: entries$' kv policy $dir/entries
     done
     kv --json info memory | jq -en 'input | .memory.max_bytes == 900 * 1024 * 1024'
+}
+
+@test "a mount shows the entries and the setting for mappings of daaddcf4" {
+    unpack daaddcf4 upgraded
+    mount_kvfs "$DATA" "$T/mnt"
+    for dir in "$T"/mnt/{in-snapshot,in-log}/daad; do
+        is 1 getfattr --absolute-names --only-values -n user.kv.entry "$dir/pkg"
+        is 1 getfattr --absolute-names --only-values -n user.kv.entry "$dir/marked"
+        is 0 getfattr --absolute-names --only-values -n user.kv.mapped "$dir/own-pages"
+    done
 }

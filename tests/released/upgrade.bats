@@ -155,6 +155,11 @@ upgrade_monitored_shard() {
     upgrade_cluster cache
 }
 
+@test "a cluster of 93b7c9a9 with a spread directory is upgraded node by node under load" {
+    use_release 93b7c9a9 --mount
+    upgrade_cluster cache
+}
+
 @test "a cluster of 5eb34997 with a spread directory is upgraded node by node under load" {
     use_release 5eb34997 --mount
     upgrade_cluster cache
@@ -162,6 +167,11 @@ upgrade_monitored_shard() {
 
 @test "a shard and its sentinels of the previous release are upgraded one by one under load" {
     use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_monitored_shard
+}
+
+@test "a shard and its sentinels of 93b7c9a9 are upgraded one by one under load" {
+    use_release 93b7c9a9 --mount
     upgrade_monitored_shard
 }
 
@@ -208,6 +218,12 @@ upgrade_mount() {
     upgrade_mount "kv://$(address_of a)"
 }
 
+@test "a running mount of 93b7c9a9 is upgraded, and keeps its keeper, locks and open files" {
+    use_release 93b7c9a9 --mount
+    start_node a
+    upgrade_mount "kv://$(address_of a)"
+}
+
 @test "a running mount of 5eb34997 is upgraded, and keeps its keeper, locks and open files" {
     use_release 5eb34997 --mount
     start_node a
@@ -220,6 +236,12 @@ upgrade_mount() {
     upgrade_mount "kv://$(address_of a)" -o writeback,notify=/
 }
 
+@test "a running mount of 93b7c9a9 with writeback and notify is upgraded" {
+    use_release 93b7c9a9 --mount
+    KV_BIN=$NEW_BIN start_node a
+    upgrade_mount "kv://$(address_of a)" -o writeback,notify=/
+}
+
 @test "a running mount of 5eb34997 with writeback and notify is upgraded" {
     use_release 5eb34997 --mount
     KV_BIN=$NEW_BIN start_node a
@@ -228,6 +250,11 @@ upgrade_mount() {
 
 @test "a running mount of the previous release with an embedded store is upgraded" {
     use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_mount "$T/data"
+}
+
+@test "a running mount of 93b7c9a9 with an embedded store is upgraded" {
+    use_release 93b7c9a9 --mount
     upgrade_mount "$T/data"
 }
 
@@ -274,6 +301,11 @@ vote_for_each_other() {
     vote_for_each_other
 }
 
+@test "members of 93b7c9a9 and of this release vote for each other" {
+    use_release 93b7c9a9
+    vote_for_each_other
+}
+
 @test "members of b4058765 and of this release vote for each other" {
     use_release b4058765
     vote_for_each_other
@@ -310,6 +342,11 @@ upgrade_unmonitored_shard() {
 
 @test "a shard of the previous release without sentinels is upgraded member by member under load" {
     use_release "$PREVIOUS_RELEASE" --mount
+    upgrade_unmonitored_shard
+}
+
+@test "a shard of 93b7c9a9 without sentinels is upgraded member by member under load" {
+    use_release 93b7c9a9 --mount
     upgrade_unmonitored_shard
 }
 
@@ -354,6 +391,11 @@ downgrades_in_place() {
 
 @test "a node is downgraded to the previous release on its data directory" {
     use_release "$PREVIOUS_RELEASE"
+    downgrades_in_place
+}
+
+@test "a node is downgraded to 93b7c9a9 on its data directory" {
+    use_release 93b7c9a9
     downgrades_in_place
 }
 
@@ -598,6 +640,11 @@ proxy_old_nodes() {
 
 @test "a proxy of this release sends Redis commands to independent nodes of the previous release" {
     use_release "$PREVIOUS_RELEASE"
+    proxy_old_nodes
+}
+
+@test "a proxy of this release sends Redis commands to independent nodes of 93b7c9a9" {
+    use_release 93b7c9a9
     proxy_old_nodes
 }
 

@@ -44,6 +44,11 @@ upgrade_store() {
     upgrade_store
 }
 
+@test "a store from kv setup of 93b7c9a9 is upgraded host by host under load, and can then replace a host" {
+    use_release 93b7c9a9 --mount
+    upgrade_store
+}
+
 @test "a store from kv setup of 5eb34997 is upgraded host by host under load, and can then replace a host" {
     use_release 5eb34997 --mount
     upgrade_store

@@ -773,6 +773,11 @@ abort_under_old_keeper() {
     abort_under_old_keeper "$PREVIOUS_RELEASE"
 }
 
+@test "a keeper of 93b7c9a9 replaces a new daemon whose worker aborts" {
+    is_long
+    abort_under_old_keeper 93b7c9a9
+}
+
 @test "a keeper of release 0.3.0 replaces a new daemon whose worker aborts" {
     is_long
     abort_under_old_keeper 5eb34997

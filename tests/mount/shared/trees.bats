@@ -97,18 +97,30 @@ set_keys() {
     exits 1 'No such file' cat "$M/teams/red/f0"
 }
 
-@test "a mount reads a tree from a node of the previous release" {
-    find_release $PREVIOUS_RELEASE --mount
+# read_tree_from_node_of COMMIT
+read_tree_from_node_of() {
+    is_long
+    find_release "$1" --mount
     KV_BIN=$OLD_BIN start_server
     store_tree tree
     mount_kvfs "$KV_STORE" "$M"
     diff -r "$T/tree" "$M/tree"
 }
 
-@test "a mount of the previous release reads a tree" {
-    find_release $PREVIOUS_RELEASE --mount
+@test "a mount reads a tree from a node of the previous release" { read_tree_from_node_of "$PREVIOUS_RELEASE"; }
+
+@test "a mount reads a tree from a node of 93b7c9a9, which cannot walk it" { read_tree_from_node_of 93b7c9a9; }
+
+# read_tree_on_mount_of COMMIT
+read_tree_on_mount_of() {
+    is_long
+    find_release "$1" --mount
     start_server
     store_tree tree
     KV_BIN=$OLD_BIN mount_kvfs "$KV_STORE" "$M"
     diff -r "$T/tree" "$M/tree"
 }
+
+@test "a mount of the previous release reads a tree" { read_tree_on_mount_of "$PREVIOUS_RELEASE"; }
+
+@test "a mount of 93b7c9a9 reads a tree" { read_tree_on_mount_of 93b7c9a9; }

@@ -58,8 +58,7 @@ require() {
 # with_lease: copies .kvfs/stats from standard input, and fails unless the mount holds its lease.
 with_lease() {
     local stats
-    # Release 0.4.0 prints only "leased" while it uses FUSE epochs, on Linux 6.16 and later. No later release has that mode.
-    stats=$(sed 's/^cache.timeout: leased$/&, names not/')
+    stats=$(cat)
     printf '%s\n' "$stats"
     grep -qx 'cache.timeout: leased, names not' <<<"$stats"
 }
