@@ -3,6 +3,9 @@
  *
  *   device_mount -> on_ready (FUSE_INIT is done) -> on_end (unmounted, or device error) -> device_close
  *
+ * While the file system is full (is_full), no request is read, so callers wait in the kernel. Interrupts stay unread
+ * too. The device therefore looks for signals itself, so that a program whose request has been read can be killed.
+ *
  * SIGTERM, SIGINT and SIGHUP start an unmount. A device that another program has mounted is only closed.
  *
  * The thread that serves the mount must not unmount it, because the kernel may first need it to write pages or forget
@@ -22,6 +25,8 @@ enum {
     DEVICE_SINGLE_BATCHES = 8,
     DEVICE_SIGNALS = 3,
     DEVICE_UNMOUNT_MS = 2000,
+    DEVICE_FULL_CHECK_MS = 10,
+    DEVICE_SIGNAL_CHECK_MS = 1000,
 };
 
 struct device {
@@ -37,6 +42,8 @@ struct device {
     struct fuse_in_header *message; /* the buffer for one request; NULL unless device_mount has succeeded */
     uv_poll_t poll;
     uv_timer_t timer;                 /* limits the time that unmounting may take */
+    uv_timer_t full_timer;            /* active while no requests are read because of is_full */
+    uint64_t signal_check_ms;         /* when that timer next looks for signals, in loop time */
     bool ending;                      /* on_end was called */
     bool ready;                       /* on_ready was called */
     unsigned batches, single_batches; /* see should_read_again in device.c */
@@ -45,6 +52,8 @@ struct device {
     /* Called before and after each batch of requests. May be NULL. */
     void (*on_batch)(struct device *device);
     void (*on_batch_end)(struct device *device);
+    /* Returns whether the file system can take no further request now. May be NULL. */
+    bool (*is_full)(const struct device *device);
     /* Returns whether the signal should start the unmount. May be NULL. */
     bool (*on_signal)(struct device *device, int number);
     /* Called when the mount has ended. `error` is 0 after an unmount, and negative if the device failed. It is also 0

@@ -135,6 +135,9 @@ void mount_stats_add(struct fs *fs, struct kv_fields *fields)
     if (fs->writeback)
         fields_counter(fields, "lost_files", fs->writeback->lost_files,
                        "Files and directories whose unsynced changes the store may have lost.");
+    fields_counter(fields, "mapped.failed_writes", fs->failed_write_backs.count,
+                   "Write-backs of mapped pages that failed.");
+    fields_counter(fields, "mapped.failed_bytes", fs->failed_write_backs.bytes, "Data in those write-backs.");
     if (fs->buffers_writes)
         add_writeback(fs->writeback, fields);
     if (fs->own_writes)

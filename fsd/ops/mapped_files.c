@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 enum { MARK_RETRY_MS = 1000, MARK_WARNING_MS = 60000 };
+enum { FAILURE_LINE_MS = 1000, FAILURE_BURST_LINES = 256, FAILURE_FILE_BURST_LINES = 16 };
 enum { WAL_INDEX_IN_USE_BYTE = 128, WAL_INDEX_RESET_BYTES = 3 }; /* as in SQLite's unixLockSharedMemory */
 
 /* --- what the mount's locks cover --- */
@@ -64,7 +65,27 @@ enum mapped_exclusion mapped_files_find_exclusion(struct fs *fs, uint64_t id, ui
 
 /* --- failed write-backs --- */
 
-int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t write_end, int error)
+static void report_failed_write(struct fs *fs, uint64_t id, uint64_t offset, size_t size, int error)
+{
+    struct failed_write_backs *failed = &fs->failed_write_backs;
+    failed->count++;
+    failed->bytes += size;
+
+    /* One large file must leave lines for the names of other files. */
+    int64_t burst_lines = id == failed->logged_id ? FAILURE_FILE_BURST_LINES : FAILURE_BURST_LINES;
+    int64_t now_ms = clock_now_ms();
+    if (failed->next_line_ms - now_ms >= burst_lines * FAILURE_LINE_MS)
+        return;
+    failed->next_line_ms = MAX(failed->next_line_ms, now_ms) + FAILURE_LINE_MS;
+    failed->logged_id = id;
+
+    struct logged_path path;
+    log_error("cannot write back mapped pages of inode %" PRIu64 " (%s): %s; %zu bytes at offset %" PRIu64
+              " may be lost, so write the file again (failure %" PRIu64 " of this mount)",
+              id, logged_path_find(&fs->dentries, id, &path), error_text(error), size, offset, failed->count);
+}
+
+static int fence_failed_write(struct fs *fs, uint64_t id, uint64_t write_end, int error)
 {
     struct lock_release *release = fs->lock_release;
     struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
@@ -80,6 +101,18 @@ int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t write_end,
     if (must_fence && held_locks_record_failed_write_back(held, id, error))
         release->mount.on_loss(release->mount.user, id);
     return inode->write_back_error;
+}
+
+int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t offset, size_t size, int error)
+{
+    report_failed_write(fs, id, offset, size, error);
+    return fence_failed_write(fs, id, offset + size, error);
+}
+
+void mapped_files_on_crashed_write(struct fs *fs, uint64_t id)
+{
+    fs->failed_write_backs.count++;
+    (void)fence_failed_write(fs, id, UINT64_MAX, -EIO);
 }
 
 /* --- marking --- */

@@ -8,9 +8,12 @@
 /* Call this before the write-back of a mapped page is sent. Marks the file if a program has locked part of a page. */
 void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end);
 
-/* Call this when such a write-back fails. Fences the file's locks if a program has locked part of a page (fence.h).
- * Returns the error to report, which is that of the first failure while the fence lasts. */
-int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t write_end, int error);
+/* Call this when such a write-back fails. Counts and logs it, because the kernel drops the pages, and their program may
+ * have exited. Fences the file's locks if a program has locked part of a page (fence.h). Returns the error to report,
+ * which is that of the first failure while the fence lasts. */
+int mapped_files_on_failed_write(struct fs *fs, uint64_t id, uint64_t offset, size_t size, int error);
+/* Likewise for a write-back that is lost in a crash, and whose range is unknown. The caller logs it. */
+void mapped_files_on_crashed_write(struct fs *fs, uint64_t id);
 
 enum mapped_exclusion { MAPPED_EXCLUDES_NO_HOST, MAPPED_EXCLUDES_IF_MARKED, MAPPED_EXCLUDES_HOSTS };
 

@@ -56,7 +56,7 @@ static const struct kv_request *finish_mapped_write(struct fs_call *call, const 
 {
     struct kv_reply result = *reply;
     if (reply->error)
-        result.error = mapped_files_on_failed_write(call->fs, call->id, call->offset + call->size, reply->error);
+        result.error = mapped_files_on_failed_write(call->fs, call->id, call->offset, call->size, reply->error);
     fs_record_write(call, reply, 0);
     return reply_to_write(call, &result);
 }
@@ -277,7 +277,7 @@ static void write_mapped(struct kernel_request *req, uint64_t ino, struct bytes 
     struct buf copy = {0};
     int rc = pending_writes_apply(&fs_of(req)->direct_io->pending, id_of_ino(ino), (uint64_t)offset, &data, &copy);
     if (rc < 0) {
-        (void)mapped_files_on_failed_write(fs_of(req), id_of_ino(ino), (uint64_t)offset + data.len, rc);
+        (void)mapped_files_on_failed_write(fs_of(req), id_of_ino(ino), (uint64_t)offset, data.len, rc);
         kernel_reply_error(req, -rc);
     } else {
         write_data(req, ino, data.data, data.len, offset, file);

@@ -22,7 +22,7 @@ static void report_loss(struct fs *fs, uint64_t id, const char *reason)
     log_error("a write through a mapping of inode %" PRIu64 " (%s) may be lost in the daemon's crash: %s; check the "
               "file's contents",
               id, logged_path_find(&fs->dentries, id, &path), reason);
-    (void)mapped_files_on_failed_write(fs, id, UINT64_MAX, -EIO); /* the file's size is unknown */
+    mapped_files_on_crashed_write(fs, id);
 }
 
 static void fail_request(struct kernel_request *req, const char *reason)

@@ -226,6 +226,7 @@
 #define DEFERRED_MAX               2048u        /* deferred replies (locks and watches) per session */
 #define CLIENT_REQUESTS_MAX        65536        /* in-flight and queued requests per client */
 #define CLIENT_HELD_BYTES_MAX      (256u << 20) /* encoded requests retained by one client */
+#define MOUNT_HELD_BYTES_MAX       (5u << 28)   /* the same for a mount, which stays below it (fs_is_full) */
 #define CLIENT_OUTPUT_BYTES        (16u << 20)  /* unsent bytes beyond which further requests are queued */
 #define CLIENT_ID_CACHE_MAX        65536        /* cached locations of inodes that are not on their origin shard */
 #define CLIENT_CONNECT_MS          3000         /* one connection attempt: resolve, connect, hello */

@@ -23,7 +23,8 @@
  *
  * Limits: at most CLIENT_INFLIGHT_MAX requests are in flight, with at most CLIENT_OUTPUT_BYTES buffered; further
  * requests are queued. Above CLIENT_REQUESTS_MAX requests or CLIENT_HELD_BYTES_MAX encoded bytes for one shard, a
- * request fails with KV_BUSY. With leases, large reads and writes also wait for a window (bulk_flow.h).
+ * request fails with KV_BUSY. With `for_mount`, the limit on bytes is MOUNT_HELD_BYTES_MAX. With leases, large reads
+ * and writes also wait for a window (bulk_flow.h).
  *
  * Leases: if on_lease, on_recall and on_unlinked are set, the client requests leases and renews them with pings.
  * Recalls and replies are delivered in the order in which the server sent them. A reply that arrives before a recall

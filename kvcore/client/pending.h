@@ -17,7 +17,7 @@
  * or if it is a write (flag W) or a `keep` in a resumable session, where the server recognizes the repetition. Any
  * request may also have to be rerouted if the node has just joined a cluster.
  *
- * Reply slots are never freed, but their buffers are. Above CLIENT_REQUESTS_MAX or CLIENT_HELD_BYTES_MAX, a request is
+ * Reply slots are never freed, but their buffers are. Above CLIENT_REQUESTS_MAX or held_bytes_max, a request is
  * rejected with KV_BUSY.
  */
 #ifndef KV_CLIENT_PENDING_H
@@ -75,6 +75,7 @@ struct pending_table {
     struct pending_list ending;
     size_t sent_count;
     uint64_t held_bytes;
+    uint64_t held_bytes_max; /* CLIENT_HELD_BYTES_MAX, unless the owner changes it */
 };
 
 void pending_init(struct pending_table *table);

@@ -15,7 +15,8 @@ static const struct kv_reply *reject(struct router *router, int code, const char
 
 static bool is_full(const struct router *router, uint64_t shares)
 {
-    return router->call_count >= shares * CLIENT_REQUESTS_MAX || router->request_bytes > shares * CLIENT_HELD_BYTES_MAX;
+    uint64_t bytes_max = router->options.for_mount ? MOUNT_HELD_BYTES_MAX : CLIENT_HELD_BYTES_MAX;
+    return router->call_count >= shares * CLIENT_REQUESTS_MAX || router->request_bytes > shares * bytes_max;
 }
 
 static void attach_call(struct route *route, struct kv_call *call, int64_t deadline_ms)

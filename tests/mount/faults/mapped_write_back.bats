@@ -150,6 +150,29 @@ fail_write_back() {
     page_is two
 }
 
+@test "failed write-backs are all counted, and a bounded log names their files" {
+    start_mount
+    truncate -s 16M "$M/first" "$M/second"
+    head -c 2M /dev/urandom | kv set ballast
+    kv config set maxmemory 1mb
+    /usr/bin/python3 -c '
+import mmap, os, sys
+for path in sys.argv[1:]:
+    pages = mmap.mmap(os.open(path, os.O_RDWR), 0)
+    for offset in range(0, 100 * 65536, 65536):
+        pages[offset] = 1
+        try:
+            pages.flush()
+        except OSError:
+            continue
+        sys.exit("a full store has accepted a page")
+' "$M/first" "$M/second"
+    grep -x 'mapped.failed_writes: 200' "$M/.kvfs/stats"
+    grep 'mapped pages of inode .* (first): .* bytes at offset 65536 may be lost' "$T/kvfs.log"
+    grep 'mapped pages of inode .* (second): .* bytes at offset 0 may be lost' "$T/kvfs.log"
+    [ "$(grep -c 'mapped pages' "$T/kvfs.log")" -lt 100 ]
+}
+
 has_waiting_lock() { kv locks | grep -q waits; }
 
 @test "a host that waits for shared memory gets ENOLCK after a failed write-back" {
