@@ -61,6 +61,11 @@ struct channel {
 /* Appends the waiting requests to the connection, within the bounds on requests in flight. */
 void channel_send_waiting(struct channel *channel);
 
+/* --- channel_messages.c --- */
+
+/* Builds the error reply for a request from pending_take_ended. */
+void channel_reply_for_ended(struct channel *channel, const struct pending_request *ended, struct kv_reply *ret_reply);
+
 /* --- write_hold.c --- */
 
 bool write_hold_applies(const struct hash_set *held_ids, const struct pending_request *pending);
