@@ -71,22 +71,33 @@ class KvfsMembers(Kvfs):
 
     def __init__(self, runner: Runner, host: Host, programs: str = harness.BIN) -> None:
         self.runner, self.host, self.programs = runner, host, programs
-        workdir = runner.workdir("members")
-        runner.run(os.path.join(harness.TOP, "tests/failover/certify"), workdir, host.address)
-        password = harness.write_lines(f"{workdir}/password", self.PASSWORD)
-        members = [f"{host.address}:{self.PORT + number}" for number in range(self.MEMBERS)]
-        self.address = f"kvs://:{self.PASSWORD}@{','.join(members)}"
-        self.authority = f"tls-ca-cert-file={workdir}/ca.crt"
-        self.processes = [
-            runner.start(*host.enter, f"{programs}/kvcored", "--members", ",".join(members), "--listen", member,
-                         "--dir", f"{workdir}/{member}", "--password-file", password, f"--{self.authority}",
-                         "--tls-cert-file", f"{workdir}/{host.address}.pem", "--tls-auth-clients", "no",
-                         "--replica-timeout", self.REPLICA_TIMEOUT, "--unix", f"{workdir}/{member}.sock")
-            for member in members]
+        self.workdir = runner.workdir("members")
+        runner.run(os.path.join(harness.TOP, "tests/failover/certify"), self.workdir, host.address)
+        harness.write_lines(f"{self.workdir}/password", self.PASSWORD)
+        self.members = self.shard_members(0)
+        self.address = f"kvs://:{self.PASSWORD}@{','.join(self.members)}"
+        self.authority = f"tls-ca-cert-file={self.workdir}/ca.crt"
+        self.processes = [self.start_member(member, self.members) for member in self.members]
+        self.wait_until_in_sync()
+        self.connect_to_primary()
+
+    def shard_members(self, index: int) -> list[str]:
+        return [f"{self.host.address}:{self.PORT + index * self.MEMBERS + number}" for number in range(self.MEMBERS)]
+
+    def start_member(self, member: str, members: list[str], *options: str) -> subprocess.Popen:
+        workdir = self.workdir
+        return self.runner.start(
+            *self.host.enter, f"{self.programs}/kvcored", "--members", ",".join(members), "--listen", member,
+            "--dir", f"{workdir}/{member}", "--password-file", f"{workdir}/password", f"--{self.authority}",
+            "--tls-cert-file", f"{workdir}/{self.host.address}.pem", "--tls-auth-clients", "no",
+            "--replica-timeout", self.REPLICA_TIMEOUT, "--unix", f"{workdir}/{member}.sock", *options)
+
+    def wait_until_in_sync(self) -> None:
         wait_until(lambda: len(self.members_in_sync()) == self.MEMBERS, "the members are not in sync", self.POLL_S)
-        primary = next(row["address"] for row in self.members_in_sync() if row["role"] == "primary")
-        self.primary_socket = f"{workdir}/{primary}.sock"
-        self.client = self.connect(host)
+
+    def connect_to_primary(self) -> None:
+        self.primary = next(row["address"] for row in self.members_in_sync() if row["role"] == "primary")
+        self.client = self.connect(self.host)
 
     def kv_command(self, *arguments: str) -> list[str]:
         return [*self.host.enter, f"{self.programs}/kv", "-s", self.address, f"--{self.authority}", *arguments]
@@ -100,8 +111,11 @@ class KvfsMembers(Kvfs):
         return [row for row in json.loads(output or "[]") if row["in_sync"]]
 
     def connect(self, host: Host) -> RawClient:
+        return self.connect_to_member(self.primary)
+
+    def connect_to_member(self, member: str) -> RawClient:
         """Bypasses the network and TLS, because a forked job could not share the state of a TLS connection."""
-        client = RawClient(f"kv+unix://{self.primary_socket}", self.TIMEOUT_S)
+        client = RawClient(f"kv+unix://{self.workdir}/{member}.sock", self.TIMEOUT_S)
         client.call("hello", {"password": self.PASSWORD})
         return client
 

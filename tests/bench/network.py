@@ -60,12 +60,12 @@ def build_relay(runner: Runner) -> str:
     return runner.build(os.path.join(TOP, "tests/bench/relay.c"), "-D_GNU_SOURCE")
 
 
-def start_relay(ends: dict[str, Host], round_trip_us: int, program: str = "") -> subprocess.Popen:
+def start_relay(ends: dict[str, Host], round_trip_us: int, program: str = "", log: str = "") -> subprocess.Popen:
     """Routes the packets between two hosts through relay.c. Each key of `ends` names the new device on its host."""
     (first_device, first), (second_device, second) = ends.items()
     # The real user ID lets the ordinary user's jobs signal the relay.
     relay = first.runner.start(*first.enter, "setpriv", f"--ruid={UID}", program or build_relay(first.runner),
-                               str(round_trip_us))
+                               str(round_trip_us), *([log] if log else []))
     if relay.stdout.readline() != "ready\n":
         raise SystemExit("bench: the relay did not start; it needs /dev/net/tun")
     first.ip(f"link set dev client name {first_device}",
@@ -77,11 +77,17 @@ def start_relay(ends: dict[str, Host], round_trip_us: int, program: str = "") ->
 
 
 class DelayedLink:
-    """A client host and a server host, connected by relay.c. `program` is the relay, if it is already built."""
+    """A client host and a server host, connected by relay.c. `program` is the relay, if it is already built, and
+    `log` is the file for the times of its round trips."""
 
-    def __init__(self, runner: Runner, round_trip_us: int, program: str = "") -> None:
+    def __init__(self, runner: Runner, round_trip_us: int, program: str = "", log: str = "") -> None:
         self.client, self.server = Host(runner, "10.77.1.2"), Host(runner, "10.77.1.1")
-        self.relay = start_relay({"client": self.client, "server": self.server}, round_trip_us, program)
+        self.relay = start_relay({"client": self.client, "server": self.server}, round_trip_us, program, log)
+
+    def limit_rate(self, mbit_per_s: int) -> None:
+        for host, device in (self.client, "client"), (self.server, "server"):
+            host.runner.run(*host.enter, "tc", "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{mbit_per_s}mbit",
+                            "burst", "200kb", "latency", "20ms")
 
     def widen_tcp_windows(self) -> None:
         """Keeps TCP from limiting a later connection. With Linux's defaults, it carries at most 4 MiB per round trip."""

@@ -1,6 +1,6 @@
 /* relay: a network link with a fixed delay, for kernels without netem.
  *
- *   relay ROUND_TRIP_US
+ *   relay ROUND_TRIP_US [LOG]
  *
  * Creates the TUN devices `client` and `server`, prints "ready", and copies each IP packet from one device to the other
  * after half the round trip. The caller moves the devices into two network namespaces. Because the relay works below
@@ -9,6 +9,7 @@
  * On SIGUSR1 it prints the number of sequential round trips so far: the length of the longest chain in which each
  * request was sent after the previous reply had arrived. Requests that are in flight together count once. Only TCP
  * segments with data or SYN are considered, so the count needs no knowledge of the application's protocol.
+ * The file LOG gets a line for each of these round trips, with the Unix time in seconds at which it has ended.
  */
 #include <err.h>
 #include <errno.h>
@@ -46,6 +47,7 @@ struct relay {
     int devices[SIDES];
     long delivered[SIDES]; /* the highest round_trip that each side has received */
     int64_t delay_ns;
+    FILE *log;                          /* NULL without the argument LOG */
     struct packet queue[QUEUE_PACKETS]; /* a ring; the delay is constant, so it is sorted by due_ns */
     size_t head, tail;
 };
@@ -101,6 +103,14 @@ static void receive(struct relay *relay, int from)
     }
 }
 
+static void log_round_trip(FILE *log)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    if (fprintf(log, "%lld.%09ld\n", (long long)now.tv_sec, now.tv_nsec) < 0 || fflush(log) != 0)
+        err(1, "cannot write the log");
+}
+
 /* Delivers the packets that are due. Returns the time until the next one, or -1 if the queue is empty. */
 static int64_t deliver(struct relay *relay)
 {
@@ -109,6 +119,11 @@ static int64_t deliver(struct relay *relay)
         int64_t left_ns = packet->due_ns - now_ns();
         if (left_ns > 0)
             return left_ns;
+
+        /* The line comes first, so that its time is within the call that waits for this packet. */
+        if (relay->log && packet->to == CLIENT && packet->round_trip > relay->delivered[CLIENT])
+            log_round_trip(relay->log);
+
         /* EIO means that the device is not up yet. */
         if (write(relay->devices[packet->to], packet->data, packet->bytes) < 0 && errno != EIO)
             err(1, "cannot deliver a packet");
@@ -133,8 +148,10 @@ static int open_signals(void)
 int main(int argc, char **argv)
 {
     static struct relay relay;
-    if (argc != 2 || atol(argv[1]) <= 0)
-        errx(2, "usage: relay ROUND_TRIP_US");
+    if (argc < 2 || argc > 3 || atol(argv[1]) <= 0)
+        errx(2, "usage: relay ROUND_TRIP_US [LOG]");
+    if (argc == 3 && !(relay.log = fopen(argv[2], "w")))
+        err(1, "cannot create %s", argv[2]);
     relay.delay_ns = atol(argv[1]) * 1000 / 2;
     relay.devices[CLIENT] = create_device("client");
     relay.devices[SERVER] = create_device("server");

@@ -1,0 +1,189 @@
+"""The part circumstances: runs each job in each circumstance, and lists the cells in which a job is slow.
+
+cache_jobs.py has the rows, and cache_circumstances.py the columns. Each column of each build gets a new store
+(cache_testbed.py). A cell has a name such as "warm tar: acl", which --rows and the tables below match.
+"""
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+import time
+from argparse import Namespace
+from concurrent.futures import ThreadPoolExecutor
+from typing import Optional
+
+import harness
+from cache_circumstances import COLUMNS, QUIET
+from cache_jobs import JOBS, PASSES, PreparedJob
+from cache_testbed import Cost, Testbed
+from harness import Runner
+from network import build_relay
+from report import Report, print_table
+
+FIGURES = "round trips", "requests", "waits above 100 ms", "delays of 25 ms"  # the fields of Cost
+QUIET_FACTOR, QUIET_MARGIN = 2, 20
+# Two runs of one build differ by a few round trips, which is more than a quarter of a small figure.
+PREVIOUS_FACTOR, PREVIOUS_MARGIN = 1.25, 10
+PROGRAMS = "ip", "tc", "openssl", "setfacl", "setpriv"
+COLUMNS_PER_TABLE = 5
+# A testbed waits for its link for about half of the time.
+TESTBEDS_AT_ONCE = min(len(harness.CPUS) + 1, 8)
+
+# The most round trips of some cells. A comparison with the quiet cell would not show that both are slow.
+TARGETS = {
+    "cold tar: quiet": 70, "cold tar: acl": 70, "cold symlinks: quiet": 70,
+    "warm tar: quiet": 5, "warm tar: acl": 5, "warm tar: expiry": 5, "warm tar: full-store": 5, "warm tar: full-limit": 5,
+    "warm grep: quiet": 15, "cold link: writeback": 15, "warm link: writeback": 15,
+}
+
+# The cells that may be slow, as regular expressions. docs/dev/benchmarks.md explains each reason.
+REASONS = {
+    r"sqlite-wal: (same-job|combined)": "a database in WAL mode is open on one host at a time",
+}
+
+Cell = tuple[str, str]  # row and column
+Costs = dict[Cell, Cost]
+
+
+def name_cell(cell: Cell) -> str:
+    return ": ".join(cell)
+
+
+# --- which cells are slow ---
+
+def find_excesses(cell: Cell, current: Costs, previous: Costs) -> list[str]:
+    """Describes each figure of the cell that is above a limit."""
+    cost, quiet, old = current[cell], current.get((cell[0], QUIET)), previous.get(cell)
+    excesses = []
+    for index, (figure, value) in enumerate(zip(FIGURES, cost)):
+        if quiet and value > QUIET_FACTOR * quiet[index] + QUIET_MARGIN:
+            excesses.append(f"{value} {figure} (quiet: {quiet[index]})")
+        if old and value > max(PREVIOUS_FACTOR * old[index], old[index] + PREVIOUS_MARGIN):
+            excesses.append(f"{value} {figure} (previous release: {old[index]})")
+
+    target = TARGETS.get(name_cell(cell))
+    if target is not None and cost.round_trips > target:
+        excesses.append(f"{cost.round_trips} round trips (target: {target})")
+    return excesses
+
+
+def find_reason(cell: Cell) -> Optional[str]:
+    return next((reason for pattern, reason in REASONS.items() if re.search(pattern, name_cell(cell))), None)
+
+
+# --- measuring ---
+
+def select_cells(pattern: str) -> list[Cell]:
+    """Adds the quiet cell of each selected row, with which the others are compared."""
+    cells = [(f"{pass_name} {job.name}", column) for job in JOBS for pass_name in PASSES for column in COLUMNS]
+    selected = {cell for cell in cells if re.search(pattern, name_cell(cell))}
+    if not selected:
+        raise SystemExit(f"bench: no cell matches '{pattern}'; a cell has a name such as 'warm tar: acl'")
+    selected |= {(row, QUIET) for row, _ in selected}
+    return [cell for cell in cells if cell in selected]
+
+
+def find_previous_release() -> str:
+    done = subprocess.run([os.path.join(harness.TOP, "tests/released/programs")], stdout=subprocess.PIPE, text=True,
+                          check=False)
+    if done.returncode:
+        raise SystemExit(f"bench: cannot build the previous release, which --no-previous omits: {done.stdout.strip()}")
+    return done.stdout.strip()
+
+
+class Matrix:
+    """Measures cells. A column that fails has no costs, and the other columns continue."""
+
+    def __init__(self, runner: Runner, cells: list[Cell]) -> None:
+        names = {row.split()[1] for row, _ in cells}
+        jobs = [job for job in JOBS if job.name in names]
+        missing = {program for job in jobs for program in job.missing()}
+        missing |= {program for program in PROGRAMS if not shutil.which(program)}
+        if missing:
+            raise SystemExit(f"bench: cannot find {', '.join(sorted(missing))}; run scripts/install bench")
+
+        self.relay = build_relay(runner)
+        self.jobs = [PreparedJob(runner, job) for job in jobs]
+        self.failures: list[str] = []
+
+    def measure_column(self, programs: str, column: str, cells: list[Cell]) -> Costs:
+        rows, start_s = [cell[0] for cell in cells if cell[1] == column], time.monotonic()
+        jobs = [job for job in self.jobs if any(f"{pass_name} {job.name}" in rows for pass_name in PASSES)]
+        passes = PASSES if any(row.startswith("warm") for row in rows) else PASSES[:1]
+        try:
+            with contextlib.closing(Runner(pinned=False)) as runner:
+                costs = Testbed(runner, programs, self.relay, jobs).measure(COLUMNS[column], passes)
+        except (SystemExit, OSError, AssertionError, subprocess.CalledProcessError) as error:
+            self.failures.append(f"The column {column} of {programs} failed: {error}")
+            print(self.failures[-1], flush=True)
+            return {}
+        print(f"Measured {column} of {programs} ({time.monotonic() - start_s:.0f} s)", flush=True)
+        return {(row, column): costs[row] for row in rows}
+
+    def measure(self, builds: list[str], cells: list[Cell]) -> list[Costs]:
+        """Returns the costs of each build. The last columns take longest, so they start first."""
+        columns = [column for column in reversed(COLUMNS) if any(cell[1] == column for cell in cells)]
+        pool = ThreadPoolExecutor(TESTBEDS_AT_ONCE)
+        try:
+            results = [[pool.submit(self.measure_column, programs, column, cells) for programs in builds]
+                       for column in columns]
+            return [{cell: cost for column in results for cell, cost in column[index].result().items()}
+                    for index in range(len(builds))]
+        finally:
+            pool.shutdown(cancel_futures=True)
+
+
+# --- reporting ---
+
+def format_cost(cost: Optional[Cost]) -> str:
+    """Omits the waits and the delays if there are none."""
+    if not cost:
+        return "-"
+    return "/".join(map(str, cost if cost.delays else cost[:2]))
+
+
+def print_matrix(cells: list[Cell], builds: list[Costs]) -> None:
+    rows = list(dict.fromkeys(row for row, _ in cells))
+    columns = [column for column in COLUMNS if any(cell[1] == column for cell in cells)]
+    title = " / ".join(FIGURES) + ("; after the bar, of the previous release" if len(builds) > 1 else "")
+    for first in range(0, len(columns), COLUMNS_PER_TABLE):
+        shown = columns[first:first + COLUMNS_PER_TABLE]
+        print_table(title, [["", *shown], *([row, *(" | ".join(format_cost(costs.get((row, column))) for costs in builds)
+                                                    for column in shown)] for row in rows)])
+
+
+def list_slow_cells(cells: list[Cell], current: Costs, previous: Costs, report: Report) -> int:
+    """Returns the number of slow cells that have no accepted reason."""
+    unexplained = 0
+    print("\nSlow cells")
+    for cell in (cell for cell in cells if cell in current):
+        excesses, reason = find_excesses(cell, current, previous), find_reason(cell)
+        for index, figure in enumerate(FIGURES):
+            report.beside(f"{name_cell(cell)}: {figure}", current[cell][index],
+                          previous[cell][index] if cell in previous else None, None, digits=0)
+        if excesses:
+            print(f"  {name_cell(cell)}: {', '.join(excesses)}{f'. Accepted: {reason}' if reason else ''}")
+            unexplained += not reason
+    print(f"{unexplained} of {len(current)} cells are slow without an accepted reason")
+    return unexplained
+
+
+def run(runner: Runner, options: Namespace, report: Report) -> None:
+    if os.geteuid() != 0:
+        raise SystemExit("bench: circumstances needs root, to mount and to create network namespaces")
+    # All testbeds have the same addresses, so a mount must not learn those of another store.
+    os.environ.update(KV_CONFIG="", KV_ADDRESS_CACHE="")
+    cells = select_cells(options.rows)
+    builds = [harness.BIN] if options.no_previous else [harness.BIN, options.against or find_previous_release()]
+
+    matrix = Matrix(runner, cells)
+    costs = matrix.measure([os.path.abspath(programs) for programs in builds], cells)
+    current, previous = costs[0], costs[1] if len(costs) > 1 else {}
+
+    print_matrix(cells, costs)
+    unexplained = list_slow_cells(cells, current, previous, report)
+    if matrix.failures:
+        raise SystemExit("\n".join(matrix.failures))
+    if unexplained:
+        raise SystemExit(f"bench: {unexplained} cells are slow without an accepted reason")
