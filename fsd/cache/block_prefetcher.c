@@ -56,7 +56,7 @@ static void send_piece(struct block_prefetcher *prefetcher, const struct read_pl
     struct read_piece *piece = prefetcher->piece_count < BLOCK_PREFETCHER_PIECES_MAX ? malloc(sizeof *piece) : NULL;
     if (!piece)
         return; /* the program's reads fetch this data */
-    *piece = (struct read_piece){.call.on_reply = on_piece,
+    *piece = (struct read_piece){.call = {.on_reply = on_piece, .fails_in_outage = true},
                                  .prefetcher = prefetcher,
                                  .id = plan->read.id,
                                  .stream_number = plan->stream->number,

@@ -285,7 +285,6 @@ static bool continue_after_busy(struct fs_call *call, const struct kv_reply *rep
     set_turn(call, LOCK_TURN_WAIT);
     call->lock.attempt = (struct turn_attempt){.end_ms = end_ms};
     snprintf(call->lock.attempt.reason, sizeof call->lock.attempt.reason, "%s", reason_of(reply));
-    call->soft_end_ms = 0; /* the store has replied */
     call->on_check = on_check;
     fs_set_deadline(call, -EINTR);
     return true;

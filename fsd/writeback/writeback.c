@@ -227,6 +227,8 @@ static bool may_buffer(struct writeback *writeback, uint64_t id)
         return false; /* a write completes only when it is on disk */
     if (write_buffer_may_be_short(&writeback->buffer, id))
         return false; /* after a lost change, the write may start beyond the end of the file */
+    if (writeback->fs->client && client_is_down(writeback->fs->client, id))
+        return false; /* with the option soft, the write fails at once instead of at the close */
     if (has_lost_lock(writeback->fs, id))
         return false; /* the write must pass the check of fence.h */
     /* A change with `locked` that followed a waiting unlock or conversion could be rejected, and cannot be retried. */

@@ -61,6 +61,9 @@ struct primary_conn *channel_link(struct channel *channel);
 
 /* Returns whether the first connection attempt has succeeded or failed. */
 bool channel_has_tried(const struct channel *channel);
+/* See client_is_down. */
+bool channel_is_down(const struct channel *channel);
+
 /* Returns the result for client_await, which has waited for `timeout_ms`. */
 int channel_connect_result(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg);
 

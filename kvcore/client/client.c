@@ -214,6 +214,20 @@ bool client_lacks_short_stat(const struct client *client, uint64_t id)
     return channel && !(channel_link(channel)->machine.session.capabilities & PEER_SHORT_STAT);
 }
 
+bool client_is_down(const struct client *client, uint64_t id)
+{
+    if (id) {
+        const struct channel *channel = find_channel(client, id);
+        return channel && channel_is_down(channel);
+    }
+
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (!conn->closing && !channel_is_down(conn->channel))
+            return false;
+    return true;
+}
+
 bool client_may_have_watchers(const struct client *client)
 {
     const struct shard_channel *conn;

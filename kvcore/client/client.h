@@ -21,6 +21,9 @@
  * new ones, until a later connection attempt succeeds: a wrong password or certificate (KV_NOAUTH, KV_TLS), a peer that
  * does not speak the protocol, and -ENXIO if no sentinel of a kv+sentinel:// address monitors a shard of that name.
  *
+ * Outages: once a shard has been unavailable for timeout_ms (primary_conn_outage_ms), its calls with fails_in_outage
+ * fail at once, both waiting and new ones, until it replies again. Other calls keep their own deadlines.
+ *
  * Limits: at most CLIENT_INFLIGHT_MAX requests are in flight, with at most CLIENT_OUTPUT_BYTES buffered; further
  * requests are queued. Above CLIENT_REQUESTS_MAX requests or CLIENT_HELD_BYTES_MAX encoded bytes for one shard, a
  * request fails with KV_BUSY. With `for_mount`, the limit on bytes is MOUNT_HELD_BYTES_MAX. With leases, large reads
@@ -246,6 +249,10 @@ struct client_outage {
 /* Returns the current outage, if any, and sets the reason, which contains no key. May send a ping, whose missing reply
  * a later call reports. */
 struct client_outage client_check_outage(const struct client *client, struct errmsg *ret_reason);
+
+/* Returns whether this inode's shard has been unavailable for timeout_ms, or with an id of 0, whether all shards have.
+ * Calls with fails_in_outage then fail at once. */
+bool client_is_down(const struct client *client, uint64_t id);
 
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */
 bool client_lacks_primary(const struct client *client);

@@ -67,7 +67,9 @@ const struct kv_reply *root_lookup_submit(struct client *client, const struct kv
     struct root_lookup *lookup = malloc(sizeof *lookup + list_bytes + route_request_bytes(request));
     if (!lookup)
         return &no_memory;
-    *lookup = (struct root_lookup){.lookup = {.on_reply = on_lookup_reply, .no_deadline = call->no_deadline},
+    *lookup = (struct root_lookup){.lookup = {.on_reply = on_lookup_reply,
+                                              .no_deadline = call->no_deadline,
+                                              .fails_in_outage = call->fails_in_outage},
                                    .client = client,
                                    .call = call,
                                    .request = *request};

@@ -14,8 +14,9 @@ struct kv_call {
      * duration of the callback. The callback may free the call or resubmit it, except that it must not resubmit after
      * -ECANCELED, which means that the backend is closing. */
     void (*on_reply)(struct kv_call *call, const struct kv_reply *reply);
-    bool no_deadline;    /* overrides the backend's default timeout */
-    void *backend_state; /* private to the backend */
+    bool no_deadline;     /* overrides the backend's default timeout */
+    bool fails_in_outage; /* fails with -ETIMEDOUT as soon as its shard has been unavailable for that timeout */
+    void *backend_state;  /* private to the backend */
 };
 
 struct backend_ops {

@@ -189,10 +189,11 @@ expect_long_wait() {
     cache_files -o soft,timeo=6
     await_short_lease
     stop "${NODE_PID[a]}"
-    wait_until exits 1 'timed out' cat "$M/dir/file"
+    wait_until exits 124 '' timeout 0.5 stat "$M/dir/file"
     expect_blocked perl -e '$SIG{TERM} = sub {}; exit(stat($ARGV[0]) || !$!{EINTR})' "$M/dir/file"
     kill $!
     wait $!
+    exits 1 'timed out' cat "$M/dir/file"
     stat "$M"
     has_stat 'cache.lease_waits: [1-9].*'
 }
@@ -207,10 +208,12 @@ expect_long_wait() {
     stop "${NODE_PID[a]}"
     wait_until exits 124 '' timeout 0.5 stat -L "/proc/self/fd/$file"
     expect_blocked perl -e 'stat shift or mkdir shift' "/proc/self/fd/$file" "$T/failed"
-    # The fsync starts later than that stat, but before the leases end, and does not wait for the cache lease.
-    exits 124 '' timeout 2 stat -L "/proc/self/fd/$file"
-    perl -MIO::Handle -e 'STDOUT->sync and die; -d shift or die "the stat is still waiting"' "$T/failed" >&"$file"
+    # The fsync does not wait for the cache lease, and fails when the outage has lasted timeo. So must that stat.
+    perl -MIO::Handle -e 'STDOUT->sync and die' >&"$file"
+    exits 1 'timed out' stat -L "/proc/self/fd/$file"
+    stat "$M"
     resume
+    wait_until test -d "$T/failed"
     exec {file}<&-
 }
 

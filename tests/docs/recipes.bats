@@ -12,6 +12,8 @@ follow_recipe() {
     follow advanced/manual-setup.md
     run_on client 'cp /etc/fstab "$T/fstab"'
     run_on server 'cp "$T/fstab" /etc/fstab'
+    # Unlike the tutorial's host b, the client runs no server.
+    run_on client 'systemctl() { [ "${2:-}" = kvcored ] || command systemctl "$@"; }'
     follow recipes.md "$1"
 }
 

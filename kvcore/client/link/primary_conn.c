@@ -7,10 +7,21 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 enum { PROBE_TIMEOUT_MS = 2000 };
 
 static int64_t now_ms(const struct primary_conn *link) { return (int64_t)uv_now(link->group.loop); }
+
+/* Returns since when the current or last connection has been unresponsive, or the present time. */
+static int64_t unresponsive_since_ms(const struct primary_conn *link)
+{
+    if (!link->pings)
+        return now_ms(link);
+    if (link->machine.server.lacks_lease)
+        return link->pinged_ms;                      /* such a primary still replies to polls */
+    return MAX(link->pinged_ms, link->last_recv_ms); /* on a slow link, a ping waits for the transfers before it */
+}
 
 static void unref(struct primary_conn *link)
 {
@@ -74,6 +85,8 @@ static void report(struct primary_conn *link, const struct link_actions *actions
         link->hello_sent_ms = node_socket_of(link->machine.current)->hello_sent_ms;
         link->events->on_up(link);
     } else if (actions->report == LINK_REPORT_LOST || actions->report == LINK_REPORT_FAILED) {
+        if (actions->report == LINK_REPORT_LOST)
+            link->down_ms = unresponsive_since_ms(link);
         link->events->on_down(link, actions->code, actions->report == LINK_REPORT_LOST, actions->rejected);
     } else if (actions->report == LINK_REPORT_IDENTITY && link->events->on_identity) {
         link->events->on_identity(link);
@@ -237,6 +250,7 @@ int primary_conn_start(struct primary_conn *link, uv_loop_t *loop, const struct 
     }
     uv_timer_init(loop, &link->timer);
     link->timer.data = link;
+    link->down_ms = now_ms(link);
     set_timer(link, 0);
     return 0;
 }
@@ -277,15 +291,21 @@ bool primary_conn_is_transferring(const struct primary_conn *link)
     return primary_conn_is_up(link) && conn_is_transferring(&node_socket_of(link->machine.current)->conn);
 }
 
+int64_t primary_conn_outage_ms(const struct primary_conn *link)
+{
+    if (!primary_conn_is_up(link))
+        return now_ms(link) - link->down_ms;
+    int64_t unresponsive_ms = now_ms(link) - unresponsive_since_ms(link);
+    return unresponsive_ms && !primary_conn_is_transferring(link) ? unresponsive_ms : 0;
+}
+
 bool primary_conn_probe(struct primary_conn *link)
 {
     if (!primary_conn_is_up(link))
         return false;
     if (!link->pings)
         send_ping(link);
-    /* On a slow link, a ping waits for the transfers before it. A primary without its lease still replies to polls. */
-    bool has_progress = !link->machine.server.lacks_lease && now_ms(link) - link->last_recv_ms < PROBE_TIMEOUT_MS;
-    return now_ms(link) - link->pinged_ms < PROBE_TIMEOUT_MS || has_progress || primary_conn_is_transferring(link);
+    return primary_conn_outage_ms(link) < PROBE_TIMEOUT_MS;
 }
 
 void primary_conn_refresh(struct primary_conn *link)

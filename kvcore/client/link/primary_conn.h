@@ -57,6 +57,7 @@ struct primary_conn {
     int64_t ping_sent_ms[PRIMARY_CONN_PINGS_MAX]; /* of those pings, oldest first, on clock_now_ms */
     int64_t pinged_ms;                            /* since when a ping has been outstanding without a reply to any */
     int64_t last_recv_ms;                         /* of a message, or of data or an ACK during a transfer */
+    int64_t down_ms;                              /* while disconnected: when the outage began */
     unsigned refs;                                /* number of sockets and timers that the loop still uses */
 };
 
@@ -90,6 +91,10 @@ static inline bool primary_conn_lacks_primary(const struct primary_conn *link)
  * nothing else has arrived in that time. Sends a ping if none is outstanding, so that a later call notices a node that
  * has stopped while the connection is idle. */
 bool primary_conn_probe(struct primary_conn *link);
+
+/* Returns for how long the shard has been unavailable, or 0. That is the case without a connection, and while a ping is
+ * outstanding and nothing else makes progress. A slow request is no outage, because the node still replies to pings. */
+int64_t primary_conn_outage_ms(const struct primary_conn *link);
 
 /* Returns whether a large message is being transferred, in either direction. */
 bool primary_conn_is_transferring(const struct primary_conn *link);

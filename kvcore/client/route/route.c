@@ -23,6 +23,7 @@ struct route *route_new(struct router *router, struct route *parent, const struc
     struct bytes *values = (struct bytes *)(refs + count);
     zero_struct(route, sizeof *route);
     route->shard_call.no_deadline = parent && parent->shard_call.no_deadline;
+    route->shard_call.fails_in_outage = parent && parent->shard_call.fails_in_outage;
     route->router = router;
     route->request = *request;
     route->sequence = parent ? parent->sequence : ++router->sequence;

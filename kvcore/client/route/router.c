@@ -23,6 +23,7 @@ static void attach_call(struct route *route, struct kv_call *call, int64_t deadl
 {
     route->call = call;
     route->shard_call.no_deadline = call->no_deadline;
+    route->shard_call.fails_in_outage = call->fails_in_outage;
     route->router->call_count++;
     call->backend_state = route;
     route_start_deadline(route, deadline_ms);

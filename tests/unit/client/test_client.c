@@ -220,6 +220,24 @@ static void submit_fails_with_busy_beyond_the_byte_limit(void **state)
     free(value);
 }
 
+static void a_mount_holds_more_bytes_than_other_clients(void **state)
+{
+    enum { VALUE_BYTES = 64 << 20, CALLS = CLIENT_HELD_BYTES_MAX / VALUE_BYTES + 1 };
+    struct fixture *f = *state;
+    struct call calls[CALLS];
+    char *value = calloc(1, VALUE_BYTES);
+    struct address address = mock_server_address(&f->server);
+    mock_server_stop_listening(&f->server);
+    assert_int_equal(client_new(&f->loop, &address, &(struct client_options){.for_mount = true}, &f->client), 0);
+
+    for (int i = 0; i < CALLS; i++)
+        assert_null(call_submit_value(f, &calls[i], KV_OP_WRITE, 1, bytes_make(value, VALUE_BYTES)));
+
+    client_free(f->client, on_client_closed, f);
+    run_until(f, f->client_closed);
+    free(value);
+}
+
 static void reply_with_large_value(struct mock_server *server, struct mock_request *request)
 {
     (void)server;
@@ -246,6 +264,77 @@ static void large_requests_and_large_replies_do_not_deadlock(void **state)
     run_until(f, f->completions == CALLS);
     for (unsigned i = 0; i < CALLS; i++)
         assert_int_equal(calls[i].error, 0);
+}
+
+/* --- outages --- */
+
+enum { OUTAGE_TIMEOUT_MS = 200 };
+
+static const struct kv_reply *submit_failing_in_outage(struct fixture *f, struct call *call, enum kv_op op)
+{
+    /* Without a deadline, only the outage can fail the call. */
+    *call = (struct call){.call = {.on_reply = on_call_reply, .no_deadline = true, .fails_in_outage = true}};
+    return backend_submit(client_backend(f->client), &(struct kv_request){.op = op}, &call->call);
+}
+
+static void begin_with_outage_timeout(struct fixture *f)
+{
+    struct address address = mock_server_address(&f->server);
+    client_begin(f, &address, OUTAGE_TIMEOUT_MS, false);
+    run_until(f, backend_connected(client_backend(f->client)));
+}
+
+static void a_long_outage_fails_only_the_calls_that_ask_for_it(void **state)
+{
+    struct fixture *f = *state;
+    struct call failing, other;
+    struct address address = mock_server_address(&f->server);
+    mock_server_stop_listening(&f->server);
+    client_begin(f, &address, OUTAGE_TIMEOUT_MS, false);
+    call_start(f, &other, KV_OP_GET, 1);
+    run_until(f, other.completions);
+
+    const struct kv_reply *reply = submit_failing_in_outage(f, &failing, KV_OP_GET);
+    assert_non_null(reply);
+    assert_int_equal(reply->error, -ETIMEDOUT);
+
+    uint64_t start_ms = uv_now(&f->loop);
+    call_start(f, &other, KV_OP_GET, 1);
+    run_until(f, other.completions);
+    assert_true(uv_now(&f->loop) >= start_ms + OUTAGE_TIMEOUT_MS);
+}
+
+static void an_overdue_ping_is_an_outage_until_its_reply(void **state)
+{
+    struct fixture *f = *state;
+    struct call call;
+    begin_with_outage_timeout(f);
+    client_probe(f->client);
+    assert_null(submit_failing_in_outage(f, &call, KV_OP_GET));
+
+    run_until(f, call.completions && f->server.count == 2);
+    assert_int_equal(call.error, -ETIMEDOUT);
+    assert_true(client_is_down(f->client, 0));
+
+    mock_reply(&f->server.requests[0]);
+    run_until(f, !client_is_down(f->client, 0));
+}
+
+static void a_slow_request_is_no_outage(void **state)
+{
+    struct fixture *f = *state;
+    struct call slow, other;
+    begin_with_outage_timeout(f);
+    call_start(f, &slow, KV_OP_GET, 1);
+    assert_null(submit_failing_in_outage(f, &other, KV_OP_GET));
+
+    run_until(f, slow.completions && f->server.count == 2);
+    assert_int_equal(slow.error, -ETIMEDOUT);
+    assert_false(client_is_down(f->client, 0));
+
+    mock_reply(&f->server.requests[1]);
+    run_until(f, other.completions);
+    assert_int_equal(other.error, 0);
 }
 
 /* --- freeing the client --- */
@@ -381,6 +470,10 @@ int main(void)
         TEST_CONNECTED(output_bytes_of_the_connection_are_limited),
         TEST_FRESH(submit_fails_with_busy_beyond_the_request_limit),
         TEST_FRESH(submit_fails_with_busy_beyond_the_byte_limit),
+        TEST_FRESH(a_mount_holds_more_bytes_than_other_clients),
+        TEST_FRESH(a_long_outage_fails_only_the_calls_that_ask_for_it),
+        TEST_FRESH(an_overdue_ping_is_an_outage_until_its_reply),
+        TEST_FRESH(a_slow_request_is_no_outage),
         TEST_CONNECTED(large_requests_and_large_replies_do_not_deadlock),
         TEST_CONNECTED(free_cancels_queued_and_in_flight_calls),
         TEST_CONNECTED(client_can_be_freed_in_a_callback),
