@@ -34,6 +34,7 @@ struct channel {
     bool has_lost_writes;     /* the next `sync` fails */
     uv_timer_t deadline;      /* active while any request has a deadline; may fire early, but never late */
     uv_timer_t callback_timer;
+    int64_t write_reply_ms;            /* when the last reply to a write arrived, in loop time */
     struct boottime_timer lease_timer; /* initialized only if the channel requests leases */
     struct lease lease;
     int64_t cache_lease_ms;       /* promised to this or an earlier node, or 0 */

@@ -70,7 +70,7 @@ struct pending_table {
     struct pending_request **slots;
     size_t slot_count, slot_capacity;
     struct pending_list free, waiting, sent;
-    /* In order of submission, which is also deadline order because all requests have the same timeout. */
+    /* In deadline order: all requests have the same timeout, so a new deadline is always the latest. */
     struct pending_list deadlines;
     struct pending_list ending;
     size_t sent_count;
@@ -95,6 +95,9 @@ struct pending_request *pending_find(const struct pending_table *table, uint32_t
 
 /* Moves a request from `waiting` to `sent`. Suspends its deadline if the request may block at the server. */
 void pending_mark_sent(struct pending_table *table, struct pending_request *pending);
+
+/* Replaces the deadline of a request that has one. No other request may have a later one. */
+void pending_postpone(struct pending_table *table, struct pending_request *pending, int64_t deadline_ms);
 
 /* Puts a request back at the front of `waiting`, after the caller has discarded its reply. If its deadline was
  * suspended, the new deadline is `deadline_ms`. */

@@ -125,13 +125,23 @@ void router_set_root(struct router *router, uint64_t id) { router->root = id; }
 
 /* --- ticks --- */
 
-/* While a request that may block is at a shard, the shard's backend enforces the deadline. */
+/* Returns whether the shard's backend enforces the deadline, because only it knows whether the request waits for a
+ * good reason: it blocks at the server, or is a mount's write that is queued after others. */
+static bool backend_has_deadline(const struct route *route)
+{
+    if (route->state != ROUTE_SENT)
+        return false;
+    if (route_may_block(route->request.op, route->request.options))
+        return true;
+    return route->router->options.for_mount && kv_op_info(route->request.op)->flags & KV_OP_W;
+}
+
 static void expire(struct router *router, int64_t now_ms)
 {
     struct route *route;
     while ((route = TAILQ_FIRST(&router->deadlines)) && route->deadline_ms <= now_ms) {
         route_stop_deadline(route);
-        if (route->state != ROUTE_SENT || !route_may_block(route->request.op, route->request.options))
+        if (!backend_has_deadline(route))
             route_cancel(route, -ETIMEDOUT);
     }
     if (route)

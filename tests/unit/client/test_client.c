@@ -337,6 +337,35 @@ static void a_slow_request_is_no_outage(void **state)
     assert_int_equal(other.error, 0);
 }
 
+static void a_queued_write_of_a_mount_waits_while_earlier_writes_progress(void **state)
+{
+    enum { EARLIER = CLIENT_INFLIGHT_MAX + 1 };
+    struct fixture *f = *state;
+    struct call read, write, *earlier = calloc(EARLIER, sizeof *earlier);
+    struct address address = mock_server_address(&f->server);
+    const struct client_options options = {.for_mount = true, .timeout_ms = 1000};
+    assert_int_equal(client_new(&f->loop, &address, &options, &f->client), 0);
+    for (unsigned i = 0; i < EARLIER; i++) {
+        earlier[i].call = (struct kv_call){.on_reply = on_call_reply, .no_deadline = true};
+        assert_null(
+            backend_submit(client_backend(f->client), &(struct kv_request){.op = KV_OP_WRITE}, &earlier[i].call));
+    }
+    run_until(f, f->server.count == CLIENT_INFLIGHT_MAX);
+
+    call_start(f, &write, KV_OP_WRITE, 1);
+    call_start(f, &read, KV_OP_GET, 1);
+    run_for(f, 300);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, read.completions);
+    assert_int_equal(write.completions, 0);
+
+    run_until(f, write.completions); /* there is no further progress */
+    assert_int_equal(write.error, -ETIMEDOUT);
+    client_free(f->client, on_client_closed, f);
+    run_until(f, f->client_closed);
+    free(earlier);
+}
+
 /* --- freeing the client --- */
 
 static void free_cancels_queued_and_in_flight_calls(void **state)
@@ -474,6 +503,7 @@ int main(void)
         TEST_FRESH(a_long_outage_fails_only_the_calls_that_ask_for_it),
         TEST_FRESH(an_overdue_ping_is_an_outage_until_its_reply),
         TEST_FRESH(a_slow_request_is_no_outage),
+        TEST_FRESH(a_queued_write_of_a_mount_waits_while_earlier_writes_progress),
         TEST_CONNECTED(large_requests_and_large_replies_do_not_deadlock),
         TEST_CONNECTED(free_cancels_queued_and_in_flight_calls),
         TEST_CONNECTED(client_can_be_freed_in_a_callback),
