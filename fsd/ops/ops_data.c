@@ -14,6 +14,7 @@
 #include <fcntl.h>
 #include <linux/capability.h>
 #include <linux/falloc.h>
+#include <sys/param.h>
 #include <sys/uio.h>
 
 /* The maximum file size. */
@@ -404,12 +405,46 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
     return NULL;
 }
 
+/* Returns whether every chunk of the file is allocated, so that none is a hole. The store counts the capacity of the
+ * chunks, which may exceed their data, so `stored` does not show a hole at the end of a chunk. lseek(2) may report such
+ * a hole as data. cp(1) and tar(1) search for none if st_blocks covers the size. */
+static bool has_all_chunks(const struct kv_attr *attr)
+{
+    if (attr->size <= CHUNK_BYTES)
+        return attr->stored >= attr->size;
+
+    /* The last chunk is usually exact or full. With another total, its spare capacity may hide a short chunk. */
+    return attr->stored == attr->size || attr->stored == roundup(attr->size, CHUNK_BYTES);
+}
+
+/* Returns false if the cached attributes do not show the result. grep(1) searches each large file for a hole. */
+static bool seek_in_cache(struct kernel_request *req, uint64_t id, uint64_t offset, int whence)
+{
+    struct fs *fs = fs_of(req);
+    if (fs_is_dirty(fs, id) || meta_cache_is_writing(&fs->meta_cache, id))
+        return false;
+    const struct kv_attr *attr = fs_cached_attr(fs, id, true);
+    if (!attr || !S_ISREG(attr->mode))
+        return false;
+
+    if (offset >= attr->size)
+        kernel_reply_error(req, ENXIO);
+    else if (has_all_chunks(attr))
+        kernel_reply_lseek(req, (off_t)(whence == SEEK_HOLE ? attr->size : offset));
+    else
+        return false;
+    return true;
+}
+
 void op_lseek(struct kernel_request *req, uint64_t ino, off_t offset, int whence)
 {
     if (control_inodes_has_ino(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
         kernel_reply_error(req, EINVAL); /* cp(1) also works without SEEK_DATA */
         return;
     }
+    if (seek_in_cache(req, id_of_ino(ino), (uint64_t)offset, whence))
+        return;
+
     struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_seek : finish_seek_data, id_of_ino(ino));
     if (!call)
         return;

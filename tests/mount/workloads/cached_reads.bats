@@ -42,6 +42,46 @@ set_files() {
     [ "$(requests read)" -eq 2 ]
 }
 
+# seek FILE OFFSET DATA|HOLE: prints the result of lseek(2).
+seek() {
+    /usr/bin/python3 -c 'import os, sys; _, path, offset, kind = sys.argv
+print(os.lseek(os.open(path, os.O_RDONLY), int(offset), getattr(os, "SEEK_" + kind)))' "$@"
+}
+
+@test "only a sparse file needs a request to find its holes" {
+    start_server "${LONG_LEASES[@]}"
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    mount_kvfs "$KV_STORE" "$T/other"
+    head -c 300000 /dev/urandom | kv set file
+    [ "$(seek "$M/file" 5 HOLE)" -eq 300000 ]
+    [ "$(seek "$M/file" 5 DATA)" -eq 5 ]
+    fails seek "$M/file" 300000 DATA
+    [ "$(requests seek)" -eq 0 ]
+
+    fallocate --punch-hole --offset 64K --length 64K "$T/other/file"
+    [ "$(seek "$M/file" 0 HOLE)" -eq 65536 ]
+    [ "$(seek "$M/file" 65536 DATA)" -eq 131072 ]
+
+    # The spare capacity of the last chunk makes st_blocks cover the size.
+    head -c 8K /dev/urandom >"$M/short"
+    dd if=/dev/urandom of="$M/short" bs=1K seek=64 count=2 conv=notrunc oflag=sync status=none
+    [ "$(seek "$M/short" 0 HOLE)" -eq 8192 ]
+}
+
+@test "a new file with an inherited ACL needs no query for a capability" {
+    local before
+    start_server "${LONG_LEASES[@]}"
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir "$M/dir"
+    setfacl -d -m "user:$EUID:rwx" "$M/dir"
+    echo first >"$M/dir/0"
+    before=$(requests getxattr)
+    for i in {1..20}; do echo data >"$M/dir/$i"; done
+    [ "$(requests getxattr)" -le $((before + 5)) ]
+}
+
 @test "cache-size bounds the cached values, and O_DIRECT and locked reads bypass them" {
     start_server "${LONG_LEASES[@]}"
     M=$T/mnt
