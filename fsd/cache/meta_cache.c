@@ -280,7 +280,7 @@ static void count_write(struct meta_cache *cache, const struct meta_cache_reques
         if (keys[i] && starts)
             writes->in_flight++;
         else if (keys[i])
-            *writes = (struct meta_cache_writes){writes->in_flight - 1, cache->last_sent};
+            *writes = (struct meta_cache_writes){writes->in_flight - 1, cache->last_sent, writes->buffered};
     }
 }
 

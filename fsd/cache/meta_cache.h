@@ -76,6 +76,7 @@ struct meta_cache_negative {
 struct meta_cache_writes {
     uint64_t in_flight;
     uint64_t completed_at; /* `last_sent` when the last one completed */
+    uint64_t buffered;     /* those in flight that come from the write buffer, which keeps each file's in order */
 };
 
 /* The cached values, and their counters for .kvfs/stats. */
@@ -185,6 +186,16 @@ bool meta_cache_has_block(struct meta_cache *cache, uint64_t id, uint64_t start)
 void meta_cache_drop_blocks(struct meta_cache *cache, uint64_t id, uint64_t start, uint64_t end, bool is_direct);
 /* Returns false if the file is not cached. *ret_lease changes when the cache drops the file and adds it again. */
 bool meta_cache_find_file(struct meta_cache *cache, uint64_t id, uint64_t *ret_bytes, uint64_t *ret_lease);
+/* Call the first before meta_cache_on_request for a write or a new size from the write buffer, and the second after
+ * its reply. */
+void meta_cache_begin_buffered(struct meta_cache *cache, uint64_t id);
+void meta_cache_end_buffered(struct meta_cache *cache, uint64_t id);
+/* Call this when a program reads a file that has buffered changes. The cache then keeps what the mount writes to it.
+ * Returns false if the file is not cached, or if an unbuffered write is in flight. Otherwise *ret_bytes and the blocks
+ * show the stored value, perhaps with some of the changes in flight. */
+bool meta_cache_read_back(struct meta_cache *cache, uint64_t id, uint64_t *ret_bytes);
+/* Copies a range within that size. Returns false if a part of it is not cached. */
+bool meta_cache_copy_blocks(struct meta_cache *cache, uint64_t id, uint64_t offset, uint64_t length, char *ret_data);
 /* Adds the option `short` to the stat of a busy directory, under lazydirtimes. */
 void meta_cache_add_lazy_option(struct meta_cache *cache, struct kv_request *request);
 /* Call this when a program requests a page of a listing, and when it gets one. Returns true if the caller must

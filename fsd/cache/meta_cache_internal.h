@@ -20,6 +20,9 @@ struct cached_inode {
     uint64_t parent;       /* the directory in which the inode was last seen, or 0 */
     int64_t lazy_until_ms; /* under a permission lease, when the times expire; otherwise 0 */
     LIST_HEAD(, cached_block) blocks;
+    uint64_t sent_size; /* the size after all writes in flight */
+    bool has_sent_size; /* the blocks and `sent_size` include each of those writes */
+    bool is_read_back;  /* a program has read the file while it had buffered changes */
     bool is_fetched;    /* the value came from the server, and has not been read yet */
     bool is_incidental; /* with is_fetched: as in struct meta_cache_request */
     bool is_from_stat;  /* with is_fetched: the value came with a stat, and not by read-ahead */

@@ -3,6 +3,9 @@
  * The first read after a write always reaches the mount. A write is therefore applied to the cached blocks when it is
  * sent. They are served only after the write has succeeded, and are dropped if the order of two writes is in doubt.
  *
+ * The write buffer keeps the changes of a file in order, so any number of those may be in flight. A linker reads its
+ * output between its writes. Such a file is *read back*: it keeps all written blocks, and the null bytes of its holes.
+ *
  * A read is served either completely or not at all, so it never mixes two values.
  *
  * A recall of only the attributes ends the lease, so the value may then change without notice. The blocks are
@@ -74,7 +77,10 @@ static void drop_block(struct meta_cache *cache, struct cached_block *block)
 
 void meta_cache_drop_value(struct meta_cache *cache, struct cached_inode *inode)
 {
-    while (inode && !LIST_EMPTY(&inode->blocks))
+    if (!inode)
+        return;
+    inode->has_sent_size = false;
+    while (!LIST_EMPTY(&inode->blocks))
         drop_block(cache, LIST_FIRST(&inode->blocks));
 }
 
@@ -205,6 +211,57 @@ static uint64_t written_file(const struct kv_request *request)
     }
 }
 
+void meta_cache_begin_buffered(struct meta_cache *cache, uint64_t id) { meta_cache_writes_of(cache, id)->buffered++; }
+
+void meta_cache_end_buffered(struct meta_cache *cache, uint64_t id) { meta_cache_writes_of(cache, id)->buffered--; }
+
+/* Caches the null bytes between two offsets. */
+static void patch_hole(struct meta_cache *cache, struct cached_inode *inode, uint64_t start, uint64_t end)
+{
+    static const char zeros[META_CACHE_BLOCK_BYTES];
+    while (start < end) {
+        uint64_t len = MIN(end, block_start(cache, start) + cache->values.block_bytes) - start;
+        patch_blocks(cache, inode, start, bytes_make(zeros, len), PATCH_ALL);
+        start += len;
+    }
+}
+
+/* Applies a write or a new size to a value of `size` bytes, which includes all writes in flight. */
+static void apply_in_order(struct meta_cache *cache, struct cached_inode *inode, const struct kv_request *request,
+                           uint64_t size)
+{
+    bool resizes = request->op == KV_OP_SETATTR;
+    uint64_t offset = resizes ? request->size : request->op == KV_OP_APPEND ? size : request->offset;
+    struct bytes data = resizes ? (struct bytes){0} : request->value;
+    bool shrinks = resizes ? offset < size : request->options & KV_OPT_TRUNCATE;
+    if (shrinks) {
+        meta_cache_drop_value(cache, inode);
+        size = resizes ? offset : 0;
+    }
+
+    inode->sent_size = MAX(size, offset + data.len);
+    inode->has_sent_size = true;
+    uint64_t bytes_max = inode->is_read_back ? UINT64_MAX : META_CACHE_WRITTEN_BYTES_MAX;
+    bool is_kept = inode->sent_size <= meta_cache_value_bytes_max(cache, bytes_max);
+    if (is_kept && inode->is_read_back)
+        patch_hole(cache, inode, size, offset);
+    patch_blocks(cache, inode, offset, data, is_kept ? PATCH_ALL : PATCH_CACHED);
+}
+
+/* Drops the blocks that a write may change, because its order among the writes in flight is unknown. */
+static void drop_written(struct meta_cache *cache, struct cached_inode *inode, const struct kv_request *request)
+{
+    uint64_t end = request->offset + request->value.len;
+    if (request->op != KV_OP_WRITE || request->options & KV_OPT_TRUNCATE || end > inode->attr.size) {
+        meta_cache_drop_value(cache, inode);
+        return;
+    }
+
+    inode->has_sent_size = false;
+    for (uint64_t start = block_start(cache, request->offset); start < end; start += cache->values.block_bytes)
+        drop_block(cache, find_block(cache, inode, start));
+}
+
 uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_request *request)
 {
     uint64_t id = written_file(request);
@@ -212,22 +269,19 @@ uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_reques
     drop_retained(cache, lru_table_find(&cache->values.retained, id));
     if (!inode)
         return id;
-    if (request->options & KV_OPT_TRUNCATE)
-        meta_cache_drop_value(cache, inode);
-    uint64_t size = request->options & KV_OPT_TRUNCATE ? 0 : inode->attr.size;
-    uint64_t offset = request->op == KV_OP_APPEND ? size : request->offset;
+
+    const struct meta_cache_writes *writes = meta_cache_writes_of(cache, id);
     bool has_data = (request->op == KV_OP_WRITE || request->op == KV_OP_APPEND) && request->value.len;
-    uint64_t end = offset + request->value.len;
-    bool is_small = MAX(size, end) <= meta_cache_value_bytes_max(cache, META_CACHE_WRITTEN_BYTES_MAX);
+    bool are_all_buffered = writes->buffered == writes->in_flight + 1; /* `in_flight` lacks this write */
     discard_fetched(cache, inode);
-    if (has_data && !meta_cache_writes_of(cache, id)->in_flight) {
-        patch_blocks(cache, inode, offset, request->value, is_small ? PATCH_ALL : PATCH_CACHED);
-    } else if (has_data && end <= size) {
-        for (uint64_t start = block_start(cache, offset); start < end; start += cache->values.block_bytes)
-            drop_block(cache, find_block(cache, inode, start));
-    } else {
+    if (!has_data && request->op != KV_OP_SETATTR)
         meta_cache_drop_value(cache, inode);
-    }
+    else if (!writes->in_flight)
+        apply_in_order(cache, inode, request, inode->attr.size);
+    else if (are_all_buffered && inode->has_sent_size)
+        apply_in_order(cache, inode, request, inode->sent_size);
+    else
+        drop_written(cache, inode, request);
     return id;
 }
 
@@ -388,6 +442,31 @@ bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *re
                            struct kv_reply *ret_reply)
 {
     return serve_blocks(cache, request, thread, false, ret_reply);
+}
+
+bool meta_cache_read_back(struct meta_cache *cache, uint64_t id, uint64_t *ret_bytes)
+{
+    struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    if (!inode)
+        return false;
+    inode->is_read_back = true;
+
+    const struct meta_cache_writes *writes = meta_cache_writes_of(cache, id);
+    if (writes->in_flight != writes->buffered)
+        return false;
+    *ret_bytes = inode->attr.size;
+    return true;
+}
+
+bool meta_cache_copy_blocks(struct meta_cache *cache, uint64_t id, uint64_t offset, uint64_t length, char *ret_data)
+{
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    struct block_range range;
+    if (!inode || !find_range(cache, inode, &(struct kv_request){.offset = offset, .length = length}, &range))
+        return false;
+    for (size_t i = 0; i < range.count; i++)
+        ret_data = mempcpy(ret_data, cache->values.pieces[i].data, cache->values.pieces[i].len);
+    return true;
 }
 
 /* A random read of a file that exceeds the cache stays as it is, because the rest of its block would not be used. */

@@ -4,6 +4,8 @@
 
 #include "fsd/cache/write_buffer.h"
 
+static const uint64_t ATIME_OPTIONS = KV_OPT_ATIME | KV_OPT_ATIME_NOW, MTIME_OPTIONS = KV_OPT_MTIME | KV_OPT_MTIME_NOW;
+
 /* A file that has changes, handles or an error. */
 struct write_buffer_file {
     uint64_t id;
@@ -21,6 +23,7 @@ struct write_buffer_file {
     enum loss_state loss;        /* writes fail unless this is LOSS_NONE */
     bool has_unseen_writers;     /* like write_buffer_handle.predates_loss, on a mount without handles */
     uint64_t error_number;       /* the newest change that has failed */
+    uint64_t completed_number;   /* the newest change that has completed */
     uint64_t emptied_number;     /* the newest change that empties the file */
     uint64_t resized_number;     /* the newest change that sets the size */
     uint64_t stored_size;        /* a lower bound of the size in the store, whichever changes fail */

@@ -3,9 +3,11 @@
  *   READ ──> stat, unless the inode is in the mount's cache ──> cached blocks, or else one read ──> reply
  *
  * The blocks take the place of the kernel's pages, and are valid under the lease of the inode. A read with O_DIRECT
- * always goes to the store.
+ * always goes to the store. With `writeback`, a read of a dirty file combines the blocks with the buffered changes.
  */
 #include "fsd/ops/ops.h"
+
+#include "fsd/locks/lock_release.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
 
@@ -55,9 +57,31 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
     return request_data(call);
 }
 
+/* Returns false if the read must wait for the file's buffered changes, or if there are none. */
+static bool reply_from_buffer(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size)
+{
+    struct fs *fs = fs_of(req);
+    if (!fs_is_dirty(fs, id) || !fs_has_leases(fs))
+        return false;
+    if (fence_forbids_caching(fs, id) || (fs->lock_release && locks_has(&fs->lock_release->held.locks, id)))
+        return false; /* only the server knows whether the lock is still held */
+
+    const struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(id), .offset = offset, .length = size};
+    if (!write_buffer_read(fs->buffer.changes, &fs->meta_cache, &read, &fs->scratch))
+        return false;
+
+    fs->meta_cache.values.hits++;
+    expire_older_size(fs, id);
+    kernel_reply_data(req, fs->scratch.data, fs->scratch.len);
+    return true;
+}
+
 void direct_read_start(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size, int flags)
 {
     struct fs *fs = fs_of(req);
+    if (!(flags & O_DIRECT) && reply_from_buffer(req, id, offset, size))
+        return;
+
     struct fs_call *call = fs_call(req, finish_stat, id);
     if (!call)
         return;

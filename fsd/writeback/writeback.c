@@ -1,4 +1,4 @@
-#include "fsd/writeback/writeback.h"
+#include "fsd/writeback/writeback_internal.h"
 
 #include "fsd/cache/logged_path.h"
 #include "fsd/host/proc.h"
@@ -9,7 +9,6 @@
 #include "fsd/writeback/guarded_files.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/client/client.h"
 
 #include <fcntl.h>
 #include <inttypes.h>
@@ -38,18 +37,21 @@ struct writeback_waiter {
     char bytes[]; /* the memory that `request` points to */
 };
 
-static struct write_buffer_handle *handle_of(uint64_t fh) { return (struct write_buffer_handle *)(uintptr_t)fh; }
-
 static bool has_lost_lock(const struct fs *fs, uint64_t id)
 {
     return fs->lock_release && locks_has(&fs->lock_release->held.lost, id);
+}
+
+static bool changes_data(const struct kv_request *request)
+{
+    return request->op != KV_OP_SETATTR || request->options & KV_OPT_SIZE;
 }
 
 /* --- sending --- */
 
 static void on_timer(uv_timer_t *timer);
 
-static void run_soon(struct writeback *writeback) { uv_timer_start(&writeback->timer, on_timer, 0, 0); }
+void writeback_run_soon(struct writeback *writeback) { uv_timer_start(&writeback->timer, on_timer, 0, 0); }
 
 /* The inode's error is kept until newer ones displace it. Lost writes have their own ring. */
 static void writeback_forget(struct fs *fs, uint64_t id)
@@ -76,8 +78,8 @@ static int save_change(void *user, const struct write_buffer_change *change)
 }
 
 /* The kernel has the data of a failed change in its page cache, and its attributes in the inode. */
-static void report_loss(struct writeback *writeback, uint64_t id, struct write_buffer_loss loss, int error,
-                        bool may_be_applied)
+void writeback_report_loss(struct writeback *writeback, uint64_t id, struct write_buffer_loss loss, int error,
+                           bool may_be_applied)
 {
     struct fs *fs = writeback->fs;
     struct logged_path path;
@@ -112,30 +114,32 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     struct writeback *writeback = fs->writeback;
     int error = reply->error == -ENOENT ? -ESTALE : reply->error;
     struct write_buffer_loss sent = {.changes = 1, .bytes = call->change->size};
+    bool has_data = changes_data(&call->change->request);
+    if (has_data)
+        meta_cache_end_buffered(&fs->meta_cache, call->id);
     if (error == -ERANGE && call->change->min_size && !(error = write_buffer_on_short_file(call->change))) {
         send_change(writeback, call->change);
         return NULL;
     }
     if (error == -ETIMEDOUT || error == -ENOTCONN) /* the backend would send the later writes after a reconnect */
         write_buffer_visit_dependents(call->change, cancel_change, error);
-    bool changes_data = call->change->request.op != KV_OP_SETATTR || call->change->request.options & KV_OPT_SIZE;
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
-    if (changes_data)
+    if (has_data)
         close_report_on_written_back(fs, call->id, reply);
     fs_record_write(call, reply, 0);
     bool is_cancelled = error == -ECANCELED || (error == -EIO && writeback_may_be_short(fs, call->id));
     if (error == -ETIMEDOUT || error == -ENOTCONN || is_cancelled || error == KV_UNCERTAIN) { /* no reply */
         sent.save_error = loss.save_error;
-        report_loss(writeback, call->id, sent, error, true);
+        writeback_report_loss(writeback, call->id, sent, error, true);
         loss.changes -= sent.changes;
         loss.bytes -= sent.bytes;
     }
-    report_loss(writeback, call->id, loss, error, false);
+    writeback_report_loss(writeback, call->id, loss, error, false);
     /* The reply to an earlier lookup may still arrive with older attributes. This makes the kernel discard them. */
     if (!write_buffer_is_dirty(&writeback->buffer, call->id))
         kernel_notify_attrs(fs->conn, ino_of_id(call->id));
     if (writeback->is_sending)
-        run_soon(writeback);
+        writeback_run_soon(writeback);
     else
         advance(writeback, error == -ECANCELED);
     return NULL;
@@ -144,7 +148,7 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
 static void fail_change(struct writeback *writeback, struct write_buffer_change *change, int error)
 {
     uint64_t id = change->request.inode.id;
-    report_loss(writeback, id, write_buffer_complete(&writeback->buffer, change, error), error, false);
+    writeback_report_loss(writeback, id, write_buffer_complete(&writeback->buffer, change, error), error, false);
 }
 
 static void send_change(struct writeback *writeback, struct write_buffer_change *change)
@@ -153,7 +157,7 @@ static void send_change(struct writeback *writeback, struct write_buffer_change 
     struct fs_call *call = fs_call_buffered(fs, finish_change, change->request.inode.id);
     if (!call) {
         fail_change(writeback, change, -ENOMEM);
-        run_soon(writeback);
+        writeback_run_soon(writeback);
         return;
     }
     call->change = change;
@@ -165,6 +169,8 @@ static void send_change(struct writeback *writeback, struct write_buffer_change 
         request.options |= KV_OPT_SIZE;
         request.size = change->min_size;
     }
+    if (changes_data(&request))
+        meta_cache_begin_buffered(&fs->meta_cache, call->id);
     fs_submit_buffered(call, &request);
 }
 
@@ -247,8 +253,7 @@ static bool add_change(struct writeback *writeback, const struct kv_request *req
     struct fs *fs = writeback->fs;
     int64_t now_ms = (int64_t)uv_now(writeback->timer.loop);
     struct kv_request change = *request;
-    bool changes_data = request->op != KV_OP_SETATTR || request->options & KV_OPT_SIZE;
-    if (changes_data && fs->lock_release && locks_has(&fs->lock_release->held.locks, request->inode.id))
+    if (changes_data(request) && fs->lock_release && locks_has(&fs->lock_release->held.locks, request->inode.id))
         change.options |= KV_OPT_LOCKED;
     if (!write_buffer_is_dirty(&writeback->buffer, request->inode.id)) {
         const struct kv_attr *cached = fs_cached_attr(fs, request->inode.id, false);
@@ -457,7 +462,7 @@ bool writeback_await_unlock(struct fs_call *call, int *ret_error)
 static void writeback_cancel(struct fs_call *call)
 {
     if (call->waiter->changes_locks)
-        run_soon(call->fs->writeback); /* a lock request may wait behind this one */
+        writeback_run_soon(call->fs->writeback); /* a lock request may wait behind this one */
     TAILQ_REMOVE(&call->fs->writeback->waiters, call->waiter, link);
     free(call->waiter);
     call->waiter = NULL;
@@ -474,7 +479,7 @@ bool writeback_delay_unlock(void *user, const struct kv_request *unlock)
         return false;
     if (!add_waiter(fs->writeback, &scope, unlock))
         log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
-    run_soon(fs->writeback);
+    writeback_run_soon(fs->writeback);
     return true;
 }
 
@@ -552,7 +557,7 @@ void writeback_release(struct fs *fs, uint64_t id, uint64_t fh)
         return;
     if (handle->has_truncated && write_buffer_holds_truncation(&fs->writeback->buffer, id)) {
         write_buffer_flush(&fs->writeback->buffer, id, true);
-        run_soon(fs->writeback);
+        writeback_run_soon(fs->writeback);
     }
     write_buffer_release(handle);
 }
@@ -619,114 +624,12 @@ void writeback_on_lock_loss(struct fs *fs, uint64_t id)
 {
     if (!fs->writeback)
         return;
-    report_loss(fs->writeback, id, write_buffer_discard(&fs->writeback->buffer, id, KV_LOCKLOST), KV_LOCKLOST, false);
-    run_soon(fs->writeback);
+    writeback_report_loss(fs->writeback, id, write_buffer_discard(&fs->writeback->buffer, id, KV_LOCKLOST), KV_LOCKLOST,
+                          false);
+    writeback_run_soon(fs->writeback);
 }
 
 /* --- writes that the store has lost --- */
-
-static void add_lost_id(struct writeback *writeback, uint64_t id)
-{
-    size_t index = writeback->lost_files++ % WRITEBACK_LOST_MAX;
-    if (!writeback->lost_ids && !(writeback->lost_ids = calloc(WRITEBACK_LOST_MAX, sizeof id)))
-        return;
-    uint64_t oldest = writeback->lost_ids[index];
-    if (oldest && !fs_kernel_has_inode(writeback->fs, oldest))
-        write_buffer_on_emptied(&writeback->buffer, oldest, UINT64_MAX);
-    writeback->lost_ids[index] = id;
-}
-
-/* If the whole store is lost, one line replaces the list of files. */
-static void log_lost_file(struct writeback *writeback, uint64_t id)
-{
-    struct fs *fs = writeback->fs;
-    struct logged_path path;
-    uint64_t verifier = client_volatile_verifier(fs->client);
-    if (!verifier)
-        log_error("the store may have lost changes of inode %" PRIu64 " (%s); check it, or write it again", id,
-                  id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
-    else if (verifier != writeback->empty_verifier)
-        log_error("the store has lost all files: its server has restarted without a data directory (--dir)");
-    writeback->empty_verifier = verifier;
-}
-
-static void fail_lost_file(struct writeback *writeback, uint64_t id)
-{
-    struct fs *fs = writeback->fs;
-    add_lost_id(writeback, id);
-    log_lost_file(writeback, id);
-    if (!write_buffer_mark_lost(&writeback->buffer, id, fs_has_handles(fs)))
-        log_error("cannot report that loss to programs: out of memory");
-    report_loss(writeback, id, write_buffer_discard(&writeback->buffer, id, -EIO), -EIO, false);
-    for (struct fs_call *call = fs->calls.allocated; call; call = call->next_allocated)
-        if (call->dependent_ids[0] == id || call->dependent_ids[1] == id)
-            backend_cancel(fs->backend, &call->call, -EIO);
-    run_soon(writeback);
-}
-
-/* A change that is already buffered or submitted has no condition, so it could leave a hole. */
-static void guard_file(struct fs *fs, uint64_t id)
-{
-    const struct fs_call *call = fs->calls.allocated;
-    while (call && call->dependent_ids[0] != id)
-        call = call->next_allocated;
-    if (call || fs_is_dirty(fs, id))
-        fail_lost_file(fs->writeback, id);
-    else if (fs_kernel_has_inode(fs, id))
-        write_buffer_mark_short(&fs->writeback->buffer, id, fs_has_handles(fs));
-}
-
-static bool has_pending_loss(const struct fs *fs, const struct open_file *file)
-{
-    const struct write_buffer_handle *handle = handle_of(file->writeback);
-    return handle && handle->fails_next_write && handle->error &&
-           write_buffer_peek_error(&fs->writeback->buffer, file->inode->id);
-}
-
-/* On a mount without handles, any inode that the kernel references may be open. */
-static void on_untracked_loss(struct fs *fs, bool is_unverified)
-{
-    const struct open_file *file;
-    log_error("the store may also have lost older changes, of more files than this mount tracks");
-    LIST_FOREACH(file, &fs->open_files.writers, writer_link)
-        if (!is_unverified && !has_pending_loss(fs, file))
-            fail_lost_file(fs->writeback, file->inode->id);
-    for (size_t i = 0; i < fs->inodes.capacity; i++)
-        if (fs->inodes.entries[i].id && !writeback_may_be_short(fs, fs->inodes.entries[i].id))
-            guard_file(fs, fs->inodes.entries[i].id);
-}
-
-void writeback_on_write_loss(struct fs *fs, uint64_t id, bool is_unverified)
-{
-    struct logged_path path;
-    if (!fs->writeback)
-        return;
-    if (!id) {
-        on_untracked_loss(fs, is_unverified);
-    } else if (is_unverified) {
-        log_warning("the store cannot show that it has the synced changes of inode %" PRIu64 " (%s); check it", id,
-                    id == ROOT_ID ? "." : logged_path_find(&fs->dentries, id, &path));
-        guard_file(fs, id);
-    } else {
-        fail_lost_file(fs->writeback, id);
-    }
-}
-
-static void log_inherited_loss(void *user, uint64_t id)
-{
-    struct fs *fs = user;
-    struct logged_path path;
-    fs->writeback->lost_files++;
-    log_error("buffered changes of inode %" PRIu64
-              " (%s) may have been lost with the previous daemon; check the file, or write it again",
-              id, logged_path_find(&fs->dentries, id, &path));
-}
-
-void writeback_fail_inherited(struct fs *fs)
-{
-    if (fs->writeback)
-        write_buffer_fail_inherited(&fs->writeback->buffer, log_inherited_loss, fs);
-}
 
 bool writeback_may_be_short(const struct fs *fs, uint64_t id)
 {

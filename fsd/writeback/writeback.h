@@ -1,6 +1,7 @@
 /* The mount option `writeback`: connects the write buffer (write_buffer.h) to the kernel and to the server.
  *
  *   write, setattr ──> the buffer ──> the reply to the kernel;  later: fs_submit_buffered
+ *   a direct read ──> the cached blocks and the buffer, if they have the data (write_buffer_read.c)
  *   any other request for a dirty inode ──> flush ──> wait for the replies ──> the request is sent
  *
  * Attributes: a getattr waits like any other request, as in NFS, so stat(2) shows the server's timestamps and they do

@@ -66,6 +66,23 @@ check() {
     kv get large | cmp - "$T/large"
 }
 
+@test "reads between writes do not wait for them, and see another host's write" {
+    local waits
+    start_server "${LONG_LEASES[@]}"
+    mount_writeback
+    waits=$(check read_back)
+    echo "$waits waits"
+    [ "$waits" -le 5 ]
+    check read_beside_others
+}
+
+@test "reads between writes are right if the file exceeds cache-size" {
+    is_long
+    start_server
+    mount_writeback -o cache-size=1M
+    check read_back read_beside_others
+}
+
 @test "changes return at once" {
     start_server --cache-lease 10s
     mount_writeback

@@ -10,6 +10,7 @@ import io
 import itertools
 import mmap
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -139,6 +140,42 @@ def own_view():
     assert (os.fstat(file).st_size, listed_size(), os.pread(file, 9, 0), os.pread(direct, 4096, 0)) == (0, 0, b"", b"")
     for descriptor in file, appender, copy, direct:
         os.close(descriptor)
+
+
+def read_back():
+    """Reads between scattered writes, as a linker does, and also while earlier writes are in flight."""
+    store.call("set", "output", b"old" * 100000)
+    file, expected, rng = create("output", os.O_TRUNC), bytearray(), random.Random(os.environ.get("KV_TEST_SEED", "1"))
+    before = metric("writeback.waits")
+    for number in range(600):
+        offset, data = rng.randrange(4 << 20), rng.randbytes(600000 if number % 100 == 50 else 1000)
+        expected.extend(bytes(max(offset - len(expected), 0)))
+        expected[offset:offset + len(data)] = data
+        os.pwrite(file, data, offset)
+        if number == 300:
+            expected.extend(bytes(100000))
+            os.ftruncate(file, len(expected))
+        for start in offset, rng.randrange(len(expected)), len(expected) - 10, len(expected):
+            assert os.pread(file, 4096, start) == expected[start:start + 4096]
+    print(metric("writeback.waits") - before)
+    os.close(file)
+    assert store.call("get", "output") == expected
+
+
+def read_beside_others():
+    file = create("shared")
+    os.pwrite(file, b"a" * 10, 0)
+    os.fsync(file)
+    os.pwrite(file, b"b", 0)
+    assert os.pread(file, 20, 0) == b"baaaaaaaaa"
+    with open(f"{OTHER}/shared", "r+b", buffering=0) as other:
+        os.pwrite(other.fileno(), b"ccc", 9)
+    assert os.pread(file, 20, 0) == b"baaaaaaaaccc"
+
+    fcntl.flock(file, fcntl.LOCK_EX)
+    os.pwrite(file, b"locked", 0)
+    assert os.pread(file, 6, 0) == store.call("get", "shared")[:6] == b"locked"
+    os.close(file)
 
 
 def synchronous():

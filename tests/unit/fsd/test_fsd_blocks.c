@@ -126,6 +126,8 @@ static void hits_equal_the_file_after_random_changes(void **state)
         if (action == 0) {
             truncate_file(offset * rng_below(&rng, 2));
             cache.values.bytes_max = rng_below(&rng, 4 * (uint64_t)SPAN);
+            if (cache.values.bytes > cache.values.bytes_max) /* a mount never changes its limit */
+                recall_and_lease();
         } else if (action < 3) {
             struct meta_cache_request first = begin_write(offset, len);
             end_write(begin_write(rng_below(&rng, SPAN), len));
