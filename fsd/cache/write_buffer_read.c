@@ -1,8 +1,8 @@
 /* Shows a file's attributes and data as they will be once its buffered changes are complete.
  *
  * A read starts with the cached blocks, and replays all changes of the file on them. The blocks and the cached size may
- * already include the changes in flight. That is harmless, because replaying a series of writes and truncations a second
- * time gives the same result.
+ * already include the changes in flight. That is harmless, because replaying a series of writes and truncations
+ * again gives the same result.
  *
  * Another host's write recalls the file's lease. The cache then lacks the file, so the read goes to the server.
  */
