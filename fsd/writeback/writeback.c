@@ -9,6 +9,7 @@
 #include "fsd/writeback/guarded_files.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/client/client.h"
 
 #include <fcntl.h>
 #include <inttypes.h>
