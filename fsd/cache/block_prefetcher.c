@@ -6,6 +6,8 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
+enum { SPLIT_CACHE_SHARE = 4 }; /* a read that is split takes at most 1/SPLIT_CACHE_SHARE of the cache */
+
 struct read_piece {
     struct kv_call call; /* must be first */
     LIST_ENTRY(read_piece) link;
@@ -100,9 +102,11 @@ static bool lacks_block(struct block_prefetcher *prefetcher, uint64_t id, uint64
 
 static void send_missing(struct block_prefetcher *prefetcher, const struct read_plan *plan, struct read_range range)
 {
-    for (uint64_t start = range.start, end; start < range.end; start = end + plan->read.block_bytes) {
-        for (end = start; end < range.end && lacks_block(prefetcher, plan->read.id, end);)
-            end += plan->read.block_bytes;
+    const struct stream_read *read = &plan->read;
+    uint64_t bytes_max = read->link.part_bytes ? read->link.part_bytes : UINT64_MAX;
+    for (uint64_t start = range.start, end; start < range.end; start = MAX(end, start + read->block_bytes)) {
+        for (end = start; end < range.end && end - start < bytes_max && lacks_block(prefetcher, read->id, end);)
+            end += read->block_bytes;
         if (end > start)
             send_piece(prefetcher, plan, (struct read_range){start, MIN(end, range.end)});
     }
@@ -139,12 +143,37 @@ uint64_t block_prefetcher_extended_bytes(struct block_prefetcher *prefetcher, co
     return read_streams_extended_bytes(&prefetcher->streams, plan->stream, &plan->read);
 }
 
+/* Pieces that the cache does not keep are fetched twice. So the first read of a stream stays whole: each change of the
+ * file starts a new stream. */
+static bool should_split(struct block_prefetcher *prefetcher, const struct read_plan *plan)
+{
+    const struct stream_read *read = &plan->read;
+    if (!read->link.part_bytes || read->length <= 2 * read->link.part_bytes)
+        return false;
+    if (!plan->stream->earlier_bytes || meta_cache_is_writing(prefetcher->cache, read->id))
+        return false;
+    if (read->length > read->cache_bytes / SPLIT_CACHE_SHARE)
+        return false;
+    return prefetcher->piece_count + read->length / read->block_bytes < BLOCK_PREFETCHER_PIECES_MAX;
+}
+
+static void split_read(struct block_prefetcher *prefetcher, const struct read_plan *plan)
+{
+    const struct stream_read *read = &plan->read;
+    uint64_t start = read->offset - read->offset % read->block_bytes;
+    uint64_t end = MIN(roundup(read->offset + read->length, read->block_bytes), read->file_bytes);
+    send_missing(prefetcher, plan, (struct read_range){start, end});
+}
+
 bool block_prefetcher_await(struct block_prefetcher *prefetcher, const struct read_plan *plan,
                             struct read_waiter *waiter)
 {
     const struct stream_read *read = &plan->read;
     if (!plan->stream || read->is_locked) /* the cache serves no new data under a lock */
         return false;
+    if (should_split(prefetcher, plan))
+        split_read(prefetcher, plan);
+
     waiter->piece = find_piece(prefetcher, read->id, read->offset, read->offset + read->length);
     if (waiter->piece)
         TAILQ_INSERT_TAIL(&waiter->piece->waiters, waiter, link);

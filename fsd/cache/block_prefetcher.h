@@ -5,6 +5,9 @@
  *
  * A read whose data is in flight waits for that piece, and then starts again. If the piece has failed or has been
  * discarded, the read goes to the server. It waits only once, so a changing file cannot starve it.
+ *
+ * While small calls share the link, pieces are short (bulk_flow.h), and a large read fetches its data as pieces too.
+ * It stays atomic, because the cache serves only blocks of one version of the file.
  */
 #ifndef KV_FSD_CACHE_BLOCK_PREFETCHER_H
 #define KV_FSD_CACHE_BLOCK_PREFETCHER_H
@@ -49,7 +52,8 @@ struct read_plan block_prefetcher_begin_read(struct block_prefetcher *prefetcher
                                              bool is_direct, const struct read_link *link, int64_t now_ms);
 /* Returns the length up to which a direct read may be extended, or 0 if it is not sequential. */
 uint64_t block_prefetcher_extended_bytes(struct block_prefetcher *prefetcher, const struct read_plan *plan);
-/* Returns true if a piece in flight has data of this read. Then waiter->on_piece fires later. */
+/* Returns true if a piece in flight has data of this read. Then waiter->on_piece fires later. May send
+ * those pieces first. */
 bool block_prefetcher_await(struct block_prefetcher *prefetcher, const struct read_plan *plan,
                             struct read_waiter *waiter);
 /* Ends a wait without the callback. */

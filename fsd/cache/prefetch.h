@@ -11,7 +11,7 @@
 #define KV_FSD_CACHE_PREFETCH_H
 
 #include "fsd/cache/meta_cache.h"
-#include "kvcore/client/read_window.h"
+#include "kvcore/client/bulk_flow.h"
 
 enum {
     PREFETCH_MISS_COUNTERS = 64,

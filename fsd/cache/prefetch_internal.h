@@ -56,7 +56,7 @@ static inline struct read_link prefetch_link(const struct prefetch *prefetch, ui
 }
 
 /* Returns how many bytes a rule may have in flight to the inode's shard. A few round trips' worth keep the link busy
- * with little delay for recalls (read_window.h). The minimum is the smallest request that measures the link. */
+ * with little delay for recalls (bulk_flow.h). The minimum is the smallest request that measures the link. */
 static inline uint64_t prefetch_link_bytes(const struct prefetch *prefetch, uint64_t id)
 {
     const struct read_link link = prefetch_link(prefetch, id);

@@ -78,16 +78,8 @@ static uint64_t share_of(uint64_t bytes, struct usage others)
     return MAX(subtract(bytes, others.bytes), bytes / (others.streams + 1));
 }
 
-/* The flow control would hold a piece beyond its window, and with it all later requests for that file. So only a
- * stream's first piece may exceed the window, and each stream keeps to an equal part. */
-static uint64_t flight_share_of(const struct read_stream *stream, uint64_t bytes, struct usage others)
-{
-    uint64_t part = bytes / (others.streams + 1);
-    return stream->flight_bytes ? MIN(part, subtract(bytes, others.bytes)) : part;
-}
-
 struct shares {
-    uint64_t cache_bytes, link_bytes, flight_bytes;
+    uint64_t cache_bytes, link_bytes;
 };
 
 static struct shares find_shares(const struct read_streams *streams, const struct read_stream *stream,
@@ -103,8 +95,7 @@ static struct shares find_shares(const struct read_streams *streams, const struc
         if (other->flight_bytes && other->link == read->link.key)
             link = (struct usage){link.bytes + other->flight_bytes, link.streams + 1};
     }
-    return (struct shares){share_of(read->cache_bytes / CACHE_SHARE, cache), share_of(read->link.window_bytes, link),
-                           flight_share_of(stream, read->link.flight_bytes_max, link)};
+    return (struct shares){share_of(read->cache_bytes / CACHE_SHARE, cache), share_of(read->link.window_bytes, link)};
 }
 
 /* --- finding a read's stream --- */
@@ -224,6 +215,8 @@ uint64_t read_streams_extended_bytes(struct read_streams *streams, const struct 
     uint64_t bytes =
         stream->earlier_bytes ? EXTENSION_FACTOR * stream->earlier_bytes : FIRST_EXTENSION_FACTOR * read->length;
     bytes = MIN(bytes, MIN(READ_STREAMS_EXTENDED_BLOCKS * read->block_bytes, read->link.read_bytes_max));
+    if (read->link.part_bytes)
+        bytes = MIN(bytes, read->link.part_bytes);
     bytes = MIN(bytes, find_shares(streams, stream, read).cache_bytes);
     return MAX(bytes, read->length);
 }
@@ -257,17 +250,17 @@ static uint64_t earned_bytes(const struct read_stream *stream, const struct stre
 /* Pieces end where the program's next reads will end, because a read that is only partly cached fetches all of its
  * data again. A window has at least two pieces if it can, so that the link is not idle between them. */
 static bool fit_piece(const struct read_stream *stream, const struct stream_read *read, uint64_t window_bytes,
-                      uint64_t flight_bytes_max, struct read_range *ret_piece)
+                      struct read_range *ret_piece)
 {
     uint64_t start = MAX(stream->sent_end, round_down(stream->end, read->block_bytes));
     uint64_t unit_bytes = MAX(read->length, read->block_bytes);
-    uint64_t piece_bytes = MIN(MIN(window_bytes, flight_bytes_max) / 2, READ_STREAMS_PIECE_BLOCKS * read->block_bytes);
+    uint64_t piece_bytes = MIN(window_bytes / 2, READ_STREAMS_PIECE_BLOCKS * read->block_bytes);
     uint64_t ahead_bytes = subtract(start, stream->end);
     ahead_bytes = round_down(ahead_bytes + MAX(piece_bytes, unit_bytes), unit_bytes);
     uint64_t end = MIN(roundup(stream->end + ahead_bytes, read->block_bytes), read->file_bytes);
     if (stream->end >= read->file_bytes || start >= end)
         return false;
-    if (MIN(ahead_bytes, end - stream->end) > window_bytes || stream->flight_bytes + end - start > flight_bytes_max)
+    if (MIN(ahead_bytes, end - stream->end) > window_bytes)
         return false;
     *ret_piece = (struct read_range){start, end};
     return true;
@@ -284,7 +277,7 @@ bool read_streams_next_piece(struct read_streams *streams, struct read_stream *s
     /* A program that is slower than the link gets its pieces in batches, which wake the node less often. */
     if (subtract(stream->sent_end, stream->end + stream->flight_bytes) > window_bytes / 2)
         return false;
-    if (!fit_piece(stream, read, window_bytes, shares.flight_bytes, ret_piece))
+    if (!fit_piece(stream, read, window_bytes, ret_piece))
         return false;
     stream->sent_end = ret_piece->end;
     update_active(streams, stream, read);

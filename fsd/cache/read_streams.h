@@ -7,7 +7,7 @@
  *                            end                              sent_end
  *
  * The window grows with what the stream has read, so a program that stops early wastes little. All windows together
- * fit into half of the cache, and the windows on one link fit into that link's (read_window.h).
+ * fit into half of the cache, and the windows on one link fit into that link's (bulk_flow.h).
  *
  * A window is filled in two ways. A direct read that misses the cache is *extended*, which costs no further request.
  * On a distant link, separate requests (*pieces*) also fetch data while the program is reading. A short link gets no
@@ -17,7 +17,7 @@
 #define KV_FSD_CACHE_READ_STREAMS_H
 
 #include "fsd/cache/lru_table.h"
-#include "kvcore/client/read_window.h"
+#include "kvcore/client/bulk_flow.h"
 
 #include <stdbool.h>
 

@@ -1,19 +1,42 @@
 #include "kvcore/client/bulk_flow.h"
 
+#include "kvcore/base/id.h"
+
 #include <sys/param.h>
 
-void bulk_flow_init(struct bulk_flow *flow, int64_t round_trip_ms)
+enum {
+    PROCESSING_US = 1000, /* the node and the mount need about this long for a large request */
+    JITTER_US = 2000,     /* a busy host delays replies by this much on any link */
+    RISE_DIVISOR = 8,
+    FALL_DIVISOR = 4,
+    GROWTH_MAX = 16,
+    READ_AHEAD_ROUND_TRIPS = 10,
+    PARTS_PER_WINDOW = 4,
+    SHARED_BYTES_MIN = 256 << 10, /* for all shards together; the delay may be that of another host's transfer */
+    SMALL_FILE_BYTES = 128 << 10,
+};
+
+static uint64_t flight_bytes(const struct bulk_window *window) { return window->sent_bytes - window->acked_bytes; }
+
+static uint64_t total_flight_bytes(const struct bulk_flow *flow)
 {
-    *flow = (struct bulk_flow){0};
-    for (struct send_window *window = flow->windows; window < flow->windows + BULK_DIRECTIONS; window++) {
-        send_window_init(window, 0);
-        window->bytes = BULK_FLOW_FIRST_BYTES;
-        window->bytes_max = BULK_FLOW_BYTES_MAX;
-        window->base_ms = round_trip_ms;
-    }
+    return flight_bytes(&flow->windows[BULK_DOWNLOAD]) + flight_bytes(&flow->windows[BULK_UPLOAD]);
 }
 
-static enum bulk_order order_of(enum kv_op op)
+void bulk_flow_init(struct bulk_flow *flow, struct bulk_link *link, int64_t round_trip_ms)
+{
+    *flow = (struct bulk_flow){.link = link, .round_trip_us = (round_trip_ms + 1) * 1000};
+}
+
+void bulk_flow_close(struct bulk_flow *flow)
+{
+    if (flow->link)
+        flow->link->flight_bytes -= total_flight_bytes(flow);
+    for (struct bulk_window *window = flow->windows; window < flow->windows + BULK_DIRECTIONS; window++)
+        window->acked_bytes = window->sent_bytes;
+}
+
+static bool is_query(enum kv_op op)
 {
     switch (op) {
     case KV_OP_PING:
@@ -26,29 +49,19 @@ static enum bulk_order order_of(enum kv_op op)
     case KV_OP_LISTXATTR:
     case KV_OP_EXISTS:
     case KV_OP_STATFS:
-    case KV_OP_WATCH:
     case KV_OP_SLOT_MAP:
-        return BULK_QUERY;
-    case KV_OP_WRITE:
-    case KV_OP_APPEND:
-    case KV_OP_SETATTR:
-    case KV_OP_CREATE:
-    case KV_OP_MKDIR:
-    case KV_OP_SYNC:
-    case KV_OP_CLOSE:
-        return BULK_NAMED;
-    case KV_OP_READDIR:
-    case KV_OP_MGET:
-    case KV_OP_LOCK:
-    case KV_OP_UNLOCK:
-    case KV_OP_GETLOCK:
-    case KV_OP_KEEP:
-    case KV_OP_RELEASE:
-    case KV_OP_INUSE:
-        return BULK_INDEPENDENT;
+        return true;
     default:
-        return BULK_GLOBAL;
+        return false;
     }
+}
+
+/* A transfer itself causes pings, reports of use, and queries of the root's free space. */
+static bool is_call(const struct kv_request *request)
+{
+    if (request->op == KV_OP_STATFS)
+        return request->inode.id != ROOT_ID;
+    return request->op != KV_OP_PING && request->op != KV_OP_EXISTS;
 }
 
 struct bulk_request bulk_flow_describe(const struct kv_request *request)
@@ -57,19 +70,90 @@ struct bulk_request bulk_flow_describe(const struct kv_request *request)
     bool is_read = request->op == KV_OP_READ || request->op == KV_OP_MGET;
     bool is_large_read = is_read && request->length >= BULK_FLOW_REQUEST_BYTES_MIN;
     uint64_t bytes = is_write ? request->value.len : is_large_read ? request->length : 0;
+
+    bool is_short = bytes < BULK_FLOW_REQUEST_BYTES_MIN;
+    bool may_be_small_file = request->offset == 0 && bytes <= SMALL_FILE_BYTES;
     return (struct bulk_request){.ids = {request->inode.id, request->target.id},
                                  .bytes = MIN(bytes, BULK_FLOW_BYTES_MAX),
-                                 .order = order_of(request->op)};
+                                 .direction = is_write ? BULK_UPLOAD : BULK_DOWNLOAD,
+                                 .is_small = is_short || may_be_small_file,
+                                 .is_call = is_short && is_call(request),
+                                 .is_query = !bytes && is_query(request->op)};
 }
 
-static enum bulk_direction direction_of(const struct bulk_request *request)
+/* --- the windows --- */
+
+/* Returns what the link delivers in that time. A traffic shaper passes a short burst at full speed, so a rate proves
+ * little about much more data than it was measured with. */
+static uint64_t bytes_within(const struct bulk_window *window, int64_t duration_us)
 {
-    return request->order == BULK_QUERY || request->order == BULK_INDEPENDENT ? BULK_DOWNLOAD : BULK_UPLOAD;
+    uint64_t bytes = window->bytes_per_s / 1000 * (uint64_t)duration_us / 1000;
+    return MIN(bytes, MIN(GROWTH_MAX * window->measured_bytes, BULK_FLOW_BYTES_MAX));
 }
 
-static uint64_t flight_bytes(const struct bulk_flow *flow, enum bulk_direction direction)
+/* A cache lease C is continuous while a ping takes at most C - C/5 - C/4 (lease.h). Each direction gets less than half
+ * of the time that the idle link leaves of that. */
+static int64_t delay_max_us(const struct bulk_flow *flow)
 {
-    return flow->sent_bytes[direction] - flow->acked_bytes[direction];
+    int64_t delay_us = BULK_FLOW_DELAY_MS * 1000;
+    if (!flow->cache_lease_ms)
+        return delay_us;
+    int64_t spare_us = flow->cache_lease_ms * 1000 * 11 / 20 - flow->round_trip_us;
+    return MAX(delay_us / 2, MIN(delay_us, spare_us * 3 / 8));
+}
+
+static uint64_t alone_bytes(const struct bulk_flow *flow, const struct bulk_window *window)
+{
+    if (!window->bytes_per_s)
+        return BULK_FLOW_FIRST_BYTES;
+    return MAX(bytes_within(window, flow->round_trip_us + delay_max_us(flow)), BULK_FLOW_REQUEST_BYTES_MIN);
+}
+
+static bool is_shared(const struct bulk_flow *flow, int64_t now_us)
+{
+    return flow->link && now_us < flow->link->shared_until_us;
+}
+
+static uint64_t window_bytes(const struct bulk_flow *flow, const struct bulk_window *window, int64_t now_us)
+{
+    if (!is_shared(flow, now_us) || !window->bytes_per_s)
+        return alone_bytes(flow, window);
+
+    uint64_t bytes = bytes_within(window, flow->round_trip_us + 2 * MAX(flow->round_trip_us, JITTER_US));
+    uint64_t other_bytes = flow->link->flight_bytes - flight_bytes(window);
+    bytes = MAX(bytes, SHARED_BYTES_MIN - MIN(other_bytes, SHARED_BYTES_MIN - BULK_FLOW_REQUEST_BYTES_MIN));
+    return MIN(bytes, alone_bytes(flow, window));
+}
+
+/* Several parts fit into the window, so that the link is not idle between them. */
+static uint64_t part_bytes(const struct bulk_flow *flow, const struct bulk_window *window, int64_t now_us)
+{
+    if (!is_shared(flow, now_us))
+        return 0;
+    uint64_t bytes = window_bytes(flow, window, now_us) / PARTS_PER_WINDOW;
+    return MAX(bytes - bytes % BULK_FLOW_PART_BYTES_MIN, BULK_FLOW_PART_BYTES_MIN);
+}
+
+void bulk_flow_share_link(struct bulk_flow *flow, int64_t now_us)
+{
+    if (flow->link->flight_bytes >= BULK_FLOW_REQUEST_BYTES_MIN)
+        flow->link->shared_until_us = now_us + BULK_FLOW_SHARED_MS * 1000;
+}
+
+/* No program waits for read-ahead, so it gets less than the window. It gets nothing before the first measurement,
+ * because a guess could fill a narrow link for seconds. Concurrent reads get half a window each, so that the link is
+ * not idle between two of them. */
+struct read_link bulk_flow_read_link(const struct bulk_flow *flow, int64_t now_us)
+{
+    const struct bulk_window *window = &flow->windows[BULK_DOWNLOAD];
+    uint64_t ahead_bytes = bytes_within(window, READ_AHEAD_ROUND_TRIPS * (flow->round_trip_us + PROCESSING_US));
+    return (struct read_link){.key = flow,
+                              .round_trip_us = flow->round_trip_us,
+                              .window_bytes = MIN(ahead_bytes, alone_bytes(flow, window)),
+                              .flight_bytes_max = window_bytes(flow, window, now_us),
+                              .read_bytes_max = alone_bytes(flow, window) / (flight_bytes(window) ? 2 : 1),
+                              .trip_bytes = ahead_bytes / READ_AHEAD_ROUND_TRIPS,
+                              .part_bytes = part_bytes(flow, window, now_us)};
 }
 
 /* --- sending --- */
@@ -78,19 +162,17 @@ void bulk_flow_begin_pass(struct bulk_flow *flow)
 {
     if (flow->holds_any)
         memset(flow->held_ids, 0, sizeof flow->held_ids);
-    flow->holds_any = flow->holds_named = flow->holds_global = false;
+    flow->holds_any = false;
 }
 
 static uint64_t hash_id(uint64_t id) { return id * 0x9e3779b97f4a7c15ull >> (64 - BULK_FLOW_ID_BITS); }
 
 static bool depends_on_held(const struct bulk_flow *flow, const struct bulk_request *request)
 {
-    for (size_t i = 0; i < 2; i++)
+    for (size_t i = 0; flow->holds_any && i < 2; i++)
         if (request->ids[i] && isset(flow->held_ids, hash_id(request->ids[i])))
             return true;
-    if (request->order == BULK_QUERY || request->order == BULK_INDEPENDENT)
-        return false;
-    return flow->holds_global || (request->order != BULK_NAMED && flow->holds_named);
+    return false;
 }
 
 static void hold(struct bulk_flow *flow, const struct bulk_request *request)
@@ -98,91 +180,136 @@ static void hold(struct bulk_flow *flow, const struct bulk_request *request)
     for (size_t i = 0; i < 2; i++)
         setbit(flow->held_ids, hash_id(request->ids[i]));
     flow->holds_any = true;
-    flow->holds_named |= request->order == BULK_NAMED;
-    flow->holds_global |= request->order == BULK_GLOBAL;
 }
 
-bool bulk_flow_admit(struct bulk_flow *flow, struct bulk_request *request, int64_t now_ms)
+static bool is_full(const struct bulk_flow *flow, const struct bulk_window *window, int64_t now_us)
 {
-    enum bulk_direction direction = direction_of(request);
-    bool is_full = request->bytes && flight_bytes(flow, direction) >= flow->windows[direction].bytes;
-    bool may_exceed = request->bytes < BULK_FLOW_REQUEST_BYTES_MIN && flow->excess_bytes < BULK_FLOW_EXCESS_BYTES;
-    if ((is_full && !may_exceed) || (flow->holds_any && depends_on_held(flow, request))) {
+    return flight_bytes(window) >= window_bytes(flow, window, now_us);
+}
+
+static struct bulk_mark count_as_sent(struct bulk_flow *flow, struct bulk_window *window, uint64_t bytes,
+                                      int64_t now_us)
+{
+    if (!total_flight_bytes(flow))
+        flow->idle_us = now_us;
+    window->sent_bytes += bytes;
+    flow->link->flight_bytes += bytes;
+
+    struct bulk_mark mark = {.sent_us = now_us, .idle_us = flow->idle_us};
+    for (enum bulk_direction direction = 0; direction < BULK_DIRECTIONS; direction++) {
+        mark.sent_bytes[direction] = flow->windows[direction].sent_bytes;
+        mark.flight_bytes[direction] = flight_bytes(&flow->windows[direction]);
+    }
+    return mark;
+}
+
+/* The node collects the parts of one request, on one connection. Any other request starts from its first byte. */
+static uint64_t collected_bytes(const struct bulk_flow *flow, const struct bulk_request *request)
+{
+    return flow->split == request ? request->part_bytes : 0;
+}
+
+uint64_t bulk_flow_admit_part(struct bulk_flow *flow, struct bulk_request *request, int64_t now_us)
+{
+    struct bulk_window *window = &flow->windows[BULK_UPLOAD];
+    if (request->direction != BULK_UPLOAD || request->is_small || depends_on_held(flow, request))
+        return 0;
+    if (is_full(flow, window, now_us) || flow->sent_parts - flow->acked_parts == BULK_FLOW_PARTS_MAX)
+        return 0;
+    uint64_t bytes = part_bytes(flow, window, now_us), start = collected_bytes(flow, request);
+    if (!bytes || request->bytes - start <= bytes)
+        return 0;
+
+    flow->split = request;
+    request->part_bytes = start + bytes;
+    flow->parts[flow->sent_parts++ % BULK_FLOW_PARTS_MAX] = count_as_sent(flow, window, bytes, now_us);
+    return bytes;
+}
+
+/* Such a request is the short end of a large write, for example, and gains nothing from a shorter window. */
+static bool names_transfer(const struct bulk_flow *flow, const struct bulk_request *request)
+{
+    return flow->transfer_id && request->ids[0] == flow->transfer_id;
+}
+
+bool bulk_flow_admit(struct bulk_flow *flow, struct bulk_request *request, int64_t now_us)
+{
+    struct bulk_window *window = &flow->windows[request->direction];
+    bool exceeds = request->bytes && is_full(flow, window, now_us);
+    bool may_exceed = request->is_small && window->excess_bytes < BULK_FLOW_EXCESS_BYTES;
+    if ((exceeds && !may_exceed) || depends_on_held(flow, request)) {
         hold(flow, request);
         return false;
     }
-    if (request->bytes && direction == BULK_UPLOAD)
-        flow->excess_bytes = is_full ? flow->excess_bytes + request->bytes : 0;
-    request->found_idle = !flight_bytes(flow, BULK_DOWNLOAD) && !flight_bytes(flow, BULK_UPLOAD);
-    if (request->found_idle) {
-        flow->idle_ms = now_ms;
-        flow->read_bytes = 0;
-    }
-    request->sent_ms = now_ms;
-    flow->sent_bytes[direction] += request->bytes;
-    request->download_bytes = flight_bytes(flow, BULK_DOWNLOAD);
-    memcpy(request->sent_bytes, flow->sent_bytes, sizeof request->sent_bytes);
-    return true;
-}
 
-/* Concurrent reads get half a window each, so that the link is not idle between two of them. */
-uint64_t bulk_flow_read_bytes_max(const struct bulk_flow *flow)
-{
-    return flow->windows[BULK_DOWNLOAD].bytes / (flight_bytes(flow, BULK_DOWNLOAD) ? 2 : 1);
+    if (request->bytes)
+        window->excess_bytes = exceeds ? window->excess_bytes + request->bytes : 0;
+    if (request->bytes >= BULK_FLOW_REQUEST_BYTES_MIN && request->ids[0])
+        flow->transfer_id = request->ids[0];
+    if (request->is_call && !names_transfer(flow, request))
+        bulk_flow_share_link(flow, now_us);
+
+    request->part_bytes = collected_bytes(flow, request);
+    if (flow->split == request)
+        flow->split = NULL;
+    request->mark = count_as_sent(flow, window, request->bytes - request->part_bytes, now_us);
+    request->mark.measures_route = request->is_query && !flow->link->flight_bytes;
+    return true;
 }
 
 /* --- replies --- */
 
-/* A cache lease C is continuous while a ping takes at most C - C/5 - C/4 (lease.h). Each direction gets half of the
- * time that the idle link leaves of that. */
-static int64_t delay_ms_of(const struct bulk_flow *flow, const struct send_window *window)
-{
-    int64_t spare_ms = flow->cache_lease_ms ? flow->cache_lease_ms * 11 / 20 - window->base_ms : INT64_MAX;
-    return MAX(BULK_FLOW_DELAY_MS / 2, MIN(BULK_FLOW_DELAY_MS, spare_ms / 2));
-}
-
-/* A window aims at half of the time that a lease leaves after the idle link's round trip. */
-static int64_t lease_ms_of(const struct send_window *window, int64_t delay_ms)
-{
-    return window->base_ms + 2 * delay_ms;
-}
-
 /* Follows a longer route slowly, because a single reply may have waited at the node. */
-static void update_base(struct send_window *window, const struct bulk_request *request, int64_t round_trip_ms)
+static void update_round_trip(struct bulk_flow *flow, const struct bulk_mark *mark, int64_t elapsed_us)
 {
-    enum { RISE_MS_MAX = BULK_FLOW_DELAY_MS / 8 };
-    window->base_ms = MIN(round_trip_ms, window->base_ms + (bulk_flow_measures_route(request) ? RISE_MS_MAX : 0));
+    if (mark->measures_route && elapsed_us > flow->round_trip_us + JITTER_US)
+        flow->round_trip_us += flow->round_trip_us / RISE_DIVISOR + 1;
+    flow->round_trip_us = MIN(flow->round_trip_us, elapsed_us);
 }
 
-/* Halving a window of a few large requests would leave a distant link idle. So it keeps the size that, at the measured
- * throughput, gives a delay just below the target. */
-static void update_window(struct send_window *window, const struct send_window_sample *sample, int64_t delay_ms,
-                          int64_t now_ms)
+/* The rate is the data in flight divided by the time until its reply (Little's law). If the link was idle just before,
+ * no data was arriving during the first round trip, so that time does not count. */
+static void update_rate(const struct bulk_flow *flow, struct bulk_window *window, const struct bulk_mark *mark,
+                        uint64_t bytes, int64_t now_us)
 {
-    uint64_t wanted_ms = (uint64_t)(window->base_ms + delay_ms * 3 / 4);
-    uint64_t bytes_min = MIN(window->bytes, sample->flight_bytes * wanted_ms / (uint64_t)(sample->round_trip_ms + 1));
-    send_window_update(window, sample, lease_ms_of(window, delay_ms), now_ms);
-    window->bytes = MAX(window->bytes, bytes_min);
+    int64_t busy_us = now_us - MAX(mark->sent_us, mark->idle_us + flow->round_trip_us);
+    uint64_t bytes_per_s = MAX(bytes * 1000000 / (uint64_t)MAX(busy_us, PROCESSING_US), 1000);
+    window->measured_bytes = MAX(window->measured_bytes, bytes);
+
+    /* A prompt reply never lowers the rate, because the programs may just have transferred little. */
+    int64_t queue_us = now_us - mark->sent_us - flow->round_trip_us;
+    bool is_late = queue_us > MIN(flow->round_trip_us + JITTER_US, delay_max_us(flow));
+    if (bytes_per_s > window->bytes_per_s)
+        window->bytes_per_s = bytes_per_s;
+    else if (is_late)
+        window->bytes_per_s -= (window->bytes_per_s - bytes_per_s) / FALL_DIVISOR;
 }
 
-void bulk_flow_on_reply(struct bulk_flow *flow, const struct bulk_request *request, uint64_t read_bytes, int64_t now_ms)
+static void acknowledge(struct bulk_flow *flow, const struct bulk_mark *mark, bool measures_rate, int64_t now_us)
 {
-    int64_t round_trip_ms = now_ms - request->sent_ms;
-    flow->read_bytes += read_bytes;
+    update_round_trip(flow, mark, now_us - mark->sent_us);
     for (enum bulk_direction direction = 0; direction < BULK_DIRECTIONS; direction++) {
-        struct send_window *window = &flow->windows[direction];
-        update_base(window, request, round_trip_ms);
-        if (request->sent_bytes[direction] <= flow->acked_bytes[direction])
+        struct bulk_window *window = &flow->windows[direction];
+        if (mark->sent_bytes[direction] <= window->acked_bytes)
             continue;
-        const struct send_window_sample sample = {flight_bytes(flow, direction),
-                                                  request->sent_bytes[direction] - flow->acked_bytes[direction],
-                                                  round_trip_ms};
-        flow->acked_bytes[direction] = request->sent_bytes[direction];
-        int64_t delay_ms = delay_ms_of(flow, window);
-        update_window(window, &sample, delay_ms, now_ms);
-        if (direction == BULK_DOWNLOAD) /* several reads prove the link's rate as well as one of their total size */
-            send_window_raise(window, flow->read_bytes, now_ms - flow->idle_ms, lease_ms_of(window, delay_ms));
-        else if (request->found_idle)
-            send_window_raise(window, request->bytes, round_trip_ms, lease_ms_of(window, delay_ms));
+
+        flow->link->flight_bytes -= mark->sent_bytes[direction] - window->acked_bytes;
+        window->acked_bytes = mark->sent_bytes[direction];
+        if (measures_rate && mark->flight_bytes[direction] >= BULK_FLOW_REQUEST_BYTES_MIN)
+            update_rate(flow, window, mark, mark->flight_bytes[direction], now_us);
     }
+}
+
+void bulk_flow_on_reply(struct bulk_flow *flow, const struct bulk_request *request, uint64_t read_bytes, int64_t now_us)
+{
+    bool is_short_read = request->direction == BULK_DOWNLOAD && read_bytes < request->bytes;
+    acknowledge(flow, &request->mark, !is_short_read, now_us);
+}
+
+bool bulk_flow_on_part_reply(struct bulk_flow *flow, int64_t now_us)
+{
+    if (flow->acked_parts == flow->sent_parts)
+        return false;
+    acknowledge(flow, &flow->parts[flow->acked_parts++ % BULK_FLOW_PARTS_MAX], true, now_us);
+    return true;
 }

@@ -36,6 +36,7 @@ struct channel_options {
     const struct channel_events *events;
     const struct primary_conn *inherits; /* see primary_conn_inherit; borrowed for the call */
     struct hash_set *const *held_ids;    /* see write_hold.h; borrowed, and may be NULL */
+    struct bulk_link *bulk_link;         /* see bulk_flow.h; borrowed, and needed if the channel requests leases */
 };
 
 /* Like client_new, client_abort and client_free. */

@@ -22,8 +22,8 @@ struct channel {
     struct primary_conn link;
     struct pending_table table;
     struct hash_set *const *held_ids; /* as in channel_options */
+    struct bulk_link *bulk_link;      /* likewise */
     struct bulk_flow flow;
-    struct read_window read_window;
     struct kv_call probe; /* the ping for `flow`; in flight while is_probing */
     bool is_probing;
     struct unsynced unsynced;
@@ -88,15 +88,23 @@ void channel_lease_up(struct channel *channel);
 void channel_lease_down(struct channel *channel);
 /* Returns whether the node grants leases and may have expired the session by now. */
 bool channel_lease_has_expired(const struct channel *channel);
-/* Call this for a message that should not wait behind read-ahead (read_window.h). */
-void channel_share_link(struct channel *channel);
-void channel_on_sent(struct channel *channel, struct pending_request *pending);
-void channel_update_windows(struct channel *channel, const struct pending_request *pending,
-                            const struct kv_reply *reply);
-/* Sends the ping of bulk_flow_needs_probe, unless it is in flight. */
-void channel_send_probe(struct channel *channel);
 void channel_on_pong(struct primary_conn *link, int64_t sent_ms);
 void channel_on_lease_timer(struct boottime_timer *timer);
+
+/* --- channel_flow.c --- */
+
+/* Sends the parts that the window admits. Returns 1 if the caller must send the request, or its last part if
+ * bulk.part_bytes is not 0. Returns 0 if it stays in the queue. After an error, the caller must end the connection. */
+int channel_admit(struct channel *channel, struct conn *conn, struct pending_request *pending);
+int channel_append_last_part(struct conn *conn, const struct pending_request *pending);
+/* Sends the ping of bulk_flow_needs_probe, unless it is in flight. */
+void channel_send_probe(struct channel *channel);
+/* Call this for a recall. */
+void channel_share_link(struct channel *channel);
+void channel_update_windows(struct channel *channel, const struct pending_request *pending,
+                            const struct kv_reply *reply);
+/* Returns false if the reply with this message id is not for a part. */
+bool channel_handle_part_reply(struct channel *channel, uint32_t id);
 
 /* --- channel_unsynced.c --- */
 

@@ -1,5 +1,4 @@
 /* Renews a channel's leases with pings, and reports to the caller until when they are valid (lease.h). */
-#include "kvcore/base/container_of.h"
 #include "kvcore/client/channel_internal.h"
 #include "kvcore/os/clock.h"
 
@@ -161,70 +160,4 @@ void channel_lease_down(struct channel *channel)
         channel->options.on_lease(channel->options.user, false);
         report_deadline(channel, false);
     }
-}
-
-/* --- flow control, which keeps renewals and recalls prompt (bulk_flow.h) --- */
-
-static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
-{
-    (void)reply;
-    container_of(call, struct channel, probe)->is_probing = false;
-}
-
-void channel_send_probe(struct channel *channel)
-{
-    if (channel->is_probing)
-        return;
-    channel->is_probing = true;
-    channel->probe = (struct kv_call){.on_reply = on_probe_reply, .no_deadline = true};
-    if (backend_submit(&channel->backend, &(struct kv_request){.op = KV_OP_PING}, &channel->probe))
-        channel->is_probing = false;
-}
-
-void channel_share_link(struct channel *channel)
-{
-    if (channel->flow.sent_bytes[BULK_DOWNLOAD] > channel->flow.acked_bytes[BULK_DOWNLOAD])
-        read_window_on_other(&channel->read_window, (int64_t)uv_now(channel->loop));
-}
-
-/* A download itself causes pings and reports of use, for which no program waits. */
-void channel_on_sent(struct channel *channel, struct pending_request *pending)
-{
-    pending->sent_ns = clock_now_ns();
-    bool is_download = pending->bulk.bytes && (pending->op == KV_OP_READ || pending->op == KV_OP_MGET);
-    if (!is_download && pending->op != KV_OP_PING && pending->op != KV_OP_EXISTS)
-        channel_share_link(channel);
-}
-
-static uint64_t downloaded_bytes(enum kv_op op, const struct kv_reply *reply)
-{
-    if (reply->error)
-        return 0;
-    uint64_t bytes = op == KV_OP_READ ? reply->bytes : 0;
-    for (size_t i = 0; op == KV_OP_MGET && i < reply->count; i++)
-        bytes += reply->entries[i].name.len;
-    return bytes;
-}
-
-void channel_update_windows(struct channel *channel, const struct pending_request *pending,
-                            const struct kv_reply *reply)
-{
-    uint64_t read_bytes = downloaded_bytes(pending->op, reply);
-    const struct bulk_request *bulk = &pending->bulk;
-    int64_t elapsed_us = (clock_now_ns() - pending->sent_ns) / 1000;
-    bulk_flow_on_reply(&channel->flow, bulk, read_bytes, (int64_t)uv_now(channel->loop));
-    if (bulk_flow_measures_route(bulk))
-        read_window_on_query(&channel->read_window, elapsed_us);
-    else if (bulk->bytes && read_bytes >= bulk->bytes)
-        read_window_on_read(&channel->read_window, bulk->download_bytes, elapsed_us);
-}
-
-struct read_link channel_read_link(const struct channel *channel)
-{
-    return (struct read_link){.key = channel,
-                              .round_trip_us = channel->read_window.round_trip_us,
-                              .trip_bytes = channel->read_window.trip_bytes,
-                              .window_bytes = read_window_bytes(&channel->read_window, (int64_t)uv_now(channel->loop)),
-                              .flight_bytes_max = channel->flow.windows[BULK_DOWNLOAD].bytes,
-                              .read_bytes_max = bulk_flow_read_bytes_max(&channel->flow)};
 }

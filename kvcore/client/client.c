@@ -2,7 +2,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/client/address_cache.h"
-#include "kvcore/client/bulk_flow.h"
 #include "kvcore/client/client_internal.h"
 #include "kvcore/client/route/ring.h"
 #include "kvcore/client/route/session_mux.h"

@@ -47,7 +47,7 @@
 #define KV_CLIENT_CLIENT_H
 
 #include "kvcore/base/errmsg.h"
-#include "kvcore/client/read_window.h"
+#include "kvcore/client/bulk_flow.h"
 #include "kvcore/rpc/backend.h"
 #include "kvcore/rpc/notifications.h"
 #include "kvcore/topology/address.h"

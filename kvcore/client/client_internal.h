@@ -64,6 +64,7 @@ struct client {
     uint32_t last_serial;
     uint64_t loss_count;
     struct hash_set *held_ids; /* see write_hold.h */
+    struct bulk_link bulk_link;
     bool reports_inuse;
     struct buf inuse; /* The last client_report_inuse: one struct kv_ref per inode, with the server's id. */
     LIST_HEAD(, root_lookup) root_lookups;

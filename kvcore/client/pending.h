@@ -55,7 +55,6 @@ struct pending_request {
     struct buf frame;
     struct unsynced_request unsynced;
     struct bulk_request bulk;           /* used only by a channel that requests leases */
-    int64_t sent_ns;                    /* with leases: on clock_now_ns */
     TAILQ_ENTRY(pending_request) queue; /* in the table's list `free`, `waiting` or `sent` */
     TAILQ_ENTRY(pending_request) by_deadline;
     TAILQ_ENTRY(pending_request) by_ending;

@@ -388,6 +388,7 @@ static int shard_channel_new(struct client *client, const struct address *addres
     options.client.user = conn;
     options.events = &events;
     options.held_ids = &client->held_ids;
+    options.bulk_link = &client->bulk_link;
     conn->client = client;
     int rc = channel_new(client->loop, address, &options, &conn->channel);
     if (rc < 0) {

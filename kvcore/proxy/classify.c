@@ -24,6 +24,7 @@ enum request_class classify_request(const struct kv_request *request)
     case KV_OP_JOIN:
     case KV_OP_PIN:
     case KV_OP_CARRY:
+    case KV_OP_PART:
         return CLASS_NODE;
     case KV_OP_LOCK:
     case KV_OP_TMPFILE:

@@ -147,6 +147,7 @@ static void on_client_closed(struct conn *conn, int error)
         server->service->on_close(server->service, conn);
     auth_conn_close(&client->auth, error);
     redis_conn_close(&client->redis);
+    parts_drop(client);
     if (client->session && client->auth.is_authenticated)
         log_closed(client->session, error);
     server->client_count--;

@@ -27,6 +27,12 @@ struct read_budget {
     uv_timer_t timer;       /* runs while requests wait */
 };
 
+/* The start of a request that arrives in parts (parts.c). */
+struct request_parts {
+    struct buf bytes;
+    struct frame_scan scan;
+};
+
 /* An accepted connection. */
 struct client_conn {
     struct conn conn;
@@ -38,6 +44,7 @@ struct client_conn {
     struct lease_waiter waiter;
     struct time_slice slice;
     struct large_reader reader;
+    struct request_parts parts;
     struct request_times yielded_times; /* of the request that has yielded */
     struct conn_latency latency;
     uint64_t parked_count;
@@ -103,6 +110,14 @@ void clients_describe_session(const struct session *session, struct kv_fields *f
 
 /* Frees the closed connections whose queued notifications have run, or all if the server is closing. */
 void clients_free_lingering(struct server *server);
+
+/* --- parts.c --- */
+
+typedef void parts_run(struct client_conn *client, const struct message *message, int64_t now_ns);
+
+/* Handles the operation `part`, and calls `run` if it completes a request. A failure closes the connection. */
+void parts_add(struct client_conn *client, const struct message *part, parts_run *run, int64_t now_ns);
+void parts_drop(struct client_conn *client);
 
 /* --- requests.c --- */
 

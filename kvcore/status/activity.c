@@ -36,7 +36,7 @@ void traffic_add(struct traffic *traffic, const struct sample *info, enum kv_op 
     if (!info->before)
         return;
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++)
-        if ((only == KV_OP_COUNT || op == only) && !is_monitoring(op))
+        if ((only == KV_OP_COUNT || op == only) && !is_monitoring(op) && op != KV_OP_PART) /* its write counts */
             rate = row_sum(rate, add_operation(traffic, info, kv_op_info(op)->name));
     if (only == KV_OP_COUNT && !is_measured)
         rate = row_sum(rate, sample_rate(info, "proxy.passed"));

@@ -70,7 +70,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
         {"file_cache", PEER_FILE_CACHE}, {"peek_stat", PEER_PEEK_STAT},
         {"statfs_id", PEER_STATFS_ID},   {"closes", PEER_CLOSES},
         {"watched", PEER_WATCHED},       {"keep_limits", PEER_LIMITS},
-        {"turns", PEER_TURNS},
+        {"turns", PEER_TURNS},           {"parts", PEER_PARTS},
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),

@@ -9,8 +9,8 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/topology/login.h"
 
-/* Message ids reserved for primary_conn. Client requests use ids from 65536 up (pending.h). */
-enum { HELLO_ID, PING_ID = HEARTBEAT_ID };
+/* Message ids reserved for primary_conn and for `part`. Client requests use ids from 65536 up (pending.h). */
+enum { HELLO_ID, PING_ID = HEARTBEAT_ID, PART_ID };
 
 struct hello {
     const char *name;          /* client name; may be NULL */
@@ -44,6 +44,7 @@ enum {
     PEER_WATCHED = 1 << 16,    /* at the hello, some client was watching for closes */
     PEER_LIMITS = 1 << 17,     /* KV_OPT_KEEP_LIMITS */
     PEER_TURNS = 1 << 18,      /* KV_OPT_TURN */
+    PEER_PARTS = 1 << 19,      /* the operation `part` */
 };
 
 struct link_session {

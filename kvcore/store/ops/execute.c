@@ -34,6 +34,12 @@ static int reject_embedded(struct exec *exec)
                          kv_op_info(exec->request->op)->name);
 }
 
+/* A server joins the parts before they reach the store (kvcore/server/parts.c). */
+int exec_PART(struct exec *exec)
+{
+    return kv_reply_fail(exec->reply, -ENOTSUP, "part: only a connection to a node accepts parts");
+}
+
 static exec_handler *const handlers[KV_OP_COUNT] = {
 #define X(symbol, name, args, options, flags, reply)                                                                   \
     [KV_OP_##symbol] = KV_OP_M & (flags)   ? reject_embedded                                                           \

@@ -118,3 +118,26 @@ keeps_lock_during() {
     shape 0 200000
     grep -x 'cache.lease_waits: 0' "$M/.kvfs/stats"
 }
+
+@test "a rename overtakes another file's upload, whose writes arrive in parts and stay atomic" {
+    is_long
+    local size
+    RATE=2000000 mount_shaped -o writeback
+    head -c 8M /dev/urandom >"$T/expected"
+    dd if="$T/expected" of="$M/large" bs=512K 3>&- &
+    HELPERS=$!
+    has_started() { [ "$(kv get large | wc -c)" -gt 0 ]; }
+    wait_until has_started
+    mv "$M/file" "$M/renamed"
+    [ "$(kv get large | wc -c)" -lt $((8 << 20)) ]
+
+    while ! process_ended "$HELPERS"; do
+        mkdir "$M/dir"
+        rmdir "$M/dir"
+        size=$(kv get large | wc -c)
+        [ $((size % (512 << 10))) -eq 0 ]
+    done
+    wait "$HELPERS"
+    kv get large | cmp - "$T/expected"
+    [ "$(info_field calls part)" -gt 0 ]
+}

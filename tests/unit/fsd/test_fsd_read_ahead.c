@@ -76,7 +76,7 @@ static int setup(void **state)
     (void)state;
     static const struct backend_ops ops = {.submit = submit, .cancel = cancel};
     f = (struct fixture){.backend.ops = &ops, .file_blocks = FILE_BLOCKS};
-    f.link = (struct read_link){&f, 20000, UINT32_MAX, UINT32_MAX, UINT32_MAX, 0};
+    f.link = (struct read_link){&f, 20000, UINT32_MAX, UINT32_MAX, UINT32_MAX, 0, 0};
     meta_cache_init(&f.cache, 1, clock_system());
     f.cache.values.block_bytes = BLOCK;
     f.cache.values.bytes_max = 64 * MIB * BLOCK;
@@ -288,21 +288,43 @@ static void short_links_and_locked_reads_get_no_pieces(void **state)
 static void streams_share_the_link(void **state)
 {
     (void)state;
-    for (int limits_flight = 0; limits_flight < 2; limits_flight++) {
+    f.link.window_bytes = 8 * MIB * BLOCK;
+    for (uint64_t id = 1; id <= 4; id++)
+        add_reader(id, 0, 32 * MIB, 2, false);
+    run();
+    assert_in_range(f.flight_blocks_max, 8 * MIB, 12 * MIB);
+    assert_in_range(f.trips, 1, 20);
+}
+
+static void shared_link_gets_short_requests_and_each_block_once(void **state)
+{
+    (void)state;
+    for (int i = 0; i < 4; i++) {
         restart();
-        *(limits_flight ? &f.link.flight_bytes_max : &f.link.window_bytes) = 8 * MIB * BLOCK;
-        for (uint64_t id = 1; id <= 4; id++)
-            add_reader(id, 0, 32 * MIB, 2, false);
+        f.link.part_bytes = BLOCK;
+        f.link.window_bytes = i / 2 ? 4 * MIB * BLOCK : 0;
+        add_reader(1, 0, FILE_BLOCKS, MIB, i % 2);
         run();
-        assert_in_range(f.flight_blocks_max, 8 * MIB, 12 * MIB);
-        assert_in_range(f.trips, 1, 20);
+        assert_int_equal(f.misses, 1); /* the first read */
+        assert_int_equal(f.requests, 1 + FILE_BLOCKS - MIB);
+        assert_int_equal(f.fetched_blocks, FILE_BLOCKS);
     }
+}
+
+static void read_stays_whole_if_the_cache_cannot_hold_it(void **state)
+{
+    (void)state;
+    f.link.part_bytes = BLOCK;
+    f.cache.values.bytes_max = MIB * BLOCK;
+    add_reader(1, 0, 8 * MIB, MIB, false);
+    run();
+    assert_int_equal(f.requests, 8);
 }
 
 static void narrow_link_gets_no_pieces(void **state)
 {
     (void)state;
-    f.link.flight_bytes_max = BLOCK;
+    f.link.window_bytes = BLOCK;
     add_reader(1, 0, 8 * MIB, 2, false);
     run();
     assert_int_equal(f.flight_blocks_max, 2);
@@ -430,6 +452,8 @@ int main(void)
         TEST(long_read_from_the_middle_becomes_a_stream),
         TEST(short_links_and_locked_reads_get_no_pieces),
         TEST(streams_share_the_link),
+        TEST(shared_link_gets_short_requests_and_each_block_once),
+        TEST(read_stays_whole_if_the_cache_cannot_hold_it),
         TEST(narrow_link_gets_no_pieces),
         TEST(small_cache_loses_little_before_it_is_read),
         TEST(two_readers_of_one_file_fetch_it_once),
