@@ -36,7 +36,8 @@ struct abi_init_out kernel_init_reply(const struct abi_init_in *init, const stru
         .flags = (uint32_t)flags,
         .flags2 = (uint32_t)(flags >> 32),
         .max_background = KERNEL_BACKGROUND_MAX,
-        .congestion_threshold = KERNEL_CONGESTED,
+        /* Above this threshold the kernel skips readahead (fuse_readahead), so many readers get small requests. */
+        .congestion_threshold = KERNEL_BACKGROUND_MAX,
         .max_write = KERNEL_IO_BYTES,
         .time_gran = 1,
         .max_pages = (uint16_t)(KERNEL_IO_BYTES / settings->page_bytes),

@@ -12,8 +12,7 @@ enum {
     KERNEL_MINOR = 31,         /* the version that kvfs announces; later features are negotiated by flags */
     KERNEL_IO_BYTES = 1 << 20, /* the maximum size of a read or write */
     KERNEL_MESSAGE_BYTES = KERNEL_IO_BYTES + 4096, /* the maximum size of a request, with its headers */
-    KERNEL_BACKGROUND_MAX = 512,                   /* readahead and direct I/O requests in flight */
-    KERNEL_CONGESTED = 48,                         /* the kernel stops readahead with this many requests in flight */
+    KERNEL_BACKGROUND_MAX = 512,                   /* readahead, write-back and direct I/O requests in flight */
 };
 
 /* The features that the kernel announces. */
