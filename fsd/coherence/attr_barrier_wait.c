@@ -95,6 +95,35 @@ static void break_lock_deadlock(struct attr_barrier *barrier, struct attr_wait *
         set_result(read, ATTR_WAIT_TOO_LARGE);
 }
 
+/* Returns whether a worker has got the READ's size and waits for its page, although the kernel has kept a smaller size.
+ * On Linux 7.3, that happens while a direct write waits for the same page, before it raises the size
+ * (fuse_dio_update_attr). */
+static bool is_size_blocked(struct attr_barrier *barrier, const struct attr_wait *read, struct stat *ret_attr)
+{
+    for (struct attr_repair *repair = barrier->repairs; repair < barrier->repairs + ATTR_BARRIER_THREADS; repair++) {
+        bool has_size = repair->worker.id == read->attr.id && repair->sent_size == (off_t)read->attr.size;
+        if (!has_size || uv_now(barrier->timer.loop) - repair->sent_ms < ATTR_BARRIER_OPTIONAL_MS)
+            continue;
+        if (is_blocked(&repair->worker, true) && attr_worker_peek(&repair->worker, ret_attr))
+            return ret_attr->st_size < repair->sent_size;
+    }
+    return false;
+}
+
+static void break_size_deadlock(struct attr_barrier *barrier, struct attr_wait *read)
+{
+    struct stat cached;
+    if (!is_size_blocked(barrier, read, &cached))
+        return;
+
+    /* If the file ends with that write, the kernel's size hides only data of a call that has not returned yet. */
+    const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
+    bool ends_with_write = !state->reply_sets_size && state->reply_bytes == read->attr.size;
+    attr_barrier_keep_size(barrier, read, (uint64_t)cached.st_size);
+    if (ends_with_write)
+        set_result(read, ATTR_WAIT_DONE);
+}
+
 /* Returns false unless a worker has the inode open. */
 static bool peek(struct attr_barrier *barrier, uint64_t id, struct stat *ret_attr)
 {
@@ -210,6 +239,8 @@ static void on_tick(uv_timer_t *timer)
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
         if (is_read(wait) && wait->parts & INODE_REPLY)
             break_lock_deadlock(barrier, wait);
+        if (is_read(wait) && wait->parts == INODE_SIZE)
+            break_size_deadlock(barrier, wait);
         if (is_drop(wait))
             break_drop_deadlock(barrier, wait);
         if (age_ms(barrier, wait) >= ATTR_BARRIER_OPTIONAL_MS)

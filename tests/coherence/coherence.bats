@@ -26,6 +26,11 @@ run_checker() {
     run_checker --seconds 1 --variants quiet dead-host
 }
 
+@test "a reader of cached pages does not block a write that extends the file" {
+    is_long
+    run_checker --seconds 12 --records journal disjoint --variants quiet
+}
+
 @test "the history is consistent when the clients are users with different permissions" {
     run_checker --seconds 1.5 --lease 5 --users --records flock journal fcntl --variants fresh
 }
