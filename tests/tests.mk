@@ -250,7 +250,9 @@ fuzz:
 	@$(MAKE) --no-print-directory CC=clang SAN=fuzzer-no-link,address,undefined CFLAGS='-O2 -g $(FUZZ_DEFINES)' fuzz-run
 
 # The seed corpus is in tests/fuzz/corpus/NAME/. New inputs that a run finds stay below build/.
-fuzz-run: $(if $(ON),$(addprefix $(BUILD)/tests/fuzz/fuzz_,$(ON)),$(FUZZERS))
+# For another goal, ON may have a colon, which would make this rule invalid.
+FUZZ_NAMES = $(if $(filter fuzz-run,$(MAKECMDGOALS)),$(ON))
+fuzz-run: $(if $(FUZZ_NAMES),$(addprefix $(BUILD)/tests/fuzz/fuzz_,$(FUZZ_NAMES)),$(FUZZERS))
 	@set -e; for fuzzer in $^; do \
 		name=$${fuzzer##*/fuzz_}; found=$(BUILD)/corpus/$$name; given=tests/fuzz/corpus/$$name; \
 		mkdir -p $$found; \

@@ -137,8 +137,8 @@ class Testbed:
         """Returns the job's share. The count by operation includes other mounts, and that of the mount its reports."""
         ignored = {OWN_REQUESTS, self.transfer_operation, *BACKGROUND_OPERATIONS}
         by_operation = sum(count for operation, count in counts.items() if operation not in ignored) // self.hosts_per_job
-        by_client = counts[OWN_REQUESTS] - counts[self.transfer_operation]
-        return max(0, min(by_operation, by_client))
+        by_client = counts[OWN_REQUESTS] - counts[self.transfer_operation] // self.hosts_per_job
+        return min(by_operation, by_client)
 
     # --- mounts ---
 
@@ -178,9 +178,9 @@ class Testbed:
                     sum(wait.longest_call_s > LONG_WAIT_S for wait in waits),
                     sum(int(wait.longest_call_s / DELAY_S) for wait in waits))
 
-    def measure(self, kinds: Sequence[type[Circumstance]], passes: Sequence[str]) -> dict[str, Cost]:
-        """Returns the cost of each row, such as "cold tar"."""
-        circumstances, costs = [kind(self) for kind in kinds], {}
+    def measure(self, kinds: Sequence[type[Circumstance]], passes: Sequence[str]) -> Iterator[tuple[str, Cost]]:
+        """Yields each row, such as "cold tar", with its cost."""
+        circumstances = [kind(self) for kind in kinds]
         for job in self.jobs:
             self.store.kv("import", "-q", str(job.input_with_acl if self.has_acl else job.input), f"cache/{job.name}")
         self.mounts = {job.name: self.mount(self.link.client) for job in self.jobs}
@@ -189,11 +189,10 @@ class Testbed:
             for circumstance in circumstances:
                 circumstance.begin_pass(pass_name)
             for job in self.jobs:
-                costs[f"{pass_name} {job.name}"] = self.measure_job(job, pass_name, circumstances)
+                yield f"{pass_name} {job.name}", self.measure_job(job, pass_name, circumstances)
             for circumstance in circumstances:
                 circumstance.end_pass()
 
             with self.admin_mount() as mount:
                 for job in self.jobs:
                     job.check_writes(mount.cache / job.name, pass_name)
-        return costs

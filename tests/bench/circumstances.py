@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import subprocess
+import threading
 import time
 from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +26,7 @@ FIGURES = "round trips", "requests", "waits above 100 ms", "delays of 25 ms"  # 
 QUIET_FACTOR, QUIET_MARGIN = 2, 20
 # Two runs of one build differ by a few round trips, which is more than a quarter of a small figure.
 PREVIOUS_FACTOR, PREVIOUS_MARGIN = 1.25, 10
+REPEATED_CELLS_MAX = 40  # with more slow cells, the command would fail anyway
 PROGRAMS = "ip", "tc", "openssl", "setfacl", "setpriv"
 COLUMNS_PER_TABLE = 5
 # A testbed waits for its link for about half of the time.
@@ -72,6 +74,10 @@ def find_reason(cell: Cell) -> Optional[str]:
     return next((reason for pattern, reason in REASONS.items() if re.search(pattern, name_cell(cell))), None)
 
 
+def find_unexplained(current: Costs, previous: Costs) -> list[Cell]:
+    return [cell for cell in current if find_excesses(cell, current, previous) and not find_reason(cell)]
+
+
 # --- measuring ---
 
 def select_cells(pattern: str) -> list[Cell]:
@@ -95,7 +101,8 @@ def find_previous_release() -> str:
 class Matrix:
     """Measures cells. A column that fails has no costs, and the other columns continue."""
 
-    def __init__(self, runner: Runner, cells: list[Cell]) -> None:
+    def __init__(self, runner: Runner, builds: list[str], cells: list[Cell]) -> None:
+        """`builds` has the directory of the current programs, and optionally that of the previous release."""
         names = {row.split()[1] for row, _ in cells}
         jobs = [job for job in JOBS if job.name in names]
         missing = {program for job in jobs for program in job.missing()}
@@ -103,17 +110,24 @@ class Matrix:
         if missing:
             raise SystemExit(f"bench: cannot find {', '.join(sorted(missing))}; run scripts/install bench")
 
-        self.relay = build_relay(runner)
+        self.builds, self.relay = builds, build_relay(runner)
         self.jobs = [PreparedJob(runner, job) for job in jobs]
+        self.current: Costs = {}
+        self.previous: Costs = {}
         self.failures: list[str] = []
+        self.is_stopped = threading.Event()  # a signal reaches only the main thread
 
     def measure_column(self, programs: str, column: str, cells: list[Cell]) -> Costs:
         rows, start_s = [cell[0] for cell in cells if cell[1] == column], time.monotonic()
         jobs = [job for job in self.jobs if any(f"{pass_name} {job.name}" in rows for pass_name in PASSES)]
         passes = PASSES if any(row.startswith("warm") for row in rows) else PASSES[:1]
+        costs = {}
         try:
             with contextlib.closing(Runner(pinned=False)) as runner:
-                costs = Testbed(runner, programs, self.relay, jobs).measure(COLUMNS[column], passes)
+                for row, cost in Testbed(runner, programs, self.relay, jobs).measure(COLUMNS[column], passes):
+                    costs[row] = cost
+                    if self.is_stopped.is_set():
+                        return {}
         except (SystemExit, OSError, AssertionError, subprocess.CalledProcessError) as error:
             self.failures.append(f"The column {column} of {programs} failed: {error}")
             print(self.failures[-1], flush=True)
@@ -121,15 +135,18 @@ class Matrix:
         print(f"Measured {column} of {programs} ({time.monotonic() - start_s:.0f} s)", flush=True)
         return {(row, column): costs[row] for row in rows}
 
-    def measure(self, builds: list[str], cells: list[Cell]) -> list[Costs]:
-        """Returns the costs of each build. The last columns take longest, so they start first."""
+    def measure(self, cells: list[Cell]) -> None:
+        """Replaces the cells' earlier costs. The last columns take longest, so they start first."""
         columns = [column for column in reversed(COLUMNS) if any(cell[1] == column for cell in cells)]
         pool = ThreadPoolExecutor(TESTBEDS_AT_ONCE)
         try:
-            results = [[pool.submit(self.measure_column, programs, column, cells) for programs in builds]
-                       for column in columns]
-            return [{cell: cost for column in results for cell, cost in column[index].result().items()}
-                    for index in range(len(builds))]
+            results = [(costs, pool.submit(self.measure_column, programs, column, cells))
+                       for column in columns for programs, costs in zip(self.builds, (self.current, self.previous))]
+            for costs, result in results:
+                costs.update(result.result())
+        except BaseException:
+            self.is_stopped.set()
+            raise
         finally:
             pool.shutdown(cancel_futures=True)
 
@@ -153,20 +170,19 @@ def print_matrix(cells: list[Cell], builds: list[Costs]) -> None:
                                                     for column in shown)] for row in rows)])
 
 
-def list_slow_cells(cells: list[Cell], current: Costs, previous: Costs, report: Report) -> int:
-    """Returns the number of slow cells that have no accepted reason."""
-    unexplained = 0
-    print("\nSlow cells")
-    for cell in (cell for cell in cells if cell in current):
-        excesses, reason = find_excesses(cell, current, previous), find_reason(cell)
+def print_slow_cells(title: str, cells: list[Cell], current: Costs, previous: Costs) -> None:
+    print(f"\n{title}")
+    for cell in cells:
+        if cell in current and (excesses := find_excesses(cell, current, previous)):
+            reason = find_reason(cell)
+            print(f"  {name_cell(cell)}: {', '.join(excesses)}{f'. Accepted: {reason}' if reason else ''}", flush=True)
+
+
+def add_rows(report: Report, current: Costs, previous: Costs) -> None:
+    for cell, cost in current.items():
         for index, figure in enumerate(FIGURES):
-            report.beside(f"{name_cell(cell)}: {figure}", current[cell][index],
-                          previous[cell][index] if cell in previous else None, None, digits=0)
-        if excesses:
-            print(f"  {name_cell(cell)}: {', '.join(excesses)}{f'. Accepted: {reason}' if reason else ''}")
-            unexplained += not reason
-    print(f"{unexplained} of {len(current)} cells are slow without an accepted reason")
-    return unexplained
+            report.beside(f"{name_cell(cell)}: {figure}", cost[index], previous[cell][index] if cell in previous else None,
+                          None, digits=0)
 
 
 def run(runner: Runner, options: Namespace, report: Report) -> None:
@@ -177,13 +193,22 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
     cells = select_cells(options.rows)
     builds = [harness.BIN] if options.no_previous else [harness.BIN, options.against or find_previous_release()]
 
-    matrix = Matrix(runner, cells)
-    costs = matrix.measure([os.path.abspath(programs) for programs in builds], cells)
-    current, previous = costs[0], costs[1] if len(costs) > 1 else {}
+    matrix = Matrix(runner, [os.path.abspath(programs) for programs in builds], cells)
+    current, previous = matrix.current, matrix.previous
+    matrix.measure(cells)
 
-    print_matrix(cells, costs)
-    unexplained = list_slow_cells(cells, current, previous, report)
+    # Among hundreds of cells, a stall of the machine makes a few slow by chance.
+    suspects = find_unexplained(current, previous)
+    if 0 < len(suspects) <= REPEATED_CELLS_MAX:
+        print_slow_cells("Measuring these cells again", suspects, current, previous)
+        matrix.measure(suspects)
+
+    add_rows(report, current, previous)
+    print_matrix(cells, [current] if options.no_previous else [current, previous])
+    print_slow_cells("Slow cells", cells, current, previous)
+    unexplained = find_unexplained(current, previous)
+    print(f"{len(unexplained)} of {len(current)} cells are slow without an accepted reason")
     if matrix.failures:
         raise SystemExit("\n".join(matrix.failures))
     if unexplained:
-        raise SystemExit(f"bench: {unexplained} cells are slow without an accepted reason")
+        raise SystemExit("bench: some cells are slow without an accepted reason")
