@@ -92,7 +92,6 @@ has_outage() { wait_until exits 1 'timed out' stat "$1/absent"; }
     down=$(key_of 1) up=$(key_of 2)
     kv mset --split "$down/file" v "$up/file" v
     for node in n2a p; do
-        M=$T/mnt-$node
         mount_soft "kv://$(address_of $node)"
         is v cat "$M/$down/file"
         kill -STOP "${NODE_PID[n1a]}"
@@ -102,6 +101,7 @@ has_outage() { wait_until exits 1 'timed out' stat "$1/absent"; }
         is "$node" cat "$M/$up/file"
         kill -CONT "${NODE_PID[n1a]}"
         wait_until is v cat "$M/$down/file"
+        umount_all
     done
 }
 
