@@ -81,10 +81,7 @@ void channel_update_windows(struct channel *channel, const struct pending_reques
 
 bool channel_handle_part_reply(struct channel *channel, uint32_t id)
 {
-    if (id != PART_ID || !bulk_flow_on_part_reply(&channel->flow, now_us()))
-        return false;
-    channel_send_waiting(channel);
-    return true;
+    return id == PART_ID && bulk_flow_on_part_reply(&channel->flow, now_us());
 }
 
 struct read_link channel_read_link(const struct channel *channel)
