@@ -22,6 +22,7 @@
 
 enum {
     DEVICE_BATCH_MAX = 64,
+    DEVICE_BATCHED_BYTES_MAX = 64 << 10, /* a longer request ends its batch */
     DEVICE_SINGLE_BATCHES = 8,
     DEVICE_SIGNALS = 3,
     DEVICE_UNMOUNT_MS = 2000,
