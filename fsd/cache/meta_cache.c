@@ -7,9 +7,17 @@
 
 enum { BYTES_PER_NAME = 16 }; /* converts the size of a listing for META_CACHE_NAMES_MAX */
 
+/* The cached entries of one directory. The record exists while there are any. */
+struct entry_group {
+    struct lru_entry lru; /* the key is the directory's id */
+    LIST_HEAD(, cached_entry) entries;
+};
+
 struct cached_entry {
     struct lru_entry lru; /* the key is from meta_cache_entry_key */
     uint64_t id;          /* 0 if the name is absent */
+    struct entry_group *group;
+    LIST_ENTRY(cached_entry) link;
 };
 
 static struct meta_cache_negative *negative_at(struct meta_cache *cache, uint64_t hash)
@@ -19,7 +27,10 @@ static struct meta_cache_negative *negative_at(struct meta_cache *cache, uint64_
 
 /* --- the order of replies and recalls --- */
 
-/* `key` is an id, or the key of an entry. */
+/* Returns the key that stands for all entries of a directory, or 0 for no directory. */
+static uint64_t all_entries_key(uint64_t dir) { return dir ? ~dir : 0; }
+
+/* `key` is an id, the key of an entry, or from all_entries_key. */
 static uint64_t *overtaken_at(struct meta_cache *cache, uint64_t key)
 {
     return &cache->overtaken[meta_cache_mix(key) % META_CACHE_OVERTAKEN_SLOTS];
@@ -32,7 +43,8 @@ static bool is_newest(struct meta_cache *cache, const struct meta_cache_request 
 
 bool meta_cache_is_current(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t id)
 {
-    return is_newest(cache, sent, id) && is_newest(cache, sent, sent->name);
+    return is_newest(cache, sent, id) && is_newest(cache, sent, sent->name) &&
+           is_newest(cache, sent, all_entries_key(sent->dir));
 }
 
 /* --- attributes --- */
@@ -99,9 +111,45 @@ static struct cached_inode *update_attr(struct meta_cache *cache, const struct m
 
 /* --- entries --- */
 
+static void remove_entry(struct meta_cache *cache, struct cached_entry *entry)
+{
+    if (!entry)
+        return;
+    LIST_REMOVE(entry, link);
+    if (LIST_EMPTY(&entry->group->entries))
+        lru_table_remove(&cache->entry_groups, entry->group);
+    lru_table_remove(&cache->entries, entry);
+}
+
 static void drop_entry(struct meta_cache *cache, uint64_t hash)
 {
-    lru_table_remove(&cache->entries, lru_table_find(&cache->entries, hash));
+    remove_entry(cache, lru_table_find(&cache->entries, hash));
+}
+
+static void drop_entries_of(struct meta_cache *cache, uint64_t dir)
+{
+    for (const struct entry_group *group; (group = lru_table_find(&cache->entry_groups, dir));)
+        remove_entry(cache, LIST_FIRST(&group->entries));
+}
+
+/* Returns NULL if memory runs out. */
+static struct cached_entry *add_entry(struct meta_cache *cache, uint64_t dir, uint64_t hash)
+{
+    if (cache->entries.count == META_CACHE_ENTRIES)
+        remove_entry(cache, lru_table_oldest(&cache->entries));
+    struct cached_entry *entry = lru_table_add(&cache->entries, hash, sizeof *entry);
+    if (!entry)
+        return NULL;
+
+    entry->group = lru_table_find(&cache->entry_groups, dir);
+    if (!entry->group)
+        entry->group = lru_table_add(&cache->entry_groups, dir, sizeof *entry->group);
+    if (!entry->group) {
+        lru_table_remove(&cache->entries, entry);
+        return NULL;
+    }
+    LIST_INSERT_HEAD(&entry->group->entries, entry, link);
+    return entry;
 }
 
 /* Caches a leased entry, unless it may be outdated. `inode` is NULL for an absent name. */
@@ -110,13 +158,15 @@ static void set_entry(struct meta_cache *cache, const struct meta_cache_request 
 {
     if (inode)
         inode->parent = dir;
-    if (!is_newest(cache, sent, hash) ||
-        (sent->is_write ? meta_cache_writes_of(cache, hash)->in_flight : meta_cache_overlaps_write(cache, hash, sent)))
-        return;
+
+    if (!is_newest(cache, sent, hash) || !is_newest(cache, sent, all_entries_key(dir)))
+        return; /* a recall has overtaken the reply */
+    if (sent->is_write ? meta_cache_writes_of(cache, hash)->in_flight : meta_cache_overlaps_write(cache, hash, sent))
+        return; /* another write of this mount may have changed the name */
+
     struct cached_entry *entry = lru_table_find(&cache->entries, hash);
-    if (!entry && cache->entries.count == META_CACHE_ENTRIES)
-        lru_table_remove(&cache->entries, lru_table_oldest(&cache->entries));
-    entry = entry ? entry : lru_table_add(&cache->entries, hash, sizeof *entry);
+    if (!entry)
+        entry = add_entry(cache, dir, hash);
     if (entry)
         entry->id = inode ? inode->attr.id : 0;
 }
@@ -217,14 +267,20 @@ void meta_cache_close(struct meta_cache *cache)
     buf_close(&cache->page);
 }
 
-static void drop_all(struct meta_cache *cache)
+static void drop_all_names(struct meta_cache *cache)
 {
     cache->all_overtaken = cache->last_sent;
     while (cache->dirs.count)
         drop_dir(cache, lru_table_oldest(&cache->dirs));
-    meta_cache_drop_values(cache);
     lru_table_clear(&cache->dirs);
     lru_table_clear(&cache->entries);
+    lru_table_clear(&cache->entry_groups);
+}
+
+static void drop_all(struct meta_cache *cache)
+{
+    drop_all_names(cache);
+    meta_cache_drop_values(cache);
     lru_table_clear(&cache->inodes);
 }
 
@@ -239,15 +295,20 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
 {
     bool has_name = kv_invalidation_has_name(change);
     uint64_t key = has_name ? meta_cache_entry_key(cache, change->id, change->name) : change->id;
-    bool covers_one_key = has_name || change->kind == KV_INVAL_ATTR || change->kind == KV_INVAL_DATA;
-    *(covers_one_key ? overtaken_at(cache, key) : &cache->all_overtaken) = cache->last_sent;
+    *overtaken_at(cache, key) = cache->last_sent;
     meta_cache_count_recall(cache, change);
-    if (has_name)
+
+    if (has_name) {
         drop_entry(cache, key);
+    } else if (change->kind == KV_INVAL_NAMES) {
+        *overtaken_at(cache, all_entries_key(change->id)) = cache->last_sent;
+        drop_entries_of(cache, change->id);
+    } else if (change->kind == KV_INVAL_ALL) {
+        drop_all_names(cache); /* the cache cannot tell which directories are below this one */
+    }
     if (change->kind == KV_INVAL_PERMS) /* a permission change does not modify the directory */
         return;
-    if (change->kind == KV_INVAL_ALL || change->kind == KV_INVAL_NAMES) /* entries have no index by directory */
-        lru_table_clear(&cache->entries);
+
     struct cached_inode *inode = lru_table_find(&cache->inodes, change->id);
     struct cached_dir *dir = lru_table_find(&cache->dirs, change->id);
     meta_cache_notify(cache,

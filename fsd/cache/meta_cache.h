@@ -44,7 +44,7 @@ struct meta_cache_event;
 
 enum {
     META_CACHE_INODES = 1 << 17,    /* about 28 MiB */
-    META_CACHE_ENTRIES = 1 << 17,   /* about 8 MiB */
+    META_CACHE_ENTRIES = 1 << 17,   /* about 12 MiB */
     META_CACHE_DIRS = 1 << 13,      /* directories whose names are cached */
     META_CACHE_NAMES_MAX = 1 << 20, /* names and ids in all of these directories together: 8 to 22 MiB */
     META_CACHE_NEGATIVES = 256,
@@ -118,7 +118,7 @@ struct meta_cache {
     /* The replies to requests up to these numbers may be outdated: entirely, or for the ids and entries with one hash.
      * A collision only costs a request. */
     uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
-    struct lru_table inodes, entries, dirs, histories;
+    struct lru_table inodes, entries, entry_groups, dirs, histories;
     size_t name_count;
     struct buf page; /* the struct kv_entry array of the last page that was served */
     struct meta_cache_negative negatives[META_CACHE_NEGATIVES];

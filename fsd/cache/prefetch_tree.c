@@ -245,9 +245,10 @@ static void count_listing(struct prefetch *prefetch, uint64_t id)
     count_use(prefetch, id, TREE_NAMES);
 }
 
-static bool is_paying_lookup(const struct cached_inode *inode)
+static bool is_paying_lookup(const struct cached_inode *inode, bool has_entry)
 {
-    if (inode->was_created || inode->was_found)
+    /* A name that the cache has lost pays again, because the names around it are probably lost too. */
+    if (has_entry && (inode->was_created || inode->was_found))
         return false;
     /* The lookup of the only entry pays instead, so one deep path is one use. */
     return !inode->attr.has_tree_size || inode->attr.tree_size.entries != 1;
@@ -260,10 +261,13 @@ void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_e
         prefetch_tree_reset(prefetch);
         break;
     case META_CACHE_RECALLED:
-        cancel_use(prefetch, event->change->id);
+        if (event->change->kind == KV_INVAL_ALL)
+            prefetch_tree_reset(prefetch); /* the trees that were walked have lost their names */
+        else
+            cancel_use(prefetch, event->change->id);
         break;
     case META_CACHE_NAME_FOUND:
-        if (!event->inode || !is_paying_lookup(event->inode))
+        if (!event->inode || !is_paying_lookup(event->inode, event->has_entry))
             break;
         event->inode->was_found = true;
         count_use(prefetch, event->id, TREE_NAMES);

@@ -16,8 +16,9 @@
 enum {
     /* After this many steps a request recalls whole directories. Each mount costs two steps per key. */
     BULK_STEPS = 2 * REFS_MAX,
-    PATHS_MAX = 64,  /* maximum number of hard links whose paths a write checks individually */
-    ANY_SYMLINK = 0, /* the directory of a pending entry for a changed symlink, which may be on any path */
+    PATHS_MAX = 64,             /* maximum number of hard links whose paths a write checks individually */
+    DETACH_STEPS_MAX = 1 << 17, /* names that the recall of a detached tree visits; about 10 ms */
+    ANY_SYMLINK = 0,            /* the directory of a pending entry for a changed symlink, which may be on any path */
 };
 
 /* The recalls up to recall_seq count as acknowledged at `at_ms`. */
@@ -304,8 +305,8 @@ static bool is_entry_hidden(void *user, const struct lease_holder *holder)
            visibility->hides_name(visibility->owner, client, coherence->entry.id, coherence->entry.name);
 }
 
-/* Recalls everything in a subtree. The lease table does not record which inodes are in it, so every client is notified
- * and drops all its entries. Unless `dir` is the root, coherence->entry must be the directory's name.
+/* Recalls everything in a subtree without visiting it. The lease table does not record which inodes are in it, so every
+ * client is notified and drops all its entries. Unless `dir` is the root, coherence->entry must be the directory's name.
  *
  * A client that has sent only hello has nothing to drop, and a recall could overtake the hello reply, which waits for
  * the AOF. A recall of the root also announces a new slot map, so it is sent after that client's next message.
@@ -319,6 +320,36 @@ static void recall_subtree(struct coherence *coherence, uint64_t dir)
             client->missed_root_recall |= dir == ROOT_ID;
         else if (dir == ROOT_ID || !is_entry_hidden(coherence, &client->holder))
             on_recall(coherence, &client->holder, &all, client->holder.recall_seq);
+}
+
+/* Recalls each directory of a detached tree from the clients that lease it or its entries. Other clients keep their
+ * caches. Returns false, after some of these recalls, if the tree is too large to visit in one request. */
+static bool recall_detached_dirs(struct coherence *coherence, const struct inode *top)
+{
+    const struct inode *dir = top;
+    const struct dentry *name = NULL;
+    leases_recall_inode(&coherence->leases, top->id, KV_INVAL_NAMES);
+
+    for (size_t steps = 0; steps < DETACH_STEPS_MAX; steps++) {
+        name = dir_next(inode_dir(dir), name);
+        if (!name && dir == top)
+            return true;
+        if (!name) { /* continues after this directory, in its parent */
+            name = inode_dir_dentry(dir);
+            dir = name->dir;
+            continue;
+        }
+
+        const struct inode *child = dentry_inode(name);
+        if (!inode_is_dir(child))
+            continue;
+        leases_recall_inode(&coherence->leases, child->id, KV_INVAL_NAMES);
+        if (inode_nlink(child) > 2) { /* it has subdirectories */
+            dir = child;
+            name = NULL;
+        }
+    }
+    return false;
 }
 
 /* Returns the inode that the effect linked under `entry`, or NULL if the effect removed the entry. */
@@ -482,8 +513,11 @@ void coherence_recall_effect(struct coherence *coherence, const struct tree *tre
     if (!coherence->leases.record_count && !coherence->reclaim_count)
         return;
     coherence->entry = (struct kv_invalidation){.id = effect->dir, .name = effect->name};
-    if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MIGRATING))
+
+    bool removes_tree = effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MIGRATING);
+    if (removes_tree && !recall_detached_dirs(coherence, effect->ret_inode))
         recall_subtree(coherence, effect->ret_other);
+
     struct lease_holder *holder = by && by->joined ? &by->holder : NULL;
     size_t count = invalidations_for_effect(effect, changes);
     if (count && coherence->in_request && !(effect->flags & (EFFECT_EXPIRED | EFFECT_EVICTED)))

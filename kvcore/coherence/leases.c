@@ -703,12 +703,12 @@ void leases_recall_entries(struct leases *leases, uint64_t dir)
     }
 }
 
-void leases_recall_inode(struct leases *leases, uint64_t id)
+void leases_recall_inode(struct leases *leases, uint64_t id, enum kv_invalidation_kind kind)
 {
     for (uint32_t index = *inode_chain(leases, id), next; index; index = next) {
         next = at(leases, index)->next;
         if (at(leases, index)->inode == id)
-            recall_all(leases, index, KV_INVAL_ALL);
+            recall_all(leases, index, kind);
     }
 }
 

@@ -174,8 +174,9 @@ void leases_recall_except(struct leases *leases, const struct kv_invalidation *c
 /* Recalls all leases on a directory and its entries from the holders that have entry leases in it. */
 void leases_recall_entries(struct leases *leases, uint64_t dir);
 
-/* Recalls all leases on an inode, and on its entries if it is a directory. */
-void leases_recall_inode(struct leases *leases, uint64_t id);
+/* Recalls all leases on an inode, and on its entries if it is a directory. `kind` is KV_INVAL_NAMES, or KV_INVAL_ALL if
+ * the holders must also drop the entries further down. */
+void leases_recall_inode(struct leases *leases, uint64_t id, enum kv_invalidation_kind kind);
 
 /* Recalls all leases on each inode for which is_recalled returns true. Scans the whole table. */
 void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user);

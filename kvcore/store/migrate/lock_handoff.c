@@ -64,9 +64,9 @@ int lock_handoff_recall_leases(struct store *store, const struct migrating_set *
         coherence_recall_effect(coherence, store->state.tree, NULL, &unlink);
     }
     if (is_dir)
-        leases_recall_inode(&coherence->leases, inode->id);
+        leases_recall_inode(&coherence->leases, inode->id, KV_INVAL_ALL);
     for (name = NULL; is_dir && (name = next_below(store, inode->id, name));)
-        leases_recall_inode(&coherence->leases, dentry_inode(name)->id);
+        leases_recall_inode(&coherence->leases, dentry_inode(name)->id, KV_INVAL_ALL);
     coherence_await_all(coherence);
     struct wait *wait = coherence_end_replay(coherence, &changed);
     if (wait)

@@ -438,7 +438,7 @@ static void many_holders_share_inodes_and_each_linker_is_found_once(void **state
         assert_null(leases_take_linker(&leases, id, NULL));
         for (size_t i = 1; i < MANY; i += 3)
             assert_true(leases_has_record(&leases, &many[i], id));
-        leases_recall_inode(&leases, id);
+        leases_recall_inode(&leases, id, KV_INVAL_ALL);
         assert_int_equal(recalls, id * MANY * 2 / 3);
     }
     leases_close(&leases);
