@@ -264,6 +264,7 @@ void meta_cache_close(struct meta_cache *cache)
 {
     meta_cache_set_enabled(cache, false);
     lru_table_clear(&cache->histories);
+    lru_table_clear(&cache->xattrs);
     buf_close(&cache->page);
 }
 
@@ -514,6 +515,7 @@ static void apply_post_op(struct meta_cache *cache, const struct meta_cache_requ
     if (inode && inode->lazy_until_ms && inode->attr.version <= attr.version && attr.version != UINT64_MAX) {
         attr.leased = true;
         attr.no_xattrs = inode->attr.no_xattrs;
+        attr.xattr_digest = inode->attr.xattr_digest;
         update_lazy_attr(cache, sent, attr);
     } else {
         update_attr(cache, sent, &attr);
@@ -597,6 +599,8 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
     }
     if (sent->op == KV_OP_READDIR)
         apply_page(cache, sent, reply);
+    if (sent->op == KV_OP_XATTRS)
+        meta_cache_fill_xattrs(cache, kv_reply_bytes(reply));
     if (reply->kind == KV_REPLY_ATTR)
         apply_attr(cache, sent, reply);
     if (sent->is_write)
@@ -687,6 +691,8 @@ bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request
         return false;
     if (request->op == KV_OP_READ)
         return meta_cache_serve_read(cache, request, thread, ret_reply);
+    if (request->op == KV_OP_GETXATTR || request->op == KV_OP_LISTXATTR)
+        return meta_cache_serve_xattrs(cache, request, ret_reply);
     if (request->op == KV_OP_READDIR && !request->cookie)
         meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_LISTING_STARTED, .id = request->inode.id});
     if (request->op == KV_OP_READDIR)

@@ -6,7 +6,7 @@
  *   rename(2)           GETATTR of the directories, LOOKUP of the new name, RENAME
  *   open(2), write(2)   GETATTR of the directory, LOOKUP of the new name, CREATE, WRITE
  *
- * The module does no I/O: the caller passes it every request, reply and recall. It caches four things:
+ * The module does no I/O: the caller passes it every request, reply and recall. It caches five things:
  *
  *   attributes   The attributes of recently seen inodes, and whether they have any xattr. They come from every
  *                leased reply. The reply to a write also has the new attributes of the other inodes that the write
@@ -20,6 +20,8 @@
  *                small files that this mount has written or has fetched in advance (meta_cache_values.c,
  *                prefetch.h). A file's blocks are served only under its lease, but may outlast a recall of its
  *                attributes.
+ *   xattrs       The distinct sets of xattrs, which include the ACLs. An inode's attributes have the digest of its set
+ *                (meta_cache_xattrs.c).
  *
  * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
  * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
@@ -43,7 +45,7 @@ struct clock;
 struct meta_cache_event;
 
 enum {
-    META_CACHE_INODES = 1 << 17,    /* about 28 MiB */
+    META_CACHE_INODES = 1 << 17,    /* about 32 MiB */
     META_CACHE_ENTRIES = 1 << 17,   /* about 12 MiB */
     META_CACHE_DIRS = 1 << 13,      /* directories whose names are cached */
     META_CACHE_NAMES_MAX = 1 << 20, /* names and ids in all of these directories together: 8 to 22 MiB */
@@ -118,8 +120,8 @@ struct meta_cache {
     /* The replies to requests up to these numbers may be outdated: entirely, or for the ids and entries with one hash.
      * A collision only costs a request. */
     uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
-    struct lru_table inodes, entries, entry_groups, dirs, histories;
-    size_t name_count;
+    struct lru_table inodes, entries, entry_groups, dirs, histories, xattrs;
+    size_t name_count, xattr_bytes;
     struct buf page; /* the struct kv_entry array of the last page that was served */
     struct meta_cache_negative negatives[META_CACHE_NEGATIVES];
     struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
@@ -163,7 +165,7 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
 
-/* Serves a stat by name, a read, or a page of a listing. Returns false if the request must go to the server. Either all
+/* Serves a stat by name, a read, xattrs, or a page of a listing. Returns false if the request must go to the server. Either all
  * entries of a page are leased, or none has attributes. The reply is valid until the next call of this function, or the
  * next write, reply or recall. `thread` is the calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,

@@ -113,6 +113,7 @@ enum meta_cache_event_kind {
     META_CACHE_PAGE_ARRIVED,    /* `reply` is a page of a listing; `dir` is NULL unless its names were cached */
     META_CACHE_FILE_READ,       /* `thread` starts to read `inode`, which this mount has not just written */
     META_CACHE_VALUE_UNUSED,    /* the fetched value of `inode` is dropped before any read */
+    META_CACHE_XATTRS_MISSED,   /* a program needs an xattr of `inode`, whose set is not cached */
 };
 
 /* The pointers are borrowed. The observer drops no record, apart from those of directories at META_CACHE_FILE_READ. */
@@ -228,5 +229,12 @@ void meta_cache_fill_values(struct meta_cache *cache, const struct meta_cache_re
 void meta_cache_record_lookup(struct meta_cache *cache, struct cached_inode *inode);
 bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                            struct kv_reply *ret_reply);
+
+/* meta_cache_xattrs.c */
+
+/* Caches the reply to a `xattrs`. */
+void meta_cache_fill_xattrs(struct meta_cache *cache, struct bytes set);
+/* Serves a getxattr or listxattr. */
+bool meta_cache_serve_xattrs(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply);
 
 #endif

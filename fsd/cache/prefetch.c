@@ -35,6 +35,9 @@ static void on_event(void *user, const struct meta_cache_event *event)
         if (!event->inode->is_incidental && prefetch->penalty < PENALTY_MAX)
             prefetch->penalty += PENALTY_STEP;
         break;
+    case META_CACHE_XATTRS_MISSED:
+        prefetch->xattrs_id = event->inode->attr.id;
+        break;
     default:
         break;
     }
@@ -56,9 +59,21 @@ void prefetch_close(struct prefetch *prefetch)
     prefetch_tree_reset(prefetch);
 }
 
+/* The set precedes the program's request for one xattr, so it is cached when the program continues. */
+static bool next_xattrs(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
+{
+    if (!prefetch->xattrs_id)
+        return false;
+    *ret_request = (struct kv_request){.op = KV_OP_XATTRS, .inode = kv_ref_id(prefetch->xattrs_id)};
+    *ret_sent = (struct prefetch_sent){0};
+    prefetch->xattrs_id = 0;
+    return true;
+}
+
 bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
 {
-    if (!prefetch_tree_next(prefetch, ret_request, ret_sent) && !prefetch_dir_next(prefetch, ret_request, ret_sent))
+    if (!next_xattrs(prefetch, ret_request, ret_sent) && !prefetch_tree_next(prefetch, ret_request, ret_sent) &&
+        !prefetch_dir_next(prefetch, ret_request, ret_sent))
         return false;
     ret_sent->request = meta_cache_on_request(prefetch->cache, ret_request);
     ret_sent->request.is_incidental = ret_sent->tree_bytes > 0; /* a walk has a budget instead of the penalty */
@@ -73,8 +88,9 @@ void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *se
     } else {
         meta_cache_on_reply(prefetch->cache, &sent->request, reply);
     }
+
     if (sent->tree_bytes)
         prefetch_tree_on_reply(prefetch, sent);
-    else
+    else if (sent->batch || sent->request.op == KV_OP_READDIR)
         prefetch->dir.is_in_flight = false;
 }

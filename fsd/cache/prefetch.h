@@ -88,8 +88,9 @@ struct prefetch {
     struct prefetch_dir dir;
     struct prefetch_tree tree;
     struct prefetch_recalled recalled;
-    unsigned penalty; /* rises with each unused value, and falls with each read */
-    bool lacks_peek;  /* the server has rejected the option `peek` */
+    uint64_t xattrs_id; /* the inode whose set of xattrs should be fetched, or 0 */
+    unsigned penalty;   /* rises with each unused value, and falls with each read */
+    bool lacks_peek;    /* the server has rejected the option `peek` */
 };
 
 /* The state to keep for a prefetch until its reply arrives. */

@@ -1,6 +1,5 @@
 #include "fsd/cache/root_xattrs.h"
 
-#include "kvcore/base/acl.h"
 #include "kvcore/base/id.h"
 
 #include <errno.h>
@@ -56,7 +55,6 @@ static void finish_fetch(struct root_xattrs *xattrs)
         xattrs->fetched[item] = (struct buf){0};
     }
     xattrs->root = xattrs->fetched_root;
-    xattrs->lease = xattrs->fetched_lease;
 }
 
 /* After an error the old values stay, and the next refresh starts over. */
@@ -91,7 +89,7 @@ static bool is_usable(const struct root_xattrs *xattrs, const struct kv_attr *ro
            cached->gid == root->gid;
 }
 
-static bool needs_refresh(const struct root_xattrs *xattrs, const struct kv_attr *root, uint64_t lease, int64_t now_ms)
+static bool needs_refresh(const struct root_xattrs *xattrs, const struct kv_attr *root, int64_t now_ms)
 {
     if (root->no_xattrs)
         return true; /* this refresh sends no request */
@@ -100,24 +98,24 @@ static bool needs_refresh(const struct root_xattrs *xattrs, const struct kv_attr
         return false; /* back off */
     if (!is_usable(xattrs, root))
         return true;
-    bool is_unchanged = lease ? lease == xattrs->lease : xattrs->root.ctime_ns == root->ctime_ns;
-    return is_due && !is_unchanged;
+    if (kv_xattr_digest_is_present(root->xattr_digest))
+        return is_due && !kv_xattr_digest_equals(root->xattr_digest, xattrs->root.xattr_digest);
+    return is_due && root->ctime_ns != xattrs->root.ctime_ns;
 }
 
 void root_xattrs_refresh(struct root_xattrs *xattrs, struct backend *backend, const struct kv_attr *root,
-                         uint64_t lease, int64_t now_ms)
+                         int64_t now_ms)
 {
     const struct kv_request request = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(ROOT_ID)};
     if (!root->version)
         return; /* the root is still a placeholder */
     if (xattrs->backend)
         return; /* a fetch is in flight */
-    if (!needs_refresh(xattrs, root, lease, now_ms))
+    if (!needs_refresh(xattrs, root, now_ms))
         return;
     for (enum root_xattr item = 0; item < ROOT_XATTRS; item++)
         xattrs->fetched[item].len = 0;
     xattrs->fetched_root = *root;
-    xattrs->fetched_lease = root->no_xattrs ? 0 : lease; /* `root` may be older than the lease */
     if (root->no_xattrs) {
         finish_fetch(xattrs);
         return;
@@ -135,15 +133,6 @@ void root_xattrs_invalidate(struct root_xattrs *xattrs, struct kv_attr *root)
 {
     xattrs->root.id = xattrs->fetched_root.id = 0;
     root->no_xattrs = false;
-}
-
-bool root_xattrs_are_current(const struct root_xattrs *xattrs, const struct kv_attr *root, uint64_t lease)
-{
-    struct bytes acl = buf_bytes(&xattrs->values[ROOT_XATTR_ACCESS_ACL]);
-    if (!lease || lease != xattrs->lease || !is_usable(xattrs, root))
-        return false;
-    /* The mount's own chmod changes the ACL without ending the lease, and may have overlapped the fetch. */
-    return !acl.len || (acl_check(acl) == 0 && acl_mode(acl) == (root->mode & 0777));
 }
 
 bool root_xattrs_get(const struct root_xattrs *xattrs, const struct kv_attr *root, enum root_xattr item,

@@ -1,7 +1,4 @@
-/* Keeps the last known extended attributes of the mount point, for path walks and for an outage.
- *
- * Recent kernels never cache the root's ACL, and request it for each path walk of another user than its owner. The
- * values are current for as long as the root has the lease under which they were fetched.
+/* Keeps the last known extended attributes of the mount point, for an outage.
  *
  * `ls -l` reads the ACLs, the SELinux label or the list of names of each entry that it shows, so in an outage it would
  * hang in the mount point's parent. The kernel also reads the access ACL to check a permission, and FUSE does not show
@@ -25,7 +22,6 @@ struct root_xattrs {
     enum root_xattr fetching;
     struct buf values[ROOT_XATTRS], fetched[ROOT_XATTRS];
     struct kv_attr root, fetched_root; /* the root when `values` and `fetched` were requested; id 0 if invalid */
-    uint64_t lease, fetched_lease;     /* the root's lease at those times, or 0 */
     int64_t due_ms;                    /* until then, neither a new ctime alone nor an error starts a fetch */
     bool has_failed;                   /* the last fetch got an error */
 };
@@ -37,9 +33,9 @@ void root_xattrs_close(struct root_xattrs *xattrs);
 enum root_xattr root_xattrs_find(struct bytes name);
 
 /* Starts a fetch if the root has changed. Call this when `root` is updated, and periodically, because fetches are
- * spaced out. `lease` is a number that changes whenever the root's lease ends, and is 0 without one. */
+ * spaced out. */
 void root_xattrs_refresh(struct root_xattrs *xattrs, struct backend *backend, const struct kv_attr *root,
-                         uint64_t lease, int64_t now_ms);
+                         int64_t now_ms);
 /* Call this when the mount itself changes an xattr of the root. */
 void root_xattrs_invalidate(struct root_xattrs *xattrs, struct kv_attr *root);
 
@@ -47,7 +43,5 @@ void root_xattrs_invalidate(struct root_xattrs *xattrs, struct kv_attr *root);
  * false if no value is known that goes with the permissions in `root`. */
 bool root_xattrs_get(const struct root_xattrs *xattrs, const struct kv_attr *root, enum root_xattr item,
                      struct bytes *ret_value);
-/* Returns whether the last known values are certainly the current ones. */
-bool root_xattrs_are_current(const struct root_xattrs *xattrs, const struct kv_attr *root, uint64_t lease);
 
 #endif

@@ -60,16 +60,6 @@ static bool has_fallback(struct kernel_request *req, uint64_t ino, enum root_xat
            !req->caller.uid || req->caller.uid == (fs->view.has_uid ? fs->view.uid : fs->root.uid);
 }
 
-static bool has_current_xattrs(struct fs *fs)
-{
-    const struct kv_attr *leased = fs_is_dirty(fs, ROOT_ID) ? NULL : fs_cached_attr(fs, ROOT_ID, false);
-    if (!leased)
-        return false;
-    fs->root = *leased;
-    fs_refresh_root_xattrs(fs);
-    return root_xattrs_are_current(&fs->root_xattrs, &fs->root, fs_root_lease(fs));
-}
-
 static void reply_names(struct kernel_request *req, size_t size, struct bytes all)
 {
     struct buf *names = &fs_of(req)->scratch;
@@ -111,20 +101,12 @@ static const struct kv_request *finish_with_fallback(struct fs_call *call, const
     return NULL;
 }
 
-/* Returns whether the mount point's cached xattrs serve a request without an attempt to reach the store. */
-static bool may_skip_store(struct fs *fs)
-{
-    if (has_current_xattrs(fs))
-        return true;
-    return fs_is_outage(fs) && !fs_is_taking_over(fs);
-}
-
 /* Runs a getxattr or listxattr of `item`, which is ROOT_XATTRS for any other xattr. */
 static void run_read(struct kernel_request *req, fs_finish *finish, const struct kv_request *request,
                      enum root_xattr item, size_t size)
 {
     bool may_fall_back = has_fallback(req, ino_of_id(request->inode.id), item);
-    if (may_fall_back && may_skip_store(fs_of(req))) {
+    if (may_fall_back && fs_is_outage(fs_of(req)) && !fs_is_taking_over(fs_of(req))) {
         reply_last_known(req, item, size);
         return;
     }

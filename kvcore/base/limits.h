@@ -40,6 +40,7 @@
 #define COPIED_XATTR_BYTES_MAX (16u << 20) /* xattrs that one request copies from the inodes that it replaces */
 
 /* Directory policies (kvcore/tree/dir_policy.h) */
+#define XATTR_PREFIX       "user.kv." /* of the xattrs that have a meaning to the store */
 #define XATTR_EVICT        "user.kv.evict"
 #define XATTR_DEFAULT_TTL  "user.kv.default-ttl"
 #define XATTR_SET          "user.kv.set"

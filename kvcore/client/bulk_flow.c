@@ -46,6 +46,7 @@ static bool is_query(enum kv_op op)
     case KV_OP_DIRKEY:
     case KV_OP_SEEK:
     case KV_OP_GETXATTR:
+    case KV_OP_XATTRS:
     case KV_OP_LISTXATTR:
     case KV_OP_EXISTS:
     case KV_OP_STATFS:

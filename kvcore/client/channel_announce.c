@@ -13,8 +13,10 @@ void channel_announce(struct channel *channel)
     if (session->capabilities & PEER_FILE_CACHE)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("file_cache")});
     bool ignores_unknown_features = session->capabilities & PEER_FILE_CACHE;
-    if (ignores_unknown_features && channel->options.for_mount)
+    if (ignores_unknown_features && channel->options.for_mount) {
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("trees")});
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("xattr_digests")});
+    }
     if (session->capabilities & PEER_CLOSES && channel->options.for_mount)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("closes")});
 }

@@ -99,8 +99,9 @@ struct lease_client {
     uint32_t cache_lease_ms; /* what the client has promised on this connection, or 0 */
     struct buf deadlines;    /* a struct recall_deadline for its unacknowledged recalls, oldest first */
     bool has_output;
-    bool supports_file_cache; /* accepts data versions and subscriptions */
-    bool supports_trees;      /* accepts the sizes of subtrees, and the mark on a listing's last page */
+    bool supports_file_cache;    /* accepts data versions and subscriptions */
+    bool supports_trees;         /* accepts the sizes of subtrees, and the mark on a listing's last page */
+    bool supports_xattr_digests; /* accepts them in leased attributes */
     uint64_t stale_seq; /* while in stale_clients, the recall that ends its stale view of coherence.entry; else 0 */
     SLIST_ENTRY(lease_client) stale_list;
     TAILQ_ENTRY(lease_client) output_list;

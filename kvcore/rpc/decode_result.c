@@ -20,12 +20,23 @@ static bool read_tree_size(const msgpack_object *object, struct kv_tree_size *re
            object_uint32(at + 2, &ret_size->kib);
 }
 
+static bool read_xattr_digest(const msgpack_object *object, struct kv_xattr_digest *ret_digest)
+{
+    struct bytes bytes;
+    if (!object_bin(object, &bytes) || bytes.len != sizeof ret_digest->words)
+        return false;
+    memcpy(ret_digest->words, bytes.data, bytes.len);
+    return true;
+}
+
 static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
 {
     if (object->type != MSGPACK_OBJECT_ARRAY)
         return false;
     const msgpack_object *at = object->via.array.ptr;
     uint32_t size = object->via.array.size;
+
+    /* The optional fields are told apart by their types, from the end. */
     ret_attr->watched = size > ATTR_FIELDS && at[size - 1].type == MSGPACK_OBJECT_NIL;
     size -= ret_attr->watched;
     ret_attr->tree_size = (struct kv_tree_size){0};
@@ -34,6 +45,10 @@ static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
     ret_attr->data_version = 0;
     if (size > ATTR_FIELDS + 1 && object_uint(at + size - 1, &ret_attr->data_version))
         size--;
+    ret_attr->xattr_digest = (struct kv_xattr_digest){0};
+    if (size == ATTR_FIELDS + 2 && read_xattr_digest(at + size - 1, &ret_attr->xattr_digest))
+        size--;
+
     if (size < ATTR_FIELDS || size > ATTR_FIELDS + 2)
         return false;
     for (uint32_t i = ATTR_FIELDS; i < size; i++)
@@ -41,6 +56,7 @@ static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
             return false;
     ret_attr->leased = size > ATTR_FIELDS;
     ret_attr->no_xattrs = size > ATTR_FIELDS + 1;
+
     return object_uint(at, &ret_attr->id) && ret_attr->id && object_uint(at + 1, &ret_attr->version) &&
            object_uint32(at + 2, &ret_attr->mode) && object_uint32(at + 3, &ret_attr->uid) &&
            object_uint32(at + 4, &ret_attr->gid) && object_uint32(at + 5, &ret_attr->nlink) &&

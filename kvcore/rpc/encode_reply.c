@@ -11,8 +11,8 @@
 enum {
     ENVELOPE_BYTES = 4 * WRITER_HEADER_BYTES,
     ATTR_FIELDS = 14,
-    ATTR_BYTES = (9 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the optional fields */
-    ENTRY_BYTES = 3 * WRITER_HEADER_BYTES,                /* without the name and the attributes */
+    ATTR_BYTES = (10 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the optional fields */
+    ENTRY_BYTES = 3 * WRITER_HEADER_BYTES,                 /* without the name and the attributes */
     /* The headers of a field: its key, its value, and possibly the map of its section. */
     FIELD_BYTES = 3 * WRITER_HEADER_BYTES,
 };
@@ -61,7 +61,10 @@ static void write_attr(struct writer *writer, const struct kv_attr *attr)
 {
     bool has_data_version = attr->leased && attr->data_version;
     bool has_tree_size = attr->leased && attr->has_tree_size;
-    size_t leased_fields = attr->leased + (attr->leased && attr->no_xattrs) + has_data_version + has_tree_size;
+    bool has_no_xattrs = attr->leased && attr->no_xattrs;
+    bool has_digest = attr->leased && !has_no_xattrs && kv_xattr_digest_is_present(attr->xattr_digest);
+    size_t leased_fields = attr->leased + has_no_xattrs + has_digest + has_data_version + has_tree_size;
+
     writer_array(writer, ATTR_FIELDS + leased_fields + attr->watched);
     writer_uint64(writer, attr->id);
     writer_uint64(writer, attr->version);
@@ -77,10 +80,15 @@ static void write_attr(struct writer *writer, const struct kv_attr *attr)
     writer_int64(writer, attr->btime_ns);
     writer_uint64(writer, attr->rdev);
     writer_int64(writer, attr->expires_ns);
+
     if (attr->leased)
         writer_true(writer);
-    if (attr->leased && attr->no_xattrs)
+    if (has_no_xattrs)
         writer_true(writer);
+    if (has_digest) {
+        writer_bin(writer, sizeof attr->xattr_digest.words);
+        writer_bytes(writer, bytes_make((const char *)attr->xattr_digest.words, sizeof attr->xattr_digest.words));
+    }
     if (has_data_version)
         writer_uint64(writer, attr->data_version);
     if (has_tree_size) {

@@ -168,7 +168,9 @@
     X(DUMP, "dump", "xk?l", KV_OPT_SHARD, KV_OP_I, BYTES)                                                              \
     X(SUPPORTS, "supports", "x", 0, KV_OP_I | KV_OP_L, NIL)                                                            \
     X(CLOSE, "close", "n", 0, KV_OP_W | KV_OP_I, INT)                                                                  \
-    X(PART, "part", "ov", 0, KV_OP_L, NIL)
+    X(PART, "part", "ov", 0, KV_OP_L, NIL)                                                                             \
+    /* caches */                                                                                                       \
+    X(XATTRS, "xattrs", "n", 0, KV_OP_I, BYTES)
 
 /* The table of options: X(SYMBOL, "name", TYPE, field of struct kv_request). A BOOL option has no field: true sets its
  * bit in request->options, and false is the same as omitting the option. */

@@ -147,6 +147,18 @@ struct kv_tree_size {
     uint32_t kib;     /* their data, plus a little for each name */
 };
 
+/* Identifies all xattrs of an inode (xattr_set.h). A zeroed struct is absent. */
+struct kv_xattr_digest {
+    uint64_t words[2]; /* the bytes as they are sent */
+};
+
+static inline bool kv_xattr_digest_is_present(struct kv_xattr_digest digest) { return digest.words[0] != 0; }
+
+static inline bool kv_xattr_digest_equals(struct kv_xattr_digest a, struct kv_xattr_digest b)
+{
+    return a.words[0] == b.words[0] && a.words[1] == b.words[1];
+}
+
 /* The attributes of an inode, encoded as an array in this order. */
 struct kv_attr {
     uint64_t id;
@@ -170,6 +182,7 @@ struct kv_attr {
     struct kv_tree_size tree_size;
     /* A version below `version` since which the value has not changed, or 0. It is sent only with a lease. */
     uint64_t data_version;
+    struct kv_xattr_digest xattr_digest; /* sent only with a lease, in the place of no_xattrs */
 };
 
 /* Returns whether the file still has the value that it had at `version`, provided that the store has lost no write. */

@@ -54,6 +54,9 @@ void store_close(struct store *store)
     state_close(&store->state);
     for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
         buf_close(&store->scratch[i]);
+    buf_close(&store->xattr_digests.last[0].set);
+    buf_close(&store->xattr_digests.last[1].set);
+    buf_close(&store->xattr_digests.scratch);
     walk_cache_close(&store->walk_cache);
     slowlog_close(&store->activity.slowlog);
     *store = (struct store){0};

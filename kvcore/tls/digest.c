@@ -22,3 +22,11 @@ bool digest_sha1(struct bytes data, unsigned char ret_digest[DIGEST_SHA1_BYTES])
     ERR_clear_error();
     return false;
 }
+
+bool digest_sha256(struct bytes data, unsigned char ret_digest[DIGEST_SHA256_BYTES])
+{
+    if (SHA256((const unsigned char *)data.data, data.len, ret_digest))
+        return true;
+    ERR_clear_error();
+    return false;
+}

@@ -77,9 +77,9 @@ struct router_shard *route_destination(const struct route *route)
     struct router *router = route->router;
     enum kv_op op = route->request.op;
     const struct kv_ref *inode = &route->request.inode;
-    bool reads_xattrs =
-        (op == KV_OP_GETXATTR || op == KV_OP_LISTXATTR) && (inode->kind == KV_REF_ID || ref_is_root(inode));
-    const struct merged_dir *dir = reads_xattrs ? route_dir_by_ref(router, inode) : NULL;
+    bool reads_xattrs = op == KV_OP_GETXATTR || op == KV_OP_XATTRS || op == KV_OP_LISTXATTR;
+    bool may_use_copy = reads_xattrs && (inode->kind == KV_REF_ID || ref_is_root(inode));
+    const struct merged_dir *dir = may_use_copy ? route_dir_by_ref(router, inode) : NULL;
     if (dir)
         return any_copy(router, dir);
     if (route->queues.count && route->queues.indexes[0] < SLOTS)

@@ -19,13 +19,13 @@ enum {
     FIRST_SCAN_PAGES = 8, /* a scan is tried first, over this many pages of entries */
 };
 
-void dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr)
+bool dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr)
 {
     struct store *store = exec->store;
     struct key_builder path;
     bool has_key = key_builder_init_at(&path, dir);
     if (has_key && permissions_for_key(&exec->user->permissions, key_builder_key(&path)) >= PERM_READ)
-        return;
+        return false;
     uint64_t version = state_version(&store->state, exec->changed ? exec->index : store->state.index);
     struct traverse_stamp stamp = {clock_real_ns(store->options.clock), version};
     if (has_key && inode_nlink(dir))
@@ -36,6 +36,7 @@ void dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv
     attr->nlink = attr->nlink != 0;
     attr->stored = 0;
     attr->has_tree_size = false;
+    return true;
 }
 
 /* --- by name --- */

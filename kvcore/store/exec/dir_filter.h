@@ -9,8 +9,8 @@
 #include "kvcore/store/exec/exec.h"
 
 /* If the directory is traverse-only for exec->user, replaces the attributes that would reveal hidden entries. The link
- * count becomes 1, which programs interpret as "not counted". */
-void dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr);
+ * count becomes 1, which programs interpret as "not counted". Returns whether it is traverse-only. */
+bool dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr);
 
 /* Like exec_prepare_list, for dir_filter_list. */
 int dir_filter_prepare(const struct exec *exec, const struct inode *dir);

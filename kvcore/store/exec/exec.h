@@ -84,7 +84,6 @@ static inline void exec_record_read_all(struct exec *exec)
 #define XATTR_TTL     "user.kv.ttl"
 #define XATTR_VERSION "user.kv.version"
 #define XATTR_SLOT    "user.kv.slot"
-#define XATTR_PREFIX  "user.kv."
 
 /* --- looking up inodes (resolve.c) --- */
 

@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/dir_filter.h"
+#include "kvcore/store/exec/shown_xattrs.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
@@ -125,12 +126,15 @@ void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct k
         .no_xattrs = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
         .data_version = inode_data_version(inode) < inode->version ? inode_data_version(inode) : 0,
     };
+
     if (exec->tree->spreads && tree_spread_of(exec->tree, inode))
         subtract_foreign_copies(exec, inode, ret_attr);
     if (inode_is_dir(inode) && shows_tree_size(exec, inode))
         add_tree_size(exec, inode, ret_attr);
-    if (exec->user && inode_is_dir(inode))
-        dir_filter_attr(exec, inode, ret_attr);
+
+    bool is_traverse_only = exec->user && inode_is_dir(inode) && dir_filter_attr(exec, inode, ret_attr);
+    if (!ret_attr->no_xattrs && exec->session && exec->session->lease_client.supports_xattr_digests)
+        ret_attr->xattr_digest = shown_xattrs_digest(exec->store, inode, is_traverse_only);
 }
 
 void exec_reply_attr(struct exec *exec, const struct inode *inode)

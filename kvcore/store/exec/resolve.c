@@ -55,6 +55,7 @@ static bool only_observes(const struct exec *exec, const struct inode *inode)
     case KV_OP_READDIR:
     case KV_OP_DIRKEY:
     case KV_OP_GETXATTR:
+    case KV_OP_XATTRS:
     case KV_OP_LISTXATTR:
         return request->inode.kind == KV_REF_KEY || !is_used_by_stat(exec, inode);
     case KV_OP_READLINK: /* find(1) and backups read every symlink */

@@ -192,6 +192,15 @@ struct batch_time {
     int64_t real_ns; /* 0 until a request needs it; the server resets it for each batch and each millisecond */
 };
 
+/* The state of shown_xattrs_digest. */
+struct xattr_digests {
+    struct hashed_xattrs {
+        struct buf set;
+        struct kv_xattr_digest digest;
+    } last[2]; /* of the last other inode, and of the last directory */
+    struct buf scratch;
+};
+
 struct store {
     struct store_options options;
     struct store_hooks hooks;
@@ -253,6 +262,7 @@ struct store {
     struct refusals refusals;
     struct unknown_commands unknown_commands; /* of the node's Redis clients, and of scripts */
     struct script_engine *scripts;            /* NULL until the first script */
+    struct xattr_digests xattr_digests;
     struct buf scratch[3]; /* memory that replies point to: rows (pieces, entries, fields), text, and RESP */
     struct store_activity activity;
     struct ghosts ghosts;

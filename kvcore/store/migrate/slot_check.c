@@ -564,6 +564,7 @@ static int check_request(struct exec *exec)
             return reject_partial_view(exec);
         return request->options & KV_OPT_PARENT ? check_one(exec, &request->inode) : check_copies(exec);
     case KV_OP_GETXATTR:
+    case KV_OP_XATTRS:
     case KV_OP_LISTXATTR:
         return check_xattr_read(exec);
     case KV_OP_DU:

@@ -57,6 +57,7 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_READDIR] = {.node = PERM_TRAVERSE},
     [KV_OP_SYNC] = {.node = PERM_TRAVERSE},
     [KV_OP_GETXATTR] = {.node = PERM_TRAVERSE},
+    [KV_OP_XATTRS] = {.node = PERM_TRAVERSE},
     [KV_OP_LISTXATTR] = {.node = PERM_TRAVERSE},
 
     [KV_OP_GET] = {.node = PERM_READ},

@@ -2,8 +2,10 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/resp/keymap.h"
+#include "kvcore/rpc/xattr_set.h"
 #include "kvcore/store/exec/charges.h"
 #include "kvcore/store/exec/entries.h"
+#include "kvcore/store/exec/shown_xattrs.h"
 #include "kvcore/store/ops/exec_key.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/integer.h"
@@ -99,12 +101,6 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
     return reply_number(exec, (unsigned long long)((expires_ns - exec->expiry_now_ns + 999999999) / 1000000000));
 }
 
-static bool is_virtual(struct bytes name)
-{
-    return name.len >= strlen(XATTR_PREFIX) && memcmp(name.data, XATTR_PREFIX, strlen(XATTR_PREFIX)) == 0 &&
-           !dir_policy_is_setting(name);
-}
-
 static int set_flags(struct exec *exec, struct inode *inode, const char *name, struct bytes value, unsigned flags)
 {
     if (!inode_is_dir(inode) || inode->id == ROOT_ID || !bytes_equal(value, bytes_of("1")))
@@ -166,12 +162,6 @@ static int check_xattr_name(struct bytes name)
     return name.len > XATTR_NAME_BYTES_MAX ? -ERANGE : 0;
 }
 
-/* On a traverse-only directory a user sees only the ACLs, which a kernel needs in order to allow traversal. */
-static bool is_shown(const struct exec *exec, struct bytes name)
-{
-    return !exec->authz.is_traverse_only || exec_is_acl(name);
-}
-
 int exec_GETXATTR(struct exec *exec)
 {
     struct inode *inode;
@@ -181,9 +171,9 @@ int exec_GETXATTR(struct exec *exec)
         rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
-    if (!is_shown(exec, name))
+    if (!shown_xattrs_allows(name, exec->authz.is_traverse_only))
         return -ENODATA;
-    if (is_virtual(name))
+    if (shown_xattrs_is_virtual(name))
         return get_virtual(exec, inode, name);
     const struct inode_ext *ext = inode_ext(inode);
     if (!ext || !xattrs_get(ext->xattrs, dir_policy_stored_name(inode, name), &value))
@@ -227,7 +217,7 @@ int exec_SETXATTR(struct exec *exec)
         return rc;
     if (request->value.len > XATTR_VALUE_BYTES_MAX)
         return -E2BIG;
-    if (is_virtual(request->name))
+    if (shown_xattrs_is_virtual(request->name))
         return set_virtual(exec, inode, request->name, request->value);
     if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
         return rc;
@@ -279,16 +269,28 @@ int exec_LISTXATTR(struct exec *exec)
     struct kv_entry *entries = exec_entries(exec, count);
     if (!entries)
         return -ENOMEM;
-    for (count = at = 0; xattrs_next(xattrs, &at, &name, &value);) {
-        struct bytes shown = dir_policy_client_name(name);
-        if (is_shown(exec, shown) && !is_virtual(shown) && bytes_equal(name, dir_policy_stored_name(inode, shown)))
-            entries[count++] = (struct kv_entry){.name = shown};
-    }
+    for (count = at = 0; shown_xattrs_next(inode, exec->authz.is_traverse_only, &at, &name, &value);)
+        entries[count++] = (struct kv_entry){.name = name};
     exec->reply->kind = KV_REPLY_ENTRIES;
     exec->reply->shape = KV_ENTRY_NAME;
     exec->reply->entries = entries;
     exec->reply->count = count;
     return 0;
+}
+
+int exec_XATTRS(struct exec *exec)
+{
+    struct inode *inode;
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
+    if (rc < 0)
+        return rc;
+
+    struct buf *set = &exec->store->scratch[1];
+    rc = shown_xattrs_encode(inode, exec->authz.is_traverse_only, set);
+    if (rc == -E2BIG)
+        return kv_reply_fail(exec->reply, rc, "xattrs: the xattrs exceed %d bytes; use listxattr and getxattr",
+                             XATTR_SET_BYTES_MAX);
+    return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(set));
 }
 
 int exec_REMOVEXATTR(struct exec *exec)
@@ -303,7 +305,7 @@ int exec_REMOVEXATTR(struct exec *exec)
         struct bytes limit;
         return inode_get_xattr(inode, exec->request->name, &limit) ? exec_reject_limit_change(exec) : -ENODATA;
     }
-    if (is_virtual(exec->request->name)) {
+    if (shown_xattrs_is_virtual(exec->request->name)) {
         if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))
             return dir_policy_is_marked_entry(inode) ? entries_unmark(exec, inode) : -ENODATA;
         if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
