@@ -691,6 +691,8 @@ bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request
         return false;
     if (request->op == KV_OP_READ)
         return meta_cache_serve_read(cache, request, thread, ret_reply);
+    if (request->op == KV_OP_READLINK)
+        return meta_cache_serve_target(cache, request->inode.id, ret_reply);
     if (request->op == KV_OP_GETXATTR || request->op == KV_OP_LISTXATTR)
         return meta_cache_serve_xattrs(cache, request, ret_reply);
     if (request->op == KV_OP_READDIR && !request->cookie)

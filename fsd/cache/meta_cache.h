@@ -165,7 +165,7 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
 
-/* Serves a stat by name, a read, xattrs, or a page of a listing. Returns false if the request must go to the server. Either all
+/* Serves a stat by name, a read, a readlink, xattrs, or a page of a listing. Returns false if the request must go to the server. Either all
  * entries of a page are leased, or none has attributes. The reply is valid until the next call of this function, or the
  * next write, reply or recall. `thread` is the calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,

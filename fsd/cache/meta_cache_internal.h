@@ -36,7 +36,7 @@ struct cached_inode {
     bool was_found;     /* by a program's lookup, at the server or in the cache */
     bool was_read;      /* a program has read the value */
     bool was_listed;    /* a program has listed the directory */
-    bool was_requested; /* a batch of values has included the file */
+    bool was_requested; /* a batch of values has included the file, or a readlink the symlink */
 };
 
 /* One pass of read-ahead over a directory. */
@@ -114,6 +114,7 @@ enum meta_cache_event_kind {
     META_CACHE_FILE_READ,       /* `thread` starts to read `inode`, which this mount has not just written */
     META_CACHE_VALUE_UNUSED,    /* the fetched value of `inode` is dropped before any read */
     META_CACHE_XATTRS_MISSED,   /* a program needs an xattr of `inode`, whose set is not cached */
+    META_CACHE_TARGET_MISSED,   /* a program needs the target of the symlink `inode`, which is not cached */
 };
 
 /* The pointers are borrowed. The observer drops no record, apart from those of directories at META_CACHE_FILE_READ. */
@@ -229,6 +230,7 @@ void meta_cache_fill_values(struct meta_cache *cache, const struct meta_cache_re
 void meta_cache_record_lookup(struct meta_cache *cache, struct cached_inode *inode);
 bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                            struct kv_reply *ret_reply);
+bool meta_cache_serve_target(struct meta_cache *cache, uint64_t id, struct kv_reply *ret_reply);
 
 /* meta_cache_xattrs.c */
 

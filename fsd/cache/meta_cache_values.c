@@ -469,6 +469,25 @@ bool meta_cache_copy_blocks(struct meta_cache *cache, uint64_t id, uint64_t offs
     return true;
 }
 
+/* The server counts a readlink as no more of a use than the lookup before it, so a hit needs no report. */
+bool meta_cache_serve_target(struct meta_cache *cache, uint64_t id, struct kv_reply *ret_reply)
+{
+    struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    struct block_range range;
+    if (!inode)
+        return false;
+    if (!find_range(cache, inode, &(struct kv_request){.length = SYMLINK_BYTES_MAX}, &range)) {
+        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_TARGET_MISSED, .inode = inode});
+        return false;
+    }
+
+    inode->is_fetched = false;
+    cache->hits++;
+    *ret_reply = (struct kv_reply){
+        .kind = KV_REPLY_BYTES, .pieces = cache->values.pieces, .count = range.count, .bytes = range.bytes};
+    return true;
+}
+
 /* A random read of a file that exceeds the cache stays as it is, because the rest of its block would not be used. */
 static void extend_read(struct meta_cache *cache, const struct cached_inode *inode, uint64_t extended_bytes,
                         struct kv_request *read)

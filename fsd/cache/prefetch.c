@@ -44,6 +44,7 @@ static void on_event(void *user, const struct meta_cache_event *event)
     prefetch_recalled_on_event(prefetch, event);
     prefetch_tree_on_event(prefetch, event);
     prefetch_dir_on_event(prefetch, event);
+    prefetch_links_on_event(prefetch, event);
 }
 
 void prefetch_init(struct prefetch *prefetch, struct meta_cache *cache)
@@ -57,6 +58,7 @@ void prefetch_close(struct prefetch *prefetch)
 {
     prefetch->cache->on_event = NULL;
     prefetch_tree_reset(prefetch);
+    buf_close(&prefetch->links.listed);
 }
 
 /* The set precedes the program's request for one xattr, so it is cached when the program continues. */
@@ -72,11 +74,13 @@ static bool next_xattrs(struct prefetch *prefetch, struct kv_request *ret_reques
 
 bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent)
 {
-    if (!next_xattrs(prefetch, ret_request, ret_sent) && !prefetch_tree_next(prefetch, ret_request, ret_sent) &&
-        !prefetch_dir_next(prefetch, ret_request, ret_sent))
+    if (!next_xattrs(prefetch, ret_request, ret_sent) && !prefetch_links_next(prefetch, ret_request, ret_sent) &&
+        !prefetch_tree_next(prefetch, ret_request, ret_sent) && !prefetch_dir_next(prefetch, ret_request, ret_sent))
         return false;
+
     ret_sent->request = meta_cache_on_request(prefetch->cache, ret_request);
-    ret_sent->request.is_incidental = ret_sent->tree_bytes > 0; /* a walk has a budget instead of the penalty */
+    /* The penalty for unused values applies only within one directory. The other rules have limits of their own. */
+    ret_sent->request.is_incidental = ret_sent->tree_bytes > 0 || ret_sent->link;
     return true;
 }
 
@@ -91,6 +95,8 @@ void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *se
 
     if (sent->tree_bytes)
         prefetch_tree_on_reply(prefetch, sent);
-    else if (sent->batch || sent->request.op == KV_OP_READDIR)
+    else if (sent->link)
+        prefetch_links_on_reply(prefetch, sent, reply);
+    else if (sent->request.op != KV_OP_XATTRS)
         prefetch->dir.is_in_flight = false;
 }

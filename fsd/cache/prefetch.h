@@ -5,6 +5,7 @@
  *
  *   prefetch_dir.c       names, attributes and small values within one directory
  *   prefetch_tree.c      whole subtrees
+ *   prefetch_links.c     the targets of symlinks
  *   prefetch_recalled.c  what a recall has just dropped
  */
 #ifndef KV_FSD_CACHE_PREFETCH_H
@@ -62,6 +63,12 @@ struct prefetch_tree {
     struct prefetch_batch batches[PREFETCH_TREE_BATCHES]; /* empty unless in flight */
 };
 
+struct prefetch_links {
+    struct buf listed; /* uint64_t ids of the symlinks that listings have shown, oldest first */
+    size_t due_count;  /* how many targets should be requested now */
+    size_t flight_count;
+};
+
 struct prefetch_recalled {
     struct recalled_slot {
         uint64_t key;     /* an inode's id, or the complement of a directory's id for its entries */
@@ -87,6 +94,7 @@ struct prefetch {
     struct meta_cache *cache;
     struct prefetch_dir dir;
     struct prefetch_tree tree;
+    struct prefetch_links links;
     struct prefetch_recalled recalled;
     uint64_t xattrs_id; /* the inode whose set of xattrs should be fetched, or 0 */
     unsigned penalty;   /* rises with each unused value, and falls with each read */
@@ -96,7 +104,8 @@ struct prefetch {
 /* The state to keep for a prefetch until its reply arrives. */
 struct prefetch_sent {
     struct meta_cache_request request;
-    struct prefetch_batch *batch; /* NULL for a page of a listing */
+    struct prefetch_batch *batch; /* NULL unless the request is for values */
+    uint64_t link;                /* the symlink whose target is requested, or 0 */
     uint64_t tree_bytes;          /* the request's part of prefetch_tree.flight_bytes; 0 if it is not for a subtree */
 };
 
@@ -105,7 +114,7 @@ void prefetch_init(struct prefetch *prefetch, struct meta_cache *cache);
 /* Call this before the cache is closed. */
 void prefetch_close(struct prefetch *prefetch);
 
-/* Returns whether a page of a listing or a batch of values should be fetched now. If so, the caller must send
+/* Returns whether something should be fetched now. If so, the caller must send
  * *ret_request, and pass its reply or error to prefetch_on_reply. These two functions inform the cache. */
 bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
 void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent, const struct kv_reply *reply);

@@ -102,6 +102,10 @@ void prefetch_tree_on_reply(struct prefetch *prefetch, const struct prefetch_sen
 /* Returns whether a walk in progress includes the values of this directory. */
 bool prefetch_tree_covers(struct prefetch *prefetch, uint64_t dir);
 
+void prefetch_links_on_event(struct prefetch *prefetch, const struct meta_cache_event *event);
+bool prefetch_links_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
+void prefetch_links_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent, const struct kv_reply *reply);
+
 void prefetch_recalled_on_event(struct prefetch *prefetch, const struct meta_cache_event *event);
 
 #endif

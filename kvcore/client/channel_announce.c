@@ -16,6 +16,7 @@ void channel_announce(struct channel *channel)
     if (ignores_unknown_features && channel->options.for_mount) {
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("trees")});
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("xattr_digests")});
+        channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("targets")});
     }
     if (session->capabilities & PEER_CLOSES && channel->options.for_mount)
         channel_notify(channel, &(struct kv_request){.op = KV_OP_SUPPORTS, .name = bytes_of("closes")});

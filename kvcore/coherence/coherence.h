@@ -102,6 +102,7 @@ struct lease_client {
     bool supports_file_cache;    /* accepts data versions and subscriptions */
     bool supports_trees;         /* accepts the sizes of subtrees, and the mark on a listing's last page */
     bool supports_xattr_digests; /* accepts them in leased attributes */
+    bool supports_targets;       /* accepts a symlink's target as the value of a stat */
     uint64_t stale_seq; /* while in stale_clients, the recall that ends its stale view of coherence.entry; else 0 */
     SLIST_ENTRY(lease_client) stale_list;
     TAILQ_ENTRY(lease_client) output_list;

@@ -75,6 +75,7 @@ int exec_SUPPORTS(struct exec *exec)
     exec->session->lease_client.supports_file_cache |= bytes_equal(exec->request->name, bytes_of("file_cache"));
     exec->session->lease_client.supports_trees |= bytes_equal(exec->request->name, bytes_of("trees"));
     exec->session->lease_client.supports_xattr_digests |= bytes_equal(exec->request->name, bytes_of("xattr_digests"));
+    exec->session->lease_client.supports_targets |= bytes_equal(exec->request->name, bytes_of("targets"));
     return 0;
 }
 

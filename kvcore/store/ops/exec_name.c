@@ -38,8 +38,9 @@ static int find_parent(const struct exec *exec, const struct inode *inode, struc
 /* Returns whether the reply to a stat includes the inode's value. */
 static bool wants_value(const struct exec *exec, const struct inode *inode)
 {
-    return exec->request->options & KV_OPT_VALUE && inode_is_file(inode) && !exec->authz.is_traverse_only &&
-           inode_size(inode) && inode_size(inode) <= exec->request->limit;
+    bool has_value = inode_is_file(inode) || (S_ISLNK(inode->mode) && exec->session->lease_client.supports_targets);
+    return exec->request->options & KV_OPT_VALUE && has_value && !exec->authz.is_traverse_only && inode_size(inode) &&
+           inode_size(inode) <= exec->request->limit;
 }
 
 /* Returns scratch memory for one page of results of `one_bytes` each. */
