@@ -56,8 +56,16 @@ struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id
     return inode && inode->attr.expires_ns && inode->attr.expires_ns <= clock_real_ns(cache->clock) ? NULL : inode;
 }
 
+void meta_cache_unlist_unused(struct cached_inode *inode)
+{
+    if (inode->unused_link.le_prev)
+        LIST_REMOVE(inode, unused_link);
+    inode->unused_link.le_prev = NULL;
+}
+
 static void drop_inode(struct meta_cache *cache, struct cached_inode *inode)
 {
+    meta_cache_unlist_unused(inode);
     meta_cache_drop_value(cache, inode);
     lru_table_remove(&cache->inodes, inode);
 }
@@ -283,6 +291,7 @@ static void drop_all(struct meta_cache *cache)
     drop_all_names(cache);
     meta_cache_drop_values(cache);
     lru_table_clear(&cache->inodes);
+    LIST_INIT(&cache->unused);
 }
 
 void meta_cache_set_enabled(struct meta_cache *cache, bool enabled)
@@ -465,8 +474,10 @@ static struct cached_inode *apply_entry(struct meta_cache *cache, const struct m
         return NULL;
     bool has_data = S_ISREG(entry->attr.mode) && entry->attr.size;
     inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
-    if (is_new && sent->op == KV_OP_READDIR && sent->is_incidental)
+    if (is_new && sent->op == KV_OP_READDIR && sent->is_incidental) {
         inode->needs_stat = !has_data;
+        LIST_INSERT_HEAD(&cache->unused, inode, unused_link);
+    }
     if (is_new)
         meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_INODE_ADDED, .inode = inode, .sent = sent});
     set_entry(cache, sent, dir, meta_cache_entry_key(cache, dir, entry->name), inode);
@@ -533,6 +544,8 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
     }
     if (!inode)
         return;
+
+    meta_cache_unlist_unused(inode);
     if (sent->op == KV_OP_STAT)
         inode->is_unreported = sent->is_peek && S_ISREG(inode->attr.mode);
     inode->was_created |= sent->created != 0;
@@ -616,6 +629,7 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
     meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_ATTR_NEEDED, .is_hit = is_hit, .id = id});
     if (!is_hit)
         return NULL;
+    meta_cache_unlist_unused(inode);
     cache->hits++;
     return &inode->attr;
 }

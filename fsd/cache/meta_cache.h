@@ -122,7 +122,8 @@ struct meta_cache {
     uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
     struct lru_table inodes, entries, entry_groups, dirs, histories, xattrs;
     size_t name_count, xattr_bytes;
-    struct buf page; /* the struct kv_entry array of the last page that was served */
+    LIST_HEAD(, cached_inode) unused; /* the records from walks of subtrees that no program has needed yet */
+    struct buf page;                  /* the struct kv_entry array of the last page that was served */
     struct meta_cache_negative negatives[META_CACHE_NEGATIVES];
     struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may

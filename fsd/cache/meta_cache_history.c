@@ -74,8 +74,10 @@ int64_t meta_cache_lazy_ms(struct meta_cache *cache, const struct meta_cache_req
 bool meta_cache_on_listing(struct meta_cache *cache, uint64_t id)
 {
     struct cached_inode *inode = lru_table_find(&cache->inodes, id);
-    if (inode && inode->lazy_until_ms)
+    if (inode && inode->lazy_until_ms) {
+        meta_cache_unlist_unused(inode);
         lru_table_remove(&cache->inodes, inode);
+    }
     struct dir_history *history =
         cache->enabled || cache->has_lazy_dir_times ? meta_cache_open_history(cache, id) : NULL;
     if (!history)

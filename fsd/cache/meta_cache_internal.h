@@ -20,6 +20,8 @@ struct cached_inode {
     uint64_t parent;       /* the directory in which the inode was last seen, or 0 */
     int64_t lazy_until_ms; /* under a permission lease, when the times expire; otherwise 0 */
     LIST_HEAD(, cached_block) blocks;
+    /* In meta_cache.unused. Otherwise le_prev is NULL. */
+    LIST_ENTRY(cached_inode) unused_link;
     uint64_t sent_size; /* the size after all writes in flight */
     bool has_sent_size; /* the blocks and `sent_size` include each of those writes */
     bool is_read_back;  /* a program has read the file while it had buffered changes */
@@ -32,6 +34,7 @@ struct cached_inode {
     /* The record came from the walk of a subtree, and the server would count a program's lookup of it. That is a use of
      * a file without data, and it protects the cache entry that a directory belongs to. */
     bool needs_stat;
+    bool is_returned;   /* the mount has asked the server to recall the lease */
     bool was_created;   /* by this mount */
     bool was_found;     /* by a program's lookup, at the server or in the cache */
     bool was_read;      /* a program has read the value */
@@ -176,6 +179,8 @@ static inline bool meta_cache_overlaps_write(struct meta_cache *cache, uint64_t 
 
 /* Returns the inode's record, or NULL if there is none or the inode has expired. */
 struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id);
+/* Removes the record from meta_cache.unused, if it is there. */
+void meta_cache_unlist_unused(struct cached_inode *inode);
 /* Returns the record of the inode that a leased name refers to, or NULL. */
 struct cached_inode *meta_cache_find_entry(struct meta_cache *cache, uint64_t dir, struct bytes name);
 /* Returns whether the directory is leased and its listing shows all names. */

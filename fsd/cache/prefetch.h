@@ -119,6 +119,12 @@ void prefetch_close(struct prefetch *prefetch);
 bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
 void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent, const struct kv_reply *reply);
 
+/* Returns whether the walk of a subtree has leased inodes that no program has used yet. */
+bool prefetch_tree_has_unused(const struct prefetch *prefetch);
+/* Stores up to `max` of these inodes whose subtrees are no longer in use, and returns their number. The caller must
+ * send them in a `return`, to which the server responds with a recall. Call this periodically. */
+size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs, size_t max);
+
 /* Adds the options `value` and `long` to a stat, where they will probably save requests. `thread` is the calling
  * thread, or 0 if unknown. */
 void prefetch_dir_extend_stat(struct prefetch *prefetch, uint32_t thread, struct kv_request *request);

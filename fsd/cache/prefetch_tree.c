@@ -8,8 +8,10 @@
  *   queue of directories ──leased listings──> subdirectories go to the same queue
  *                                             small files go to the queue of files ──batches──> the cache
  *
- * Three things limit the waste:
+ * Four things limit the waste:
  *
+ * - Another host's write waits for the recall of each prefetched lease. So the mount returns the leases that no program
+ *   has used, once programs have neither paid for the subtree nor used its prefetched names for KEEP_MS.
  * - A recall cancels a use. A program that polls a changing file therefore never pays for the files around it.
  * - A size is only a hint: it omits directories and symlinks, and the subtree may have grown. So the uses also fill
  *   a budget, without which the walk waits. A use outside the subtree ends a walk that waits to list a directory.
@@ -28,7 +30,6 @@ enum {
     PAID_BYTES_MAX = 128 << 10,
     NAME_USES_MIN = 4,
     READS_MIN = 2,
-    TOP_DIRS_MIN = 4,  /* top-level directories with uses, before the whole mount is walked */
     BUDGET_FACTOR = 2, /* a walk may cost this multiple of the price */
     NAMES_MAX = META_CACHE_INODES / 4,
     FILES_MAX = NAMES_MAX / BUDGET_FACTOR, /* a larger tree comes in parts */
@@ -37,6 +38,7 @@ enum {
     DEPTH_MAX = 16,
     USES_MAX = 2 * META_CACHE_DIRS,
     COUNT_MS = 10000, /* uses add up for this long, and a walk ends after so long without a use */
+    KEEP_MS = 7000,   /* with the time that the return takes, writers wait for at most 10 s */
     PAGE_ENTRIES_MAX = 1024,
     ENTRY_BYTES = 128, /* of a typical entry in a reply */
     PAGES_IN_FLIGHT_MAX = 64,
@@ -50,10 +52,9 @@ struct tree_use {
     uint64_t parent;      /* outlasts a recall, after which the kernel may request the directory only by id */
     int64_t until_ms;
     uint32_t names, reads;
-    uint32_t subdirs; /* that have uses */
+    int64_t keep_until_ms; /* until then, the mount returns no lease below this directory */
     enum tree_part wanted;
-    bool is_counted; /* in its parent's `subdirs` */
-    bool is_walked;  /* the directory is in the queue, or a page of it is in flight */
+    bool is_walked; /* the directory is in the queue, or a page of it is in flight */
 };
 
 /* --- queues --- */
@@ -112,8 +113,6 @@ static struct tree_use *open_use(struct prefetch *prefetch, uint64_t dir)
     if (!use || use->is_walked || tree->used_ms < use->until_ms)
         return use;
     use->until_ms = tree->used_ms + COUNT_MS;
-    use->subdirs = 0;
-    use->is_counted = false;
     clear_use(use);
     return use;
 }
@@ -149,9 +148,6 @@ static enum tree_part paid_part(const struct prefetch *prefetch, const struct tr
     uint64_t bytes = (uint64_t)size.kib << 10;
     uint64_t paid_bytes = meta_cache_value_bytes_max(prefetch->cache, use->reads * read_bytes);
     if (size.files > FILES_MAX)
-        return TREE_NOTHING;
-    /* After a failover, writers wait for a dead mount under each top-level name that it has cached (lease_scope.h). */
-    if (use->lru.key == ROOT_ID && use->subdirs < TOP_DIRS_MIN)
         return TREE_NOTHING;
     bool has_unread = use->reads < size.files;
     bool has_enough_reads = use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE;
@@ -196,16 +192,18 @@ static bool is_in_wanted_tree(struct prefetch *prefetch, uint64_t id)
     return false;
 }
 
-static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part part)
+/* Counts a first use in the directory `id` and its ancestors. `is_hit` means that prefetching has saved a request. */
+static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part part, bool is_hit)
 {
     int64_t now_ms = clock_mono_ms(prefetch->cache->clock);
     bool has_left_walk = lacks_budget(&prefetch->tree) && !is_in_wanted_tree(prefetch, id);
     if (has_left_walk || is_idle(prefetch, now_ms))
         prefetch_tree_reset(prefetch);
     prefetch->tree.used_ms = now_ms;
+
     uint64_t read_bytes = part == TREE_VALUES ? find_read_bytes(prefetch, id) : 0;
     add_budget(prefetch, read_bytes);
-    bool is_new_subdir = false;
+
     for (int depth = 0; depth < DEPTH_MAX; depth++) {
         const struct cached_inode *dir = meta_cache_find_inode(prefetch->cache, id);
         struct tree_use *use = dir ? open_use(prefetch, id) : NULL;
@@ -213,11 +211,17 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
             return;
         uint32_t *count = part == TREE_VALUES ? &use->reads : &use->names;
         *count += *count < NAMES_MAX;
-        use->subdirs += is_new_subdir;
-        is_new_subdir = !use->is_counted;
-        use->is_counted = true;
+
+        enum tree_part paid = TREE_NOTHING;
         if (may_enter(prefetch, &dir->attr))
-            want(prefetch, use, paid_part(prefetch, use, dir->attr.tree_size, read_bytes));
+            paid = paid_part(prefetch, use, dir->attr.tree_size, read_bytes);
+        want(prefetch, use, paid);
+
+        /* A long build uses its prefetched headers too slowly to pay for them again. */
+        bool is_still_useful = is_hit && now_ms < use->keep_until_ms;
+        if (paid != TREE_NOTHING || is_still_useful)
+            use->keep_until_ms = now_ms + KEEP_MS;
+
         if (dir->parent)
             use->parent = dir->parent;
         id = use->parent;
@@ -242,7 +246,7 @@ static void count_listing(struct prefetch *prefetch, uint64_t id)
     if (!dir || dir->was_listed || dir->was_created)
         return;
     dir->was_listed = true;
-    count_use(prefetch, id, TREE_NAMES);
+    count_use(prefetch, id, TREE_NAMES, false);
 }
 
 static bool is_paying_lookup(const struct cached_inode *inode, bool has_entry)
@@ -263,21 +267,21 @@ void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_e
     case META_CACHE_RECALLED:
         if (event->change->kind == KV_INVAL_ALL)
             prefetch_tree_reset(prefetch); /* the trees that were walked have lost their names */
-        else
+        else if (!event->inode || !event->inode->is_returned)
             cancel_use(prefetch, event->change->id);
         break;
     case META_CACHE_NAME_FOUND:
         if (!event->inode || !is_paying_lookup(event->inode, event->has_entry))
             break;
         event->inode->was_found = true;
-        count_use(prefetch, event->id, TREE_NAMES);
+        count_use(prefetch, event->id, TREE_NAMES, event->is_hit);
         break;
     case META_CACHE_LISTING_STARTED:
         count_listing(prefetch, event->id);
         break;
     case META_CACHE_FILE_READ:
         if (!event->inode->was_read && event->inode->attr.size <= FILE_BYTES_MAX)
-            count_use(prefetch, event->inode->parent, TREE_VALUES);
+            count_use(prefetch, event->inode->parent, TREE_VALUES, false);
         event->inode->was_read = true;
         break;
     default:
@@ -466,3 +470,48 @@ void prefetch_tree_on_reply(struct prefetch *prefetch, const struct prefetch_sen
     if (!use->is_walked)
         clear_use(use); /* programs must pay again */
 }
+
+/* --- returning --- */
+
+static bool is_in_kept_tree(struct prefetch *prefetch, uint64_t id, int64_t now_ms)
+{
+    for (int depth = 0; id && depth < DEPTH_MAX; depth++, id = find_parent(prefetch, id)) {
+        const struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
+        if (use && now_ms < use->keep_until_ms)
+            return true;
+    }
+    return false;
+}
+
+/* A walk fetches no directory whose listing is cached, so a later walk would not lease the returned entries again. */
+static void drop_prefetched_listing(struct meta_cache *cache, uint64_t id)
+{
+    struct cached_dir *dir = lru_table_find(&cache->dirs, id);
+    if (!dir || !dir->listing.is_prefetched || dir->listing.is_wanted)
+        return;
+    meta_cache_drop_listing(dir);
+    meta_cache_account_dir(cache, dir);
+}
+
+size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs, size_t max)
+{
+    struct meta_cache *cache = prefetch->cache;
+    int64_t now_ms = clock_mono_ms(cache->clock);
+    uint64_t kept_dir = 0; /* the entries of one page are neighbours in the list */
+    size_t count = 0;
+
+    for (struct cached_inode *inode = LIST_FIRST(&cache->unused), *next; inode && count < max; inode = next) {
+        next = LIST_NEXT(inode, unused_link);
+        if (inode->parent == kept_dir || is_in_kept_tree(prefetch, inode->parent, now_ms)) {
+            kept_dir = inode->parent;
+            continue;
+        }
+        meta_cache_unlist_unused(inode);
+        inode->is_returned = true;
+        drop_prefetched_listing(cache, inode->parent);
+        refs[count++] = kv_ref_id(inode->attr.id);
+    }
+    return count;
+}
+
+bool prefetch_tree_has_unused(const struct prefetch *prefetch) { return !LIST_EMPTY(&prefetch->cache->unused); }

@@ -6,6 +6,12 @@
 #include <errno.h>
 #include <stdlib.h>
 
+enum {
+    RETURN_CHECK_MS = 1000,
+    RETURN_INODES_MAX = 1024, /* their recall has about 40 KiB */
+    RETURN_PAUSE_MS = 50,     /* between requests, so that other recalls do not wait behind many of those */
+};
+
 struct prefetch_call {
     struct kv_call call; /* must be first */
     struct prefetcher *prefetcher;
@@ -18,7 +24,8 @@ void prefetcher_init(struct prefetcher *prefetcher, uv_loop_t *loop, struct meta
     prefetch_init(&prefetcher->policy, cache);
     block_prefetcher_init(&prefetcher->blocks, cache, backend);
     CHECK(uv_timer_init(loop, &prefetcher->report_timer) == 0);
-    prefetcher->report_timer.data = prefetcher;
+    CHECK(uv_timer_init(loop, &prefetcher->return_timer) == 0);
+    prefetcher->report_timer.data = prefetcher->return_timer.data = prefetcher;
 }
 
 void prefetcher_stop(struct prefetcher *prefetcher)
@@ -33,14 +40,40 @@ void prefetcher_close(struct prefetcher *prefetcher)
     block_prefetcher_close(&prefetcher->blocks);
     prefetch_close(&prefetcher->policy);
     uv_close((uv_handle_t *)&prefetcher->report_timer, NULL);
+    uv_close((uv_handle_t *)&prefetcher->return_timer, NULL);
+}
+
+/* If the request fails, as it does at a node before release 0.6.0, the leases last until their recall. */
+static void on_return_due(uv_timer_t *timer)
+{
+    struct prefetcher *prefetcher = timer->data;
+    struct kv_ref refs[RETURN_INODES_MAX];
+    if (prefetcher->is_stopped)
+        return;
+
+    size_t count = prefetch_tree_take_unused(&prefetcher->policy, refs, RETURN_INODES_MAX);
+    const struct kv_request request = {.op = KV_OP_RETURN, .inodes = refs, .inode_count = count};
+    if (count)
+        (void)detached_call_send(prefetcher->backend, &request, false);
+
+    if (prefetch_tree_has_unused(&prefetcher->policy))
+        uv_timer_start(timer, on_return_due, count == RETURN_INODES_MAX ? RETURN_PAUSE_MS : RETURN_CHECK_MS, 0);
+}
+
+static void schedule_return(struct prefetcher *prefetcher)
+{
+    if (prefetch_tree_has_unused(&prefetcher->policy) && !uv_is_active((uv_handle_t *)&prefetcher->return_timer))
+        uv_timer_start(&prefetcher->return_timer, on_return_due, RETURN_CHECK_MS, 0);
 }
 
 static void on_prefetched(struct kv_call *kv_call, const struct kv_reply *reply)
 {
     struct prefetch_call *call = (struct prefetch_call *)kv_call;
     prefetch_on_reply(&call->prefetcher->policy, &call->sent, reply);
-    if (!reply->error)
+    if (!reply->error) {
+        schedule_return(call->prefetcher);
         prefetcher_run(call->prefetcher);
+    }
     free(call);
 }
 

@@ -1,5 +1,6 @@
 /* Owns the mount's prefetching, and sends the requests that no program waits for: the prefetches of names and small
- * values (prefetch.h), and reports of the files that programs have used from the cache (meta_cache.h).
+ * values (prefetch.h), the return of their unused leases, and reports of the files that programs have used from the
+ * cache (meta_cache.h).
  */
 #ifndef KV_FSD_CACHE_PREFETCHER_H
 #define KV_FSD_CACHE_PREFETCHER_H
@@ -20,6 +21,7 @@ struct prefetcher {
     struct backend *backend;
     bool is_stopped;
     uv_timer_t report_timer;
+    uv_timer_t return_timer; /* runs while there are unused leases */
 };
 
 /* Borrows all arguments. */

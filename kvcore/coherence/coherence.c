@@ -606,6 +606,18 @@ bool coherence_recall_attributes(struct coherence *coherence, uint64_t id)
     return true;
 }
 
+void coherence_return(struct coherence *coherence, struct lease_client *client, const struct inode *inode)
+{
+    leases_return(&coherence->leases, &client->holder,
+                  &(struct kv_invalidation){.id = inode->id, .kind = KV_INVAL_ATTR});
+
+    const struct dentry *name = inode_first_dentry(inode);
+    for (unsigned i = 0; i < PATHS_MAX && name && name->dir; i++, name = inode_next_dentry(name)) {
+        const struct kv_invalidation entry = {.id = name->dir->id, .kind = KV_INVAL_PERMS, .name = dentry_name(name)};
+        leases_return(&coherence->leases, &client->holder, &entry);
+    }
+}
+
 struct wait *coherence_deferred_wait(struct coherence *coherence)
 {
     if (waits_prepare(&coherence->waits) < 0)

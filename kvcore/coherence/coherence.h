@@ -59,6 +59,9 @@
  * holders of its entries are notified but keep these leases: the name still refers to the same inode, and the kernel
  * may be about to revalidate it from a reply sent just before. File contents and listings need no leases of their own,
  * because the kernel validates them against the attributes before it serves them.
+ *
+ * Returned leases: a mount returns the leases that it has prefetched but not used, so that no writer waits for it.
+ * The server does not just forget them, which would race with grants in flight. It recalls them instead.
  */
 #ifndef KV_COHERENCE_COHERENCE_H
 #define KV_COHERENCE_COHERENCE_H
@@ -73,6 +76,7 @@
 struct clock;
 struct kv_fields;
 struct effect;
+struct inode;
 struct tree;
 
 enum { ADVISORY_TIMEOUT_MS = 500, CACHE_LEASE_MS_DEFAULT = 1000 };
@@ -216,6 +220,9 @@ void coherence_recall_root(struct coherence *coherence, const struct spread_tabl
 /* Recalls the leases on an unchanged inode's attributes, so that its next access causes a request. No reply waits for
  * this. Returns false if there was no such lease. */
 bool coherence_recall_attributes(struct coherence *coherence, uint64_t id);
+/* Recalls the client's leases on an inode and on its names, at the client's request. Nothing has changed, so a name is
+ * recalled like one whose permissions have changed, and the client keeps what it knows of the directory. */
+void coherence_return(struct coherence *coherence, struct lease_client *client, const struct inode *inode);
 /* Like coherence_await_visible, for a deferred reply. Returns the wait, or NULL if there is nothing to wait for. */
 struct wait *coherence_deferred_wait(struct coherence *coherence);
 

@@ -4,11 +4,12 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/coherence/lease_throttle.h"
 
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, THROTTLE_ENTRIES = 4096, THROTTLE_REFUSALS = 3 };
+enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024 };
 enum { VICTIM_RECORDS = 64 }; /* the largest holder is determined again after this many push-outs */
 enum { PUSH_OUTS_MAX = 4 };   /* for one grant, so that lowering the limit does not stall the node */
 
@@ -42,15 +43,6 @@ struct lease_bucket {
 };
 
 static_assert(sizeof(struct lease_record) + sizeof(struct lease_bucket) <= 64, "the memory for one lease");
-
-struct lease_throttle {
-    uint64_t key;
-    int64_t since_ms;
-    int64_t until_ms;
-    uint32_t recalls;
-    uint32_t refusals; /* of a directory's lease, at `version` */
-    uint64_t version;
-};
 
 static struct lease_record *at(const struct leases *leases, uint32_t index)
 {
@@ -300,7 +292,7 @@ int leases_init(struct leases *leases, uint64_t seed, leases_recall_fn *on_recal
                               .on_advisory_recall = on_recall,
                               .on_subscribed_change = on_recall,
                               .user = user};
-    leases->throttle = calloc(THROTTLE_ENTRIES, sizeof *leases->throttle);
+    leases->throttle = calloc(1, sizeof *leases->throttle);
     if (leases->throttle && buckets_resize(leases, BUCKETS_FIRST)) {
         leases->buckets_used = BUCKETS_FIRST;
         memset(leases->buckets, 0, BUCKETS_FIRST * sizeof *leases->buckets);
@@ -401,27 +393,11 @@ void leases_each_inode(const struct leases *leases, const struct lease_holder *h
 
 /* --- throttling --- */
 
-static struct lease_throttle *throttle_of(struct leases *leases, uint64_t key)
-{
-    return &leases->throttle[key % THROTTLE_ENTRIES];
-}
-
 static bool is_throttled(struct leases *leases, uint64_t key, int64_t now_ms)
 {
-    const struct lease_throttle *throttle = throttle_of(leases, key);
-    bool throttled = throttle->key == key && now_ms < throttle->until_ms;
+    bool throttled = lease_throttle_is_active(leases->throttle, key, now_ms);
     leases->throttled += throttled;
     return throttled;
-}
-
-static void count_recall(struct leases *leases, uint64_t key, int64_t now_ms)
-{
-    struct lease_throttle *throttle = throttle_of(leases, key);
-    if (throttle->key != key || now_ms - throttle->since_ms >= LEASE_THROTTLE_MS)
-        *throttle = (struct lease_throttle){.key = key, .since_ms = now_ms};
-    throttle->refusals = 0;
-    if (++throttle->recalls >= LEASE_THROTTLE_RECALLS)
-        throttle->until_ms = now_ms + LEASE_THROTTLE_MS;
 }
 
 static uint64_t throttle_key(const struct lease_holder *holder, uint64_t inode, uint64_t hash)
@@ -511,17 +487,6 @@ bool leases_subscribe(struct leases *leases, struct lease_holder *holder, uint64
     return true;
 }
 
-/* Returns whether the holder has been refused often enough at one version. Its own writes count at any version. */
-static bool count_refusal(struct leases *leases, uint64_t key, uint64_t version, bool is_own_write)
-{
-    struct lease_throttle *throttle = throttle_of(leases, key);
-    if (throttle->key != key)
-        return false;
-    throttle->refusals = throttle->version == version || is_own_write ? throttle->refusals + 1 : 0;
-    throttle->version = version;
-    return throttle->refusals >= THROTTLE_REFUSALS;
-}
-
 bool leases_grant_dir(struct leases *leases, struct lease_holder *holder, uint64_t id, uint64_t version,
                       enum dir_grant grant, int64_t now_ms)
 {
@@ -531,8 +496,9 @@ bool leases_grant_dir(struct leases *leases, struct lease_holder *holder, uint64
         return leases_grant(leases, holder, id, true, now_ms);
     if (is_held && grant == DIR_GRANT_POST_OP)
         return false;
-    bool always = grant == DIR_GRANT_PERMISSIONS ||
-                  count_refusal(leases, throttle_key(holder, id, 0), version, grant == DIR_GRANT_POST_OP);
+    bool always =
+        grant == DIR_GRANT_PERMISSIONS || lease_throttle_count_refusal(leases->throttle, throttle_key(holder, id, 0),
+                                                                       version, grant == DIR_GRANT_POST_OP);
     if (!leases_grant(leases, holder, id, always, now_ms))
         return false;
     if (grant == DIR_GRANT_PERMISSIONS)
@@ -772,13 +738,28 @@ void leases_recall_except(struct leases *leases, const struct kv_invalidation *c
             continue;
         if (record_recall(leases, record, change, hash)) {
             if (change->kind != KV_INVAL_PERMS && !record->is_subscription)
-                count_recall(leases, throttle_key(leases->holders[record->holder], change->id, hash), now_ms);
+                lease_throttle_count_recall(leases->throttle,
+                                            throttle_key(leases->holders[record->holder], change->id, hash), now_ms);
             report_recall(leases, record, change);
             end_if_empty(leases, index);
         } else {
             report_unacknowledged(leases, record, change);
         }
     }
+}
+
+void leases_return(struct leases *leases, const struct lease_holder *holder, const struct kv_invalidation *returned)
+{
+    uint32_t index = record_find(leases, holder, returned->id);
+    bool has_name = kv_invalidation_has_name(returned);
+    const struct kv_invalidation ended = {.kind = has_name ? KV_INVAL_ENTRY : KV_INVAL_ATTR};
+    if (!index || !record_recall(leases, at(leases, index), &ended, has_name ? hash_of(leases, returned->name) : 0))
+        return;
+
+    report_recall(leases, at(leases, index), returned);
+    /* A returned entry is not tracked as pending, so every change in its directory waits for the acknowledgement. */
+    at(leases, index)->was_recalled_fully = true;
+    end_if_empty(leases, index);
 }
 
 void leases_advance_seq(struct lease_holder *holder) { holder->recall_seq++; }

@@ -40,9 +40,8 @@
  * Throttling: after an inode or entry was recalled from a holder LEASE_THROTTLE_RECALLS times within LEASE_THROTTLE_MS,
  * that holder gets no lease on it for LEASE_THROTTLE_MS, unless the caller passes `always`. A client that reads a
  * directory which another keeps modifying then pays one round trip per access, and the writer no longer waits for the
- * reader's kernel. The writer keeps its leases, because nothing is recalled from it. Recalls are counted in a small
- * direct-mapped table, so a collision resets a count and only delays throttling. A holder that is refused a directory
- * several times at one version reads much more often than others write, and gets the lease after all.
+ * reader's kernel. The writer keeps its leases, because nothing is recalled from it. A holder that is refused a
+ * directory several times at one version reads much more often than others write, and gets the lease after all.
  */
 #ifndef KV_COHERENCE_LEASES_H
 #define KV_COHERENCE_LEASES_H
@@ -183,6 +182,10 @@ void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, 
 /* Like leases_recall_where, for a single holder. */
 void leases_recall_holder(struct leases *leases, struct lease_holder *holder,
                           bool (*is_recalled)(void *user, uint64_t id), void *user);
+
+/* Ends the holder's lease on an inode, or on an entry if `returned` has a name, and sends the holder that item as a
+ * recall. Does nothing if there is no such lease. */
+void leases_return(struct leases *leases, const struct lease_holder *holder, const struct kv_invalidation *returned);
 
 /* Advances the holder's sequence number. Must be called after each recall message is completed. */
 void leases_advance_seq(struct lease_holder *holder);

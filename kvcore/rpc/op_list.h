@@ -170,7 +170,8 @@
     X(CLOSE, "close", "n", 0, KV_OP_W | KV_OP_I, INT)                                                                  \
     X(PART, "part", "ov", 0, KV_OP_L, NIL)                                                                             \
     /* caches */                                                                                                       \
-    X(XATTRS, "xattrs", "n", 0, KV_OP_I, BYTES)
+    X(XATTRS, "xattrs", "n", 0, KV_OP_I, BYTES)                                                                        \
+    X(RETURN, "return", "N", 0, KV_OP_I, NIL)
 
 /* The table of options: X(SYMBOL, "name", TYPE, field of struct kv_request). A BOOL option has no field: true sets its
  * bit in request->options, and false is the same as omitting the option. */

@@ -21,7 +21,7 @@ static bool bypasses_queues(const struct kv_request *request)
 {
     if (route_may_block(request->op, request->options))
         return true; /* it would delay the others */
-    if (request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
+    if (request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE || request->op == KV_OP_RETURN)
         return true;
     return checks_lock(request);
 }

@@ -80,7 +80,7 @@ void keys_free(struct route *route)
     split->part_of_key = NULL;
 }
 
-/* --- mget, exists, del and mset --- */
+/* --- mget, exists, del, mset and return --- */
 
 static void finish_values(struct route *parent)
 {

@@ -6,6 +6,7 @@ const struct route_kind_table route_kinds = {
     .of_op[KV_OP_MSET].splitter = &route_keys_kind,
     .of_op[KV_OP_EXISTS].splitter = &route_keys_kind,
     .of_op[KV_OP_DEL].splitter = &route_keys_kind,
+    .of_op[KV_OP_RETURN].splitter = &route_keys_kind,
     .of_op[KV_OP_KEEP].splitter = &session_mux_kind,
     .of_op[KV_OP_RELEASE].splitter = &session_mux_kind,
     .of_op[KV_OP_RESP] = {&route_resp_split_kind, {&route_resp_rename_kind, &route_resp_keyspace_kind}},

@@ -36,6 +36,7 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_PING] = {.flags = ANY_USER},
     [KV_OP_READY] = {.flags = ANY_USER},
     [KV_OP_RECALLED] = {.flags = ANY_USER},
+    [KV_OP_RETURN] = {.flags = ANY_USER},
     [KV_OP_MOUNTED] = {.flags = ANY_USER},
     [KV_OP_SUPPORTS] = {.flags = ANY_USER},
     [KV_OP_CANCEL] = {.flags = ANY_USER},

@@ -1,6 +1,7 @@
 /* Handlers of the operations on the store itself. */
 #include "kvcore/auth/observation.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/utf8.h"
 #include "kvcore/rpc/config_op.h"
 #include "kvcore/store/exec/entries.h"
@@ -33,6 +34,26 @@ int exec_RECALLED(struct exec *exec)
     if (coherence_acknowledge(coherence, &exec->session->lease_client, recall_seq) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "recalled: there was no recall with ticket %llu",
                              (unsigned long long)recall_seq);
+    return 0;
+}
+
+/* An inode that is missing here has no lease here either, so that is no error. */
+int exec_RETURN(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct lease_client *client = &exec->session->lease_client;
+    if (!exec->store->coherence || !client->joined)
+        return kv_reply_fail(exec->reply, -EINVAL, "return: this session has no leases; request them with hello");
+    for (size_t i = 0; i < request->inode_count; i++)
+        if (request->inodes[i].kind != KV_REF_ID)
+            return kv_reply_fail(exec->reply, -EINVAL, "return: each inode must be an id");
+
+    for (size_t i = 0; i < request->inode_count; i++) {
+        const struct inode *inode = tree_find(exec->tree, request->inodes[i].id);
+        liveness_report(LIVENESS_ITEM_BYTES);
+        if (inode)
+            coherence_return(exec->store->coherence, client, inode);
+    }
     return 0;
 }
 
