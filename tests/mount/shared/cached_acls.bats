@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The requests for ACLs that a mount serves without the server: those of the mount point, and those of cp -a.
+# The requests for ACLs that a mount serves without the server: those of a tree, of the mount point, and of cp -a.
 
 load ../../lib/common
 load ../../lib/expect
@@ -66,6 +66,29 @@ revoke_and_grant() {
 @test "a buffered chmod applies to the mount point's cached ACL" {
     share_by_acl writeback
     revoke_and_grant "$A"
+}
+
+read_tree() { "${AS_NOBODY[@]}" tar c --acls -C "$A/cache" . | tar t | wc -l; }
+
+@test "a tree under a default ACL needs one request for each distinct ACL, and a change applies at once" {
+    mount_kvfs "$KV_STORE" "$A" -o allow_other
+    mount_kvfs "$KV_STORE" "$B"
+    make_traversable "$T"
+    mkdir -m 700 "$B/cache"
+    setfacl -m g:65534:rwX,d:g:65534:rwX "$B/cache"
+    mkdir "$B"/cache/{1..5}
+    touch "$B"/cache/{1..5}/{1..10}
+
+    local before=$(($(requests getxattr) + $(requests listxattr)))
+    [ "$(read_tree)" -eq 56 ]
+    [ "$(read_tree)" -eq 56 ]
+    [ $(($(requests getxattr) + $(requests listxattr) - before)) -le 3 ]
+
+    setfacl -x g:65534 "$B/cache/2/3"
+    chmod g-r "$A/cache/2/4"
+    exits 1 'Permission denied' "${AS_NOBODY[@]}" cat "$A/cache/2/3"
+    exits 1 'Permission denied' "${AS_NOBODY[@]}" cat "$A/cache/2/4"
+    "${AS_NOBODY[@]}" cat "$A/cache/2/5"
 }
 
 describe() { (cd "$1" && find . -printf '%p %m %U\n' | sort && find . | sort | xargs getfacl -n); }

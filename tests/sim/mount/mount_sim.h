@@ -96,51 +96,54 @@
     X(UNLEASED_PAGES, "unleased-pages") /* the kernel is trusted to drop pages at a new mtime */                       \
     X(HIDDEN_CHANGE, "hidden-change")   /* contents are trusted if the mtime is the same */                            \
     X(OLD_DIR_REPLY, "old-dir-reply")   /* a local create or unlink lets older attributes of its directory apply */    \
-    X(OVERTAKEN_LISTING, "overtaken-listing")   /* a change during a listing is ignored */                             \
-    X(SECOND_LISTING, "second-listing")         /* the start of a listing clears the mark of a stale one */            \
-    X(SECOND_END, "second-end")                 /* every listing ends with an empty reply */                           \
-    X(EARLY_DROP, "early-drop")                 /* the drop of a listing does not wait for stalled threads */          \
-    X(HIDDEN_LISTER, "hidden-lister")           /* a hidden thread is assumed to have applied its replies */           \
-    X(STUCK_NOTIFIER, "stuck-notifier")         /* a direct write waits for the notifier until its deadline */         \
-    X(RESIZING_SETATTR, "resizing-setattr")     /* the reply to a setattr or link does not wait for the size */        \
-    X(PREEMPTED_SETATTR, "preempted-setattr")   /* a worker stores a size before such a reply is applied */            \
-    X(FAILED_READ, "failed-read")               /* a READ with a slow worker fails, as in a deadlock with a write */   \
-    X(RUNNING_TIMER, "running-timer")           /* deadlock timers run while requests are at the store */              \
-    X(UNVERIFIED_READ, "unverified-read")       /* likewise, and the deadline sends the reply */                       \
-    X(NO_MARGIN, "no-margin")                   /* the mount uses the whole cache lease, whatever its clock */         \
-    X(ASSUMED_PROMISE, "assumed-promise")       /* the server applies the cache lease to every mount */                \
-    X(EARLY_RENEWAL, "early-renewal")           /* a ping renews the cache lease before recalls are applied */         \
-    X(UNTIMED_DIR, "untimed-dir")               /* the attributes of a directory outlast the cache lease */            \
-    X(UNTIMED_FILE, "untimed-file")             /* likewise those of an open file */                                   \
-    X(UNTIMED_OPEN, "untimed-open")             /* likewise those from before the open */                              \
-    X(SUSPENDED_CACHE, "suspended-cache")       /* the mount's cache is used without the cache lease */                \
-    X(ROOT_LISTING, "root-listing")             /* the root keeps its listing during an outage */                      \
-    X(FIRST_LOOKUP, "first-lookup")             /* a first lookup gets a short timeout, like a revalidation */         \
-    X(PAGE_WAIT, "page-wait")                   /* so does a revalidation that may wait for a page */                  \
-    X(EARLY_TIMEOUT, "early-timeout")           /* a short timeout is assumed to start with the reply */               \
-    X(UNRECALLED_NAME, "unrecalled-name")       /* a name with a short timeout survives its recall */                  \
-    X(UNRECALLED_PERMS, "unrecalled-perms")     /* likewise the recall of its permissions */                           \
-    X(UNRECALLED_DIR, "unrecalled-dir")         /* likewise that of its directory */                                   \
-    X(UNRECALLED_TREE, "unrecalled-tree")       /* likewise that of its tree */                                        \
-    X(EARLY_ACK, "early-ack")                   /* a stuck recall does not wait for the short timeout */               \
-    X(UNDONE_EXPIRY, "undone-expiry")           /* such a name is not expired again after a late reply */              \
-    X(DROPPED_NAME, "dropped-name")             /* an unchanged name is dropped if it cannot be expired */             \
-    X(UNBLOCKED_DIRS, "unblocked-dirs")         /* path walks use short timeouts after the leases end */               \
-    X(UNRECORDED_THREAD, "unrecorded-thread")   /* the journal lacks the threads that start such timeouts */           \
-    X(UNMOVED_TIMEOUT, "unmoved-timeout")       /* a rename leaves the short timeout at the old name */                \
-    X(EARLY_RENAME, "early-rename")             /* a rename returns while its old name is stale */                     \
-    X(OLD_NAME, "old-name")                     /* the old name gets a timeout before the dentry has moved */          \
-    X(NO_BARRIER, "no-barrier")                 /* no worker enters the mount */                                       \
-    X(HANDLES_ONLY, "handles-only")             /* a worker opens no inode by path */                                  \
-    X(LAZY_LISTING, "lazy-listing")             /* with lazydirtimes, the times still lag after a listing */           \
-    X(RECALLED_PAGES, "recalled-pages")         /* the mount's pages of a listing outlast a recall */                  \
-    X(OUTDATED_PAGES, "outdated-pages")         /* likewise the mount's own change of a name */                        \
-    X(RECALLED_LISTING, "recalled-listing")     /* the listing of a prefetched subtree outlasts a recall */            \
-    X(EARLY_LAST_PAGE, "early-last-page")       /* a page is marked as the last one although an entry follows */       \
-    X(NO_REFRESH, "no-refresh")                 /* an open file is not fetched again after a recall */                 \
-    X(STALE_LOCK, "stale-lock")                 /* a lock is granted without a refresh */                              \
-    X(CACHED_APPEND, "cached-append")           /* an append goes through the page cache */                            \
-    X(ZEROED_WRITE, "zeroed-write")             /* a write neither waits for a resize nor is checked after one */      \
+    X(OVERTAKEN_LISTING, "overtaken-listing") /* a change during a listing is ignored */                               \
+    X(SECOND_LISTING, "second-listing")       /* the start of a listing clears the mark of a stale one */              \
+    X(SECOND_END, "second-end")               /* every listing ends with an empty reply */                             \
+    X(EARLY_DROP, "early-drop")               /* the drop of a listing does not wait for stalled threads */            \
+    X(HIDDEN_LISTER, "hidden-lister")         /* a hidden thread is assumed to have applied its replies */             \
+    X(STUCK_NOTIFIER, "stuck-notifier")       /* a direct write waits for the notifier until its deadline */           \
+    X(RESIZING_SETATTR, "resizing-setattr")   /* the reply to a setattr or link does not wait for the size */          \
+    X(PREEMPTED_SETATTR, "preempted-setattr") /* a worker stores a size before such a reply is applied */              \
+    X(FAILED_READ, "failed-read")             /* a READ with a slow worker fails, as in a deadlock with a write */     \
+    X(RUNNING_TIMER, "running-timer")         /* deadlock timers run while requests are at the store */                \
+    X(UNVERIFIED_READ, "unverified-read")     /* likewise, and the deadline sends the reply */                         \
+    X(NO_MARGIN, "no-margin")                 /* the mount uses the whole cache lease, whatever its clock */           \
+    X(ASSUMED_PROMISE, "assumed-promise")     /* the server applies the cache lease to every mount */                  \
+    X(EARLY_RENEWAL, "early-renewal")         /* a ping renews the cache lease before recalls are applied */           \
+    X(UNTIMED_DIR, "untimed-dir")             /* the attributes of a directory outlast the cache lease */              \
+    X(UNTIMED_FILE, "untimed-file")           /* likewise those of an open file */                                     \
+    X(UNTIMED_OPEN, "untimed-open")           /* likewise those from before the open */                                \
+    X(SUSPENDED_CACHE, "suspended-cache")     /* the mount's cache is used without the cache lease */                  \
+    X(ROOT_LISTING, "root-listing")           /* the root keeps its listing during an outage */                        \
+    X(FIRST_LOOKUP, "first-lookup")           /* a first lookup gets a short timeout, like a revalidation */           \
+    X(PAGE_WAIT, "page-wait")                 /* so does a revalidation that may wait for a page */                    \
+    X(EARLY_TIMEOUT, "early-timeout")         /* a short timeout is assumed to start with the reply */                 \
+    X(UNRECALLED_NAME, "unrecalled-name")     /* a name with a short timeout survives its recall */                    \
+    X(UNRECALLED_PERMS, "unrecalled-perms")   /* likewise the recall of its permissions */                             \
+    X(UNRECALLED_DIR, "unrecalled-dir")       /* likewise that of its directory */                                     \
+    X(UNRECALLED_TREE, "unrecalled-tree")     /* likewise that of its tree */                                          \
+    X(EARLY_ACK, "early-ack")                 /* a stuck recall does not wait for the short timeout */                 \
+    X(UNDONE_EXPIRY, "undone-expiry")         /* such a name is not expired again after a late reply */                \
+    X(DROPPED_NAME, "dropped-name")           /* an unchanged name is dropped if it cannot be expired */               \
+    X(UNBLOCKED_DIRS, "unblocked-dirs")       /* path walks use short timeouts after the leases end */                 \
+    X(UNRECORDED_THREAD, "unrecorded-thread") /* the journal lacks the threads that start such timeouts */             \
+    X(UNMOVED_TIMEOUT, "unmoved-timeout")     /* a rename leaves the short timeout at the old name */                  \
+    X(EARLY_RENAME, "early-rename")           /* a rename returns while its old name is stale */                       \
+    X(OLD_NAME, "old-name")                   /* the old name gets a timeout before the dentry has moved */            \
+    X(NO_BARRIER, "no-barrier")               /* no worker enters the mount */                                         \
+    X(HANDLES_ONLY, "handles-only")           /* a worker opens no inode by path */                                    \
+    X(LAZY_LISTING, "lazy-listing")           /* with lazydirtimes, the times still lag after a listing */             \
+    X(RECALLED_PAGES, "recalled-pages")       /* the mount's pages of a listing outlast a recall */                    \
+    X(OUTDATED_PAGES, "outdated-pages")       /* likewise the mount's own change of a name */                          \
+    X(RECALLED_LISTING, "recalled-listing")   /* the listing of a prefetched subtree outlasts a recall */              \
+    X(EARLY_LAST_PAGE, "early-last-page")     /* a page is marked as the last one although an entry follows */         \
+    X(OLD_ACL, "old-acl")               /* the mount serves the first set of xattrs that it has seen for any digest */ \
+    X(SHALLOW_EXPIRY, "shallow-expiry") /* the expiry of a tree recalls only its top directory */                      \
+    X(SILENT_RETURN, "silent-return")   /* a returned lease ends without a recall */                                   \
+    X(NO_REFRESH, "no-refresh")         /* an open file is not fetched again after a recall */                         \
+    X(STALE_LOCK, "stale-lock")         /* a lock is granted without a refresh */                                      \
+    X(CACHED_APPEND, "cached-append")   /* an append goes through the page cache */                                    \
+    X(ZEROED_WRITE, "zeroed-write")     /* a write neither waits for a resize nor is checked after one */              \
     X(OLD_DATA_VERSION, "old-data-version")     /* any data version keeps the pages */                                 \
     X(RETAINED_BLOCKS, "retained-blocks")       /* retained blocks return whatever the data version is */              \
     X(NO_SUBSCRIPTION, "no-subscription")       /* a refresh without a lease learns of no further change */            \

@@ -3,7 +3,9 @@
  */
 #include "tests/sim/mount/mount_trees.h"
 
+#include "fsd/cache/meta_cache_internal.h"
 #include "fsd/cache/prefetch.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/engine/engine.h"
 #include "tests/sim/mount/mount_hosts.h"
 #include "tests/sim/mount/mount_network.h"
@@ -12,6 +14,11 @@
 #include "tests/support/disk_sim.h"
 
 WRAP(prefetch_on_reply);
+WRAP(prefetch_tree_take_unused);
+WRAP(meta_cache_serve_xattrs);
+WRAP(leases_recall_inode);
+WRAP(leases_return);
+WRAP(store_reap);
 
 static const char *const dir_paths[] = {"", "/a", "/a/b", "/a/b/c", "/d", "/d/e", "/f"};
 
@@ -23,12 +30,18 @@ enum {
     ROUNDS = 5,
     WALKS = 2,        /* of each walker in a round */
     CHANGES_MAX = 12, /* likewise of each writer */
-    STATES_MAX = 1 + (MOUNTS + 2) * CHANGES_MAX,
+    STATES_MAX = 2 + (MOUNTS + 2) * CHANGES_MAX,
     PAUSE_EVENTS_MAX = 16,
     STALL_US = 3000,
     IDLE_US = 100000,
     DEADLOCK_US = 60000000,
     FEW_LEASES = 2 * FILES,
+    RETURN_US = 10000000, /* by then, a mount has returned its unused leases */
+    ACL_USERS = 3,        /* few, so that files share their ACLs */
+    ACL_HEADER_BYTES = 4,
+    ACL_ENTRY_BYTES = 8,
+    ACL_BYTES = ACL_HEADER_BYTES + 5 * ACL_ENTRY_BYTES,
+    ACL_USER_AT = ACL_HEADER_BYTES + ACL_ENTRY_BYTES + 4, /* the id in the second entry */
     SET_MODE = 0644,
     CREATE_MODE = 0600, /* of vfs_open */
 };
@@ -38,6 +51,7 @@ struct file_state {
     bool exists;
     unsigned mode, cells;
     char value;
+    unsigned acl_user; /* the user that the ACL names, or 0 without an ACL */
 };
 
 struct file_history {
@@ -46,15 +60,37 @@ struct file_history {
     const struct host *writers[STATES_MAX];
 };
 
-enum aspect { ASPECT_NAME, ASPECT_MODE, ASPECT_SIZE, ASPECT_DATA };
+enum aspect { ASPECT_NAME, ASPECT_MODE, ASPECT_SIZE, ASPECT_DATA, ASPECT_ACL };
 
 static struct {
     struct host *server, *clients[2], *mounts[MOUNTS];
     struct file_history files[FILES];
     unsigned round, busy;
+    bool has_returned; /* a mount has returned leases in this round */
+    bool is_expiring;  /* the tree is expiring, and its files are not freed yet */
+    bool has_expired;  /* the request for that has returned */
+    uint64_t top_id;   /* of that tree, once it has been recalled */
 } sim;
 
-/* --- a bug; that of a recalled listing is in mount_prefetch.c --- */
+/* --- events --- */
+
+size_t __wrap_prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs, size_t max)
+{
+    size_t count = __real_prefetch_tree_take_unused(prefetch, refs, max);
+    if (count) {
+        sim.has_returned = true;
+        fiber_wake(&sim.has_returned);
+    }
+    return count;
+}
+
+/* Freeing a file recalls its name. For a large tree that comes much later, so the mounts must not depend on it. */
+size_t __wrap_store_reap(struct store *store, size_t max)
+{
+    return sim.is_expiring ? 0 : __real_store_reap(store, max);
+}
+
+/* --- bugs; that of a recalled listing is in mount_prefetch.c --- */
 
 void __wrap_prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent, const struct kv_reply *reply)
 {
@@ -62,6 +98,39 @@ void __wrap_prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_s
     if (run_has_bug(BUG_EARLY_LAST_PAGE) && !reply->error && reply->is_last_page && reply->count > 1)
         altered.count--;
     __real_prefetch_on_reply(prefetch, sent, &altered);
+}
+
+bool __wrap_meta_cache_serve_xattrs(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *reply)
+{
+    static struct kv_xattr_digest first;
+    struct cached_inode *inode = run_has_bug(BUG_OLD_ACL) ? meta_cache_find_inode(cache, request->inode.id) : NULL;
+    if (inode && !kv_xattr_digest_is_present(first))
+        first = inode->attr.xattr_digest;
+    if (inode)
+        inode->attr.xattr_digest = first;
+    return __real_meta_cache_serve_xattrs(cache, request, reply);
+}
+
+void __wrap_leases_recall_inode(struct leases *leases, uint64_t id, enum kv_invalidation_kind kind)
+{
+    if (!sim.top_id)
+        sim.top_id = id;
+    if (!run_has_bug(BUG_SHALLOW_EXPIRY) || id == sim.top_id)
+        __real_leases_recall_inode(leases, id, kind);
+}
+
+static void ignore_recall(void *user, struct lease_holder *holder, const struct kv_invalidation *change, uint64_t seq)
+{
+    (void)user, (void)holder, (void)change, (void)seq;
+}
+
+void __wrap_leases_return(struct leases *leases, const struct lease_holder *holder, const struct kv_invalidation *item)
+{
+    leases_recall_fn *on_recall = leases->on_recall;
+    if (run_has_bug(BUG_SILENT_RETURN))
+        leases->on_recall = ignore_recall;
+    __real_leases_return(leases, holder, item);
+    leases->on_recall = on_recall;
 }
 
 /* --- the history --- */
@@ -93,6 +162,8 @@ static bool matches(struct file_state state, struct file_state seen, enum aspect
         return true;
     if (aspect == ASPECT_MODE)
         return state.mode == seen.mode;
+    if (aspect == ASPECT_ACL)
+        return state.acl_user == seen.acl_user;
     return state.cells == seen.cells && (aspect == ASPECT_SIZE || !seen.cells || state.value == seen.value);
 }
 
@@ -104,9 +175,10 @@ static void check(unsigned file, unsigned oldest, struct file_state seen, enum a
     for (unsigned i = oldest; i <= history->begun; i++)
         if (matches(history->states[i], seen, aspect))
             return;
-    run_fail(kind, "%c sees %s with exists=%d mode=%o cells=%u value=%c, which is in none of its states %u to %u",
+    run_fail(kind,
+             "%c sees %s with exists=%d mode=%o cells=%u value=%c acl=%u, which is in none of its states %u to %u",
              fiber_self()->host->name, file_path(file).text, seen.exists, seen.mode, seen.cells,
-             seen.value ? seen.value : '-', oldest, history->begun);
+             seen.value ? seen.value : '-', seen.acl_user, oldest, history->begun);
 }
 
 static void expect_success(int rc, const char *call, const char *path)
@@ -116,6 +188,16 @@ static void expect_success(int rc, const char *call, const char *path)
 }
 
 /* --- walkers --- */
+
+static void check_acl(unsigned file, unsigned oldest, struct vfs_inode *inode)
+{
+    char acl[ACL_BYTES];
+    int rc = vfs_getxattr(inode, ACL_ACCESS, acl, sizeof acl);
+    expect_success(rc == -ENODATA ? 0 : rc, "getxattr", file_path(file).text);
+    const struct file_state seen = {true, .acl_user = rc == ACL_BYTES ? get_u32(acl + ACL_USER_AT) : 0};
+    if (rc >= 0 || rc == -ENODATA)
+        check(file, oldest, seen, ASPECT_ACL, VIOLATION_ATTRS);
+}
 
 static void visit_file(unsigned file, bool reads)
 {
@@ -137,6 +219,7 @@ static void visit_file(unsigned file, bool reads)
         check(file, oldest, seen, ASPECT_MODE, VIOLATION_ATTRS);
         check(file, oldest, seen, ASPECT_SIZE, VIOLATION_ATTRS);
     }
+    check_acl(file, oldest, opened->inode);
     if (reads) {
         rc = vfs_read(opened, &cells);
         /* The documented exception: a read may fail on a host that also changes the file. */
@@ -212,20 +295,51 @@ static void send_request(const char *path, struct kv_request request)
     expect_success(host_call(fiber_self()->host, &request), kv_op_info(request.op)->name, path);
 }
 
+/* Returns an ACL that agrees with the file's mode, in the format of acl.h. */
+static struct bytes encode_acl(struct file_state state, char acl[ACL_BYTES])
+{
+    enum { VERSION = 2, USER_OBJ = 0x01, USER = 0x02, GROUP_OBJ = 0x04, MASK = 0x10, OTHER = 0x20 };
+    const uint32_t entries[][3] = {{USER_OBJ, state.mode >> 6 & 7, UINT32_MAX},
+                                   {USER, S_IROTH, state.acl_user},
+                                   {GROUP_OBJ, 0, UINT32_MAX},
+                                   {MASK, state.mode >> 3 & 7, UINT32_MAX},
+                                   {OTHER, state.mode & 7, UINT32_MAX}};
+    put_u32(acl, VERSION);
+    for (size_t i = 0; i < sizeof entries / sizeof *entries; i++) {
+        put_u32(acl + ACL_HEADER_BYTES + i * ACL_ENTRY_BYTES, entries[i][0] | entries[i][1] << 16);
+        put_u32(acl + ACL_HEADER_BYTES + i * ACL_ENTRY_BYTES + 4, entries[i][2]);
+    }
+    return bytes_make(acl, ACL_BYTES);
+}
+
+static void store_acl(const char *path, struct file_state state)
+{
+    char acl[ACL_BYTES];
+    struct kv_request request = {KV_OP_REMOVEXATTR, .name = bytes_of(ACL_ACCESS)};
+    if (state.acl_user) {
+        request.op = KV_OP_SETXATTR;
+        request.value = encode_acl(state, acl);
+    }
+    send_request(path, request);
+}
+
 static void store_state(const char *path, struct file_state old, struct file_state state)
 {
     char value[VFS_PAGE_BYTES];
     const struct bytes data = bytes_make(memset(value, state.value, sizeof value), state.cells * CELL_BYTES);
     if (!state.exists)
         send_request(path, (struct kv_request){.op = KV_OP_UNLINK});
+    else if (old.exists && old.acl_user != state.acl_user)
+        store_acl(path, state);
     else if (old.exists && old.mode != state.mode)
         send_request(path, (struct kv_request){KV_OP_SETATTR, KV_OPT_MODE, .mode = state.mode});
     else
         send_request(path, (struct kv_request){KV_OP_SET, KV_OPT_UID | KV_OPT_GID, .value = data});
 }
 
-static void write_state(const char *path, struct file_state state)
+static void write_state(const char *path, struct file_state old, struct file_state state)
 {
+    char acl[ACL_BYTES];
     struct vfs *vfs = &fiber_self()->host->vfs;
     struct vfs_file *file = NULL;
     if (!state.exists) {
@@ -233,7 +347,12 @@ static void write_state(const char *path, struct file_state state)
         return;
     }
     expect_success(vfs_open(vfs, path, O_RDWR | O_CREAT, &file), "open", path);
-    if (file && state.cells)
+    bool changes_acl = file && old.acl_user != state.acl_user;
+    if (changes_acl && state.acl_user)
+        expect_success(vfs_setxattr(file->inode, ACL_ACCESS, encode_acl(state, acl)), "setxattr", path);
+    else if (changes_acl)
+        expect_success(vfs_removexattr(file->inode, ACL_ACCESS), "removexattr", path);
+    else if (file && state.cells)
         expect_success(vfs_write(file, 0, state.cells, state.value), "write", path);
     expect_success(vfs_close(file), "close", path);
 }
@@ -246,7 +365,7 @@ static char next_value(void)
 
 static struct file_state new_file(void)
 {
-    return (struct file_state){true, SET_MODE, 1 + run_below(PAGE_CELLS - 1), next_value()};
+    return (struct file_state){true, SET_MODE, 1 + run_below(PAGE_CELLS - 1), next_value(), 0};
 }
 
 /* A mount keeps the size, so that each of its changes is one write to the store. */
@@ -256,6 +375,10 @@ static struct file_state choose_state(struct file_state state, bool is_client)
         return is_client ? new_file() : (struct file_state){true, .mode = CREATE_MODE};
     if (run_one_in(3))
         return (struct file_state){0};
+    if (run_one_in(3)) {
+        state.acl_user = (state.acl_user + 1 + run_below(ACL_USERS)) % (1 + ACL_USERS);
+        return state;
+    }
     if (is_client && run_one_in(3)) {
         state.mode ^= S_IXGRP;
         return state;
@@ -283,7 +406,7 @@ static void run_writer(void)
         if (host->client)
             store_state(path.text, old, state);
         else
-            write_state(path.text, state);
+            write_state(path.text, old, state);
         history->returned++;
         TRACE("the change of %s returns", path.text);
     }
@@ -301,6 +424,9 @@ static void create_tree(void)
             continue; /* a writer may create it */
         sim.files[file].states[0] = new_file();
         store_state(file_path(file).text, (struct file_state){0}, sim.files[file].states[0]);
+        sim.files[file].states[0].acl_user = run_below(1 + ACL_USERS);
+        if (sim.files[file].states[0].acl_user)
+            store_acl(file_path(file).text, sim.files[file].states[0]);
     }
 }
 
@@ -316,8 +442,54 @@ static void expect_prefetch(void)
     fiber_sleep(IDLE_US);
     uint64_t requests = network_requests();
     walk_everything();
-    if (network_requests() != requests)
+    if (network_requests() > requests + 2 * ACL_USERS) /* each new ACL takes two */
         run_fail(VIOLATION_UNCACHED, "the rest of a tree sends %" PRIu64 " requests", network_requests() - requests);
+}
+
+/* Uses so much of the tree that the mount fetches the rest. */
+static void start_walk(void) { visit_dir(0, true, true); }
+
+/* The tree may be too small or too cold for a walk, so the return may not come. */
+static void await_return(void)
+{
+    sim.has_returned = false;
+    fiber_wait(&sim.has_returned, "the return of leases", RETURN_US);
+    if (run_one_in(2))
+        fiber_sleep(run_below(2 * STALL_US));
+}
+
+static void look_up_in_open_dir(void)
+{
+    unsigned dir = run_below(DIRS);
+    struct vfs_file *opened, *found;
+    if (vfs_open(&fiber_self()->host->vfs, dir_path(dir).text, O_PATH, &opened) < 0)
+        return; /* the tree has expired already */
+
+    /* The last pass starts after the expiry has returned. */
+    for (bool is_last = false; !is_last; fiber_sleep(run_below(IDLE_US))) {
+        is_last = sim.has_expired;
+        for (unsigned i = 0; i < DIR_FILES; i++) {
+            unsigned file = dir * DIR_FILES + i, oldest = sim.files[file].returned;
+            int rc = vfs_open_path_at(opened->inode, (char[]){(char)('0' + i), 0}, &found);
+            expect_success(rc == -ENOENT || rc == -ESTALE ? 0 : rc, "openat", file_path(file).text);
+            check(file, oldest, (struct file_state){.exists = rc == 0}, ASPECT_NAME, VIOLATION_NAME);
+            vfs_close(rc == 0 ? found : NULL);
+        }
+    }
+    vfs_close(opened);
+}
+
+static void expire_tree(void)
+{
+    fiber_sleep(run_below(IDLE_US));
+    for (unsigned file = 0; file < FILES; file++)
+        sim.files[file].states[++sim.files[file].begun] = (struct file_state){0};
+    TRACE("expire %s", dir_path(0).text);
+    send_request(dir_path(0).text, (struct kv_request){KV_OP_EXPIRE, .ttl_ms = 0});
+    for (unsigned file = 0; file < FILES; file++)
+        sim.files[file].returned++;
+    sim.has_expired = true;
+    TRACE("the expiry returns");
 }
 
 static void cut_connection(void)
@@ -372,6 +544,20 @@ static void start_programs(void)
     }
 }
 
+static void run_expiry(void)
+{
+    sim.is_expiring = true;
+    sim.has_expired = false;
+    sim.top_id = 0;
+    fiber_set_stalls(STALL_US, NULL);
+    start_task(sim.clients[0], expire_tree);
+    for (unsigned i = 0; i < 2 * MOUNTS; i++)
+        start_task(sim.mounts[i % MOUNTS], look_up_in_open_dir);
+    await_tasks();
+    fiber_set_stalls(0, NULL);
+    sim.is_expiring = false;
+}
+
 static void on_step(void) {}
 
 void trees_run(void)
@@ -388,6 +574,12 @@ void trees_run(void)
         TRACE("--- round %u ---", sim.round);
         start_task(sim.clients[0], create_tree);
         await_tasks();
+        if (sim.round > 0 && run_one_in(3)) {
+            for (unsigned i = 0; i < MOUNTS; i++)
+                start_task(sim.mounts[i], start_walk);
+            await_tasks();
+            await_return();
+        }
         if (sim.round == 0)
             start_task(sim.mounts[0], expect_prefetch);
         else
@@ -398,5 +590,6 @@ void trees_run(void)
         for (unsigned i = 0; i < MOUNTS; i++)
             start_task(sim.mounts[i], walk_everything);
         await_tasks();
+        run_expiry();
     }
 }

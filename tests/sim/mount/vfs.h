@@ -6,13 +6,14 @@
  *
  * File contents are strings of cells. A cell stands for CELL_BYTES equal bytes, and sizes and offsets count cells.
  *
- * Not modelled: signals, ACLs, symbolic links, renames of directories, POSIX locks, O_DIRECT and writable mappings.
+ * Not modelled: signals, checks of ACLs, symbolic links, renames of directories, POSIX locks, O_DIRECT and writable mappings.
  * A reader is not preempted between finding a page and copying it, because no daemon could close that window.
  */
 #ifndef KV_TESTS_SIM_MOUNT_VFS_H
 #define KV_TESTS_SIM_MOUNT_VFS_H
 
 #include "fsd/fuse/abi.h"
+#include "kvcore/base/bytes.h"
 #include "tests/sim/mount/fiber.h"
 #include "tests/sim/mount/mount_sim.h"
 
@@ -156,6 +157,9 @@ int vfs_stat(struct vfs_inode *inode, bool forces_sync, struct fuse_attr *ret_at
 /* Checks permission bits of the owner, such as S_IXUSR. */
 int vfs_access(struct vfs_inode *inode, unsigned bits);
 int vfs_setattr(struct vfs_file *file, struct fuse_setattr_in change);
+/* Returns the value's length. The kernel has no cached copy, as after a lookup. */
+int vfs_getxattr(struct vfs_inode *inode, const char *name, char *value, uint32_t size);
+int vfs_setxattr(struct vfs_inode *inode, const char *name, struct bytes value);
 int vfs_removexattr(struct vfs_inode *inode, const char *name);
 int vfs_statfs(struct vfs *vfs);
 

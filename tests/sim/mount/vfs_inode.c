@@ -170,6 +170,27 @@ int vfs_setattr(struct vfs_file *file, struct fuse_setattr_in change)
     return rc < 0 ? rc : 0;
 }
 
+int vfs_getxattr(struct vfs_inode *inode, const char *name, char *value, uint32_t size)
+{
+    struct fuse_getxattr_in in = {.size = size};
+    struct vfs_args args = {
+        FUSE_GETXATTR, inode->nodeid, {BYTES_OF(in), vfs_name_bytes(name)}, value, .out_bytes = size};
+    return vfs_call(inode->vfs, &args);
+}
+
+/* fuse_set_acl */
+int vfs_setxattr(struct vfs_inode *inode, const char *name, struct bytes value)
+{
+    struct abi_setxattr_in in = {.size = (uint32_t)value.len};
+    struct bytes header = bytes_make(&in, inode->vfs->flags & FUSE_SETXATTR_EXT ? sizeof in : 2 * sizeof(uint32_t));
+    fiber_lock(&inode->lock, "the inode's lock");
+    int rc = vfs_call(inode->vfs,
+                      &(struct vfs_args){FUSE_SETXATTR, inode->nodeid, .in = {header, vfs_name_bytes(name), value}});
+    vfs_supersede_attrs(inode, STATX_BASIC_STATS);
+    fiber_unlock(&inode->lock);
+    return rc;
+}
+
 /* For the namespace "system", which has no permission check. */
 int vfs_removexattr(struct vfs_inode *inode, const char *name)
 {

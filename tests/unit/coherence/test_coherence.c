@@ -505,6 +505,85 @@ TEST(both_names_of_a_delayed_exchange_are_recalled)
     assert_int_equal(f.mount.lease_client.change_count, 2);
 }
 
+static bool expire_waits(const char *text)
+{
+    return waits(&f.client, (struct kv_request){.op = KV_OP_EXPIRE, .inode = key(text)});
+}
+
+TEST(the_expiry_of_a_tree_recalls_only_the_mounts_with_leases_below_it)
+{
+    create_keys("old/a/b/c/file", "old/z/file");
+    create_keys("other/a", "other/b");
+    lease(&f.mount, entry("old/a/b/c", "file"));
+    lease(&f.mount, entry("old/z", "missing"));
+    lease(&f.other_mount, entry("other", "a"));
+
+    assert_true(expire_waits("old"));
+    assert_int_equal(f.mount.lease_client.change_count, 2);
+    assert_int_equal(f.other_mount.lease_client.change_count, 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(the_expiry_of_a_very_large_tree_recalls_every_mount)
+{
+    char text[32];
+    for (unsigned i = 0; i < 140000; i++) {
+        snprintf(text, sizeof text, "old/%u", i);
+        assert_false(set_waits(text));
+    }
+    create_keys("other/a", "other/b");
+    lease(&f.mount, entry("other", "a"));
+
+    assert_true(expire_waits("old"));
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+static void return_leases(struct session *mount, const char *text)
+{
+    const struct kv_ref refs[] = {kv_ref_id(id_of(text)), kv_ref_id(UINT32_MAX)};
+    assert_false(waits(mount, (struct kv_request){.op = KV_OP_RETURN, .inodes = refs, .inode_count = 2}));
+}
+
+TEST(no_write_waits_for_a_returned_lease_once_its_recall_is_acknowledged)
+{
+    create_keys("d/a", "d/b");
+    lease(&f.mount, entry("d", "a"));
+    lease(&f.mount, entry("d", "b"));
+    lease(&f.other_mount, entry("d", "b"));
+    return_leases(&f.mount, "d/a");
+    return_leases(&f.mount, "d/b");
+    assert_int_equal(acknowledge(&f.mount), 0);
+
+    assert_false(set_waits("d/a"));
+    assert_true(set_waits("d/b"));
+    assert_int_equal(acknowledge(&f.other_mount), 1);
+    assert_int_equal(f.mount.lease_client.holder.count, 0);
+}
+
+TEST(a_removal_waits_for_the_recall_of_a_returned_name_under_a_permission_lease)
+{
+    create_keys("d/a", "d/b");
+    waits(&f.mount, (struct kv_request){KV_OP_STAT, KV_OPT_SHORT, .inode = kv_ref_id(id_of("d"))});
+    lease(&f.mount, entry("d", "a"));
+    const struct kv_invalidation name = {.id = id_of("d"), .kind = KV_INVAL_PERMS, .name = bytes_of("a")};
+    leases_return(&f.coherence.leases, &f.mount.lease_client.holder,
+                  &(struct kv_invalidation){.id = id_of("d/a"), .kind = KV_INVAL_ATTR});
+    acknowledge(&f.mount);
+    leases_return(&f.coherence.leases, &f.mount.lease_client.holder, &name);
+
+    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .inode = key("d/a")}));
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_return_needs_leases_and_ids)
+{
+    const struct kv_ref id = kv_ref_id(ROOT_ID), name = key("a");
+    store_execute(&f.store, &f.client, &(struct kv_request){KV_OP_RETURN, .inodes = &id, .inode_count = 1}, &f.reply);
+    assert_int_equal(f.reply.error, -EINVAL);
+    store_execute(&f.store, &f.mount, &(struct kv_request){KV_OP_RETURN, .inodes = &name, .inode_count = 1}, &f.reply);
+    assert_int_equal(f.reply.error, -EINVAL);
+}
+
 #define CASE(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -538,6 +617,11 @@ int main(void)
         CASE(an_untracked_reply_waits_for_a_whole_lease),
         CASE(a_delayed_reply_leases_no_descendant_and_no_post_op_attributes),
         CASE(both_names_of_a_delayed_exchange_are_recalled),
+        CASE(the_expiry_of_a_tree_recalls_only_the_mounts_with_leases_below_it),
+        CASE(the_expiry_of_a_very_large_tree_recalls_every_mount),
+        CASE(no_write_waits_for_a_returned_lease_once_its_recall_is_acknowledged),
+        CASE(a_removal_waits_for_the_recall_of_a_returned_name_under_a_permission_lease),
+        CASE(a_return_needs_leases_and_ids),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

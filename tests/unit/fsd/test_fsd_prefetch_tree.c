@@ -1,8 +1,9 @@
-/* Tests the prefetching of subtrees against a real store. The tests act as the kernel, and count round trips: all
+/* Tests the prefetching of subtrees, symlinks and xattrs against a real store. The tests act as the kernel, and count round trips: all
  * requests that are in flight at the same time cost one.
  */
 #include "fsd/cache/prefetch.h"
 #include "kvcore/rpc/reply_copy.h"
+#include "kvcore/rpc/xattr_set.h"
 #include "tests/support/authz_fixture.h"
 
 #include <sys/param.h>
@@ -16,7 +17,7 @@ enum {
     FILE_BYTES = 8 << 10, /* too large to come with a stat */
     LINK_DIRS = 100,
     DIR_LINKS = 100,
-    FLIGHT_MAX = 128,
+    FLIGHT_MAX = 512,
     KEY_BYTES = 64,
     THREAD = 77,
 };
@@ -37,6 +38,7 @@ static struct {
     uint64_t trip_bytes, window_bytes;      /* for read_link */
     unsigned files_seen;                    /* by walk */
     void (*before_replies)(void);           /* if set, runs after the store has executed the prefetches */
+    leases_recall_fn *on_recall;            /* the store's own */
 } mount;
 
 /* --- the store --- */
@@ -70,6 +72,20 @@ static void change_file(const char *key, char letter)
     assert_int_equal(env_run(&env, env.root, write), 0);
     env_deliver(&env, NULL, NULL);
     meta_cache_recall(&cache, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_DATA});
+}
+
+/* Gives each recall to the cache at once. */
+static void on_recall(void *user, struct lease_holder *holder, const struct kv_invalidation *change, uint64_t seq)
+{
+    if (change)
+        meta_cache_recall(&cache, change);
+    mount.on_recall(user, holder, change, seq);
+}
+
+static void forward_recalls(void)
+{
+    mount.on_recall = env.coherence.leases.on_recall;
+    env.coherence.leases.on_recall = on_recall;
 }
 
 static int setup(void **state)
@@ -225,16 +241,6 @@ static void list_root(void)
 {
     call((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(ROOT_ID)});
     call((struct kv_request){KV_OP_READDIR, KV_OPT_LEASE | KV_OPT_LIMIT, .inode = kv_ref_id(ROOT_ID), .limit = 64});
-}
-
-static void work_under_one_top_level_name_fetches_no_other(void **state)
-{
-    (void)state;
-    set_file("other/file", 'a');
-    list_root();
-    walk(look_up("t"), true);
-    finish_prefetching();
-    assert_false(meta_cache_has_inode(&cache, env_id(&env, "other/file")));
 }
 
 static void walk_of_the_mount_point_fetches_all_top_level_names(void **state)
@@ -523,6 +529,344 @@ static void lost_leases_end_a_walk(void **state)
     assert_in_range(mount.trips, 1, 30);
 }
 
+/* --- unused leases --- */
+
+/* Lets the time pass in the steps of prefetcher.c. Returns the number of inodes that the mount has returned. */
+static size_t return_unused_for(unsigned seconds)
+{
+    static struct kv_ref refs[FILES + DIRS + 2];
+    size_t total = 0;
+    for (; seconds; seconds--) {
+        env.now_ms += 1000;
+        size_t count = prefetch_tree_take_unused(&prefetch, refs, sizeof refs / sizeof *refs);
+        const struct kv_request request = {.op = KV_OP_RETURN, .inodes = refs, .inode_count = count};
+        assert_int_equal(count ? env_run(&env, mount.session, request) : 0, 0);
+        env_deliver(&env, NULL, NULL);
+        total += count;
+    }
+    return total;
+}
+
+static bool is_leased(const char *key) { return leases_has(&env.coherence.leases, env_id(&env, key)); }
+
+static bool is_name_leased(const char *dir, const char *name)
+{
+    return leases_has_entry(&env.coherence.leases, &mount.session->lease_client.holder, env_id(&env, dir),
+                            bytes_of(name));
+}
+
+/* Looks up the files in t/d0 and its subdirectories, which pays for all of t. */
+static void prefetch_whole_tree(void)
+{
+    char key[KEY_BYTES];
+    forward_recalls();
+    for (unsigned i = 0; i < FANOUT * DIR_FILES; i++) {
+        snprintf(key, sizeof key, "t/d0/d%u/f%u", i / DIR_FILES, i % DIR_FILES);
+        look_up(key);
+    }
+    finish_prefetching();
+    assert_true(is_leased("t/d3/d3/f0"));
+}
+
+static void unused_leases_are_returned_within_nine_seconds(void **state)
+{
+    (void)state;
+    prefetch_whole_tree();
+    assert_int_equal(return_unused_for(5), 0);
+
+    assert_in_range(return_unused_for(4), FILES - FANOUT * DIR_FILES, FILES + DIRS);
+    assert_false(prefetch_tree_has_unused(&prefetch));
+    assert_false(is_leased("t/d3/d3/f0"));
+    assert_false(is_leased("t/d3"));
+    assert_false(is_name_leased("t/d0/d0", "d1"));
+    assert_false(meta_cache_has_inode(&cache, env_id(&env, "t/d3/d3/f0")));
+}
+
+static void return_keeps_what_programs_have_used(void **state)
+{
+    (void)state;
+    prefetch_whole_tree();
+    uint64_t dir = look_up("t/d1/d1");
+    look_up("t/d1/d1/f0");
+    return_unused_for(9);
+
+    mount.trips = 0;
+    look_up("t/d1/d1/f0");
+    assert_int_equal(mount.trips, 0);
+    assert_true(is_leased("t/d1/d1/f0"));
+    assert_true(meta_cache_is_absent(&cache, dir, bytes_of("missing")));
+}
+
+static void slow_use_of_a_tree_delays_the_return(void **state)
+{
+    (void)state;
+    char key[KEY_BYTES];
+    prefetch_whole_tree();
+    for (unsigned i = 0; i < FANOUT * DIR_FILES; i++) {
+        assert_int_equal(return_unused_for(5), 0);
+        snprintf(key, sizeof key, "t/d1/d%u/f%u", i / DIR_FILES, i % DIR_FILES);
+        look_up(key);
+    }
+    assert_true(return_unused_for(9) > 0);
+}
+
+static void use_of_another_tree_does_not_delay_the_return(void **state)
+{
+    (void)state;
+    char key[KEY_BYTES];
+    make_tree("u", DEPTH);
+    prefetch_whole_tree();
+    for (unsigned i = 0; i < 9; i++) {
+        snprintf(key, sizeof key, "u/d%u/f%u", i / DIR_FILES, i % DIR_FILES);
+        look_up(key);
+        return_unused_for(1);
+    }
+    assert_false(is_leased("t/d3/d3/f0"));
+}
+
+static void returned_tree_is_prefetched_again(void **state)
+{
+    (void)state;
+    prefetch_whole_tree();
+    return_unused_for(11);
+    mount.trips = 0;
+    walk(look_up("t"), true);
+    assert_in_range(mount.trips, 1, 30);
+}
+
+static void work_under_one_top_level_name_keeps_no_lease_under_another(void **state)
+{
+    (void)state;
+    set_file("other/file", 'a');
+    forward_recalls();
+    list_root();
+    walk(look_up("t"), true);
+    finish_prefetching();
+    return_unused_for(9);
+    assert_false(is_leased("other/file"));
+    assert_false(is_name_leased("other", "file"));
+}
+
+/* --- recalls of directories --- */
+
+/* Looks up each file by its directory's id, as a program does whose kernel has the listings. */
+static void look_up_files(uint64_t dir, unsigned depth)
+{
+    char name[KEY_BYTES];
+    for (unsigned i = 0; i < DIR_FILES + (depth ? FANOUT : 0); i++) {
+        snprintf(name, sizeof name, i < DIR_FILES ? "f%u" : "d%u", i % DIR_FILES);
+        const struct kv_reply reply = call((struct kv_request){KV_OP_STAT, .inode = kv_ref_name(dir, bytes_of(name))});
+        assert_int_equal(reply.error, 0);
+        if (S_ISDIR(reply.attr.mode))
+            look_up_files(reply.attr.id, depth - 1);
+    }
+}
+
+static void expiry_of_a_tree_drops_only_the_names_below_it(void **state)
+{
+    (void)state;
+    make_tree("jobs/old", 2);
+    forward_recalls();
+    look_up_files(look_up("t"), DEPTH);
+    look_up_files(look_up("jobs/old"), 2);
+    uint64_t deep_dir = look_up("jobs/old/d3/d3");
+    finish_prefetching();
+    assert_int_equal(env_run(&env, env.root, (struct kv_request){KV_OP_EXPIRE, .inode = key_ref("jobs/old")}), 0);
+
+    struct kv_reply reply;
+    const struct kv_request lookup = {.op = KV_OP_STAT, .inode = kv_ref_name(deep_dir, bytes_of("f0"))};
+    assert_false(meta_cache_serve(&cache, &lookup, THREAD, &reply));
+    mount.trips = 0;
+    look_up_files(look_up("t"), DEPTH);
+    assert_int_equal(mount.trips, 0);
+}
+
+static void tree_is_prefetched_again_after_all_names_were_dropped(void **state)
+{
+    (void)state;
+    look_up_files(look_up("t"), DEPTH);
+    finish_prefetching();
+    meta_cache_recall(&cache, &(struct kv_invalidation){.id = UINT32_MAX, .kind = KV_INVAL_ALL});
+    mount.trips = 0;
+    look_up_files(look_up("t"), DEPTH);
+    assert_in_range(mount.trips, 1, 30);
+}
+
+/* --- symlinks --- */
+
+static void make_links(const char *dir, unsigned count)
+{
+    char key[KEY_BYTES];
+    snprintf(key, sizeof key, "%s/file", dir);
+    set_file(key, 'a');
+    for (unsigned i = 0; i < count; i++) {
+        snprintf(key, sizeof key, "%s/l%u", dir, i);
+        const struct kv_request symlink = {KV_OP_SYMLINK, .inode = key_ref(key), .value = bytes_of(strrchr(key, '/'))};
+        assert_int_equal(env_run(&env, env.root, symlink), 0);
+    }
+}
+
+static void expect_target(uint64_t id, const char *target)
+{
+    const struct kv_reply reply = call((struct kv_request){.op = KV_OP_READLINK, .inode = kv_ref_id(id)});
+    assert_true(bytes_equal(kv_reply_bytes(&reply), bytes_of(target)));
+}
+
+static void list_links(const char *dir)
+{
+    call((struct kv_request){KV_OP_READDIR, KV_OPT_LEASE | KV_OPT_LIMIT, .inode = kv_ref_id(look_up(dir)),
+                             .limit = 1024});
+}
+
+static void listed_symlinks_are_read_in_few_round_trips(void **state)
+{
+    (void)state;
+    char key[KEY_BYTES];
+    make_links("links", 1000);
+    list_links("links");
+    mount.trips = 0;
+    for (unsigned i = 0; i < 1000; i++) {
+        snprintf(key, sizeof key, "links/l%u", i);
+        expect_target(look_up(key), strrchr(key, '/'));
+    }
+    assert_in_range(mount.trips, 1, 4);
+    assert_int_equal(env.store.stats.op_counts[KV_OP_READLINK], 1000);
+}
+
+static void listing_alone_fetches_no_target(void **state)
+{
+    (void)state;
+    make_links("links", 100);
+    list_links("links");
+    look_up("links/l0");
+    finish_prefetching();
+    assert_int_equal(env.store.stats.op_counts[KV_OP_READLINK], 0);
+}
+
+static void lookup_brings_the_target_only_to_a_mount_that_accepts_it(void **state)
+{
+    (void)state;
+    make_links("links", 2);
+    struct kv_request lookup = {KV_OP_STAT, KV_OPT_VALUE, kv_ref_name(look_up("links"), bytes_of("l0")), .limit = 100};
+    assert_int_equal(call(lookup).count, 0);
+
+    assert_int_equal(env_run(&env, mount.session, (struct kv_request){KV_OP_SUPPORTS, .name = bytes_of("targets")}), 0);
+    lookup.inode.name = bytes_of("l1");
+    expect_target(call(lookup).attr.id, "/l1");
+    assert_int_equal(env.store.stats.op_counts[KV_OP_READLINK], 0);
+}
+
+/* --- xattrs --- */
+
+static void set_xattr(const char *key, const char *name, struct bytes value)
+{
+    const struct kv_request set = {KV_OP_SETXATTR, .inode = key_ref(key), .name = bytes_of(name), .value = value};
+    assert_int_equal(env_run(&env, env.root, set), 0);
+    env_deliver(&env, NULL, NULL);
+}
+
+/* `value` is NULL for an absent xattr. */
+static void expect_xattr(const char *key, const char *name, const char *value)
+{
+    struct kv_reply reply;
+    const struct kv_request get = {KV_OP_GETXATTR, .inode = kv_ref_id(look_up(key)), .name = bytes_of(name)};
+    if (!meta_cache_serve(&cache, &get, THREAD, &reply)) {
+        finish_prefetching();
+        env_run(&env, mount.session, get);
+        reply = env.reply;
+    }
+    assert_int_equal(reply.error, value ? 0 : -ENODATA);
+    assert_true(!value || bytes_equal(kv_reply_bytes(&reply), bytes_of(value)));
+}
+
+static void enable_digests(void)
+{
+    const struct kv_request supports = {.op = KV_OP_SUPPORTS, .name = bytes_of("xattr_digests")};
+    assert_int_equal(env_run(&env, mount.session, supports), 0);
+    forward_recalls();
+}
+
+static void equal_xattrs_are_fetched_once(void **state)
+{
+    (void)state;
+    const char *const keys[] = {"t/f0", "t/f1", "t/d0"};
+    enable_digests();
+    for (size_t i = 0; i < 3; i++) {
+        set_xattr(keys[i], "user.b", bytes_of(""));
+        set_xattr(keys[i], "user.a", bytes_of("1"));
+    }
+    for (size_t i = 0; i < 3; i++) {
+        expect_xattr(keys[i], "user.a", "1");
+        expect_xattr(keys[i], "user.b", "");
+        expect_xattr(keys[i], "user.c", NULL);
+    }
+    const struct kv_reply names = call((struct kv_request){KV_OP_LISTXATTR, .inode = kv_ref_id(look_up("t/f1"))});
+    assert_int_equal(names.count, 2);
+    assert_true(bytes_equal(names.entries[1].name, bytes_of("user.b")));
+    assert_int_equal(env.store.stats.op_counts[KV_OP_XATTRS], 1);
+    assert_int_equal(env.store.stats.op_counts[KV_OP_GETXATTR], 1);
+    assert_int_equal(env.store.stats.op_counts[KV_OP_LISTXATTR], 0);
+}
+
+static void changed_xattr_is_seen_and_leaves_other_files_alone(void **state)
+{
+    (void)state;
+    enable_digests();
+    set_xattr("t/f0", "user.a", bytes_of("1"));
+    set_xattr("t/f1", "user.a", bytes_of("1"));
+    expect_xattr("t/f0", "user.a", "1");
+
+    set_xattr("t/f0", "user.a", bytes_of("2"));
+    expect_xattr("t/f0", "user.a", "2");
+    call((struct kv_request){KV_OP_SETXATTR, .inode = kv_ref_id(look_up("t/f0")), .name = bytes_of("user.a"),
+                             .value = bytes_of("3")});
+    expect_xattr("t/f0", "user.a", "3");
+    expect_xattr("t/f1", "user.a", "1");
+}
+
+static void computed_and_large_xattrs_come_from_the_store(void **state)
+{
+    (void)state;
+    static char large[XATTR_SET_BYTES_MAX + 1];
+    enable_digests();
+    memset(large, 'x', XATTR_SET_BYTES_MAX);
+    set_xattr("t/f0", "user.a", bytes_of(large));
+    expect_xattr("t/f0", "user.a", large);
+    assert_int_equal(env.store.stats.op_counts[KV_OP_XATTRS], 0);
+    assert_int_equal(env_run(&env, mount.session, (struct kv_request){KV_OP_XATTRS, .inode = key_ref("t/f0")}), -E2BIG);
+
+    set_xattr("t/f1", "user.a", bytes_of("1"));
+    expect_xattr("t/f1", "user.a", "1");
+    const struct kv_request get = {KV_OP_GETXATTR, .inode = kv_ref_id(look_up("t/f1")),
+                                   .name = bytes_of("user.kv.version")};
+    assert_int_equal(call(get).error, 0);
+}
+
+static void digest_of_a_traverse_only_directory_omits_its_hidden_xattrs(void **state)
+{
+    (void)state;
+    set_xattr("t", "user.secret", bytes_of("1"));
+    env_set_users(&env, "team read=t/d0/");
+    mount.session = env_mount(&env, "team", 0);
+    enable_digests();
+    expect_xattr("t", "user.secret", NULL);
+    expect_xattr("t", "user.secret", NULL);
+    assert_int_equal(env.store.stats.op_counts[KV_OP_GETXATTR], 1);
+}
+
+static void cached_sets_are_bounded(void **state)
+{
+    (void)state;
+    static char set[XATTR_SET_BYTES_MAX];
+    const struct meta_cache_request sent = {.op = KV_OP_XATTRS};
+    const struct bytes piece = bytes_make(set, sizeof set);
+    for (unsigned i = 0; i < 4096; i++) {
+        memcpy(set, &i, sizeof i);
+        meta_cache_on_reply(&cache, &sent, &(struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1});
+    }
+    assert_in_range(cache.xattrs.count, 1024, 2048);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -531,7 +875,6 @@ int main(void)
         TEST(walk_takes_few_round_trips),
         TEST(node_without_sizes_causes_no_walk),
         TEST(few_uses_fetch_nothing),
-        TEST(work_under_one_top_level_name_fetches_no_other),
         TEST(walk_of_the_mount_point_fetches_all_top_level_names),
         TEST(leaf_that_a_program_has_listed_is_not_fetched_again),
         TEST(program_that_only_lists_fetches_no_values),
@@ -549,6 +892,22 @@ int main(void)
         TEST(walk_stops_at_half_of_the_lease_table),
         TEST(changes_during_a_walk_are_seen_and_do_not_prolong_it),
         TEST(lost_leases_end_a_walk),
+        TEST(unused_leases_are_returned_within_nine_seconds),
+        TEST(return_keeps_what_programs_have_used),
+        TEST(slow_use_of_a_tree_delays_the_return),
+        TEST(use_of_another_tree_does_not_delay_the_return),
+        TEST(returned_tree_is_prefetched_again),
+        TEST(work_under_one_top_level_name_keeps_no_lease_under_another),
+        TEST(expiry_of_a_tree_drops_only_the_names_below_it),
+        TEST(tree_is_prefetched_again_after_all_names_were_dropped),
+        TEST(listed_symlinks_are_read_in_few_round_trips),
+        TEST(listing_alone_fetches_no_target),
+        TEST(lookup_brings_the_target_only_to_a_mount_that_accepts_it),
+        TEST(equal_xattrs_are_fetched_once),
+        TEST(changed_xattr_is_seen_and_leaves_other_files_alone),
+        TEST(computed_and_large_xattrs_come_from_the_store),
+        TEST(digest_of_a_traverse_only_directory_omits_its_hidden_xattrs),
+        TEST(cached_sets_are_bounded),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

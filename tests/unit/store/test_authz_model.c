@@ -43,12 +43,13 @@ static const char *any_key(void) { return rng_below(&rng, 5) ? ANY(visible_keys)
 static void make_step(struct step *step, const char *key, const char *second)
 {
     static const enum kv_op ops[] = {
-        KV_OP_GET,     KV_OP_SET,     KV_OP_SET,     KV_OP_DEL,       KV_OP_EXISTS,   KV_OP_APPEND,     KV_OP_MGET,
-        KV_OP_MSET,    KV_OP_LS,      KV_OP_TTL,     KV_OP_PERSIST,   KV_OP_STAT,     KV_OP_CREATE,     KV_OP_MKDIR,
-        KV_OP_MKDIR,   KV_OP_SYMLINK, KV_OP_SYMLINK, KV_OP_READLINK,  KV_OP_LINK,     KV_OP_UNLINK,     KV_OP_UNLINK,
-        KV_OP_RMDIR,   KV_OP_RENAME,  KV_OP_RENAME,  KV_OP_READDIR,   KV_OP_SETATTR,  KV_OP_READ,       KV_OP_WRITE,
-        KV_OP_COPY,    KV_OP_SEEK,    KV_OP_SYNC,    KV_OP_SETXATTR,  KV_OP_GETRANGE, KV_OP_SETRANGE,   KV_OP_FALLOCATE,
-        KV_OP_GETLOCK, KV_OP_MKNOD,   KV_OP_INCR,    KV_OP_LISTXATTR, KV_OP_GETXATTR, KV_OP_REMOVEXATTR};
+        KV_OP_GET,     KV_OP_SET,      KV_OP_SET,       KV_OP_DEL,      KV_OP_EXISTS,      KV_OP_APPEND,
+        KV_OP_MGET,    KV_OP_MSET,     KV_OP_LS,        KV_OP_TTL,      KV_OP_PERSIST,     KV_OP_STAT,
+        KV_OP_CREATE,  KV_OP_MKDIR,    KV_OP_MKDIR,     KV_OP_SYMLINK,  KV_OP_SYMLINK,     KV_OP_READLINK,
+        KV_OP_LINK,    KV_OP_UNLINK,   KV_OP_UNLINK,    KV_OP_RMDIR,    KV_OP_RENAME,      KV_OP_RENAME,
+        KV_OP_READDIR, KV_OP_SETATTR,  KV_OP_READ,      KV_OP_WRITE,    KV_OP_COPY,        KV_OP_SEEK,
+        KV_OP_SYNC,    KV_OP_SETXATTR, KV_OP_GETRANGE,  KV_OP_SETRANGE, KV_OP_FALLOCATE,   KV_OP_GETLOCK,
+        KV_OP_MKNOD,   KV_OP_INCR,     KV_OP_LISTXATTR, KV_OP_GETXATTR, KV_OP_REMOVEXATTR, KV_OP_XATTRS};
     *step = (struct step){
         .keys = {key, second}, .refs = {key_ref(key), key_ref(second)}, .values = {bytes_of("1"), bytes_of("2")}};
     step->request = (struct kv_request){.op = ANY(ops),
@@ -165,7 +166,7 @@ static bool model_allows_key(const struct kv_request *request, const char *key, 
         model_resolve(key, info->flags & KV_OP_F || request->options & (KV_OPT_FOLLOW | KV_OPT_PARENTS));
     *ret_is_partial |= at.permission == PERM_TRAVERSE;
     if (op == KV_OP_STAT || op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_EXISTS || op == KV_OP_SYNC ||
-        op == KV_OP_LISTXATTR || op == KV_OP_GETXATTR)
+        op == KV_OP_LISTXATTR || op == KV_OP_GETXATTR || op == KV_OP_XATTRS)
         return at.permission >= PERM_TRAVERSE;
     if (!(info->flags & KV_OP_W) || (op == KV_OP_COPY && is_first))
         return at.permission >= PERM_READ;
