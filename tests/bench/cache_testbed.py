@@ -26,8 +26,9 @@ LONG_WAIT_S, DELAY_S = 0.1, 0.025
 # A mount prefetches a small cache whole, and would then hold leases on the other jobs' files.
 OTHER_PACKAGES, PACKAGE_FILES = 4, 5000
 # The operations that no job waits for: a mount's reports, those between nodes, and those of the benchmark's key clients.
-BACKGROUND_OPERATIONS = {"ping", "recalled", "inuse", "keep", "exists", "mounted", "hello", "bye", "claim", "supports",
+BACKGROUND_OPERATIONS = {"ping", "recalled", "inuse", "keep", "exists", "return", "mounted", "hello", "bye", "claim", "supports",
                          "member", "follow", "feed", "register", "replicas", "info", "clients", "set", "mset", "expire"}
+PART_OPERATION = "part"  # carries a piece of a large request, which counts once
 OWN_REQUESTS = "all operations of one mount"
 
 
@@ -135,7 +136,7 @@ class Testbed:
 
     def attribute_requests(self, counts: collections.Counter[str]) -> int:
         """Returns the job's share. The count by operation includes other mounts, and that of the mount its reports."""
-        ignored = {OWN_REQUESTS, self.transfer_operation, *BACKGROUND_OPERATIONS}
+        ignored = {OWN_REQUESTS, PART_OPERATION, self.transfer_operation, *BACKGROUND_OPERATIONS}
         by_operation = sum(count for operation, count in counts.items() if operation not in ignored) // self.hosts_per_job
         by_client = counts[OWN_REQUESTS] - counts[self.transfer_operation] // self.hosts_per_job
         return min(by_operation, by_client)
