@@ -29,8 +29,8 @@ PREVIOUS_FACTOR, PREVIOUS_MARGIN = 1.25, 10
 REPEATED_CELLS_MAX = 40  # with more slow cells, the command would fail anyway
 PROGRAMS = "ip", "tc", "openssl", "setfacl", "setpriv"
 COLUMNS_PER_TABLE = 5
-# A testbed waits for its link for about half of the time.
-TESTBEDS_AT_ONCE = min(len(harness.CPUS) + 1, 8)
+# More testbeds than CPUs would delay each other's jobs.
+TESTBEDS_AT_ONCE = min(len(harness.CPUS), 8)
 
 # The most round trips of some cells. A comparison with the quiet cell would not show that both are slow.
 TARGETS = {
