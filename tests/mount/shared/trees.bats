@@ -51,6 +51,48 @@ at_most() {
     at_most $((DIRS / 2)) mount_stat requests.total
 }
 
+@test "a cold tree of symlinks waits for few requests" {
+    start_server "${LONG_LEASES[@]}"
+    mkdir -p "$T"/tree/{1..10}
+    for i in {1..200}; do ln -s "../target$i" "$T/tree/$((i % 10 + 1))/$i"; done
+    kv import "$T/tree" tree
+    mount_kvfs "$KV_STORE" "$M"
+    diff -r --no-dereference "$T/tree" "$M/tree"
+    at_most 40 mount_stat requests.total
+}
+
+@test "the expiry of a directory leaves other trees cached, and hides its files from a program inside it" {
+    start_server "${LONG_LEASES[@]}"
+    store_tree top/tree
+    kv set top/job/a/b/file value
+    mount_kvfs "$KV_STORE/top" "$M"
+    diff -r "$T/tree" "$M/tree"
+    cd "$M/job/a/b"
+    is value cat file
+    kv expire top/job 0
+    exits 1 'No such file\|Stale' cat file
+    cd "$T"
+    local before
+    before=$(mount_stat requests.total)
+    diff -r "$T/tree" "$M/tree"
+    at_most $((before + 5)) mount_stat requests.total
+}
+
+lease_count() { kv --json info leases | jq .leases.count; }
+
+@test "a mount returns the leases that it has prefetched after an ls -l" {
+    is_long
+    start_server "${LONG_LEASES[@]}"
+    set_keys jobs/{1..12}/{1..25}
+    mount_kvfs "$KV_STORE" "$M"
+    ls -l "$M/jobs" >/dev/null
+    has_prefetched() { [ "$(lease_count)" -gt 600 ]; }
+    wait_until has_prefetched
+    wait_until at_most 40 lease_count
+    kv set jobs/3/7 new
+    is new cat "$M/jobs/3/7"
+}
+
 evicted_keys() { kv --json info keyspace | jq .keyspace.evicted; }
 
 has_fetched() { [ "$(mount_stat data.fetched)" -ge "$1" ]; }
