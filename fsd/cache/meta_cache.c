@@ -56,16 +56,18 @@ struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id
     return inode && inode->attr.expires_ns && inode->attr.expires_ns <= clock_real_ns(cache->clock) ? NULL : inode;
 }
 
-void meta_cache_unlist_unused(struct cached_inode *inode)
+void meta_cache_move_unused(struct cached_inode *inode, struct cached_inode_list *list)
 {
-    if (inode->unused_link.le_prev)
+    if (meta_cache_is_unused(inode))
         LIST_REMOVE(inode, unused_link);
     inode->unused_link.le_prev = NULL;
+    if (list)
+        LIST_INSERT_HEAD(list, inode, unused_link);
 }
 
 static void drop_inode(struct meta_cache *cache, struct cached_inode *inode)
 {
-    meta_cache_unlist_unused(inode);
+    meta_cache_move_unused(inode, NULL);
     meta_cache_drop_value(cache, inode);
     lru_table_remove(&cache->inodes, inode);
 }
@@ -292,6 +294,7 @@ static void drop_all(struct meta_cache *cache)
     meta_cache_drop_values(cache);
     lru_table_clear(&cache->inodes);
     LIST_INIT(&cache->unused);
+    LIST_INIT(&cache->kept);
 }
 
 void meta_cache_set_enabled(struct meta_cache *cache, bool enabled)
@@ -476,7 +479,7 @@ static struct cached_inode *apply_entry(struct meta_cache *cache, const struct m
     inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
     if (is_new && sent->op == KV_OP_READDIR && sent->is_incidental) {
         inode->needs_stat = !has_data;
-        LIST_INSERT_HEAD(&cache->unused, inode, unused_link);
+        meta_cache_move_unused(inode, &cache->unused);
     }
     if (is_new)
         meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_INODE_ADDED, .inode = inode, .sent = sent});
@@ -545,7 +548,7 @@ static void apply_attr(struct meta_cache *cache, const struct meta_cache_request
     if (!inode)
         return;
 
-    meta_cache_unlist_unused(inode);
+    meta_cache_move_unused(inode, NULL);
     if (sent->op == KV_OP_STAT)
         inode->is_unreported = sent->is_peek && S_ISREG(inode->attr.mode);
     inode->was_created |= sent->created != 0;
@@ -629,7 +632,7 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
     meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_ATTR_NEEDED, .is_hit = is_hit, .id = id});
     if (!is_hit)
         return NULL;
-    meta_cache_unlist_unused(inode);
+    meta_cache_move_unused(inode, NULL);
     cache->hits++;
     return &inode->attr;
 }

@@ -122,8 +122,9 @@ struct meta_cache {
     uint64_t all_overtaken, overtaken[META_CACHE_OVERTAKEN_SLOTS];
     struct lru_table inodes, entries, entry_groups, dirs, histories, xattrs;
     size_t name_count, xattr_bytes;
-    LIST_HEAD(, cached_inode) unused; /* the records from walks of subtrees that no program has needed yet */
-    struct buf page;                  /* the struct kv_entry array of the last page that was served */
+    /* The records from walks of subtrees that no program has needed yet (prefetch_tree.c). */
+    LIST_HEAD(cached_inode_list, cached_inode) unused, kept;
+    struct buf page; /* the struct kv_entry array of the last page that was served */
     struct meta_cache_negative negatives[META_CACHE_NEGATIVES];
     struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
@@ -166,9 +167,9 @@ void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *c
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
 
-/* Serves a stat by name, a read, a readlink, xattrs, or a page of a listing. Returns false if the request must go to the server. Either all
- * entries of a page are leased, or none has attributes. The reply is valid until the next call of this function, or the
- * next write, reply or recall. `thread` is the calling thread, or 0 if unknown. */
+/* Serves a stat by name, a read, a readlink, xattrs, or a page of a listing. Returns false if the request must go to
+ * the server. Either all entries of a page are leased, or none has attributes. The reply is valid until the next call
+ * of this function, or the next write, reply or recall. `thread` is the calling thread, or 0 if unknown. */
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply);
 /* Likewise for a read through a direct handle. On a miss, may extend the request to whole blocks, and by read-ahead

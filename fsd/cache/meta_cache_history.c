@@ -75,7 +75,7 @@ bool meta_cache_on_listing(struct meta_cache *cache, uint64_t id)
 {
     struct cached_inode *inode = lru_table_find(&cache->inodes, id);
     if (inode && inode->lazy_until_ms) {
-        meta_cache_unlist_unused(inode);
+        meta_cache_move_unused(inode, NULL);
         lru_table_remove(&cache->inodes, inode);
     }
     struct dir_history *history =

@@ -20,7 +20,7 @@ struct cached_inode {
     uint64_t parent;       /* the directory in which the inode was last seen, or 0 */
     int64_t lazy_until_ms; /* under a permission lease, when the times expire; otherwise 0 */
     LIST_HEAD(, cached_block) blocks;
-    /* In meta_cache.unused. Otherwise le_prev is NULL. */
+    /* In meta_cache.unused or meta_cache.kept. Otherwise le_prev is NULL. */
     LIST_ENTRY(cached_inode) unused_link;
     uint64_t sent_size; /* the size after all writes in flight */
     bool has_sent_size; /* the blocks and `sent_size` include each of those writes */
@@ -179,8 +179,9 @@ static inline bool meta_cache_overlaps_write(struct meta_cache *cache, uint64_t 
 
 /* Returns the inode's record, or NULL if there is none or the inode has expired. */
 struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id);
-/* Removes the record from meta_cache.unused, if it is there. */
-void meta_cache_unlist_unused(struct cached_inode *inode);
+static inline bool meta_cache_is_unused(const struct cached_inode *inode) { return inode->unused_link.le_prev; }
+/* Moves the record to one of the lists of unused records, or out of them if `list` is NULL. */
+void meta_cache_move_unused(struct cached_inode *inode, struct cached_inode_list *list);
 /* Returns the record of the inode that a leased name refers to, or NULL. */
 struct cached_inode *meta_cache_find_entry(struct meta_cache *cache, uint64_t dir, struct bytes name);
 /* Returns whether the directory is leased and its listing shows all names. */

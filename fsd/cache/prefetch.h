@@ -60,6 +60,7 @@ struct prefetch_tree {
     uint64_t byte_budget;
     uint64_t flight_bytes;                                /* the expected size of the replies */
     size_t page_count;                                    /* in flight */
+    bool has_waiting_writer;                              /* an unused lease has been recalled since the last return */
     struct prefetch_batch batches[PREFETCH_TREE_BATCHES]; /* empty unless in flight */
 };
 
@@ -119,10 +120,12 @@ void prefetch_close(struct prefetch *prefetch);
 bool prefetch_next(struct prefetch *prefetch, struct kv_request *ret_request, struct prefetch_sent *ret_sent);
 void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *sent, const struct kv_reply *reply);
 
-/* Returns whether the walk of a subtree has leased inodes that no program has used yet. */
-bool prefetch_tree_has_unused(const struct prefetch *prefetch);
-/* Stores up to `max` of these inodes whose subtrees are no longer in use, and returns their number. The caller must
- * send them in a `return`, to which the server responds with a recall. Call this periodically. */
+enum prefetch_return { PREFETCH_RETURN_NOTHING, PREFETCH_RETURN_LATER, PREFETCH_RETURN_SOON };
+
+/* Returns when the caller should call the next function. The result changes with replies and recalls. */
+enum prefetch_return prefetch_tree_plan_return(const struct prefetch *prefetch);
+/* Stores up to `max` inodes that a walk has leased and that no program is likely to use, and returns their number. The
+ * caller must send them in a `return`, to which the server responds with a recall. */
 size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs, size_t max);
 
 /* Adds the options `value` and `long` to a stat, where they will probably save requests. `thread` is the calling

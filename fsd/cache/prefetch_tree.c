@@ -8,14 +8,20 @@
  *   queue of directories ──leased listings──> subdirectories go to the same queue
  *                                             small files go to the queue of files ──batches──> the cache
  *
- * Four things limit the waste:
+ * Three things limit the waste:
  *
- * - Another host's write waits for the recall of each prefetched lease. So the mount returns the leases that no program
- *   has used, once programs have neither paid for the subtree nor used its prefetched names for KEEP_MS.
  * - A recall cancels a use. A program that polls a changing file therefore never pays for the files around it.
  * - A size is only a hint: it omits directories and symlinks, and the subtree may have grown. So the uses also fill
  *   a budget, without which the walk waits. A use outside the subtree ends a walk that waits to list a directory.
  * - The server omits the sizes while its lease table is half full, and the walk enters no directory without a size.
+ *
+ * Another host's write waits for the recall of each prefetched lease. So the mount returns the leases that no program
+ * has used, once programs have neither paid for their subtree nor used its prefetched names for KEEP_MS:
+ *
+ *   a walk of names ───────────────────────────────────────> unused ──KEEP_MS──> returned
+ *   a walk of values ──> kept ──a recall of any such lease──> unused
+ *
+ * Values are kept until a writer has waited, because a job with pauses would otherwise download them again after each.
  *
  * Rejected: a command or a list of files for warming the cache, which every tool's user would have to know.
  */
@@ -30,6 +36,7 @@ enum {
     PAID_BYTES_MAX = 128 << 10,
     NAME_USES_MIN = 4,
     READS_MIN = 2,
+    TOP_DIRS_MIN = 4,  /* top-level directories with uses, before the whole mount is walked */
     BUDGET_FACTOR = 2, /* a walk may cost this multiple of the price */
     NAMES_MAX = META_CACHE_INODES / 4,
     FILES_MAX = NAMES_MAX / BUDGET_FACTOR, /* a larger tree comes in parts */
@@ -38,7 +45,7 @@ enum {
     DEPTH_MAX = 16,
     USES_MAX = 2 * META_CACHE_DIRS,
     COUNT_MS = 10000, /* uses add up for this long, and a walk ends after so long without a use */
-    KEEP_MS = 7000,   /* with the time that the return takes, writers wait for at most 10 s */
+    KEEP_MS = 7000,   /* so that the return of a large tree is complete after 10 s */
     PAGE_ENTRIES_MAX = 1024,
     ENTRY_BYTES = 128, /* of a typical entry in a reply */
     PAGES_IN_FLIGHT_MAX = 64,
@@ -52,9 +59,11 @@ struct tree_use {
     uint64_t parent;      /* outlasts a recall, after which the kernel may request the directory only by id */
     int64_t until_ms;
     uint32_t names, reads;
+    uint32_t subdirs;      /* that have uses */
     int64_t keep_until_ms; /* until then, the mount returns no lease below this directory */
     enum tree_part wanted;
-    bool is_walked; /* the directory is in the queue, or a page of it is in flight */
+    bool is_counted; /* in its parent's `subdirs` */
+    bool is_walked;  /* the directory is in the queue, or a page of it is in flight */
 };
 
 /* --- queues --- */
@@ -113,6 +122,8 @@ static struct tree_use *open_use(struct prefetch *prefetch, uint64_t dir)
     if (!use || use->is_walked || tree->used_ms < use->until_ms)
         return use;
     use->until_ms = tree->used_ms + COUNT_MS;
+    use->subdirs = 0;
+    use->is_counted = false;
     clear_use(use);
     return use;
 }
@@ -148,6 +159,9 @@ static enum tree_part paid_part(const struct prefetch *prefetch, const struct tr
     uint64_t bytes = (uint64_t)size.kib << 10;
     uint64_t paid_bytes = meta_cache_value_bytes_max(prefetch->cache, use->reads * read_bytes);
     if (size.files > FILES_MAX)
+        return TREE_NOTHING;
+    /* After a failover, writers wait for a dead mount under each top-level name that it has cached (lease_scope.h). */
+    if (use->lru.key == ROOT_ID && use->subdirs < TOP_DIRS_MIN)
         return TREE_NOTHING;
     bool has_unread = use->reads < size.files;
     bool has_enough_reads = use->reads >= READS_MIN && size.files <= use->reads * FILES_PER_USE;
@@ -204,6 +218,7 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
     uint64_t read_bytes = part == TREE_VALUES ? find_read_bytes(prefetch, id) : 0;
     add_budget(prefetch, read_bytes);
 
+    bool is_new_subdir = false;
     for (int depth = 0; depth < DEPTH_MAX; depth++) {
         const struct cached_inode *dir = meta_cache_find_inode(prefetch->cache, id);
         struct tree_use *use = dir ? open_use(prefetch, id) : NULL;
@@ -211,6 +226,9 @@ static void count_use(struct prefetch *prefetch, uint64_t id, enum tree_part par
             return;
         uint32_t *count = part == TREE_VALUES ? &use->reads : &use->names;
         *count += *count < NAMES_MAX;
+        use->subdirs += is_new_subdir;
+        is_new_subdir = !use->is_counted;
+        use->is_counted = true;
 
         enum tree_part paid = TREE_NOTHING;
         if (may_enter(prefetch, &dir->attr))
@@ -239,6 +257,36 @@ static void cancel_use(struct prefetch *prefetch, uint64_t id)
     }
 }
 
+/* A writer has waited for an unused lease in this directory, and will probably write the files around it too. */
+static void stop_keeping(struct prefetch *prefetch, uint64_t id)
+{
+    struct meta_cache *cache = prefetch->cache;
+    while (!LIST_EMPTY(&cache->kept))
+        meta_cache_move_unused(LIST_FIRST(&cache->kept), &cache->unused);
+
+    /* A program that is still paying for one of these subtrees keeps it with its next use. */
+    for (int depth = 0; id && depth < DEPTH_MAX; depth++, id = find_parent(prefetch, id)) {
+        struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
+        if (use)
+            use->keep_until_ms = 0;
+    }
+    prefetch->tree.has_waiting_writer = true;
+}
+
+static void on_recall(struct prefetch *prefetch, const struct kv_invalidation *change, const struct cached_inode *inode)
+{
+    if (change->kind == KV_INVAL_ALL) {
+        prefetch_tree_reset(prefetch); /* the trees that were walked have lost their names */
+        return;
+    }
+    if (inode && inode->is_returned)
+        return; /* nothing has changed */
+
+    cancel_use(prefetch, change->id);
+    if (inode && meta_cache_is_unused(inode))
+        stop_keeping(prefetch, inode->parent);
+}
+
 /* A program that lists its own spool directory again and again must not pay for the directories around it. */
 static void count_listing(struct prefetch *prefetch, uint64_t id)
 {
@@ -265,10 +313,7 @@ void prefetch_tree_on_event(struct prefetch *prefetch, const struct meta_cache_e
         prefetch_tree_reset(prefetch);
         break;
     case META_CACHE_RECALLED:
-        if (event->change->kind == KV_INVAL_ALL)
-            prefetch_tree_reset(prefetch); /* the trees that were walked have lost their names */
-        else if (!event->inode || !event->inode->is_returned)
-            cancel_use(prefetch, event->change->id);
+        on_recall(prefetch, event->change, event->inode);
         break;
     case META_CACHE_NAME_FOUND:
         if (!event->inode || !is_paying_lookup(event->inode, event->has_entry))
@@ -317,7 +362,10 @@ static void descend(struct prefetch *prefetch, const struct cached_dir *dir, enu
 {
     uint64_t id;
     for (size_t i = 0; (id = meta_cache_listed_id(dir, i)); i++) {
-        const struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
+        struct cached_inode *inode = meta_cache_find_inode(prefetch->cache, id);
+        if (part == TREE_VALUES && inode && meta_cache_is_unused(inode))
+            meta_cache_move_unused(inode, &prefetch->cache->kept);
+
         if (inode && may_enter(prefetch, &inode->attr))
             want(prefetch, open_use(prefetch, id), part);
         else if (part == TREE_VALUES && needs_value(inode))
@@ -499,6 +547,7 @@ size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs,
     int64_t now_ms = clock_mono_ms(cache->clock);
     uint64_t kept_dir = 0; /* the entries of one page are neighbours in the list */
     size_t count = 0;
+    prefetch->tree.has_waiting_writer = false;
 
     for (struct cached_inode *inode = LIST_FIRST(&cache->unused), *next; inode && count < max; inode = next) {
         next = LIST_NEXT(inode, unused_link);
@@ -506,7 +555,7 @@ size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs,
             kept_dir = inode->parent;
             continue;
         }
-        meta_cache_unlist_unused(inode);
+        meta_cache_move_unused(inode, NULL);
         inode->is_returned = true;
         drop_prefetched_listing(cache, inode->parent);
         refs[count++] = kv_ref_id(inode->attr.id);
@@ -514,4 +563,9 @@ size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs,
     return count;
 }
 
-bool prefetch_tree_has_unused(const struct prefetch *prefetch) { return !LIST_EMPTY(&prefetch->cache->unused); }
+enum prefetch_return prefetch_tree_plan_return(const struct prefetch *prefetch)
+{
+    if (LIST_EMPTY(&prefetch->cache->unused))
+        return PREFETCH_RETURN_NOTHING;
+    return prefetch->tree.has_waiting_writer ? PREFETCH_RETURN_SOON : PREFETCH_RETURN_LATER;
+}

@@ -56,14 +56,22 @@ static void on_return_due(uv_timer_t *timer)
     if (count)
         (void)detached_call_send(prefetcher->backend, &request, false);
 
-    if (prefetch_tree_has_unused(&prefetcher->policy))
-        uv_timer_start(timer, on_return_due, count == RETURN_INODES_MAX ? RETURN_PAUSE_MS : RETURN_CHECK_MS, 0);
+    if (count == RETURN_INODES_MAX)
+        uv_timer_start(timer, on_return_due, RETURN_PAUSE_MS, 0);
+    else
+        prefetcher_schedule_return(prefetcher);
 }
 
-static void schedule_return(struct prefetcher *prefetcher)
+void prefetcher_schedule_return(struct prefetcher *prefetcher)
 {
-    if (prefetch_tree_has_unused(&prefetcher->policy) && !uv_is_active((uv_handle_t *)&prefetcher->return_timer))
-        uv_timer_start(&prefetcher->return_timer, on_return_due, RETURN_CHECK_MS, 0);
+    enum prefetch_return plan = prefetch_tree_plan_return(&prefetcher->policy);
+    if (plan == PREFETCH_RETURN_NOTHING || prefetcher->is_stopped)
+        return;
+
+    uv_timer_t *timer = &prefetcher->return_timer;
+    uint64_t delay_ms = plan == PREFETCH_RETURN_SOON ? RETURN_PAUSE_MS : RETURN_CHECK_MS;
+    if (!uv_is_active((uv_handle_t *)timer) || uv_timer_get_due_in(timer) > delay_ms)
+        uv_timer_start(timer, on_return_due, delay_ms, 0);
 }
 
 static void on_prefetched(struct kv_call *kv_call, const struct kv_reply *reply)
@@ -71,7 +79,7 @@ static void on_prefetched(struct kv_call *kv_call, const struct kv_reply *reply)
     struct prefetch_call *call = (struct prefetch_call *)kv_call;
     prefetch_on_reply(&call->prefetcher->policy, &call->sent, reply);
     if (!reply->error) {
-        schedule_return(call->prefetcher);
+        prefetcher_schedule_return(call->prefetcher);
         prefetcher_run(call->prefetcher);
     }
     free(call);

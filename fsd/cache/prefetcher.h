@@ -33,6 +33,8 @@ void prefetcher_close(struct prefetcher *prefetcher);
 
 /* Sends the prefetches that are due. */
 void prefetcher_run(struct prefetcher *prefetcher);
+/* Call this after a recall, which may show that unused leases make a writer wait. */
+void prefetcher_schedule_return(struct prefetcher *prefetcher);
 /* Sends the pending report now. */
 void prefetcher_report(struct prefetcher *prefetcher);
 /* Sends the pending report if it is large, and otherwise within PREFETCHER_REPORT_MS. */

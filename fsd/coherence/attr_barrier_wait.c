@@ -119,7 +119,7 @@ static void break_size_deadlock(struct attr_barrier *barrier, struct attr_wait *
     /* If the file ends with that write, the kernel's size hides only data of a call that has not returned yet. */
     const struct inode_state *state = attr_barrier_state(barrier, read->attr.id);
     bool ends_with_write = !state->reply_sets_size && state->reply_bytes == read->attr.size;
-    attr_barrier_keep_size(barrier, read, (uint64_t)cached.st_size);
+    attr_barrier_keep_size(barrier, read, (uint64_t)cached.st_size); /* also makes the pages stale */
     if (ends_with_write)
         set_result(read, ATTR_WAIT_DONE);
 }

@@ -12,7 +12,7 @@ enum {
     ENVELOPE_BYTES = 4 * WRITER_HEADER_BYTES,
     ATTR_FIELDS = 14,
     ATTR_BYTES = (10 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the optional fields */
-    ENTRY_BYTES = 3 * WRITER_HEADER_BYTES,                /* without the name and the attributes */
+    ENTRY_BYTES = 3 * WRITER_HEADER_BYTES,                 /* without the name and the attributes */
     /* The headers of a field: its key, its value, and possibly the map of its section. */
     FIELD_BYTES = 3 * WRITER_HEADER_BYTES,
 };

@@ -62,16 +62,17 @@ at_most() {
 }
 
 @test "the expiry of a directory leaves other trees cached, and hides its files from a program inside it" {
-    start_server "${LONG_LEASES[@]}"
+    start_server "${LONG_LEASES[@]}" --listen 127.0.0.1:0
     store_tree top/tree
     kv set top/job/a/b/file value
-    mount_kvfs "$KV_STORE/top" "$M"
+    mount_kvfs "$(tcp_address)/top" "$M"
     diff -r "$T/tree" "$M/tree"
-    cd "$M/job/a/b"
-    is value cat file
-    kv expire top/job 0
-    exits 1 'No such file\|Stale' cat file
-    cd "$T"
+    (
+        cd "$M/job/a/b"
+        is value cat file
+        kv expire top/job 0
+        exits 1 'No such file|Stale' cat file
+    )
     local before
     before=$(mount_stat requests.total)
     diff -r "$T/tree" "$M/tree"
@@ -83,7 +84,7 @@ lease_count() { kv --json info leases | jq .leases.count; }
 @test "a mount returns the leases that it has prefetched after an ls -l" {
     is_long
     start_server "${LONG_LEASES[@]}"
-    set_keys jobs/{1..12}/{1..25}
+    BYTES=10 set_keys jobs/{1..12}/{1..25}
     mount_kvfs "$KV_STORE" "$M"
     ls -l "$M/jobs" >/dev/null
     has_prefetched() { [ "$(lease_count)" -gt 600 ]; }

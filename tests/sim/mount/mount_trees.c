@@ -447,7 +447,7 @@ static void expect_prefetch(void)
 }
 
 /* Uses so much of the tree that the mount fetches the rest. */
-static void start_walk(void) { visit_dir(0, true, true); }
+static void start_walk(void) { visit_dir(0, true, run_one_in(4)); }
 
 /* The tree may be too small or too cold for a walk, so the return may not come. */
 static void await_return(void)

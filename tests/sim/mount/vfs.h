@@ -6,7 +6,7 @@
  *
  * File contents are strings of cells. A cell stands for CELL_BYTES equal bytes, and sizes and offsets count cells.
  *
- * Not modelled: signals, checks of ACLs, symbolic links, renames of directories, POSIX locks, O_DIRECT and writable mappings.
+ * Not modelled: signals, ACL checks, symlinks, renames of directories, POSIX locks, O_DIRECT and writable mappings.
  * A reader is not preempted between finding a page and copying it, because no daemon could close that window.
  */
 #ifndef KV_TESTS_SIM_MOUNT_VFS_H

@@ -1,5 +1,5 @@
-/* Tests the prefetching of subtrees, symlinks and xattrs against a real store. The tests act as the kernel, and count round trips: all
- * requests that are in flight at the same time cost one.
+/* Tests the prefetching of subtrees, symlinks and xattrs against a real store. The tests act as the kernel, and count
+ * round trips: all requests that are in flight at the same time cost one.
  */
 #include "fsd/cache/prefetch.h"
 #include "kvcore/rpc/reply_copy.h"
@@ -241,6 +241,16 @@ static void list_root(void)
 {
     call((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(ROOT_ID)});
     call((struct kv_request){KV_OP_READDIR, KV_OPT_LEASE | KV_OPT_LIMIT, .inode = kv_ref_id(ROOT_ID), .limit = 64});
+}
+
+static void work_under_one_top_level_name_fetches_no_other(void **state)
+{
+    (void)state;
+    set_file("other/file", 'a');
+    list_root();
+    walk(look_up("t"), true);
+    finish_prefetching();
+    assert_false(meta_cache_has_inode(&cache, env_id(&env, "other/file")));
 }
 
 static void walk_of_the_mount_point_fetches_all_top_level_names(void **state)
@@ -575,7 +585,7 @@ static void unused_leases_are_returned_within_nine_seconds(void **state)
     assert_int_equal(return_unused_for(5), 0);
 
     assert_in_range(return_unused_for(4), FILES - FANOUT * DIR_FILES, FILES + DIRS);
-    assert_false(prefetch_tree_has_unused(&prefetch));
+    assert_int_equal(prefetch_tree_plan_return(&prefetch), PREFETCH_RETURN_NOTHING);
     assert_false(is_leased("t/d3/d3/f0"));
     assert_false(is_leased("t/d3"));
     assert_false(is_name_leased("t/d0/d0", "d1"));
@@ -634,17 +644,32 @@ static void returned_tree_is_prefetched_again(void **state)
     assert_in_range(mount.trips, 1, 30);
 }
 
-static void work_under_one_top_level_name_keeps_no_lease_under_another(void **state)
+static void prefetched_values_are_kept_until_a_writer_has_waited(void **state)
 {
     (void)state;
-    set_file("other/file", 'a');
     forward_recalls();
-    list_root();
-    walk(look_up("t"), true);
+    walk(look_up("t/d0"), true);
     finish_prefetching();
-    return_unused_for(9);
-    assert_false(is_leased("other/file"));
-    assert_false(is_name_leased("other", "file"));
+    assert_int_equal(return_unused_for(60), 0);
+    assert_int_equal(prefetch_tree_plan_return(&prefetch), PREFETCH_RETURN_NOTHING);
+
+    set_file("t/d0/f0", 'b'); /* a program has used this lease */
+    assert_int_equal(prefetch_tree_plan_return(&prefetch), PREFETCH_RETURN_NOTHING);
+    assert_true(is_leased("t/d2/d2/f0"));
+
+    set_file("t/d3/d3/f0", 'b');
+    assert_int_equal(prefetch_tree_plan_return(&prefetch), PREFETCH_RETURN_SOON);
+    return_unused_for(1);
+    assert_false(is_leased("t/d2/d2/f0"));
+}
+
+static void waiting_writer_ends_the_delay_of_the_return(void **state)
+{
+    (void)state;
+    prefetch_whole_tree();
+    set_file("t/d3/d3/f0", 'b');
+    return_unused_for(1);
+    assert_false(is_leased("t/d2/d2/f0"));
 }
 
 /* --- recalls of directories --- */
@@ -875,6 +900,7 @@ int main(void)
         TEST(walk_takes_few_round_trips),
         TEST(node_without_sizes_causes_no_walk),
         TEST(few_uses_fetch_nothing),
+        TEST(work_under_one_top_level_name_fetches_no_other),
         TEST(walk_of_the_mount_point_fetches_all_top_level_names),
         TEST(leaf_that_a_program_has_listed_is_not_fetched_again),
         TEST(program_that_only_lists_fetches_no_values),
@@ -897,7 +923,8 @@ int main(void)
         TEST(slow_use_of_a_tree_delays_the_return),
         TEST(use_of_another_tree_does_not_delay_the_return),
         TEST(returned_tree_is_prefetched_again),
-        TEST(work_under_one_top_level_name_keeps_no_lease_under_another),
+        TEST(prefetched_values_are_kept_until_a_writer_has_waited),
+        TEST(waiting_writer_ends_the_delay_of_the_return),
         TEST(expiry_of_a_tree_drops_only_the_names_below_it),
         TEST(tree_is_prefetched_again_after_all_names_were_dropped),
         TEST(listed_symlinks_are_read_in_few_round_trips),

@@ -100,9 +100,8 @@ static void user_without_permissions_can_run_only_session_operations(void **stat
         if (env_run(&env, nobody, request) != -EACCES && !(kv_op_info(op)->flags & KV_OP_S))
             strcat(strcat(allowed, kv_op_info(op)->name), " ");
     }
-    assert_string_equal(
-        allowed,
-        "hello bye whoami claim ping ready recalled cancel info mounted keep inuse release statfs map slots supports ");
+    assert_string_equal(allowed, "hello bye whoami claim ping ready recalled cancel info mounted keep inuse release "
+                                 "statfs map slots supports return ");
     EXPECT(0, nobody, INFO);
     assert_int_equal(env.reply.count, 2);
     EXPECT(-EACCES, nobody, INFO, .name = bytes_of("keyspace"));

@@ -74,6 +74,8 @@ static int expected_error(enum kv_op op, enum kv_ref_kind kind)
         return -E2BIG;
     if (op == KV_OP_DEL && kind == KV_REF_ID)
         return -EINVAL;
+    if (op == KV_OP_RETURN && kind != KV_REF_ID)
+        return -EINVAL;
     return 0;
 }
 
