@@ -27,6 +27,7 @@ enum {
     DEVICE_SIGNALS = 3,
     DEVICE_UNMOUNT_MS = 2000,
     DEVICE_FULL_CHECK_MS = 10,
+    DEVICE_FULL_WARNING_MS = 60000,
     DEVICE_SIGNAL_CHECK_MS = 1000,
 };
 
@@ -44,6 +45,7 @@ struct device {
     uv_poll_t poll;
     uv_timer_t timer;                 /* limits the time that unmounting may take */
     uv_timer_t full_timer;            /* active while no requests are read because of is_full */
+    uint64_t full_warning_ms;         /* when that may be logged again, in loop time */
     uint64_t signal_check_ms;         /* when that timer next looks for signals, in loop time */
     bool ending;                      /* on_end was called */
     bool ready;                       /* on_ready was called */

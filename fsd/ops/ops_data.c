@@ -218,10 +218,11 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         fs_resume(call, NULL, 0);
         return;
     }
-    struct kv_request request = {
-        .op = append ? KV_OP_APPEND : KV_OP_WRITE, .inode = kv_ref_id(id_of_ino(ino)), .value = bytes_make(data, size)};
-    if (!append)
-        request.offset = call->offset;
+    struct kv_request request = {.op = append ? KV_OP_APPEND : KV_OP_WRITE,
+                                 .inode = kv_ref_id(id_of_ino(ino)),
+                                 .is_background = file->writepage,
+                                 .value = bytes_make(data, size),
+                                 .offset = call->offset}; /* of an append, only for the flow control */
     writeback_add_condition(call->fs, &request);
     if (call->fs->setid_pending_id == call->id || has_setid || (checks_setid && !cached))
         drop_setid(req, &request, call->id);

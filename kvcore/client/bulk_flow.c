@@ -79,7 +79,9 @@ struct bulk_request bulk_flow_describe(const struct kv_request *request)
                                  .direction = is_write ? BULK_UPLOAD : BULK_DOWNLOAD,
                                  .is_small = is_short || may_be_small_file,
                                  .is_call = is_short && is_call(request),
-                                 .is_query = !bytes && is_query(request->op)};
+                                 .is_query = !bytes && is_query(request->op),
+                                 .is_background = request->is_background,
+                                 .is_rename = request->op == KV_OP_RENAME};
 }
 
 /* --- the windows --- */
@@ -163,13 +165,15 @@ void bulk_flow_begin_pass(struct bulk_flow *flow)
 {
     if (flow->holds_any)
         memset(flow->held_ids, 0, sizeof flow->held_ids);
-    flow->holds_any = false;
+    flow->holds_any = flow->holds_background = false;
 }
 
 static uint64_t hash_id(uint64_t id) { return id * 0x9e3779b97f4a7c15ull >> (64 - BULK_FLOW_ID_BITS); }
 
 static bool depends_on_held(const struct bulk_flow *flow, const struct bulk_request *request)
 {
+    if (request->is_rename && flow->holds_background)
+        return true;
     for (size_t i = 0; flow->holds_any && i < 2; i++)
         if (request->ids[i] && isset(flow->held_ids, hash_id(request->ids[i])))
             return true;
@@ -181,6 +185,7 @@ static void hold(struct bulk_flow *flow, const struct bulk_request *request)
     for (size_t i = 0; i < 2; i++)
         setbit(flow->held_ids, hash_id(request->ids[i]));
     flow->holds_any = true;
+    flow->holds_background |= request->is_background;
 }
 
 static bool is_full(const struct bulk_flow *flow, const struct bulk_window *window, int64_t now_us)

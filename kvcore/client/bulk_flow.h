@@ -10,9 +10,10 @@
  * large write in *parts*, which the node joins before it executes the write. The mount splits large reads itself
  * (fsd/cache/block_prefetcher.h).
  *
- * Order: other requests overtake those that are held, unless they name the same inode. A rename does not name its file,
- * and needs no such order: a write that is held here has not returned, or else the rename waits for its reply
- * (fsd/writeback/writeback.h).
+ * Order: other requests overtake those that are held, unless they name the same inode. A rename does not name its file.
+ * Usually it needs no order: a write(2) that is held here has not returned, and the mount delays a rename until the
+ * file's buffered changes are complete (fsd/writeback/writeback.h). But munmap(2) may return during the write-back of
+ * its pages, so a rename follows all *background* writes.
  *
  * A reply may wait at the node for a recall or a disk, while the link is idle. So acknowledgements are cumulative: any
  * reply removes all requests that were sent before its own from the windows. The caller sends a ping to get such a
@@ -53,9 +54,11 @@ struct bulk_request {
     uint64_t ids[2]; /* the inodes or directories that the request names, or 0 */
     uint64_t bytes;  /* 0 unless it is a write, or a large read or mget */
     enum bulk_direction direction;
-    bool is_small;         /* it need not wait behind the held requests of a transfer */
-    bool is_call;          /* it is no part of a transfer, and a program probably waits for it */
-    bool is_query;         /* its reply is short, and does not wait at the node */
+    bool is_small;      /* it need not wait behind the held requests of a transfer */
+    bool is_call;       /* it is no part of a transfer, and a program probably waits for it */
+    bool is_query;      /* its reply is short, and does not wait at the node */
+    bool is_background; /* as in struct kv_request */
+    bool is_rename;
     uint64_t part_bytes;   /* how much of it has been sent in parts */
     struct bulk_mark mark; /* set when the request is sent */
 };
@@ -86,7 +89,7 @@ struct bulk_flow {
     uint64_t sent_parts, acked_parts;
 
     /* The requests that the current pass has held. */
-    bool holds_any;
+    bool holds_any, holds_background;
     uint8_t held_ids[(1 << BULK_FLOW_ID_BITS) / 8]; /* one bit for each hash; a collision only delays a request */
 };
 

@@ -99,6 +99,8 @@ struct kv_request {
     size_t inode_count;
     /* Optional, and not sent: the single command in `value`, which saves a store in this process from decoding it. */
     const struct kv_command *command;
+    /* Not sent: the write-back of a mapping, for which no program waits. A rename must not overtake it. */
+    bool is_background;
     struct bytes value;
     struct bytes name;
     union {

@@ -9,7 +9,7 @@
 
 void parts_drop(struct client_conn *client)
 {
-    client->conn.group->input_bytes -= client->parts.bytes.len;
+    client->conn.group->input_bytes -= client->parts.bytes.capacity;
     buf_close(&client->parts.bytes);
     client->parts.scan = (struct frame_scan){0};
 }
@@ -26,10 +26,11 @@ static int append_part(struct client_conn *client, const struct kv_request *part
     if (group->input_bytes + part->value.len > group->input_bytes_max)
         return KV_BUSY;
 
+    size_t capacity = parts->bytes.capacity;
     int rc = buf_append(&parts->bytes, part->value.data, part->value.len);
     if (rc < 0)
         return rc;
-    group->input_bytes += part->value.len;
+    group->input_bytes += parts->bytes.capacity - capacity;
 
     rc = frame_scan(&parts->scan, parts->bytes.data, parts->bytes.len);
     return rc == 1 && parts->scan.at != parts->bytes.len ? -EPROTO : rc;

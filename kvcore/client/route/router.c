@@ -126,14 +126,12 @@ void router_set_root(struct router *router, uint64_t id) { router->root = id; }
 /* --- ticks --- */
 
 /* Returns whether the shard's backend enforces the deadline, because only it knows whether the request waits for a
- * good reason: it blocks at the server, or is a mount's write that is queued after others. */
+ * good reason: it blocks at the server, or is a mount's request that is queued after writes. */
 static bool backend_has_deadline(const struct route *route)
 {
     if (route->state != ROUTE_SENT)
         return false;
-    if (route_may_block(route->request.op, route->request.options))
-        return true;
-    return route->router->options.for_mount && kv_op_info(route->request.op)->flags & KV_OP_W;
+    return route->router->options.for_mount || route_may_block(route->request.op, route->request.options);
 }
 
 static void expire(struct router *router, int64_t now_ms)

@@ -91,6 +91,20 @@ static void only_requests_for_the_same_file_follow_a_held_write(void **state)
     assert_true(admits(KV_OP_RELEASE, 0, 0));
 }
 
+static void rename_follows_the_write_back_of_any_mapping(void **state)
+{
+    (void)state;
+    struct bulk_request mapped = bulk_flow_describe(&(struct kv_request){
+        KV_OP_WRITE, .inode = kv_ref_id(3), .is_background = true, .offset = MIB, .value.len = PIECE});
+    fill(KV_OP_WRITE);
+    assert_false(bulk_flow_admit(flow, &mapped, 0));
+    assert_true(admits(KV_OP_MKDIR, 5, 0));
+    assert_false(admits(KV_OP_RENAME, 4, 0));
+
+    bulk_flow_begin_pass(flow);
+    assert_true(admits(KV_OP_RENAME, 4, 0));
+}
+
 static void held_request_holds_those_for_its_target(void **state)
 {
     (void)state;
@@ -369,6 +383,7 @@ int main(void)
         cmocka_unit_test(batch_of_values_shares_the_window_of_reads),
         cmocka_unit_test(only_requests_for_the_same_file_follow_a_held_write),
         cmocka_unit_test(held_request_holds_those_for_its_target),
+        cmocka_unit_test(rename_follows_the_write_back_of_any_mapping),
         cmocka_unit_test(small_writes_exceed_the_window_by_a_fixed_amount),
         cmocka_unit_test(small_file_overtakes_a_held_transfer),
         cmocka_unit_test(write_that_waits_at_the_node_leaves_the_window),
