@@ -222,7 +222,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
                                  .inode = kv_ref_id(id_of_ino(ino)),
                                  .is_background = file->writepage,
                                  .value = bytes_make(data, size),
-                                 .offset = call->offset}; /* of an append, only for the flow control */
+                                 .offset = append ? 0 : call->offset};
     writeback_add_condition(call->fs, &request);
     if (call->fs->setid_pending_id == call->id || has_setid || (checks_setid && !cached))
         drop_setid(req, &request, call->id);

@@ -13,7 +13,8 @@ enum {
     READ_AHEAD_ROUND_TRIPS = 10,
     PARTS_PER_WINDOW = 4,
     SHARED_BYTES_MIN = 256 << 10, /* for all shards together; the delay may be that of another host's transfer */
-    SMALL_FILE_BYTES = 128 << 10,
+    SMALL_REQUEST_BYTES_MAX = 256 << 10,
+    TRANSFER_BYTES_MIN = 2 << 20, /* a file that has moved this much is a transfer */
 };
 
 static uint64_t flight_bytes(const struct bulk_window *window) { return window->sent_bytes - window->acked_bytes; }
@@ -73,11 +74,9 @@ struct bulk_request bulk_flow_describe(const struct kv_request *request)
     uint64_t bytes = is_write ? request->value.len : is_large_read ? request->length : 0;
 
     bool is_short = bytes < BULK_FLOW_REQUEST_BYTES_MIN;
-    bool may_be_small_file = request->offset == 0 && bytes <= SMALL_FILE_BYTES;
     return (struct bulk_request){.ids = {request->inode.id, request->target.id},
                                  .bytes = MIN(bytes, BULK_FLOW_BYTES_MAX),
                                  .direction = is_write ? BULK_UPLOAD : BULK_DOWNLOAD,
-                                 .is_small = is_short || may_be_small_file,
                                  .is_call = is_short && is_call(request),
                                  .is_query = !bytes && is_query(request->op),
                                  .is_background = request->is_background,
@@ -170,6 +169,23 @@ void bulk_flow_begin_pass(struct bulk_flow *flow)
 
 static uint64_t hash_id(uint64_t id) { return id * 0x9e3779b97f4a7c15ull >> (64 - BULK_FLOW_ID_BITS); }
 
+/* Decides once for each request whether it is small. A batch of values names no file, and counts as a new one. */
+static void classify(struct bulk_flow *flow, struct bulk_request *request)
+{
+    if (request->is_classified)
+        return;
+    request->is_classified = request->is_small = true;
+    if (request->bytes < BULK_FLOW_REQUEST_BYTES_MIN)
+        return;
+
+    uint64_t id = request->ids[0];
+    struct bulk_file *file = &flow->files[hash_id(id) % BULK_FLOW_FILES];
+    if (!id || file->id != id || file->idle_us != flow->idle_us)
+        *file = (struct bulk_file){.id = id, .idle_us = flow->idle_us};
+    file->bytes += request->bytes;
+    request->is_small = request->bytes <= SMALL_REQUEST_BYTES_MAX && file->bytes < TRANSFER_BYTES_MIN;
+}
+
 static bool depends_on_held(const struct bulk_flow *flow, const struct bulk_request *request)
 {
     if (request->is_rename && flow->holds_background)
@@ -218,6 +234,7 @@ static uint64_t collected_bytes(const struct bulk_flow *flow, const struct bulk_
 uint64_t bulk_flow_admit_part(struct bulk_flow *flow, struct bulk_request *request, int64_t now_us)
 {
     struct bulk_window *window = &flow->windows[BULK_UPLOAD];
+    classify(flow, request);
     if (request->direction != BULK_UPLOAD || request->is_small || depends_on_held(flow, request))
         return 0;
     if (is_full(flow, window, now_us) || flow->sent_parts - flow->acked_parts == BULK_FLOW_PARTS_MAX)
@@ -241,6 +258,7 @@ static bool names_transfer(const struct bulk_flow *flow, const struct bulk_reque
 bool bulk_flow_admit(struct bulk_flow *flow, struct bulk_request *request, int64_t now_us)
 {
     struct bulk_window *window = &flow->windows[request->direction];
+    classify(flow, request);
     bool exceeds = request->bytes && is_full(flow, window, now_us);
     bool may_exceed = request->is_small && window->excess_bytes < BULK_FLOW_EXCESS_BYTES;
     if ((exceeds && !may_exceed) || depends_on_held(flow, request)) {

@@ -10,6 +10,9 @@
  * large write in *parts*, which the node joins before it executes the write. The mount splits large reads itself
  * (fsd/cache/block_prefetcher.h).
  *
+ * Fairness: the held requests of a few transfers can take a second to send. As with the new flows of FQ-CoDel (RFC
+ * 8290), a file that has moved little data since the link became busy does not wait for them.
+ *
  * Order: other requests overtake those that are held, unless they name the same inode. A rename does not name its file.
  * Usually it needs no order: a write(2) that is held here has not returned, and the mount delays a rename until the
  * file's buffered changes are complete (fsd/writeback/writeback.h). But munmap(2) may return during the write-back of
@@ -37,6 +40,7 @@ enum {
     BULK_FLOW_FIRST_BYTES = 512 << 10, /* the window until the rate has been measured */
     BULK_FLOW_BYTES_MAX = 128 << 20,
     BULK_FLOW_ID_BITS = 13,
+    BULK_FLOW_FILES = 256,
 };
 
 enum bulk_direction { BULK_DOWNLOAD, BULK_UPLOAD, BULK_DIRECTIONS };
@@ -54,6 +58,7 @@ struct bulk_request {
     uint64_t ids[2]; /* the inodes or directories that the request names, or 0 */
     uint64_t bytes;  /* 0 unless it is a write, or a large read or mget */
     enum bulk_direction direction;
+    bool is_classified; /* `is_small` is set */
     bool is_small;      /* it need not wait behind the held requests of a transfer */
     bool is_call;       /* it is no part of a transfer, and a program probably waits for it */
     bool is_query;      /* its reply is short, and does not wait at the node */
@@ -76,6 +81,12 @@ struct bulk_link {
     int64_t shared_until_us;
 };
 
+/* How much data was requested for one file since the connection was last idle. */
+struct bulk_file {
+    uint64_t id, bytes;
+    int64_t idle_us; /* as in struct bulk_mark */
+};
+
 struct bulk_flow {
     struct bulk_link *link;
     int64_t cache_lease_ms; /* set by the caller, or 0; a short one reduces the queuing delay */
@@ -83,6 +94,7 @@ struct bulk_flow {
     int64_t idle_us;        /* as in struct bulk_mark */
     uint64_t transfer_id;   /* the file of the last large read or write */
     struct bulk_window windows[BULK_DIRECTIONS];
+    struct bulk_file files[BULK_FLOW_FILES]; /* by a hash of the id; a collision restarts a count */
 
     const struct bulk_request *split; /* the request whose parts the node is collecting; only compared */
     struct bulk_mark parts[BULK_FLOW_PARTS_MAX];

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { PIECE = 128 << 10, MIB = 1 << 20, SHARDS = 3, FLIGHT_MAX = 4096, DURATION_MS = 30000 };
+enum { PIECE = 128 << 10, LARGE = 384 << 10, MIB = 1 << 20, SHARDS = 3, FLIGHT_MAX = 4096, DURATION_MS = 30000 };
 
 static struct bulk_link host_link;
 static struct bulk_flow flows[SHARDS], *const flow = flows;
@@ -21,11 +21,9 @@ static void start(int64_t round_trip_ms)
         bulk_flow_init(&flows[i], &host_link, round_trip_ms);
 }
 
-/* The request is in the middle of its file. */
 static struct bulk_request describe(enum kv_op op, uint64_t id, uint64_t bytes)
 {
-    return bulk_flow_describe(
-        &(struct kv_request){op, .inode = kv_ref_id(id), .offset = MIB, .value.len = bytes, .length = bytes});
+    return bulk_flow_describe(&(struct kv_request){op, .inode = kv_ref_id(id), .value.len = bytes, .length = bytes});
 }
 
 static bool admits(enum kv_op op, uint64_t id, uint64_t bytes)
@@ -50,7 +48,7 @@ static void fill(enum kv_op op)
     start(0);
     assert_true(admits(op, 1, 2 * BULK_FLOW_FIRST_BYTES));
     assert_false(bulk_flow_needs_probe(flow));
-    assert_false(admits(op, 2, PIECE));
+    assert_false(admits(op, 2, LARGE));
     assert_true(bulk_flow_needs_probe(flow));
 }
 
@@ -61,7 +59,7 @@ static void only_requests_for_the_same_file_follow_a_held_read(void **state)
     (void)state;
     fill(KV_OP_READ);
     assert_true(admits(KV_OP_READ, 3, 4096));
-    assert_true(admits(KV_OP_WRITE, 3, PIECE));
+    assert_true(admits(KV_OP_WRITE, 3, LARGE));
     assert_true(admits(KV_OP_RENAME, 4, 0));
     assert_false(admits(KV_OP_UNLOCK, 2, 0));
 }
@@ -70,11 +68,11 @@ static void batch_of_values_shares_the_window_of_reads(void **state)
 {
     (void)state;
     fill(KV_OP_MGET);
-    assert_false(admits(KV_OP_READ, 3, PIECE));
+    assert_false(admits(KV_OP_READ, 3, LARGE));
     assert_true(admits(KV_OP_MGET, 0, 0)); /* a report of uses */
-    assert_true(admits(KV_OP_WRITE, 4, PIECE));
+    assert_true(admits(KV_OP_WRITE, 4, LARGE));
     fill(KV_OP_READ);
-    assert_false(admits(KV_OP_MGET, 0, PIECE));
+    assert_false(admits(KV_OP_MGET, 0, LARGE));
 }
 
 static void only_requests_for_the_same_file_follow_a_held_write(void **state)
@@ -94,8 +92,8 @@ static void only_requests_for_the_same_file_follow_a_held_write(void **state)
 static void rename_follows_the_write_back_of_any_mapping(void **state)
 {
     (void)state;
-    struct bulk_request mapped = bulk_flow_describe(&(struct kv_request){
-        KV_OP_WRITE, .inode = kv_ref_id(3), .is_background = true, .offset = MIB, .value.len = PIECE});
+    struct bulk_request mapped = bulk_flow_describe(
+        &(struct kv_request){KV_OP_WRITE, .inode = kv_ref_id(3), .is_background = true, .value.len = LARGE});
     fill(KV_OP_WRITE);
     assert_false(bulk_flow_admit(flow, &mapped, 0));
     assert_true(admits(KV_OP_MKDIR, 5, 0));
@@ -129,12 +127,19 @@ static void small_writes_exceed_the_window_by_a_fixed_amount(void **state)
 static void small_file_overtakes_a_held_transfer(void **state)
 {
     (void)state;
-    struct bulk_request first =
-        bulk_flow_describe(&(struct kv_request){KV_OP_READ, .inode = kv_ref_id(3), .length = PIECE});
-    struct bulk_request second = first;
     fill(KV_OP_READ);
-    assert_true(bulk_flow_admit(flow, &first, 0));
-    assert_false(bulk_flow_admit(flow, &second, 0));
+    assert_true(admits(KV_OP_READ, 3, 128 << 10));
+    assert_false(admits(KV_OP_READ, 4, 128 << 10));
+}
+
+static void short_pieces_of_a_transfer_do_not_overtake(void **state)
+{
+    (void)state;
+    start(0);
+    assert_true(admits(KV_OP_READ, 1, LARGE));
+    assert_true(admits(KV_OP_READ, 1, 2 * MIB));
+    assert_false(admits(KV_OP_READ, 1, 64 << 10));
+    assert_true(admits(KV_OP_READ, 2, 64 << 10));
 }
 
 /* --- measurements --- */
@@ -145,7 +150,7 @@ static void write_that_waits_at_the_node_leaves_the_window(void **state)
     fill(KV_OP_WRITE);
     call(KV_OP_PING, 0, 1000000);
     bulk_flow_begin_pass(flow);
-    assert_true(admits(KV_OP_WRITE, 2, PIECE));
+    assert_true(admits(KV_OP_WRITE, 2, LARGE));
 }
 
 static void one_fast_reply_allows_the_full_read_ahead(void **state)
@@ -386,6 +391,7 @@ int main(void)
         cmocka_unit_test(rename_follows_the_write_back_of_any_mapping),
         cmocka_unit_test(small_writes_exceed_the_window_by_a_fixed_amount),
         cmocka_unit_test(small_file_overtakes_a_held_transfer),
+        cmocka_unit_test(short_pieces_of_a_transfer_do_not_overtake),
         cmocka_unit_test(write_that_waits_at_the_node_leaves_the_window),
         cmocka_unit_test(one_fast_reply_allows_the_full_read_ahead),
         cmocka_unit_test(reads_that_were_sent_together_count_as_one),
