@@ -83,6 +83,7 @@ struct cached_dir {
     uint64_t cookie; /* the readdir cookie up to which names are cached */
     uint64_t listed; /* the number of entries that pages have shown up to that cookie */
     bool is_complete;
+    bool has_lost_leases; /* an entry's inode has been recalled since a walk has requested the listing */
     uint64_t last_cookie; /* the cookie of the last entry, or 0 if unknown */
     struct read_ahead ahead;
     struct cached_listing listing;

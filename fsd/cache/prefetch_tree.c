@@ -62,8 +62,9 @@ struct tree_use {
     uint32_t subdirs;      /* that have uses */
     int64_t keep_until_ms; /* until then, the mount returns no lease below this directory */
     enum tree_part wanted;
-    bool is_counted; /* in its parent's `subdirs` */
-    bool is_walked;  /* the directory is in the queue, or a page of it is in flight */
+    bool is_counted;  /* in its parent's `subdirs` */
+    bool is_starting; /* the walk has requested no page since the directory was wanted */
+    bool is_walked;   /* the directory is in the queue, or a page of it is in flight */
 };
 
 /* --- queues --- */
@@ -142,6 +143,7 @@ static void want(struct prefetch *prefetch, struct tree_use *use, enum tree_part
     if (!use || use->wanted >= part)
         return;
     use->wanted = part;
+    use->is_starting = true;
     if (!use->is_walked)
         use->is_walked = queue_push(&prefetch->tree.dirs, use->lru.key);
 }
@@ -279,6 +281,10 @@ static void on_recall(struct prefetch *prefetch, const struct kv_invalidation *c
         prefetch_tree_reset(prefetch); /* the trees that were walked have lost their names */
         return;
     }
+
+    struct cached_dir *parent = inode ? lru_table_find(&prefetch->cache->dirs, inode->parent) : NULL;
+    if (parent)
+        parent->has_lost_leases = true;
     if (inode && inode->is_returned)
         return; /* nothing has changed */
 
@@ -393,6 +399,7 @@ static bool plan_page(struct prefetch *prefetch, struct cached_dir *dir, const s
     if (entries > fitting && tree->flight_bytes)
         return false;
     dir->listing.is_prefetched = true;
+    dir->has_lost_leases = false;
     dir->savings--;
     tree->page_count++;
     tree->name_budget -= (int64_t)entries;
@@ -416,6 +423,14 @@ static struct cached_dir *open_walked_dir(struct prefetch *prefetch, const struc
     struct cached_dir *dir = meta_cache_open_dir(prefetch->cache, attr->id);
     if (!dir)
         return NULL;
+
+    /* After a return, or the probes of a full cache, one listing costs less than a lookup for each entry. */
+    if (dir->has_lost_leases && use->is_starting) {
+        bool is_wanted = dir->listing.is_wanted;
+        meta_cache_drop_listing(dir);
+        dir->listing.is_wanted = is_wanted;
+        return dir;
+    }
     if (use->wanted == TREE_NAMES && is_listed_leaf(prefetch, dir, attr))
         return NULL;
     return dir;
@@ -432,6 +447,7 @@ static bool next_page(struct prefetch *prefetch, struct kv_request *ret_request,
         if (dir && !dir->listing.is_complete) {
             if (!plan_page(prefetch, dir, &inode->attr, ret_request, ret_sent))
                 return false;
+            use->is_starting = false;
             queue_pop(queue);
             return true;
         }
@@ -531,16 +547,6 @@ static bool is_in_kept_tree(struct prefetch *prefetch, uint64_t id, int64_t now_
     return false;
 }
 
-/* A walk fetches no directory whose listing is cached, so a later walk would not lease the returned entries again. */
-static void drop_prefetched_listing(struct meta_cache *cache, uint64_t id)
-{
-    struct cached_dir *dir = lru_table_find(&cache->dirs, id);
-    if (!dir || !dir->listing.is_prefetched || dir->listing.is_wanted)
-        return;
-    meta_cache_drop_listing(dir);
-    meta_cache_account_dir(cache, dir);
-}
-
 size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs, size_t max)
 {
     struct meta_cache *cache = prefetch->cache;
@@ -557,7 +563,6 @@ size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs,
         }
         meta_cache_move_unused(inode, NULL);
         inode->is_returned = true;
-        drop_prefetched_listing(cache, inode->parent);
         refs[count++] = kv_ref_id(inode->attr.id);
     }
     return count;

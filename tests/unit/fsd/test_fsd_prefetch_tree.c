@@ -1,213 +1,8 @@
-/* Tests the prefetching of subtrees, symlinks and xattrs against a real store. The tests act as the kernel, and count
- * round trips: all requests that are in flight at the same time cost one.
- */
-#include "fsd/cache/prefetch.h"
-#include "kvcore/rpc/reply_copy.h"
-#include "kvcore/rpc/xattr_set.h"
-#include "tests/support/authz_fixture.h"
+/* Tests the prefetching of subtrees, and the return of their unused leases. */
+#include "kvcore/base/buf_array.h"
+#include "tests/unit/fsd/prefetch_fixture.h"
 
-#include <sys/param.h>
-
-enum {
-    FANOUT = 4,    /* subdirectories in each directory above the leaves */
-    DIR_FILES = 4, /* in each directory */
-    DEPTH = 3,
-    DIRS = 1 + FANOUT + FANOUT * FANOUT + FANOUT * FANOUT * FANOUT,
-    FILES = DIRS * DIR_FILES,
-    FILE_BYTES = 8 << 10, /* too large to come with a stat */
-    LINK_DIRS = 100,
-    DIR_LINKS = 100,
-    FLIGHT_MAX = 512,
-    KEY_BYTES = 64,
-    THREAD = 77,
-};
-
-static struct authz_env env;
-static struct meta_cache cache;
-static struct prefetch prefetch;
-
-static struct {
-    struct session *session;
-    struct {
-        struct kv_request request;
-        struct prefetch_sent sent;
-    } flight[FLIGHT_MAX];
-    size_t flight_count;
-    unsigned trips, pages, batches;         /* the last two count only prefetches */
-    uint64_t batch_bytes, flight_bytes_max; /* of values */
-    uint64_t trip_bytes, window_bytes;      /* for read_link */
-    unsigned files_seen;                    /* by walk */
-    void (*before_replies)(void);           /* if set, runs after the store has executed the prefetches */
-    leases_recall_fn *on_recall;            /* the store's own */
-} mount;
-
-/* --- the store --- */
-
-static void set_file(const char *key, char letter)
-{
-    char value[FILE_BYTES];
-    const struct kv_request set = {
-        .op = KV_OP_SET, .inode = key_ref(key), .value = bytes_make(memset(value, letter, FILE_BYTES), FILE_BYTES)};
-    assert_int_equal(env_run(&env, env.root, set), 0);
-    env_deliver(&env, NULL, NULL);
-}
-
-static void make_tree(const char *dir, unsigned depth)
-{
-    char key[KEY_BYTES];
-    for (unsigned i = 0; i < DIR_FILES; i++) {
-        snprintf(key, sizeof key, "%s/f%u", dir, i);
-        set_file(key, 'a');
-    }
-    for (unsigned i = 0; depth && i < FANOUT; i++) {
-        snprintf(key, sizeof key, "%s/d%u", dir, i);
-        make_tree(key, depth - 1);
-    }
-}
-
-static void change_file(const char *key, char letter)
-{
-    uint64_t id = env_id(&env, key);
-    const struct kv_request write = {.op = KV_OP_WRITE, .inode = kv_ref_id(id), .value = bytes_make(&letter, 1)};
-    assert_int_equal(env_run(&env, env.root, write), 0);
-    env_deliver(&env, NULL, NULL);
-    meta_cache_recall(&cache, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_DATA});
-}
-
-/* Gives each recall to the cache at once. */
-static void on_recall(void *user, struct lease_holder *holder, const struct kv_invalidation *change, uint64_t seq)
-{
-    if (change)
-        meta_cache_recall(&cache, change);
-    mount.on_recall(user, holder, change, seq);
-}
-
-static void forward_recalls(void)
-{
-    mount.on_recall = env.coherence.leases.on_recall;
-    env.coherence.leases.on_recall = on_recall;
-}
-
-static int setup(void **state)
-{
-    (void)state;
-    env_open(&env);
-    memset(&mount, 0, sizeof mount);
-    make_tree("t", DEPTH);
-    mount.session = env_mount(&env, NULL, 0);
-    const struct kv_request supports = {.op = KV_OP_SUPPORTS, .name = bytes_of("trees")};
-    assert_int_equal(env_run(&env, mount.session, supports), 0);
-    meta_cache_init(&cache, 5, &env.clock);
-    prefetch_init(&prefetch, &cache);
-    cache.values.bytes_max = 64 << 20;
-    meta_cache_set_enabled(&cache, true);
-    return 0;
-}
-
-static int teardown(void **state)
-{
-    (void)state;
-    prefetch_close(&prefetch);
-    meta_cache_close(&cache);
-    env_close(&env);
-    return 0;
-}
-
-/* --- the mount --- */
-
-static void send_prefetches(void)
-{
-    uint64_t bytes = 0;
-    while (prefetch_next(&prefetch, &mount.flight[mount.flight_count].request, &mount.flight[mount.flight_count].sent))
-        assert_true(++mount.flight_count < FLIGHT_MAX);
-    for (size_t i = 0; i < mount.flight_count; i++)
-        bytes += mount.flight[i].request.op == KV_OP_MGET ? mount.flight[i].request.length : 0;
-    mount.flight_bytes_max = MAX(mount.flight_bytes_max, bytes);
-}
-
-static void receive_prefetches(void)
-{
-    static struct reply_copy replies[FLIGHT_MAX];
-    for (size_t i = 0; i < mount.flight_count; i++) {
-        const struct kv_request *request = &mount.flight[i].request;
-        assert_int_equal(env_run(&env, mount.session, *request), 0);
-        assert_int_equal(reply_copy_set(&replies[i], &env.reply), 0);
-        mount.pages += request->op == KV_OP_READDIR;
-        mount.batches += request->op == KV_OP_MGET;
-        mount.batch_bytes += request->op == KV_OP_MGET ? request->length : 0;
-        assert_true(request->op != KV_OP_MGET || request->options & KV_OPT_PEEK);
-    }
-    if (mount.before_replies)
-        mount.before_replies();
-    for (size_t i = 0; i < mount.flight_count; i++) {
-        prefetch_on_reply(&prefetch, &mount.flight[i].sent, &replies[i].reply);
-        reply_copy_close(&replies[i]);
-    }
-    mount.flight_count = 0;
-}
-
-static void finish_prefetching(void)
-{
-    for (send_prefetches(); mount.flight_count; send_prefetches())
-        receive_prefetches();
-}
-
-/* The reply is valid until the next call. */
-static struct kv_reply call(struct kv_request request)
-{
-    struct kv_reply reply;
-    bool is_hit = meta_cache_serve(&cache, &request, THREAD, &reply);
-    send_prefetches();
-    if (is_hit)
-        return reply;
-    mount.trips++;
-    request.options |= kv_op_info(request.op)->options & KV_OPT_LEASE;
-    const struct meta_cache_request sent = meta_cache_on_request(&cache, &request);
-    receive_prefetches();
-    assert_int_equal(env_run(&env, mount.session, request), 0);
-    meta_cache_on_reply(&cache, &sent, &env.reply);
-    send_prefetches();
-    return env.reply;
-}
-
-static uint64_t look_up(const char *key)
-{
-    uint64_t id = ROOT_ID;
-    for (size_t len; *key; key += len + (key[len] == '/')) {
-        len = strcspn(key, "/");
-        id = call((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_name(id, bytes_make(key, len))}).attr.id;
-    }
-    return id;
-}
-
-static char read_file(uint64_t id)
-{
-    const struct kv_reply reply = call((struct kv_request){KV_OP_READ, .inode = kv_ref_id(id), .length = FILE_BYTES});
-    assert_int_equal(reply.bytes, FILE_BYTES);
-    return reply.pieces[0].data[0];
-}
-
-static void walk(uint64_t dir, bool reads)
-{
-    struct kv_attr found[2 * (FANOUT + DIR_FILES)];
-    struct kv_request list = {
-        .op = KV_OP_READDIR, .options = KV_OPT_LEASE | KV_OPT_LIMIT, .inode = kv_ref_id(dir), .limit = META_CACHE_PAGE};
-    size_t count = 0;
-    for (struct kv_reply page; (page = call(list)).count; list.cookie = page.entries[page.count - 1].cookie)
-        for (size_t i = 0; i < page.count; i++) {
-            assert_true(count < sizeof found / sizeof *found);
-            found[count++] = page.entries[i].attr;
-        }
-    for (size_t i = 0; i < count; i++) {
-        mount.files_seen += S_ISREG(found[i].mode);
-        if (S_ISDIR(found[i].mode))
-            walk(found[i].id, reads);
-        else if (reads)
-            read_file(found[i].id);
-    }
-}
-
-/* --- tests --- */
+/* --- walks --- */
 
 static void walk_takes_few_round_trips(void **state)
 {
@@ -717,182 +512,37 @@ static void tree_is_prefetched_again_after_all_names_were_dropped(void **state)
     assert_in_range(mount.trips, 1, 30);
 }
 
-/* --- symlinks --- */
-
-static void make_links(const char *dir, unsigned count)
+static bool has_any_listing(void *user, uint64_t dir)
 {
-    char key[KEY_BYTES];
-    snprintf(key, sizeof key, "%s/file", dir);
-    set_file(key, 'a');
-    for (unsigned i = 0; i < count; i++) {
-        snprintf(key, sizeof key, "%s/l%u", dir, i);
-        const struct kv_request symlink = {KV_OP_SYMLINK, .inode = key_ref(key), .value = bytes_of(strrchr(key, '/'))};
-        assert_int_equal(env_run(&env, env.root, symlink), 0);
-    }
+    (void)user;
+    return dir != ROOT_ID;
 }
 
-static void expect_target(uint64_t id, const char *target)
+static void collect_file(void *user, uint64_t id)
 {
-    const struct kv_reply reply = call((struct kv_request){.op = KV_OP_READLINK, .inode = kv_ref_id(id)});
-    assert_true(bytes_equal(kv_reply_bytes(&reply), bytes_of(target)));
+    if (!inode_is_dir(tree_find(env.store.state.tree, id)))
+        assert_int_equal(buf_append(user, &id, sizeof id), 0);
 }
 
-static void list_links(const char *dir)
-{
-    call((struct kv_request){KV_OP_READDIR, KV_OPT_LEASE | KV_OPT_LIMIT, .inode = kv_ref_id(look_up(dir)),
-                             .limit = 1024});
-}
-
-static void listed_symlinks_are_read_in_few_round_trips(void **state)
+static void tree_is_prefetched_again_after_the_probes_of_a_full_cache(void **state)
 {
     (void)state;
-    char key[KEY_BYTES];
-    make_links("links", 1000);
-    list_links("links");
-    mount.trips = 0;
-    for (unsigned i = 0; i < 1000; i++) {
-        snprintf(key, sizeof key, "links/l%u", i);
-        expect_target(look_up(key), strrchr(key, '/'));
-    }
-    assert_in_range(mount.trips, 1, 4);
-    assert_int_equal(env.store.stats.op_counts[KV_OP_READLINK], 1000);
-}
-
-static void listing_alone_fetches_no_target(void **state)
-{
-    (void)state;
-    make_links("links", 100);
-    list_links("links");
-    look_up("links/l0");
-    finish_prefetching();
-    assert_int_equal(env.store.stats.op_counts[KV_OP_READLINK], 0);
-}
-
-static void lookup_brings_the_target_only_to_a_mount_that_accepts_it(void **state)
-{
-    (void)state;
-    make_links("links", 2);
-    struct kv_request lookup = {KV_OP_STAT, KV_OPT_VALUE, kv_ref_name(look_up("links"), bytes_of("l0")), .limit = 100};
-    assert_int_equal(call(lookup).count, 0);
-
-    assert_int_equal(env_run(&env, mount.session, (struct kv_request){KV_OP_SUPPORTS, .name = bytes_of("targets")}), 0);
-    lookup.inode.name = bytes_of("l1");
-    expect_target(call(lookup).attr.id, "/l1");
-    assert_int_equal(env.store.stats.op_counts[KV_OP_READLINK], 0);
-}
-
-/* --- xattrs --- */
-
-static void set_xattr(const char *key, const char *name, struct bytes value)
-{
-    const struct kv_request set = {KV_OP_SETXATTR, .inode = key_ref(key), .name = bytes_of(name), .value = value};
-    assert_int_equal(env_run(&env, env.root, set), 0);
-    env_deliver(&env, NULL, NULL);
-}
-
-/* `value` is NULL for an absent xattr. */
-static void expect_xattr(const char *key, const char *name, const char *value)
-{
-    struct kv_reply reply;
-    const struct kv_request get = {KV_OP_GETXATTR, .inode = kv_ref_id(look_up(key)), .name = bytes_of(name)};
-    if (!meta_cache_serve(&cache, &get, THREAD, &reply)) {
-        finish_prefetching();
-        env_run(&env, mount.session, get);
-        reply = env.reply;
-    }
-    assert_int_equal(reply.error, value ? 0 : -ENODATA);
-    assert_true(!value || bytes_equal(kv_reply_bytes(&reply), bytes_of(value)));
-}
-
-static void enable_digests(void)
-{
-    const struct kv_request supports = {.op = KV_OP_SUPPORTS, .name = bytes_of("xattr_digests")};
-    assert_int_equal(env_run(&env, mount.session, supports), 0);
+    struct buf ids = {0};
     forward_recalls();
+    look_up_files(look_up("t"), DEPTH);
+    finish_prefetching();
+    prefetch.has_kernel_listing = has_any_listing;
+    leases_each_inode(&env.coherence.leases, &mount.session->lease_client.holder, collect_file, &ids);
+    BUF_FOREACH(const uint64_t, id, &ids)
+        coherence_recall_attributes(&env.coherence, *id);
+    buf_close(&ids);
+    env_deliver(&env, NULL, NULL);
+    env.now_ms += 11000;
+
+    mount.trips = 0;
+    look_up_files(look_up("t"), DEPTH);
+    assert_in_range(mount.trips, 1, 30);
 }
-
-static void equal_xattrs_are_fetched_once(void **state)
-{
-    (void)state;
-    const char *const keys[] = {"t/f0", "t/f1", "t/d0"};
-    enable_digests();
-    for (size_t i = 0; i < 3; i++) {
-        set_xattr(keys[i], "user.b", bytes_of(""));
-        set_xattr(keys[i], "user.a", bytes_of("1"));
-    }
-    for (size_t i = 0; i < 3; i++) {
-        expect_xattr(keys[i], "user.a", "1");
-        expect_xattr(keys[i], "user.b", "");
-        expect_xattr(keys[i], "user.c", NULL);
-    }
-    const struct kv_reply names = call((struct kv_request){KV_OP_LISTXATTR, .inode = kv_ref_id(look_up("t/f1"))});
-    assert_int_equal(names.count, 2);
-    assert_true(bytes_equal(names.entries[1].name, bytes_of("user.b")));
-    assert_int_equal(env.store.stats.op_counts[KV_OP_XATTRS], 1);
-    assert_int_equal(env.store.stats.op_counts[KV_OP_GETXATTR], 1);
-    assert_int_equal(env.store.stats.op_counts[KV_OP_LISTXATTR], 0);
-}
-
-static void changed_xattr_is_seen_and_leaves_other_files_alone(void **state)
-{
-    (void)state;
-    enable_digests();
-    set_xattr("t/f0", "user.a", bytes_of("1"));
-    set_xattr("t/f1", "user.a", bytes_of("1"));
-    expect_xattr("t/f0", "user.a", "1");
-
-    set_xattr("t/f0", "user.a", bytes_of("2"));
-    expect_xattr("t/f0", "user.a", "2");
-    call((struct kv_request){KV_OP_SETXATTR, .inode = kv_ref_id(look_up("t/f0")), .name = bytes_of("user.a"),
-                             .value = bytes_of("3")});
-    expect_xattr("t/f0", "user.a", "3");
-    expect_xattr("t/f1", "user.a", "1");
-}
-
-static void computed_and_large_xattrs_come_from_the_store(void **state)
-{
-    (void)state;
-    static char large[XATTR_SET_BYTES_MAX + 1];
-    enable_digests();
-    memset(large, 'x', XATTR_SET_BYTES_MAX);
-    set_xattr("t/f0", "user.a", bytes_of(large));
-    expect_xattr("t/f0", "user.a", large);
-    assert_int_equal(env.store.stats.op_counts[KV_OP_XATTRS], 0);
-    assert_int_equal(env_run(&env, mount.session, (struct kv_request){KV_OP_XATTRS, .inode = key_ref("t/f0")}), -E2BIG);
-
-    set_xattr("t/f1", "user.a", bytes_of("1"));
-    expect_xattr("t/f1", "user.a", "1");
-    const struct kv_request get = {KV_OP_GETXATTR, .inode = kv_ref_id(look_up("t/f1")),
-                                   .name = bytes_of("user.kv.version")};
-    assert_int_equal(call(get).error, 0);
-}
-
-static void digest_of_a_traverse_only_directory_omits_its_hidden_xattrs(void **state)
-{
-    (void)state;
-    set_xattr("t", "user.secret", bytes_of("1"));
-    env_set_users(&env, "team read=t/d0/");
-    mount.session = env_mount(&env, "team", 0);
-    enable_digests();
-    expect_xattr("t", "user.secret", NULL);
-    expect_xattr("t", "user.secret", NULL);
-    assert_int_equal(env.store.stats.op_counts[KV_OP_GETXATTR], 1);
-}
-
-static void cached_sets_are_bounded(void **state)
-{
-    (void)state;
-    static char set[XATTR_SET_BYTES_MAX];
-    const struct meta_cache_request sent = {.op = KV_OP_XATTRS};
-    const struct bytes piece = bytes_make(set, sizeof set);
-    for (unsigned i = 0; i < 4096; i++) {
-        memcpy(set, &i, sizeof i);
-        meta_cache_on_reply(&cache, &sent, &(struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1});
-    }
-    assert_in_range(cache.xattrs.count, 1024, 2048);
-}
-
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {
@@ -927,14 +577,7 @@ int main(void)
         TEST(waiting_writer_ends_the_delay_of_the_return),
         TEST(expiry_of_a_tree_drops_only_the_names_below_it),
         TEST(tree_is_prefetched_again_after_all_names_were_dropped),
-        TEST(listed_symlinks_are_read_in_few_round_trips),
-        TEST(listing_alone_fetches_no_target),
-        TEST(lookup_brings_the_target_only_to_a_mount_that_accepts_it),
-        TEST(equal_xattrs_are_fetched_once),
-        TEST(changed_xattr_is_seen_and_leaves_other_files_alone),
-        TEST(computed_and_large_xattrs_come_from_the_store),
-        TEST(digest_of_a_traverse_only_directory_omits_its_hidden_xattrs),
-        TEST(cached_sets_are_bounded),
+        TEST(tree_is_prefetched_again_after_the_probes_of_a_full_cache),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
