@@ -138,8 +138,7 @@ class Testbed:
         """Returns the job's share. The count by operation includes other mounts, and that of the mount its reports."""
         ignored = {OWN_REQUESTS, PART_OPERATION, self.transfer_operation, *BACKGROUND_OPERATIONS}
         by_operation = sum(count for operation, count in counts.items() if operation not in ignored) // self.hosts_per_job
-        by_client = counts[OWN_REQUESTS] - counts[self.transfer_operation] // self.hosts_per_job
-        return min(by_operation, by_client)
+        return by_operation if self.transfer_operation else min(by_operation, counts[OWN_REQUESTS])
 
     # --- mounts ---
 

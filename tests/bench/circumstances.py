@@ -12,7 +12,7 @@ import threading
 import time
 from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
-from typing import Optional
+from typing import NamedTuple, Optional
 
 import harness
 from cache_circumstances import COLUMNS, QUIET
@@ -22,7 +22,8 @@ from harness import Runner
 from network import build_relay
 from report import Report, print_table
 
-FIGURES = "round trips", "requests", "waits above 100 ms", "delays of 25 ms"  # the fields of Cost
+FIGURES = ROUND_TRIPS, REQUESTS, WAITS, DELAYS = (  # the fields of Cost
+    "round trips", "requests", "waits above 100 ms", "delays of 25 ms")
 QUIET_FACTOR, QUIET_MARGIN = 2, 20
 # Two runs of one build differ by a few round trips, which is more than a quarter of a small figure.
 PREVIOUS_FACTOR, PREVIOUS_MARGIN = 1.25, 10
@@ -39,10 +40,22 @@ TARGETS = {
     "warm grep: quiet": 15, "cold link: writeback": 15, "warm link: writeback": 15,
 }
 
-# The cells that may be slow, as regular expressions. docs/dev/benchmarks.md explains each reason.
-REASONS = {
-    r"sqlite-wal: (same-job|combined)": "a database in WAL mode is open on one host at a time",
-}
+
+class Reason(NamedTuple):
+    cells: str  # a regular expression
+    figures: tuple[str, ...]  # only these may exceed their limits
+    text: str
+
+
+# docs/dev/benchmarks.md explains each reason.
+REASONS = [
+    Reason(r"sqlite-wal: (same-job|combined)", FIGURES, "a database in WAL mode is open on one host at a time"),
+    Reason(r"^warm .*: (failover|restart)", (ROUND_TRIPS, REQUESTS), "the mount has lost its leases, so it is cold"),
+    Reason(r"rewrite: distant-du", (DELAYS,), "the distant host has used each file's lease"),
+    Reason(r": (upload|download)", (ROUND_TRIPS, REQUESTS), "prefetching shares the link with the transfer"),
+    Reason(r"(grep|sqlite|sqlite-wal|link): download", (DELAYS,), "large reads share the link with the downloads"),
+    Reason(r": combined", (REQUESTS, DELAYS), "the job shares the mount, the link and the CPUs with other programs"),
+]
 
 Cell = tuple[str, str]  # row and column
 Costs = dict[Cell, Cost]
@@ -54,28 +67,35 @@ def name_cell(cell: Cell) -> str:
 
 # --- which cells are slow ---
 
-def find_excesses(cell: Cell, current: Costs, previous: Costs) -> list[str]:
-    """Describes each figure of the cell that is above a limit."""
+class Excess(NamedTuple):
+    figure: str
+    text: str
+
+
+def find_excesses(cell: Cell, current: Costs, previous: Costs) -> list[Excess]:
+    """Returns each figure of the cell that is above a limit, once for each limit."""
     cost, quiet, old = current[cell], current.get((cell[0], QUIET)), previous.get(cell)
     excesses = []
     for index, (figure, value) in enumerate(zip(FIGURES, cost)):
         if quiet and value > QUIET_FACTOR * quiet[index] + QUIET_MARGIN:
-            excesses.append(f"{value} {figure} (quiet: {quiet[index]})")
+            excesses.append(Excess(figure, f"{value} {figure} (quiet: {quiet[index]})"))
         if old and value > max(PREVIOUS_FACTOR * old[index], old[index] + PREVIOUS_MARGIN):
-            excesses.append(f"{value} {figure} (previous release: {old[index]})")
+            excesses.append(Excess(figure, f"{value} {figure} (previous release: {old[index]})"))
 
     target = TARGETS.get(name_cell(cell))
     if target is not None and cost.round_trips > target:
-        excesses.append(f"{cost.round_trips} round trips (target: {target})")
+        excesses.append(Excess(ROUND_TRIPS, f"{cost.round_trips} round trips (target: {target})"))
     return excesses
 
 
-def find_reason(cell: Cell) -> Optional[str]:
-    return next((reason for pattern, reason in REASONS.items() if re.search(pattern, name_cell(cell))), None)
+def find_reason(cell: Cell, figure: str) -> Optional[str]:
+    return next((reason.text for reason in REASONS
+                 if figure in reason.figures and re.search(reason.cells, name_cell(cell))), None)
 
 
 def find_unexplained(current: Costs, previous: Costs) -> list[Cell]:
-    return [cell for cell in current if find_excesses(cell, current, previous) and not find_reason(cell)]
+    return [cell for cell in current
+            if any(not find_reason(cell, excess.figure) for excess in find_excesses(cell, current, previous))]
 
 
 # --- measuring ---
@@ -174,8 +194,9 @@ def print_slow_cells(title: str, cells: list[Cell], current: Costs, previous: Co
     print(f"\n{title}")
     for cell in cells:
         if cell in current and (excesses := find_excesses(cell, current, previous)):
-            reason = find_reason(cell)
-            print(f"  {name_cell(cell)}: {', '.join(excesses)}{f'. Accepted: {reason}' if reason else ''}", flush=True)
+            reasons = dict.fromkeys(find_reason(cell, excess.figure) for excess in excesses)
+            verdict = "" if None in reasons else f". Accepted: {'; '.join(filter(None, reasons))}"
+            print(f"  {name_cell(cell)}: {', '.join(excess.text for excess in excesses)}{verdict}", flush=True)
 
 
 def add_rows(report: Report, current: Costs, previous: Costs) -> None:
