@@ -26,7 +26,8 @@ static void on_event(void *user, const struct meta_cache_event *event)
         prefetch->lacks_peek = false; /* the server may have been upgraded */
         break;
     case META_CACHE_RECALLED:
-        pause_if_wasted(prefetch->cache, event->dir);
+        if (!event->inode || !event->inode->is_returned) /* a return does not predict further recalls */
+            pause_if_wasted(prefetch->cache, event->dir);
         break;
     case META_CACHE_FILE_READ:
         lower_penalty(prefetch, event->inode);

@@ -122,7 +122,7 @@ void prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_sent *se
 
 enum prefetch_return { PREFETCH_RETURN_NOTHING, PREFETCH_RETURN_LATER, PREFETCH_RETURN_SOON };
 
-/* Returns when the caller should call the next function. The result changes with replies and recalls. */
+/* Returns when the caller should call prefetch_tree_take_unused. Replies and recalls change the result. */
 enum prefetch_return prefetch_tree_plan_return(const struct prefetch *prefetch);
 /* Stores up to `max` inodes that a walk has leased and that no program is likely to use, and returns their number. The
  * caller must send them in a `return`, to which the server responds with a recall. */

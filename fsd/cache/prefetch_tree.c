@@ -399,7 +399,6 @@ static bool plan_page(struct prefetch *prefetch, struct cached_dir *dir, const s
     if (entries > fitting && tree->flight_bytes)
         return false;
     dir->listing.is_prefetched = true;
-    dir->has_lost_leases = false;
     dir->savings--;
     tree->page_count++;
     tree->name_budget -= (int64_t)entries;
@@ -429,6 +428,7 @@ static struct cached_dir *open_walked_dir(struct prefetch *prefetch, const struc
         bool is_wanted = dir->listing.is_wanted;
         meta_cache_drop_listing(dir);
         dir->listing.is_wanted = is_wanted;
+        dir->has_lost_leases = false;
         return dir;
     }
     if (use->wanted == TREE_NAMES && is_listed_leaf(prefetch, dir, attr))
@@ -547,6 +547,16 @@ static bool is_in_kept_tree(struct prefetch *prefetch, uint64_t id, int64_t now_
     return false;
 }
 
+/* Lets programs pay again for each walked subtree that contains this directory. */
+static void end_walks_above(struct prefetch *prefetch, uint64_t id)
+{
+    for (int depth = 0; id && depth < DEPTH_MAX; depth++, id = find_parent(prefetch, id)) {
+        struct tree_use *use = lru_table_find(&prefetch->tree.uses, id);
+        if (use && use->wanted != TREE_NOTHING && !use->is_walked)
+            clear_use(use);
+    }
+}
+
 size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs, size_t max)
 {
     struct meta_cache *cache = prefetch->cache;
@@ -563,6 +573,7 @@ size_t prefetch_tree_take_unused(struct prefetch *prefetch, struct kv_ref *refs,
         }
         meta_cache_move_unused(inode, NULL);
         inode->is_returned = true;
+        end_walks_above(prefetch, inode->parent);
         refs[count++] = kv_ref_id(inode->attr.id);
     }
     return count;

@@ -544,6 +544,17 @@ static void tree_is_prefetched_again_after_the_probes_of_a_full_cache(void **sta
     assert_in_range(mount.trips, 1, 30);
 }
 
+static void program_that_continues_after_an_early_return_prefetches_again(void **state)
+{
+    (void)state;
+    prefetch_whole_tree();
+    set_file("t/d3/d3/f0", 'b');
+    assert_true(return_unused_for(1) > 0);
+    mount.trips = 0;
+    look_up_files(look_up("t"), DEPTH);
+    assert_in_range(mount.trips, 1, 30);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -578,6 +589,7 @@ int main(void)
         TEST(expiry_of_a_tree_drops_only_the_names_below_it),
         TEST(tree_is_prefetched_again_after_all_names_were_dropped),
         TEST(tree_is_prefetched_again_after_the_probes_of_a_full_cache),
+        TEST(program_that_continues_after_an_early_return_prefetches_again),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
