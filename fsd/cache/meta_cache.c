@@ -639,6 +639,12 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 
 bool meta_cache_has_inode(struct meta_cache *cache, uint64_t id) { return meta_cache_find_inode(cache, id); }
 
+bool meta_cache_is_regular_file(struct meta_cache *cache, uint64_t id)
+{
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    return inode && S_ISREG(inode->attr.mode);
+}
+
 bool meta_cache_is_writing(struct meta_cache *cache, uint64_t id) { return meta_cache_writes_of(cache, id)->in_flight; }
 
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id)
@@ -701,6 +707,17 @@ static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, str
     return true;
 }
 
+static bool serve_xattrs(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply)
+{
+    struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
+    if (!inode)
+        return false;
+    int rc = meta_cache_serve_xattrs(cache, inode->attr.xattr_digest, request, ret_reply);
+    if (rc == -ENOENT)
+        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_XATTRS_MISSED, .inode = inode});
+    return rc == 0;
+}
+
 bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
                       struct kv_reply *ret_reply)
 {
@@ -711,7 +728,7 @@ bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request
     if (request->op == KV_OP_READLINK)
         return meta_cache_serve_target(cache, request->inode.id, ret_reply);
     if (request->op == KV_OP_GETXATTR || request->op == KV_OP_LISTXATTR)
-        return meta_cache_serve_xattrs(cache, request, ret_reply);
+        return serve_xattrs(cache, request, ret_reply);
     if (request->op == KV_OP_READDIR && !request->cookie)
         meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_LISTING_STARTED, .id = request->inode.id});
     if (request->op == KV_OP_READDIR)

@@ -243,6 +243,8 @@ bool meta_cache_next_report(struct meta_cache *cache, struct kv_request *ret_req
 /* Returns the inode's attributes, valid until the next call into this module, or NULL on a cache miss. */
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id);
 bool meta_cache_has_inode(struct meta_cache *cache, uint64_t id);
+/* Returns false if the inode is not cached. */
+bool meta_cache_is_regular_file(struct meta_cache *cache, uint64_t id);
 /* Returns whether a write of this mount to the file's value may be in flight. */
 bool meta_cache_is_writing(struct meta_cache *cache, uint64_t id);
 /* Returns true if the inode is cached and has no xattrs, and hence no ACLs. */

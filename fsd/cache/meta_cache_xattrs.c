@@ -78,25 +78,20 @@ static bool is_store_xattr(struct bytes name)
     return name.len >= strlen(XATTR_PREFIX) && memcmp(name.data, XATTR_PREFIX, strlen(XATTR_PREFIX)) == 0;
 }
 
-bool meta_cache_serve_xattrs(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply)
+int meta_cache_serve_xattrs(struct meta_cache *cache, struct kv_xattr_digest digest, const struct kv_request *request,
+                            struct kv_reply *ret_reply)
 {
-    if (request->op == KV_OP_GETXATTR && is_store_xattr(request->name))
-        return false;
-    struct cached_inode *inode = meta_cache_find_inode(cache, request->inode.id);
-    if (!inode || !kv_xattr_digest_is_present(inode->attr.xattr_digest))
-        return false;
-
-    const struct cached_xattrs *xattrs = lru_table_find(&cache->xattrs, inode->attr.xattr_digest.words[0]);
-    if (!xattrs || !kv_xattr_digest_equals(xattrs->digest, inode->attr.xattr_digest)) {
-        meta_cache_notify(cache, (struct meta_cache_event){META_CACHE_XATTRS_MISSED, .inode = inode});
-        return false;
-    }
+    if (!kv_xattr_digest_is_present(digest) || (request->op == KV_OP_GETXATTR && is_store_xattr(request->name)))
+        return -ENOTSUP;
+    const struct cached_xattrs *xattrs = lru_table_find(&cache->xattrs, digest.words[0]);
+    if (!xattrs || !kv_xattr_digest_equals(xattrs->digest, digest))
+        return -ENOENT;
 
     struct bytes set = bytes_make(xattrs->set, xattrs->len);
     if (request->op == KV_OP_GETXATTR)
         serve_value(cache, set, request->name, ret_reply);
     else if (!serve_names(cache, set, ret_reply))
-        return false;
+        return -ENOMEM;
     cache->hits++;
-    return true;
+    return 0;
 }

@@ -14,6 +14,7 @@ enum {
     PARTS_PER_WINDOW = 4,
     SHARED_BYTES_MIN = 256 << 10, /* for all shards together; the delay may be that of another host's transfer */
     SMALL_REQUEST_BYTES_MAX = 256 << 10,
+    WHOLE_BYTES_MAX = 128 << 10,  /* a longer write is split even if it is small, because it delays a slow link */
     TRANSFER_BYTES_MIN = 2 << 20, /* a file that has moved this much is a transfer */
 };
 
@@ -74,13 +75,13 @@ struct bulk_request bulk_flow_describe(const struct kv_request *request)
     uint64_t bytes = is_write ? request->value.len : is_large_read ? request->length : 0;
 
     bool is_short = bytes < BULK_FLOW_REQUEST_BYTES_MIN;
-    return (struct bulk_request){.ids = {request->inode.id, request->target.id},
+    return (struct bulk_request){.ids = {request->inode.id, request->target.id, request->renamed_id},
                                  .bytes = MIN(bytes, BULK_FLOW_BYTES_MAX),
                                  .direction = is_write ? BULK_UPLOAD : BULK_DOWNLOAD,
                                  .is_call = is_short && is_call(request),
                                  .is_query = !bytes && is_query(request->op),
                                  .is_background = request->is_background,
-                                 .is_rename = request->op == KV_OP_RENAME};
+                                 .may_rename_any = request->op == KV_OP_RENAME && !request->renamed_id};
 }
 
 /* --- the windows --- */
@@ -188,9 +189,9 @@ static void classify(struct bulk_flow *flow, struct bulk_request *request)
 
 static bool depends_on_held(const struct bulk_flow *flow, const struct bulk_request *request)
 {
-    if (request->is_rename && flow->holds_background)
+    if (request->may_rename_any && flow->holds_background)
         return true;
-    for (size_t i = 0; flow->holds_any && i < 2; i++)
+    for (size_t i = 0; flow->holds_any && i < BULK_FLOW_IDS; i++)
         if (request->ids[i] && isset(flow->held_ids, hash_id(request->ids[i])))
             return true;
     return false;
@@ -198,7 +199,7 @@ static bool depends_on_held(const struct bulk_flow *flow, const struct bulk_requ
 
 static void hold(struct bulk_flow *flow, const struct bulk_request *request)
 {
-    for (size_t i = 0; i < 2; i++)
+    for (size_t i = 0; i < BULK_FLOW_IDS; i++)
         setbit(flow->held_ids, hash_id(request->ids[i]));
     flow->holds_any = true;
     flow->holds_background |= request->is_background;
@@ -235,7 +236,8 @@ uint64_t bulk_flow_admit_part(struct bulk_flow *flow, struct bulk_request *reque
 {
     struct bulk_window *window = &flow->windows[BULK_UPLOAD];
     classify(flow, request);
-    if (request->direction != BULK_UPLOAD || request->is_small || depends_on_held(flow, request))
+    bool stays_whole = request->is_small && request->bytes <= WHOLE_BYTES_MAX;
+    if (request->direction != BULK_UPLOAD || stays_whole || depends_on_held(flow, request))
         return 0;
     if (is_full(flow, window, now_us) || flow->sent_parts - flow->acked_parts == BULK_FLOW_PARTS_MAX)
         return 0;

@@ -13,10 +13,10 @@
  * Fairness: the held requests of a few transfers can take a second to send. As with the new flows of FQ-CoDel (RFC
  * 8290), a file that has moved little data since the link became busy does not wait for them.
  *
- * Order: other requests overtake those that are held, unless they name the same inode. A rename does not name its file.
- * Usually it needs no order: a write(2) that is held here has not returned, and the mount delays a rename until the
- * file's buffered changes are complete (fsd/writeback/writeback.h). But munmap(2) may return during the write-back of
- * its pages, so a rename follows all *background* writes.
+ * Order: other requests overtake those that are held, unless they name the same inode. Usually a rename needs no order:
+ * a write(2) that is held here has not returned, and the mount delays a rename until the file's buffered changes are
+ * complete (fsd/writeback/writeback.h). But munmap(2) may return during the write-back of its pages. So the mount names
+ * the file that it renames, and a rename without that name waits for all *background* writes.
  *
  * A reply may wait at the node for a recall or a disk, while the link is idle. So acknowledgements are cumulative: any
  * reply removes all requests that were sent before its own from the windows. The caller sends a ping to get such a
@@ -39,6 +39,7 @@ enum {
     BULK_FLOW_PARTS_MAX = 32,          /* in flight */
     BULK_FLOW_FIRST_BYTES = 512 << 10, /* the window until the rate has been measured */
     BULK_FLOW_BYTES_MAX = 128 << 20,
+    BULK_FLOW_IDS = 3,
     BULK_FLOW_ID_BITS = 13,
     BULK_FLOW_FILES = 256,
 };
@@ -55,15 +56,15 @@ struct bulk_mark {
 };
 
 struct bulk_request {
-    uint64_t ids[2]; /* the inodes or directories that the request names, or 0 */
-    uint64_t bytes;  /* 0 unless it is a write, or a large read or mget */
+    uint64_t ids[BULK_FLOW_IDS]; /* the inodes or directories that the request names, or 0 */
+    uint64_t bytes;              /* 0 unless it is a write, or a large read or mget */
     enum bulk_direction direction;
-    bool is_classified; /* `is_small` is set */
-    bool is_small;      /* it need not wait behind the held requests of a transfer */
-    bool is_call;       /* it is no part of a transfer, and a program probably waits for it */
-    bool is_query;      /* its reply is short, and does not wait at the node */
-    bool is_background; /* as in struct kv_request */
-    bool is_rename;
+    bool is_classified;    /* `is_small` is set */
+    bool is_small;         /* it need not wait behind the held requests of a transfer */
+    bool is_call;          /* it is no part of a transfer, and a program probably waits for it */
+    bool is_query;         /* its reply is short, and does not wait at the node */
+    bool is_background;    /* as in struct kv_request */
+    bool may_rename_any;   /* a rename of a directory, or of an unknown inode */
     uint64_t part_bytes;   /* how much of it has been sent in parts */
     struct bulk_mark mark; /* set when the request is sent */
 };

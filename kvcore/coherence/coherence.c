@@ -306,7 +306,7 @@ static bool is_entry_hidden(void *user, const struct lease_holder *holder)
 }
 
 /* Recalls everything in a subtree without visiting it. The lease table does not record which inodes are in it, so every
- * client is notified and drops all its entries. Unless `dir` is the root, coherence->entry must be the directory's name.
+ * client is notified and drops all its entries. Unless `dir` is the root, coherence->entry must be its name.
  *
  * A client that has sent only hello has nothing to drop, and a recall could overtake the hello reply, which waits for
  * the AOF. A recall of the root also announces a new slot map, so it is sent after that client's next message.

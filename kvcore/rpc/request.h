@@ -101,6 +101,8 @@ struct kv_request {
     const struct kv_command *command;
     /* Not sent: the write-back of a mapping, for which no program waits. A rename must not overtake it. */
     bool is_background;
+    /* Optional, and not sent: the regular file that a rename moves. It may overtake the write-backs of others. */
+    uint64_t renamed_id;
     struct bytes value;
     struct bytes name;
     union {

@@ -1,4 +1,4 @@
-/* Selects the extended attributes that a client sees, and encodes them as a set (xattr_set.h). Internal to the store. */
+/* Selects the xattrs that a client sees, and encodes them as a set (xattr_set.h). Internal to the store. */
 #ifndef KV_STORE_EXEC_SHOWN_XATTRS_H
 #define KV_STORE_EXEC_SHOWN_XATTRS_H
 

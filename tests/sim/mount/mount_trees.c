@@ -100,15 +100,13 @@ void __wrap_prefetch_on_reply(struct prefetch *prefetch, const struct prefetch_s
     __real_prefetch_on_reply(prefetch, sent, &altered);
 }
 
-bool __wrap_meta_cache_serve_xattrs(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *reply)
+int __wrap_meta_cache_serve_xattrs(struct meta_cache *cache, struct kv_xattr_digest digest,
+                                   const struct kv_request *request, struct kv_reply *reply)
 {
     static struct kv_xattr_digest first;
-    struct cached_inode *inode = run_has_bug(BUG_OLD_ACL) ? meta_cache_find_inode(cache, request->inode.id) : NULL;
-    if (inode && !kv_xattr_digest_is_present(first))
-        first = inode->attr.xattr_digest;
-    if (inode)
-        inode->attr.xattr_digest = first;
-    return __real_meta_cache_serve_xattrs(cache, request, reply);
+    if (run_has_bug(BUG_OLD_ACL) && !kv_xattr_digest_is_present(first))
+        first = digest;
+    return __real_meta_cache_serve_xattrs(cache, run_has_bug(BUG_OLD_ACL) ? first : digest, request, reply);
 }
 
 void __wrap_leases_recall_inode(struct leases *leases, uint64_t id, enum kv_invalidation_kind kind)

@@ -89,7 +89,14 @@ static void only_requests_for_the_same_file_follow_a_held_write(void **state)
     assert_true(admits(KV_OP_RELEASE, 0, 0));
 }
 
-static void rename_follows_the_write_back_of_any_mapping(void **state)
+static bool admits_rename_of(uint64_t id)
+{
+    struct bulk_request request =
+        bulk_flow_describe(&(struct kv_request){KV_OP_RENAME, .inode = kv_ref_id(7), .renamed_id = id});
+    return bulk_flow_admit(flow, &request, 0);
+}
+
+static void rename_waits_for_the_write_backs_that_it_may_publish(void **state)
 {
     (void)state;
     struct bulk_request mapped = bulk_flow_describe(
@@ -97,6 +104,8 @@ static void rename_follows_the_write_back_of_any_mapping(void **state)
     fill(KV_OP_WRITE);
     assert_false(bulk_flow_admit(flow, &mapped, 0));
     assert_true(admits(KV_OP_MKDIR, 5, 0));
+    assert_true(admits_rename_of(6));
+    assert_false(admits_rename_of(3));
     assert_false(admits(KV_OP_RENAME, 4, 0));
 
     bulk_flow_begin_pass(flow);
@@ -248,6 +257,16 @@ static void call_beside_data_shares_the_link_of_all_shards_for_a_while(void **st
     assert_int_equal(host_link.flight_bytes, 0);
 }
 
+static void long_write_to_a_small_file_is_split(void **state)
+{
+    (void)state;
+    struct bulk_request whole = describe(KV_OP_WRITE, 1, PIECE), longer = describe(KV_OP_WRITE, 2, 2 * PIECE);
+    start(0);
+    host_link.shared_until_us = 1;
+    assert_int_equal(bulk_flow_admit_part(flow, &whole, 0), 0);
+    assert_true(bulk_flow_admit_part(flow, &longer, 0) > 0);
+}
+
 static void parts_start_again_after_another_write_or_connection(void **state)
 {
     (void)state;
@@ -388,7 +407,7 @@ int main(void)
         cmocka_unit_test(batch_of_values_shares_the_window_of_reads),
         cmocka_unit_test(only_requests_for_the_same_file_follow_a_held_write),
         cmocka_unit_test(held_request_holds_those_for_its_target),
-        cmocka_unit_test(rename_follows_the_write_back_of_any_mapping),
+        cmocka_unit_test(rename_waits_for_the_write_backs_that_it_may_publish),
         cmocka_unit_test(small_writes_exceed_the_window_by_a_fixed_amount),
         cmocka_unit_test(small_file_overtakes_a_held_transfer),
         cmocka_unit_test(short_pieces_of_a_transfer_do_not_overtake),
@@ -400,6 +419,7 @@ int main(void)
         cmocka_unit_test(round_trip_follows_a_longer_route_but_no_jitter),
         cmocka_unit_test(cache_lease_shortens_the_queue_of_a_distant_link),
         cmocka_unit_test(call_beside_data_shares_the_link_of_all_shards_for_a_while),
+        cmocka_unit_test(long_write_to_a_small_file_is_split),
         cmocka_unit_test(parts_start_again_after_another_write_or_connection),
         cmocka_unit_test(slow_fast_and_distant_links_are_full_with_a_short_queue),
         cmocka_unit_test(call_beside_large_writes_takes_a_few_round_trips),
