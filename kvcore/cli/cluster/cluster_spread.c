@@ -86,7 +86,7 @@ static int explain_pin_error(struct cluster_admin *admin, struct bytes key, int 
                             (int)key.len, key.data);
     if (rc == -EINVAL)
         return cluster_fail(admin, rc,
-                            "cannot spread '%.*s', because it has a time to live, or it or a parent has a limit; "
+                            "'%.*s' has a time to live or is under a limit, so it cannot be spread; "
                             "`kv persist` removes the first, and `kv policy --limit inherit` the second",
                             (int)key.len, key.data);
     return rc == -ENOTSUP || rc == -ENOSPC || rc == -ENAMETOOLONG ? rc : 0;
