@@ -337,7 +337,7 @@ static void a_slow_request_is_no_outage(void **state)
     assert_int_equal(other.error, 0);
 }
 
-static void a_queued_write_of_a_mount_waits_while_earlier_writes_progress(void **state)
+static void a_queued_call_of_a_mount_waits_while_earlier_writes_progress(void **state)
 {
     enum { EARLIER = CLIENT_INFLIGHT_MAX + 1 };
     struct fixture *f = *state;
@@ -355,11 +355,13 @@ static void a_queued_write_of_a_mount_waits_while_earlier_writes_progress(void *
     call_start(f, &write, KV_OP_WRITE, 1);
     call_start(f, &read, KV_OP_GET, 1);
     run_for(f, 300);
+    uint64_t progress_ns = uv_hrtime();
     mock_reply(&f->server.requests[0]);
-    run_until(f, read.completions);
-    assert_int_equal(write.completions, 0);
+    run_until(f, read.completions || write.completions);
+    assert_true(uv_hrtime() - progress_ns >= 900 * 1000000ull); /* the first deadlines were 700 ms later */
 
-    run_until(f, write.completions); /* there is no further progress */
+    run_until(f, read.completions && write.completions); /* there is no further progress */
+    assert_int_equal(read.error, -ETIMEDOUT);
     assert_int_equal(write.error, -ETIMEDOUT);
     client_free(f->client, on_client_closed, f);
     run_until(f, f->client_closed);
@@ -503,7 +505,7 @@ int main(void)
         TEST_FRESH(a_long_outage_fails_only_the_calls_that_ask_for_it),
         TEST_FRESH(an_overdue_ping_is_an_outage_until_its_reply),
         TEST_FRESH(a_slow_request_is_no_outage),
-        TEST_FRESH(a_queued_write_of_a_mount_waits_while_earlier_writes_progress),
+        TEST_FRESH(a_queued_call_of_a_mount_waits_while_earlier_writes_progress),
         TEST_CONNECTED(large_requests_and_large_replies_do_not_deadlock),
         TEST_CONNECTED(free_cancels_queued_and_in_flight_calls),
         TEST_CONNECTED(client_can_be_freed_in_a_callback),
