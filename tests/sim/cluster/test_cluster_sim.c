@@ -17,7 +17,7 @@ static void a_cluster_behaves_as_one_store(void **state)
 {
     struct cluster_result result;
     struct cluster_counts sums = {0};
-    static const uint64_t rare[] = {145, 182, 192}; /* evict a whole entry, and rename an incomplete directory */
+    static const uint64_t rare[] = {102, 147, 291}; /* evict a whole entry, and rename an incomplete directory */
     (void)state;
     for (size_t i = 0; i < CORRECT_SEEDS + sizeof rare / sizeof *rare; i++) {
         uint64_t seed = i < CORRECT_SEEDS ? i + 1 : rare[i - CORRECT_SEEDS];
@@ -61,15 +61,15 @@ static void seeds_of_rare_races_pass(void **state)
 {
     static const uint64_t seeds[CLUSTER_RACES][RACE_SEEDS_MAX] = {
         [RACE_LOST_HELLO_REPLY] = {25, 41},
-        [RACE_UNCERTAIN_OVERWRITE] = {88, 123},
-        [RACE_ORPHANED_RENAME] = {268, 305, 320, 404},
-        [RACE_LOST_SESSION_START] = {23, 394, 456},
+        [RACE_UNCERTAIN_OVERWRITE] = {24, 88},
+        [RACE_ORPHANED_RENAME] = {268, 320, 341, 404},
+        [RACE_LOST_SESSION_START] = {23, 54, 394},
         [RACE_QUERY_DURING_LINK] = {3178, 4619},
         [RACE_CLOSE_DURING_RECLAIM] = {9201543},
         [RACE_CLOSE_BEFORE_KEEP] = {9304866},
         [RACE_RECLAIM_AFTER_LINK] = {9605598},
         [RACE_RESUME_AT_DEPOSED] = {5002345},
-        [RACE_INHERITED_LOSS] = {10011},
+        [RACE_INHERITED_LOSS] = {10234},
     };
     bool reaches_all = true;
     (void)state;
