@@ -67,7 +67,7 @@ static void seeds_of_rare_races_pass(void **state)
         [RACE_QUERY_DURING_LINK] = {3178, 4619},
         [RACE_CLOSE_DURING_RECLAIM] = {9201543},
         [RACE_CLOSE_BEFORE_KEEP] = {9304866},
-        [RACE_RECLAIM_AFTER_LINK] = {9605598},
+        [RACE_RECLAIM_AFTER_LINK] = {512602},
         [RACE_RESUME_AT_DEPOSED] = {5002345},
         [RACE_INHERITED_LOSS] = {10234},
     };
