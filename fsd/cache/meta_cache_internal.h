@@ -244,7 +244,7 @@ bool meta_cache_serve_target(struct meta_cache *cache, uint64_t id, struct kv_re
 /* Caches the reply to a `xattrs`. */
 void meta_cache_fill_xattrs(struct meta_cache *cache, struct bytes set);
 /* Serves a getxattr or listxattr of an inode with this digest. Returns -ENOENT if the set is not cached, and another
- * error if the store must answer. */
+ * error if the store must reply. */
 int meta_cache_serve_xattrs(struct meta_cache *cache, struct kv_xattr_digest digest, const struct kv_request *request,
                             struct kv_reply *ret_reply);
 
