@@ -141,6 +141,13 @@ uint64_t evict_protected_bytes(const struct evict *evict)
     return current > last ? current : last;
 }
 
+uint64_t evict_lasting_bytes(const struct evict *evict)
+{
+    uint64_t current = evict->current.protected_bytes - evict->current.queried_bytes;
+    uint64_t last = evict->last.protected_bytes - evict->last.queried_bytes;
+    return current > last ? current : last;
+}
+
 static bool is_allowed(const struct evict_search *search, const struct inode *inode)
 {
     return allows(search, search->owner->priority(search->owner, inode));
@@ -297,6 +304,16 @@ void evict_probe_if_entry(const struct evict_search *search, struct inode *candi
         search->owner->probe(search->owner, candidate);
 }
 
+/* An unlinked inode that is larger than all pending queries together is certainly held open. */
+static void count_protected(const struct evict_search *search, const struct inode *inode)
+{
+    struct evict_pass *pass = &search->evict->current;
+    uint64_t bytes = inode_memory_bytes(inode);
+    pass->protected_bytes += bytes;
+    if (inode_nlink(inode) == 0 && bytes <= search->owner->queried_bytes)
+        pass->queried_bytes += bytes;
+}
+
 /* Returns whether the inode is the victim. */
 static bool visit(const struct evict_search *search, struct inode *inode)
 {
@@ -304,7 +321,7 @@ static bool visit(const struct evict_search *search, struct inode *inode)
     enum inode_class kind = classify(evict, search->tree, inode);
     enum evict_priority priority = priority_of(kind, search->owner, inode);
     if (priority == EVICT_LOCKED) {
-        evict->current.protected_bytes += inode_memory_bytes(inode);
+        count_protected(search, inode);
         return false;
     }
     if (evict->lrulfu.kind == LRULFU_NONE)

@@ -161,10 +161,11 @@ struct chooser chooser_of(struct store *store, const struct memory_need *need, s
 {
     int64_t now_ns = clock_real_ns(store->options.clock), recent_ns = now_ns - RECENT_MS * 1000000ll;
     struct chooser chooser = {
-        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, false, now_ns},
+        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, .now_ns = now_ns},
         .store = store,
         .need = need,
         .limit = limit};
+    chooser.owner.queried_bytes = store->coherence ? store->coherence->inuse_queries.bytes : 0;
     entries_find_spared(store, limit, &chooser.spared);
     return chooser;
 }

@@ -118,6 +118,8 @@ scan_keeps_the_order() {
     read_hot_while_writing "$T/nolock" write_file
 }
 
+has_available_kib() { [ "$(df -k --output=avail "$B" | tail -n 1)" -ge "$1" ]; }
+
 top_has() { kv --json top -n 1 -i 100ms | jq -en "input | $1"; }
 
 @test "a full cache reports its space, hides its hit ratio, and counts only files that are needed again" {
@@ -131,6 +133,7 @@ top_has() { kv --json top -n 1 -i 100ms | jq -en "input | $1"; }
     [ "$used" -ge 7000 ]
     [ "$available" -ge 5800 ]
     [ "$available" -le 6144 ]
+    wait_until has_available_kib 6000 # the evicted files are freed once both mounts have reported them as unused
     is '[true,0]' jq -c '.keyspace | [.misses > 0, .evicted_missed_percent]' < <(kv --json info keyspace)
     for i in {1..120}; do [ -e "$A/cold/$i" ] || write_file "cold/$i" <"$T/big"; done
     top_has '.shards[0].members[0].evicted_missed_ratio >= 0.4'
