@@ -49,8 +49,9 @@ void store_events_init_embedded(struct store_events *events, struct fs *fs,
                                 void (*pause_replies)(void *user, bool held), void *user);
 /* Invalidates the kernel's caches after a change by another client of the embedded store, or by expiry. */
 void store_events_on_change(struct store_events *events, const struct kv_invalidation *change);
-/* Returns whether another client's write to the file must wait: while the kernel gets a new size, and between the
- * requests of one append. The kernel does not mark the last of those, so this starts a wait for the inode's lock. */
+/* Returns whether another client's write to the file must wait: while the kernel gets a new size, for a reader
+ * (small_reads.h), and between the requests of one append. The kernel does not mark the last of those, so this starts a
+ * wait for the inode's lock. */
 bool store_events_poll_busy(struct store_events *events, uint64_t id);
 /* Handles a write that succeeded after its caller had already received an error or been interrupted. The kernel still
  * has the old state cached, and the store may hold a newly unlinked inode for this mount. */

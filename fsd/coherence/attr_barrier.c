@@ -2,6 +2,7 @@
 
 #include "fsd/cache/logged_path.h"
 #include "fsd/coherence/direct_io.h"
+#include "fsd/coherence/small_reads.h"
 #include "fsd/host/signals.h"
 #include "fsd/state/control_inodes.h"
 #include "kvcore/base/buf_array.h"
@@ -488,7 +489,8 @@ void attr_barrier_start_workers(struct attr_barrier *barrier)
             reserved = 1;
         if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
             !is_behind_read(barrier, wait) && !attr_barrier_find_worker(barrier, wait) &&
-            !is_behind_resize(barrier, wait) && !wait->awaits_path && !is_behind_completer(barrier, wait))
+            !is_behind_resize(barrier, wait) && !wait->awaits_path && !is_behind_completer(barrier, wait) &&
+            !small_reads_delay_resize(barrier, wait))
             start_worker(barrier, wait);
     }
 }
@@ -570,25 +572,29 @@ static void record_resize(struct attr_repair *repair, const struct stat *cached)
     bool is_own = state->reply != REPLY_APPLIED && state->reply != REPLY_OVERTAKEN && state->reply_bytes == size &&
                   cached->st_size < repair->sent_size;
     struct recent_resizes *resizes = &repair->barrier->fs->tables->resizes;
-    repair->previous_size = -1;
+    repair->previous_size = cached->st_size;
+    repair->has_recent_resize = false;
     if (!may_zero(repair, repair->worker.id))
         return;
     recent_resizes_add_worker(resizes, (uint32_t)repair->worker.thread, repair->worker.id, size);
-    if (!is_own && recent_resizes_add(resizes, repair->worker.id, size, roundup(size, page_bytes)))
-        repair->previous_size = cached->st_size;
+    repair->has_recent_resize =
+        !is_own && recent_resizes_add(resizes, repair->worker.id, size, roundup(size, page_bytes));
 }
 
-/* Drops the pages if the worker may have zeroed valid data, because the size has grown before it resumed. */
+/* Drops the pages if the worker may have zeroed valid data, because the size has grown before it resumed. A larger size
+ * that the kernel has merely kept is no growth. A drop would make it discard the next reply too, and so on for ever. */
 static void end_resize(struct attr_repair *repair, const struct stat *cached)
 {
     struct fs *fs = repair->barrier->fs;
-    off_t size = MAX(cached->st_size, (off_t)attr_barrier_state(repair->barrier, repair->worker.id)->bytes);
+    off_t bytes = (off_t)attr_barrier_state(repair->barrier, repair->worker.id)->bytes;
+    bool is_kept = cached->st_size == repair->previous_size;
+    off_t size = is_kept ? bytes : MAX(cached->st_size, bytes);
     if (repair->is_resizing && !fs->backend->shared && fs->notifier && size > repair->sent_size) {
         notifier_inode(fs->notifier, repair->worker.id, true);
         attr_barrier_note(repair->barrier, repair->worker.id, INODE_PAGES_ZEROED);
     }
     recent_resizes_remove_worker(&fs->tables->resizes, (uint32_t)repair->worker.thread);
-    bool is_discarded = repair->is_resizing && cached->st_size == repair->previous_size;
+    bool is_discarded = repair->is_resizing && repair->has_recent_resize && is_kept;
     repair->is_resizing = false;
     if (is_discarded && !may_truncate_pages(repair->barrier, repair->worker.id, repair->sent_size))
         recent_resizes_cancel(&fs->tables->resizes, repair->worker.id, (uint64_t)repair->sent_size);
@@ -632,6 +638,12 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
 {
     if (attr_barrier_awaits_writer(repair->barrier, wait)) {
         wait->parts |= INODE_REPLY;
+        return false;
+    }
+    if (small_reads_delay_resize(repair->barrier, wait))
+        return false;
+    if (small_reads_needs_old_value(repair->barrier, wait, (uint64_t)cached->st_size)) {
+        attr_barrier_keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
         return false;
     }
     if (wanted->st_size > cached->st_size && (may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size) ||

@@ -43,6 +43,7 @@
 enum {
     ATTR_BARRIER_THREADS = 8, /* from libuv's pool */
     ATTR_BARRIER_RESTARTS = 64,
+    ATTR_BARRIER_DELAYED_WRITES = 16,
     ATTR_BARRIER_OPTIONAL_MS = 20,
     ATTR_BARRIER_LOCK_MS = 1000, /* the deadline for a lock that the waiting program may hold itself */
     ATTR_BARRIER_DEADLINE_MS = 10000,
@@ -82,12 +83,13 @@ struct attr_wait {
     void (*on_done)(struct attr_wait *wait);
 
     enum attr_wait_result result;
-    uint64_t kernel_bytes; /* the kernel's size, with ATTR_WAIT_SIZE_KEPT */
-    bool blocks_write;     /* a write may raise the size as soon as the READ has unlocked its page */
-    unsigned parts;        /* the parts that are still to be repaired */
-    unsigned fetches;      /* attempts to store the attributes */
-    unsigned opens;        /* attempts that have not found the inode */
-    bool awaits_path;      /* the next attempt follows attr_barrier_on_dirs_followed */
+    uint64_t kernel_bytes;    /* the kernel's size, with ATTR_WAIT_SIZE_KEPT */
+    bool blocks_write;        /* a write may raise the size as soon as the READ has unlocked its page */
+    unsigned parts;           /* the parts that are still to be repaired */
+    unsigned fetches;         /* attempts to store the attributes */
+    unsigned opens;           /* attempts that have not found the inode */
+    bool awaits_path;         /* the next attempt follows attr_barrier_on_dirs_followed */
+    bool has_awaited_readers; /* see small_reads_delay_resize */
     uint64_t number, since_ms;
     struct deadlock_timer timer;
     TAILQ_ENTRY(attr_wait) link;
@@ -99,15 +101,16 @@ struct attr_repair {
     struct attr_worker worker; /* idle if its id is 0 */
     uv_work_t work;
     int error;
-    uint32_t type;       /* S_IFMT of the inode */
-    uint64_t first_wait; /* the number of the wait for which the worker was started; 0 if it excludes writers */
-    uint64_t last_wait;  /* the number of the last wait that began before the worker */
-    unsigned blocking;   /* the parts other than attributes, until the worker is known to have passed those steps */
-    unsigned results;    /* those of inode_state_step since the worker's start */
-    bool has_shrunk;     /* the file has become shorter since then */
-    bool is_resizing;    /* the worker may still be applying a reply that changes the size */
-    off_t sent_size;     /* the size in the last reply to the worker, or -1 */
-    off_t previous_size; /* the kernel's size before that reply, if the reply has added a recent resize, or -1 */
+    uint32_t type;          /* S_IFMT of the inode */
+    uint64_t first_wait;    /* the number of the wait for which the worker was started; 0 if it excludes writers */
+    uint64_t last_wait;     /* the number of the last wait that began before the worker */
+    unsigned blocking;      /* the parts other than attributes, until the worker is known to have passed those steps */
+    unsigned results;       /* those of inode_state_step since the worker's start */
+    bool has_shrunk;        /* the file has become shorter since then */
+    bool is_resizing;       /* the worker may still be applying a reply that changes the size */
+    off_t sent_size;        /* the size in the last reply to the worker, or -1 */
+    off_t previous_size;    /* the kernel's size before that reply */
+    bool has_recent_resize; /* that reply has added one (recent_resizes.h) */
     uint64_t sent_ms;
     uint64_t sent_after;                 /* the number of the last wait that began before that reply */
     struct kernel_request *lock_request; /* the worker holds the inode's lock until the reply to this; may be NULL */
@@ -134,6 +137,9 @@ struct attr_barrier {
     struct attr_restart {
         uint64_t id, at_ms;
     } restarts[ATTR_BARRIER_RESTARTS]; /* the last ATTR_WAIT_RESTART, indexed by thread id */
+    struct attr_delayed_write {
+        uint64_t id, tried_ms;
+    } delayed_writes[ATTR_BARRIER_DELAYED_WRITES]; /* those of small_reads_delay_write, indexed by inode id */
 };
 
 /* Borrows the loop and `fs`. */

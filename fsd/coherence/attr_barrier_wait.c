@@ -41,11 +41,15 @@ static bool awaits_hidden_reader(const struct attr_barrier *barrier, const struc
            age_ms(barrier, write) < ATTR_BARRIER_OPTIONAL_MS;
 }
 
-static void on_reader_resumed(uv_timer_t *timer) { attr_barrier_end_waits(timer->data, 0); }
+static void on_reader_resumed(uv_timer_t *timer)
+{
+    attr_barrier_end_waits(timer->data, 0);
+    attr_barrier_start_workers(timer->data);
+}
 
 void attr_barrier_on_applied(struct attr_barrier *barrier, const struct sent_reply *reply)
 {
-    if (reply->kind == SENT_SHORT_READ && !TAILQ_EMPTY(&barrier->waits))
+    if (reply->kind & (SENT_SHORT_READ | SENT_FILE_SIZE) && !TAILQ_EMPTY(&barrier->waits))
         uv_timer_start(&barrier->reader_timer, on_reader_resumed, 0, 0);
 }
 
@@ -274,6 +278,7 @@ void attr_barrier_wait(struct attr_barrier *barrier, struct attr_wait *wait)
     wait->number = ++barrier->wait_count;
     wait->since_ms = uv_now(barrier->timer.loop);
     wait->timer.elapsed_ms = 0;
+    wait->has_awaited_readers = false;
     TAILQ_INSERT_TAIL(&barrier->waits, wait, link);
     if (!uv_is_active((uv_handle_t *)&barrier->timer))
         uv_timer_start(&barrier->timer, on_tick, TICK_MS, TICK_MS);

@@ -5,13 +5,23 @@
 #include <stdio.h>
 #include <string.h>
 
-bool kernel_invalidates_negative(const char *release)
+/* Returns 6001 for Linux 6.1, and 0 if the release cannot be parsed. */
+static unsigned parse_version(const char *release)
 {
     unsigned major, minor;
-    if (sscanf(release, "%u.%u", &major, &minor) != 2)
-        return false;
-    unsigned version = major * 1000 + minor;
-    return version < 6019 || version > 7001;
+    return sscanf(release, "%u.%u", &major, &minor) == 2 ? major * 1000 + minor : 0;
+}
+
+bool kernel_invalidates_negative(const char *release)
+{
+    unsigned version = parse_version(release);
+    return version && (version < 6019 || version > 7001);
+}
+
+bool kernel_limits_read_to_first_size(const char *release)
+{
+    unsigned version = parse_version(release);
+    return !version || version > 6018;
 }
 
 /* Returns 0 if the setting does not exist. */

@@ -8,6 +8,10 @@
  * that polls for a file would never see it appear. `release` is from uname(2). Returns false if it cannot be parsed. */
 bool kernel_invalidates_negative(const char *release);
 
+/* Returns whether a cached read(2) may return at most the size that the file had at the start of the call. Linux 7.3
+ * does that, and 6.18 does not. The versions between them are untested, so the result is true for those too. */
+bool kernel_limits_read_to_first_size(const char *release);
+
 /* Returns the number of seconds that a reply may take before the kernel aborts the mount (Linux 6.15), or 0 if there is
  * no limit. `setting` is a file in /proc/sys/fs/fuse: "default_request_timeout", which a mount may override, or
  * "max_request_timeout". */

@@ -8,6 +8,7 @@
 
 #include "fsd/coherence/attr_barrier.h"
 #include "fsd/coherence/direct_io.h"
+#include "fsd/coherence/small_reads.h"
 #include "fsd/control/control_files.h"
 #include "fsd/host/inode_probe.h"
 #include "fsd/request/call.h"
@@ -39,6 +40,14 @@ static void keep_data(struct fs_call *call, const struct inode_state *state, con
     const struct kept_read read = {call->id, call->offset, call->size, state->version,
                                    .until_ms = uv_now(call->fs->deadlines.timer.loop) + KEEP_MS};
     kept_reads_add(&call->fs->kept_reads, read, reply);
+}
+
+/* The page may be dropped, and be read again by a call that is limited to this size (small_reads.h). */
+static void keep_small_value(struct fs_call *call, const struct inode_state *state, const struct kv_reply *reply)
+{
+    if (call->fs->lease.is_held && !call->offset && small_reads_apply(call->fs, reply->bytes))
+        kept_reads_add(&call->fs->kept_reads, (struct kept_read){call->id, 0, call->size, .version = state->version},
+                       reply);
 }
 
 static void record_read(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
@@ -130,6 +139,8 @@ static void on_size_stored(struct attr_wait *wait)
     uint64_t size = wait->read_end - wait->read_start;
     bool is_short = read->data.len < size;
     const struct buf *data = is_short ? choose_data(fs_of(read->req), read) : &read->data;
+    if (wait->result == ATTR_WAIT_SIZE_KEPT) /* a mapping sends no getattr that would replace the page */
+        inode_refresh_soon(fs_of(read->req)->refresh, wait->attr.id);
     if (wait->result == ATTR_WAIT_OUTDATED || (is_short && should_retry(read, data)))
         start_read(read->req, wait->attr.id, wait->read_start, size, read->retry_end_ms);
     else if (data && wait->result != ATTR_WAIT_ABORTED)
@@ -218,6 +229,8 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     bool is_delayed = inode_state_delays_read(state, is_short);
     if (is_delayed || (call->fs->lease.is_held && (!state->is_leased || state->contents != PART_CURRENT)))
         keep_data(call, state, reply);
+    else
+        keep_small_value(call, state, reply);
     if (!is_delayed)
         return reply_with_result(call, reply);
     delay_reply(call, reply, state);

@@ -23,3 +23,10 @@ check() {
 @test "a read does not fail while its host and another rewrite the end of the file" { check rewrite 1500; }
 
 @test "paged appends starve neither a reader nor each other" { OPTIONS=nolock check append 100; }
+
+@test "a key client can shrink a file of an embedded store that a program polls" {
+    is_long
+    mount_kvfs "$T/data" "$T/a"
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B "$BATS_TEST_DIRNAME/polled_file.py" \
+        "kv+unix://$T/data/kvfs.sock" "$T/a/file" 20000
+}

@@ -33,7 +33,8 @@ struct fiber {
     bool stalls_request; /* likewise, but it does not send the request of a write */
     bool stalls_read;    /* likewise for the reply to a READ; the fiber uses no readahead */
     bool stalls_copy;    /* likewise, but the fiber has applied that reply, and does not copy from the page */
-    bool stalls_rename;  /* likewise for the reply to a rename */
+    bool stalls_page;    /* while set, a read(2) on Linux 7.3 has its size, but does not look for the page */
+    bool stalls_rename;  /* while set, the fiber does not apply the reply to a rename */
     bool stalls_setattr; /* likewise for the reply to a setattr */
     bool stalls_lookup;  /* while set, the fiber does not apply the reply to the lookup of a file or of "later" */
 };

@@ -4,6 +4,7 @@
 #include "fsd/cache/inode_state.h"
 #include "fsd/cache/meta_cache_internal.h"
 #include "fsd/coherence/attr_barrier_internal.h"
+#include "fsd/coherence/small_reads.h"
 #include "fsd/fuse/kernel_reply.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/request/call.h"
@@ -23,6 +24,9 @@ WRAP(inode_state_may_restore_size);
 WRAP(attr_barrier_find_worker);
 WRAP(attr_barrier_wait);
 WRAP(attr_barrier_on_short_read);
+WRAP(small_reads_needs_old_value);
+WRAP(small_reads_delay_resize);
+WRAP(small_reads_delay_write);
 WRAP(fs_awaits_store);
 WRAP(inode_refresh_soon);
 WRAP(inode_refresh_is_current);
@@ -53,6 +57,22 @@ void __wrap_attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id
 {
     if (!run_has_bug(BUG_LATE_READ))
         __real_attr_barrier_on_short_read(barrier, id, thread);
+}
+
+bool __wrap_small_reads_needs_old_value(const struct attr_barrier *barrier, const struct attr_wait *read,
+                                        uint64_t kernel_bytes)
+{
+    return !run_has_bug(BUG_NO_OLD_VALUE) && __real_small_reads_needs_old_value(barrier, read, kernel_bytes);
+}
+
+bool __wrap_small_reads_delay_resize(struct attr_barrier *barrier, struct attr_wait *wait)
+{
+    return !run_has_bug(BUG_EARLY_RESIZE) && __real_small_reads_delay_resize(barrier, wait);
+}
+
+bool __wrap_small_reads_delay_write(struct attr_barrier *barrier, uint64_t id)
+{
+    return !run_has_bug(BUG_EARLY_KEY_WRITE) && __real_small_reads_delay_write(barrier, id);
 }
 
 static bool is_ignored(const struct inode_event *event)

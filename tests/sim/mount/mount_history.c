@@ -400,6 +400,14 @@ static bool is_torn(const struct observer *observer, const struct inode_history 
     return !find_overlap(observer, inode, 0);
 }
 
+static bool is_cut(const struct observer *observer, const struct inode_history *inode, const struct cells *cells)
+{
+    for (const struct state *state = inode->newest; state; state = next_allowed(state, observer->start))
+        if (size_of(state) > cells->count && memcmp(state->cells, cells->data, cells->count) == 0)
+            return observer->host->vfs.kernel >= LINUX_7_3;
+    return false;
+}
+
 void past_check_cells(const struct observer *observer, uint64_t id, const struct cells *cells)
 {
     const struct inode_history *inode = find_inode(id);
@@ -410,7 +418,7 @@ void past_check_cells(const struct observer *observer, uint64_t id, const struct
         kind = found ? found : kind;
     }
     if (!kind && is_torn(observer, inode, cells))
-        kind = VIOLATION_TORN;
+        kind = is_cut(observer, inode, cells) ? VIOLATION_CUT : VIOLATION_TORN;
     if (kind)
         report(observer, kind, inode->newest,
                run_format("%s at %u", text_of_cells(cells->data, cells->count), cells->offset));

@@ -10,6 +10,7 @@ WRAP(fs_await_kernel_briefly);
 enum { POLL_US = 50, STALL_US = 200000, WRITE_US_MAX = 100000, DEADLOCK_US = 10000000, DOTS = 2 };
 enum { RECLAIMS = 32 }; /* each evicts half of the unused dentries */
 enum { RENEWAL_US = 1000000, PREEMPTED_US = 50000, PROMPT_WRITE_US = 10000 };
+enum { LIMITED_READ_US = 25000 }; /* includes the refresh of an open file */
 
 struct lister {
     const char *path;
@@ -329,6 +330,46 @@ static void read_beside_buffered_truncation(const char *path)
         run_fail(VIOLATION_NULLS, "a READ has ended before the kernel had applied a buffered truncation");
 }
 
+static void run_longer_set(void *user)
+{
+    static const char value[2 * CELL_BYTES] = {'B', [CELL_BYTES] = 'B'};
+    write_key((struct kv_request){KV_OP_SET, .value = bytes_make(value, sizeof value)}, "s/file");
+    end_call(user);
+}
+
+/* A reader has fetched the size, and is preempted before it looks for the page. */
+static void set_beside_limited_reader(void)
+{
+    static const char value[CELL_BYTES] = {'A'};
+    struct file_call write = {0};
+    write_key((struct kv_request){KV_OP_SET, .value = bytes_make(value, sizeof value)}, "s/file");
+    struct file_call read = {open_path("s/file", O_RDONLY), .cells.wanted = PAGE_CELLS};
+    CHECK(vfs_read(read.file, &(struct cells){.wanted = PAGE_CELLS}) == 0);
+    write_key((struct kv_request){KV_OP_SETATTR, .options = KV_OPT_MODE, .mode = S_IRWXU}, "s/file");
+
+    struct fiber *reader = start_call("A1", run_reader, &read);
+    reader->stalls_page = true;
+    await_flag(&reader->is_reading, true);
+    fiber_start(sim.writer, "K1", run_longer_set, &write);
+    fiber_sleep(LIMITED_READ_US);
+    reader->stalls_page = false;
+    await_flag(&read.is_done, true);
+    await_flag(&write.is_done, true);
+
+    if (read.cells.count != 1 || read.cells.data[0] != 'A')
+        run_fail(VIOLATION_TORN, "a read has got a new value that is cut to the old size");
+    struct cells later = {.wanted = PAGE_CELLS};
+    if (vfs_read(read.file, &later) < 0 || later.count != 2 || later.data[0] != 'B')
+        run_fail(VIOLATION_DATA, "a read has got the old value after the write had returned");
+}
+
+static void run_limited_read_scripts(void *user)
+{
+    (void)user;
+    set_beside_limited_reader();
+    run_exit();
+}
+
 static void run_writeback_scripts(void *user)
 {
     (void)user;
@@ -372,7 +413,10 @@ void scripted_run(void)
     sim.mount = host_start_mount('A', server, is_privileged, false);
     sim.buffering_mount = server ? host_start_mount('B', server, is_privileged, true) : NULL;
     sim.writer = host_start_client('K', server ? server : sim.mount);
-    fiber_start(sim.mount, "A0", is_embedded ? run_embedded_scripts : run_scripts, NULL)->is_program = true;
+    void (*run)(void *user) = is_embedded ? run_embedded_scripts : run_scripts;
+    if (mount_run.options.kernel == LINUX_7_3)
+        run = run_limited_read_scripts;
+    fiber_start(sim.mount, "A0", run, NULL)->is_program = true;
     fiber_sleep(DEADLOCK_US);
     run_fail(VIOLATION_DEADLOCK, "the scripts have not ended");
 }

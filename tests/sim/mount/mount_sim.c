@@ -30,7 +30,7 @@ const char *const mount_setting_names[] = {MOUNT_SETTING_LIST(X) NULL};
 const char *const mount_violation_names[] = {MOUNT_VIOLATION_LIST(X) NULL};
 const char *const mount_bug_names[] = {MOUNT_BUG_LIST(X) NULL};
 #undef X
-const char *const mount_kernel_names[] = {"any", "6.1", "6.12", "6.18", NULL};
+const char *const mount_kernel_names[] = {"any", "6.1", "6.12", "6.18", "7.3", NULL};
 
 static void run_child(const struct mount_options *options, const char *dir, uint64_t first_line,
                       struct mount_result *result)

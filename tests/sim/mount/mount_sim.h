@@ -66,6 +66,7 @@
     X(NULLS, "null-bytes")                                                                                             \
     X(UNWRITTEN, "unwritten") /* other bytes that the file never had at that offset */                                 \
     X(TORN, "torn")           /* a read of one page mixes two values */                                                \
+    X(CUT, "cut")             /* likewise, but on Linux 7.3 it has the start of one value */                           \
     X(ZEROED, "zeroed-write")                                                                                          \
     X(LOST, "lost-write")                                                                                              \
     X(DOUBLED, "doubled-write")                                                                                        \
@@ -162,11 +163,14 @@
     X(LATE_INODE, "late-inode")                 /* a successor connects while the kernel is still creating an inode */ \
     X(LOST_HOLD, "lost-hold")                   /* `hello` starts no in-use query for the holds of cached replies */   \
     X(CACHED_PLACEHOLDER, "cached-placeholder") /* the dentry of a replayed name has a timeout */                      \
-    X(OLD_WORKER, "old-worker")   /* a successor executes the calls that its predecessor was replaying */              \
-    X(LOST_STEP, "lost-step")     /* a file that the kernel does not have raises no event */                           \
-    X(EARLY_CHDIR, "early-chdir") /* a program enters a new directory before its event */                              \
-    X(LATE_READ, "late-read")     /* a write does not wait for a reader that has its last page locked */               \
-    X(SHORT_READ, "short-read")   /* a READ does not wait for the kernel's size */
+    X(OLD_WORKER, "old-worker")     /* a successor executes the calls that its predecessor was replaying */            \
+    X(LOST_STEP, "lost-step")       /* a file that the kernel does not have raises no event */                         \
+    X(EARLY_CHDIR, "early-chdir")   /* a program enters a new directory before its event */                            \
+    X(LATE_READ, "late-read")       /* a write does not wait for a reader that has its last page locked */             \
+    X(NO_OLD_VALUE, "no-old-value") /* the three rules in small_reads.h */                                             \
+    X(EARLY_RESIZE, "early-resize")                                                                                    \
+    X(EARLY_KEY_WRITE, "early-key-write")                                                                              \
+    X(SHORT_READ, "short-read") /* a READ does not wait for the kernel's size */
 
 #define X(symbol, name) WORKLOAD_##symbol,
 enum mount_workload { MOUNT_WORKLOAD_LIST(X) MOUNT_WORKLOADS };
@@ -183,8 +187,8 @@ enum mount_bug { MOUNT_BUG_LIST(X) MOUNT_BUGS };
 
 /* The exceptions in mount-limits.md, and under "Page cache" in filesystem.md. They only get counted. */
 enum {
-    MOUNT_EXCEPTIONS =
-        1 << VIOLATION_BESIDE | 1 << VIOLATION_OVERTAKING | 1 << VIOLATION_EINTR | 1 << VIOLATION_UNCACHED_LISTING
+    MOUNT_EXCEPTIONS = 1 << VIOLATION_BESIDE | 1 << VIOLATION_OVERTAKING | 1 << VIOLATION_EINTR |
+                       1 << VIOLATION_UNCACHED_LISTING | 1 << VIOLATION_CUT
 };
 
 /* Each array ends with NULL. */
@@ -192,7 +196,7 @@ extern const char *const mount_workload_names[], *const mount_setting_names[], *
                                                                                    *const mount_bug_names[];
 
 /* The versions of Linux that vfs.h models. */
-enum mount_kernel { LINUX_ANY, LINUX_6_1, LINUX_6_12, LINUX_6_18 };
+enum mount_kernel { LINUX_ANY, LINUX_6_1, LINUX_6_12, LINUX_6_18, LINUX_7_3 };
 extern const char *const mount_kernel_names[];
 
 struct mount_options {

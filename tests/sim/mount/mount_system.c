@@ -164,6 +164,7 @@ WRAP(mountpoint_open);
 WRAP(mountpoint_denies_write);
 WRAP(mountinfo_search);
 WRAP(kernel_invalidates_negative);
+WRAP(kernel_limits_read_to_first_size);
 
 int __wrap_mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg)
 {
@@ -197,6 +198,12 @@ bool __wrap_mountpoint_denies_write(const char *path)
 bool __wrap_mountinfo_search(mountinfo_finder *find, const char *query, char *result, size_t result_bytes)
 {
     return find(query, "", result, result_bytes);
+}
+
+bool __wrap_kernel_limits_read_to_first_size(const char *release)
+{
+    (void)release;
+    return ((struct host *)fiber_self()->host)->vfs.kernel >= LINUX_7_3;
 }
 
 bool __wrap_kernel_invalidates_negative(const char *release)

@@ -13,7 +13,7 @@ static const char usage[] =
     "       simulate_mount [OPTION...] --seconds N [FIRST_SEED]\n"
     "       simulate_mount [OPTION...] --seed SEED      prints the trace of one run\n"
     "  --workload NAME, --setting NAME   by default, the seeds cycle through all\n"
-    "  --kernel 6.1|6.12|6.18            by default, the seed chooses one for each mount\n"
+    "  --kernel 6.1|6.12|6.18|7.3        by default, the seed chooses one for each mount\n"
     "  --find VIOLATION                  report only this kind, even if it is a documented exception\n"
     "  --bug NAME                        omit one rule of the protocol\n"
     "  --restarts                        kill and upgrade the daemons at random\n"

@@ -56,6 +56,9 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_REMOTE, SETTING_USER, BUG_HANDLES_ONLY, .wanted = VIOLATION_DATA},
     {1, WORKLOAD_SLOW_WRITE, SETTING_ROOT, BUG_SHORT_READ, .wanted = VIOLATION_NULLS},
     {1, WORKLOAD_SCRIPTED, SETTING_EMBEDDED, BUG_LATE_READ, .wanted = VIOLATION_NULLS},
+    {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_NO_OLD_VALUE, VIOLATION_TORN, .kernel = LINUX_7_3},
+    {1, WORKLOAD_SCRIPTED, SETTING_ROOT, BUG_EARLY_RESIZE, VIOLATION_TORN, .kernel = LINUX_7_3},
+    {1, WORKLOAD_SCRIPTED, SETTING_EMBEDDED, BUG_EARLY_KEY_WRITE, VIOLATION_TORN, .kernel = LINUX_7_3},
     {2071, WORKLOAD_SLOW_WRITE, SETTING_ROOT, BUG_ZEROED_WRITE, .wanted = VIOLATION_ZEROED},
     {1, WORKLOAD_OVERWRITE, SETTING_ROOT, BUG_OLD_DATA_VERSION, .wanted = VIOLATION_DATA},
     {1, WORKLOAD_OVERWRITE, SETTING_ROOT, BUG_RETAINED_BLOCKS, .wanted = VIOLATION_DATA},
@@ -252,6 +255,13 @@ static void short_timeouts_keep_no_stale_name(void **state)
                                                     .has_restarts = restarts, .kernel = kernel});
 }
 
+static void longer_value_is_not_cut_to_the_old_size(void **state)
+{
+    (void)state;
+    for (enum mount_setting setting = 0; setting < MOUNT_SETTINGS; setting++)
+        expect_coherence((struct mount_options){rng_seed(), WORKLOAD_SCRIPTED, setting, .kernel = LINUX_7_3});
+}
+
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -294,6 +304,7 @@ int main(void)
         cmocka_unit_test(lost_reply_to_a_rename_leaks_no_inode),
         cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
         cmocka_unit_test(short_timeouts_keep_no_stale_name),
+        cmocka_unit_test(longer_value_is_not_cut_to_the_old_size),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(workloads_survive_kills_and_upgrades),

@@ -81,8 +81,9 @@ static void on_init(void *user, int result)
 
 void vfs_init(struct vfs *vfs, enum mount_kernel kernel, const void *reader)
 {
-    static const uint32_t minors[] = {[LINUX_6_1] = 37, [LINUX_6_12] = 41, [LINUX_6_18] = 45};
-    static const uint32_t flags2[] = {[LINUX_6_1] = 0x3, [LINUX_6_12] = 0x1ff, [LINUX_6_18] = 0x7ff};
+    static const uint32_t minors[] = {[LINUX_6_1] = 37, [LINUX_6_12] = 41, [LINUX_6_18] = 45, [LINUX_7_3] = 46};
+    static const uint32_t flags2[] = {
+        [LINUX_6_1] = 0x3, [LINUX_6_12] = 0x1ff, [LINUX_6_18] = 0x7ff, [LINUX_7_3] = 0x7ff};
     struct abi_init_in in = {FUSE_KERNEL_VERSION, minors[kernel], 1 << 17, INT32_MAX, flags2[kernel]};
     struct fuse_entry_out root = {.nodeid = FUSE_ROOT_ID, .attr = {.ino = FUSE_ROOT_ID, .mode = S_IFDIR, .nlink = 1}};
     struct init_call *call = run_alloc(sizeof *call);

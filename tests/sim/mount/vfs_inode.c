@@ -78,7 +78,7 @@ struct vfs_inode *vfs_instantiate(struct vfs *vfs, const struct fuse_entry_out *
         inode = run_alloc(sizeof *inode);
         *inode = (struct vfs_inode){.vfs = vfs, .nodeid = entry->nodeid, .refs = 1, .attr = entry->attr};
         LIST_INSERT_HEAD(&vfs->inodes, inode, link);
-        if (vfs->kernel == LINUX_6_18 && sent.evictions && sent.evictions != vfs->evictions)
+        if (vfs->kernel >= LINUX_6_18 && sent.evictions && sent.evictions != vfs->evictions)
             until_us = 0;
     }
     inode->lookups++;
@@ -156,7 +156,7 @@ int vfs_setattr(struct vfs_file *file, struct fuse_setattr_in change)
         fiber_sleep(STALL_POLL_US);
     if (rc >= 0) {
         bool is_resized = S_ISREG(out.attr.mode) && out.attr.size != inode->attr.size;
-        bool is_expired = vfs->kernel == LINUX_6_18 && inode->attr_version > version;
+        bool is_expired = vfs->kernel >= LINUX_6_18 && inode->attr_version > version;
         store_attrs(inode, &out.attr, is_expired ? 0 : vfs_deadline_us(out.attr_valid, out.attr_valid_nsec));
         if (is_resized) {
             vfs_truncate_pages(inode, out.attr.size);

@@ -218,7 +218,19 @@ int vfs_read(struct vfs_file *file, struct cells *cells)
         return read_direct(file, cells);
     bool needs_size = inode->vfs->flags & FUSE_AUTO_INVAL_DATA || cells->offset + cells->wanted > vfs_size(inode);
     int rc = needs_size ? vfs_refresh_attrs(file, STATX_SIZE) : 0;
-    return rc < 0 ? rc : copy_cells(file, cells, true);
+    if (rc < 0 || inode->vfs->kernel < LINUX_7_3)
+        return rc < 0 ? rc : copy_cells(file, cells, true);
+
+    /* The size at the start limits the call. */
+    unsigned wanted = cells->wanted, size = vfs_size(inode);
+    cells->wanted = MIN(wanted, size - MIN(size, cells->offset));
+    fiber_self()->is_reading = true;
+    while (fiber_self()->stalls_page)
+        fiber_sleep(STALL_POLL_US);
+    fiber_self()->is_reading = false;
+    rc = copy_cells(file, cells, true);
+    cells->wanted = wanted;
+    return rc;
 }
 
 /* --- writing --- */

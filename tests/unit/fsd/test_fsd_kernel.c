@@ -22,6 +22,16 @@ static void negative_dentries_are_cached_only_if_they_can_be_invalidated(void **
         assert_false(kernel_invalidates_negative(keep[i]));
 }
 
+static void reads_count_as_limited_after_6_18(void **state)
+{
+    (void)state;
+    assert_false(kernel_limits_read_to_first_size("6.1.0-41-amd64"));
+    assert_false(kernel_limits_read_to_first_size("6.18.44"));
+    assert_true(kernel_limits_read_to_first_size("6.19.0-rc1"));
+    assert_true(kernel_limits_read_to_first_size("7.3.0"));
+    assert_true(kernel_limits_read_to_first_size("unknown"));
+}
+
 static void request_timeout_is_set_only_to_override_a_default(void **state)
 {
     (void)state;
@@ -71,6 +81,7 @@ int main(void)
         cmocka_unit_test(only_offered_features_are_enabled),
         cmocka_unit_test(request_size_is_independent_of_the_page_size),
         cmocka_unit_test(dentries_are_expired_only_if_the_kernel_supports_it),
+        cmocka_unit_test(reads_count_as_limited_after_6_18),
         cmocka_unit_test(request_timeout_is_set_only_to_override_a_default),
     };
     return cmocka_run_group_tests_name("fsd_kernel", tests, NULL, NULL);
