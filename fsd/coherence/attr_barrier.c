@@ -640,18 +640,21 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         wait->parts |= INODE_REPLY;
         return false;
     }
+
     if (small_reads_delay_resize(repair->barrier, wait))
         return false;
     if (small_reads_needs_old_value(repair->barrier, wait, (uint64_t)cached->st_size)) {
         attr_barrier_keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
         return false;
     }
+
     if (wanted->st_size > cached->st_size && (may_truncate_pages(repair->barrier, wait->attr.id, cached->st_size) ||
                                               has_old_last_page(repair->barrier, wait, (uint64_t)cached->st_size))) {
         if (is_read(wait))
             attr_barrier_keep_size(repair->barrier, wait, (uint64_t)cached->st_size);
         return false;
     }
+
     if (is_read(wait) && wait->fetches >= READ_FETCHES_MAX &&
         (cached->st_size <= wanted->st_size || !may_be_preempted(repair->barrier, wait))) {
         set_result(wait, cached->st_size > wanted->st_size ? ATTR_WAIT_TOO_LARGE : ATTR_WAIT_DONE);
@@ -659,6 +662,7 @@ static bool should_store(struct attr_repair *repair, struct attr_wait *wait, con
         attr_barrier_note(repair->barrier, wait->attr.id, INODE_MISWRITTEN);
         return false;
     }
+
     if (!is_read(wait) && wanted->st_size != cached->st_size && S_ISREG(wanted->st_mode) &&
         inode_state_stale(attr_barrier_state(repair->barrier, wait->attr.id)) & INODE_CONTENTS)
         wait->parts |= INODE_CONTENTS;

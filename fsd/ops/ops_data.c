@@ -186,6 +186,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
         size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
+
     bool is_paged = paged_write_is_paged(file);
     if (is_paged && !paged_write_begin(req, id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)))
         return;
@@ -197,6 +198,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         fs_reply_write(req, id_of_ino(ino), size, (uint64_t)offset + size);
         return;
     }
+
     struct fs_call *call = fs_call(req, choose_write_finish(file), id_of_ino(ino));
     if (!call)
         return;
@@ -209,6 +211,8 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         fs_resume(call, NULL, -ENOMEM);
         return;
     }
+
+    /* A write that must clear set-id bits is not buffered if the file is known to have some. */
     bool checks_setid = req->drops_setid && is_direct_handle(req);
     const struct kv_attr *cached = checks_setid ? fs_cached_attr(call->fs, call->id, false) : NULL;
     bool has_setid = cached && cached->mode & (S_ISUID | S_ISGID);
@@ -218,6 +222,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         fs_resume(call, NULL, 0);
         return;
     }
+
     struct kv_request request = {.op = append ? KV_OP_APPEND : KV_OP_WRITE,
                                  .inode = kv_ref_id(id_of_ino(ino)),
                                  .is_background = file->writepage,
@@ -232,6 +237,7 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         request.options |= KV_OPT_DURABILITY;
         request.durability = bytes_of("synced");
     }
+
     struct fs *fs = call->fs;
     fs_submit(call, &request);
     if (is_paged && append)

@@ -118,16 +118,19 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
     bool has_data = changes_data(&call->change->request);
     if (has_data)
         meta_cache_end_buffered(&fs->meta_cache, call->id);
+
     if (error == -ERANGE && call->change->min_size && !(error = write_buffer_on_short_file(call->change))) {
         send_change(writeback, call->change);
         return NULL;
     }
+
     if (error == -ETIMEDOUT || error == -ENOTCONN) /* the backend would send the later writes after a reconnect */
         write_buffer_visit_dependents(call->change, cancel_change, error);
     struct write_buffer_loss loss = write_buffer_complete(&writeback->buffer, call->change, error);
     if (has_data)
         close_report_on_written_back(fs, call->id, reply);
     fs_record_write(call, reply, 0);
+
     bool is_cancelled = error == -ECANCELED || (error == -EIO && writeback_may_be_short(fs, call->id));
     if (error == -ETIMEDOUT || error == -ENOTCONN || is_cancelled || error == KV_UNCERTAIN) { /* no reply */
         sent.save_error = loss.save_error;
@@ -136,9 +139,11 @@ static const struct kv_request *finish_change(struct fs_call *call, const struct
         loss.bytes -= sent.bytes;
     }
     writeback_report_loss(writeback, call->id, loss, error, false);
+
     /* The reply to an earlier lookup may still arrive with older attributes. This makes the kernel discard them. */
     if (!write_buffer_is_dirty(&writeback->buffer, call->id))
         kernel_notify_attrs(fs->conn, ino_of_id(call->id));
+
     if (writeback->is_sending)
         writeback_run_soon(writeback);
     else

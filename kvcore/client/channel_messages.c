@@ -16,6 +16,8 @@ static void describe_timeout(struct channel *channel, const struct pending_reque
     errmsg_append(errmsg, "%s: no reply within %g s", channel->text, channel->options.timeout_ms / 1000.0);
     if (may_have_written(ended))
         errmsg_append(errmsg, "; the write may or may not have been executed");
+
+    /* Adds the most specific cause that is known. */
     if (!primary_conn_is_up(link) && link->machine.failures)
         errmsg_append(errmsg, "; %u connection attempt%s failed, last: %s", link->machine.failures,
                       link->machine.failures == 1 ? "" : "s", link->machine.last_error);
