@@ -37,7 +37,8 @@ static bool can_bootstrap(const struct paxos *paxos, struct errmsg *errmsg)
     int rejecting = -1;
     uint64_t configured = paxos_addresses_hash(list);
     for (unsigned i = 0; i < list->count; i++) {
-        unresponsive |= (unsigned)!bootstrap->ids[i] << i;
+        if (!bootstrap->ids[i])
+            unresponsive |= 1u << i;
         if (!bootstrap->ids[i] && bootstrap->rejections[i][0])
             rejecting = (int)i;
         different |= (unsigned)(bootstrap->ids[i] && bootstrap->configured[i] != configured) << i;
