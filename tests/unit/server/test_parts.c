@@ -125,8 +125,12 @@ static void first_part_discards_an_unfinished_write(void **state)
 static void missing_part_closes_the_connection(void **state)
 {
     (void)state;
-    send_part(PART_ID, 0, 5);
-    send_part(0, 6, f.frame.len);
+    /* The gap is inside the value, where the bytes alone do not reveal it. */
+    const char *value = memmem(f.frame.data, f.frame.len, "first", strlen("first"));
+    size_t gap = (size_t)(value - f.frame.data);
+    send_part(PART_ID, 0, gap);
+    assert_false(is_closed());
+    send_part(PART_ID, gap + 1, gap + 2);
     assert_true(is_closed());
 }
 
