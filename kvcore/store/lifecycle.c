@@ -48,7 +48,7 @@ void store_close(struct store *store)
     buf_close(&store->runtime.rename_results);
     radix_close(&store->holder_counts, &store->state.tree->mem);
     radix_close(&store->grace_holds, &store->state.tree->mem);
-    radix_close(&store->queried_inodes, &store->state.tree->mem);
+    radix_close(&store->queried_inodes, &store->eviction.mem);
     radix_close(&store->reaper.detached, &store->state.tree->mem);
     radix_close(&store->open_inodes.counts, &store->open_inodes.mem);
     state_close(&store->state);

@@ -141,7 +141,7 @@ uint64_t evict_protected_bytes(const struct evict *evict)
     return current > last ? current : last;
 }
 
-uint64_t evict_lasting_bytes(const struct evict *evict)
+uint64_t evict_protected_bytes_after_queries(const struct evict *evict)
 {
     uint64_t current = evict->current.protected_bytes - evict->current.queried_bytes;
     uint64_t last = evict->last.protected_bytes - evict->last.queried_bytes;
@@ -304,13 +304,13 @@ void evict_probe_if_entry(const struct evict_search *search, struct inode *candi
         search->owner->probe(search->owner, candidate);
 }
 
-/* An unlinked inode that is larger than all pending queries together is certainly held open. */
 static void count_protected(const struct evict_search *search, const struct inode *inode)
 {
     struct evict_pass *pass = &search->evict->current;
+    struct evict_owner *owner = search->owner;
     uint64_t bytes = inode_memory_bytes(inode);
     pass->protected_bytes += bytes;
-    if (inode_nlink(inode) == 0 && bytes <= search->owner->queried_bytes)
+    if (inode_nlink(inode) == 0 && owner->is_only_queried && owner->is_only_queried(owner, inode))
         pass->queried_bytes += bytes;
 }
 

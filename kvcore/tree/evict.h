@@ -71,7 +71,8 @@ struct evict_owner {
     int64_t recent_ns; /* a file modified after this time may belong to a unit that is still being written */
     bool has_deferred; /* `probe` has changed priorities, so the passes so far do not show that there is no victim */
     int64_t now_ns;
-    uint64_t queried_bytes; /* the memory of the unlinked inodes whose in-use queries are pending */
+    /* Returns whether only a pending in-use query holds the unlinked inode. May be NULL. */
+    bool (*is_only_queried)(struct evict_owner *owner, const struct inode *inode);
 };
 
 /* Statistics of one pass of the clock hand. */
@@ -79,7 +80,7 @@ struct evict_pass {
     uint64_t candidates, victims;
     uint64_t protected_bytes; /* see evict_protected_bytes */
     uint64_t secondary_bytes;
-    uint64_t queried_bytes; /* the part of protected_bytes that was probably about to be freed */
+    uint64_t queried_bytes; /* the part of protected_bytes that only in-use queries held */
 };
 
 /* The next dentry to visit below a directory with a limit. A zeroed position is the start. */
@@ -189,8 +190,8 @@ void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner
 /* Returns the memory of protected inodes as last measured by the hand. An inode is protected if it is locked, unlinked,
  * or excluded by a directory setting or the policy. */
 uint64_t evict_protected_bytes(const struct evict *evict);
-/* Likewise, but without the unlinked inodes that may only have been waiting for an in-use query. */
-uint64_t evict_lasting_bytes(const struct evict *evict);
+/* Likewise, but without the unlinked inodes that were only waiting for an in-use query. */
+uint64_t evict_protected_bytes_after_queries(const struct evict *evict);
 /* Returns whether the inode is protected (see evict_protected_bytes). */
 bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
                         const struct inode *inode);

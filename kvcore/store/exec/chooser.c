@@ -157,15 +157,21 @@ void chooser_probe_spared(const struct chooser *chooser, const struct inode *vic
     }
 }
 
+static bool is_only_queried(struct evict_owner *owner, const struct inode *inode)
+{
+    const struct store *store = ((struct chooser *)owner)->store;
+    return radix_find(&store->queried_inodes, inode->id) &&
+           (uintptr_t)radix_find(&store->holder_counts, inode->id) == 1;
+}
+
 struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
 {
     int64_t now_ns = clock_real_ns(store->options.clock), recent_ns = now_ns - RECENT_MS * 1000000ll;
-    struct chooser chooser = {
-        .owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns, .now_ns = now_ns},
-        .store = store,
-        .need = need,
-        .limit = limit};
-    chooser.owner.queried_bytes = store->coherence ? store->coherence->inuse_queries.bytes : 0;
+    struct chooser chooser = {.owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns,
+                                        .now_ns = now_ns, .is_only_queried = is_only_queried},
+                              .store = store,
+                              .need = need,
+                              .limit = limit};
     entries_find_spared(store, limit, &chooser.spared);
     return chooser;
 }

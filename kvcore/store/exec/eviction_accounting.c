@@ -116,6 +116,6 @@ uint64_t eviction_evictable_bytes(const struct store *store, const struct dir_li
         limit ? limit->hand.last.candidate_bytes : store->evict.last.candidates || store->evict.last.protected_bytes;
     uint64_t kept_charges = walk.protected_bytes + (has_passed ? 0 : walk.unvisited_bytes);
     uint64_t kept = (uint64_t)((double)kept_charges / (double)charges * (double)used);
-    kept = MAX(kept, limit ? limit->hand.last.protected_bytes : evict_lasting_bytes(&store->evict));
+    kept = MAX(kept, limit ? limit->hand.last.protected_bytes : evict_protected_bytes_after_queries(&store->evict));
     return used - MIN(used, kept);
 }

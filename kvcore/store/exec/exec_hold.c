@@ -275,8 +275,9 @@ static void query_mounts(struct exec *exec, uint64_t id)
 {
     struct store *store = exec->store;
     uintptr_t query_number = store->coherence->inuse_queries.last_sealed + 1;
-    if (add_to_query(exec, tree_find(exec->tree, id)) == 0 && store->users)
-        (void)radix_set(&store->queried_inodes, &exec->tree->mem, id, (void *)query_number);
+    bool needs_record = store->users || store->evict.policy != EVICT_NONE;
+    if (add_to_query(exec, tree_find(exec->tree, id)) == 0 && needs_record)
+        (void)radix_set(&store->queried_inodes, &store->eviction.mem, id, (void *)query_number);
     if (inuse_queries_unsent_bytes(&store->coherence->inuse_queries) >= store_unlinked_allowance(store) / 4)
         coherence_send_inuse_queries(store->coherence); /* so that the replies arrive before writes must wait */
 }
@@ -345,7 +346,7 @@ void store_release_unused(struct store *store)
         for (size_t i = 0; i < count; i++) {
             uint64_t id;
             memcpy(&id, batch->ids.data + i * sizeof id, sizeof id);
-            radix_remove(&store->queried_inodes, &exec.tree->mem, id);
+            radix_remove(&store->queried_inodes, &store->eviction.mem, id);
             if (count_down(&exec, &store->holder_counts, id) && can_log)
                 exec_release(&exec, id);
         }

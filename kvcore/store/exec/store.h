@@ -212,7 +212,7 @@ struct store {
     struct radix holder_counts;  /* id of each held inode -> number of holders (exec_hold.c) */
     struct radix grace_holds;    /* the inodes that the store holds until the grace period ends, like session.held */
     const struct users *users;   /* borrowed; NULL if there are no users */
-    struct radix queried_inodes; /* with users: id of each inode in an in-use query -> the query's number */
+    struct radix queried_inodes; /* with users or eviction: id of each inode in an in-use query -> its number */
     struct store_reaper reaper;
     struct store_dumper *dumper;   /* borrowed; if NULL, `dump` is rejected */
     struct store_storage *storage; /* borrowed; NULL if the store is only in memory */

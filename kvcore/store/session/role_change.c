@@ -150,7 +150,7 @@ void store_become_replica(struct store *store, const char *primary)
     cleanup_schedule(store);
     radix_close(&store->holder_counts, &store->state.tree->mem);
     radix_close(&store->grace_holds, &store->state.tree->mem);
-    radix_close(&store->queried_inodes, &store->state.tree->mem);
+    radix_close(&store->queried_inodes, &store->eviction.mem);
     radix_close(&store->reaper.detached, &store->state.tree->mem);
     store->reaper = (struct store_reaper){0};
 }

@@ -143,6 +143,19 @@ top_has() { kv --json top -n 1 -i 100ms | jq -en "input | $1"; }
     wait $!
 }
 
+@test "unlinked files that are open do not count as available space" {
+    two_mounts --maxmemory-policy allkeys-lru
+    mkdir "$A/cold"
+    for i in {1..100}; do
+        exec {held}>"$A/held"
+        head -c 40000 /dev/zero >&"$held"
+        rm "$A/held"
+    done
+    for i in {1..150}; do write_file "cold/$i" <"$T/big"; done
+    fails has_available_kib 4400
+    for ((i = held; i > held - 100; i--)); do exec {i}>&-; done
+}
+
 @test "a file that cannot fit fails, and evicts less than half of the cache" {
     two_mounts --maxmemory-policy allkeys-lru
     for i in {1..100}; do cp "$T/big" "$A/$i"; done
