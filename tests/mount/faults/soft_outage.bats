@@ -37,8 +37,12 @@ for i in range(100):
 ' "$1"
 }
 
-# has_outage DIRECTORY: returns once the mount has stopped using its caches, and a call has timed out.
-has_outage() { wait_until exits 1 'timed out' stat "$1/absent"; }
+# has_outage DIRECTORY: returns once the mount has stopped using its caches, and the outage has lasted timeo. An outage
+# counts from the first ping without a reply, which may follow the first call. The second call waits for the rest.
+has_outage() {
+    wait_until exits 1 'timed out' stat "$1/absent"
+    exits 1 'timed out' stat "$1/absent"
+}
 
 @test "calls fail at once while connections are refused" {
     start_server --dir "$T/data"
