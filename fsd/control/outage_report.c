@@ -30,7 +30,7 @@ static const char *describe_effect(const struct outage_report *report, enum outa
         return "fail until the server accepts the login again";
     if (kind >= OUTAGE_REJECTED)
         return "fail until a connection succeeds";
-    return report->is_soft ? "fail until it is back" : "wait for it";
+    return report->is_soft ? "time out, and then fail at once until it is back" : "wait for it";
 }
 
 static void log_if_changed(struct outage_report *report, enum outage_kind kind, const char *text)
