@@ -4,13 +4,15 @@
  * before the reader has its page, the reader gets that value cut to the old size, whatever size the kernel has by then.
  * The call overlaps the write, so it may return the old value instead. Three rules give it that value:
  *
- * 1. A READ whose data exceeds the kernel's size gets the value of that size, if the mount has kept it (kept_reads.h).
- * 2. A worker stores another size only after the known readers have resumed, because they may need rule 1.
- * 3. On an embedded store, a key client's write waits for those readers. Rule 1 cannot apply there, because no getattr
- *    would keep later calls from the old page. The getattrs of further readers wait for the write, so it cannot starve.
+ * 1. While the file has a known reader, a READ whose data exceeds the kernel's size gets the value of that size, if the
+ *    mount has kept it (kept_reads.h).
+ * 2. A worker stores another size only after the known readers have ended their calls, because they may need rule 1.
+ * 3. On an embedded store, a key client's write that may extend the file waits for those readers instead. Rule 1 cannot
+ *    apply there, because no getattr would keep later calls from the old page. Further readers wait for the write.
  *
- * A reader is known while its READ is in flight, and from the reply to its getattr or READ until it has resumed
- * (sent_replies.h), but at most for ATTR_BARRIER_LOCK_MS. docs/dev/mount-limits.md has the cases that remain.
+ * A reader becomes known by a getattr or READ for which the kernel's size is current. It stays known until it has ended
+ * its call (sent_replies.h), but at most for PREEMPTION_MS. That also limits each wait. docs/dev/mount-limits.md has the
+ * cases that remain.
  */
 #ifndef KV_FSD_COHERENCE_SMALL_READS_H
 #define KV_FSD_COHERENCE_SMALL_READS_H
@@ -22,6 +24,8 @@ bool small_reads_apply(const struct fs *fs, uint64_t bytes);
 
 /* Call this just before the reply to the getattr of an open file. */
 void small_reads_on_getattr(struct kernel_request *req, const struct kv_attr *attr);
+/* Call this for each READ for the page cache. */
+void small_reads_on_read(struct kernel_request *req, uint64_t id);
 
 /* Rule 1. Returns whether the waiting READ gets the value of the kernel's size. */
 bool small_reads_needs_old_value(const struct attr_barrier *barrier, const struct attr_wait *read,
@@ -30,6 +34,8 @@ bool small_reads_needs_old_value(const struct attr_barrier *barrier, const struc
 bool small_reads_delay_resize(struct attr_barrier *barrier, struct attr_wait *wait);
 /* Rule 3. Returns whether a key client's write must be tried again later. */
 bool small_reads_delay_write(struct attr_barrier *barrier, uint64_t id);
+/* Rule 3. Call this when another client has changed the file's data. */
+void small_reads_on_written(struct attr_barrier *barrier, uint64_t id);
 /* Rule 3. Returns true if the request is a getattr that now waits for such a write. */
 bool small_reads_defer(struct kernel_request *req, const struct fuse_in_header *message);
 

@@ -50,6 +50,13 @@ char proc_stat_read(int thread, uint64_t *ret_ticks)
     return state;
 }
 
+bool proc_read_run_time(int thread, uint64_t *ret_ns)
+{
+    char text[128];
+    proc_read(text, sizeof text, "/proc/%d/task/%d/schedstat", thread, thread);
+    return sscanf(text, "%" SCNu64, ret_ns) == 1;
+}
+
 /* The flag PF_SIGNALED would not do, because an ordinary exit(3) ends the other threads with a signal too. */
 bool proc_stat_is_signaled(int thread)
 {

@@ -31,6 +31,8 @@ uint64_t proc_thread_cpu_us(void);
 
 /* Returns the letter of the thread's state and sets its CPU time in clock ticks, or returns 0 if /proc lacks it. */
 char proc_stat_read(int thread, uint64_t *ret_ticks);
+/* Reads the CPU time of a thread to within one scheduler tick. Returns false if the kernel does not show it. */
+bool proc_read_run_time(int thread, uint64_t *ret_ns);
 /* Returns whether a signal is ending the thread's process. Call it only for a thread that is exiting. */
 bool proc_stat_is_signaled(int thread);
 /* Identifies the system call in which the thread is blocked. Does not wait for the thread to block. */

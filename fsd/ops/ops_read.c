@@ -291,6 +291,8 @@ void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset
     if (control_files_read(req, ino, size, offset))
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
+    if (!direct_io_is_direct(file))
+        small_reads_on_read(req, id_of_ino(ino));
     if (direct_io_is_direct(file) && writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
         reply_with_data(req, id_of_ino(ino), bytes_make(NULL, 0), true);
     else if (direct_io_is_direct(file))

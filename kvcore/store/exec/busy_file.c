@@ -2,6 +2,28 @@
 
 #include "kvcore/containers/key.h"
 
+/* Returns true if in doubt. */
+static bool may_extend(const struct kv_request *request, const struct inode *inode)
+{
+    switch (request->op) {
+    case KV_OP_SET:
+        return request->value.len > inode_size(inode);
+    case KV_OP_SETATTR:
+        return request->options & KV_OPT_SIZE;
+    case KV_OP_DEL:
+    case KV_OP_UNLINK:
+    case KV_OP_LINK:
+    case KV_OP_RENAME:
+    case KV_OP_EXPIRE:
+    case KV_OP_PERSIST:
+    case KV_OP_SETXATTR:
+    case KV_OP_REMOVEXATTR:
+        return false;
+    default:
+        return true;
+    }
+}
+
 bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
 {
     struct store_holder *holder = exec->store->holder;
@@ -13,5 +35,5 @@ bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
         return false;
     if (lookup.inode && inode_is_dir(lookup.inode))
         lookup.inode = tree_lookup(lookup.inode, ref->kind == KV_REF_NAME ? ref->name : bytes_of(RESP_VALUE_NAME));
-    return lookup.inode && holder->is_busy(holder, lookup.inode->id);
+    return lookup.inode && holder->is_busy(holder, lookup.inode->id, may_extend(exec->request, lookup.inode));
 }

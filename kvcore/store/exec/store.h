@@ -95,8 +95,8 @@ struct store_holder {
     /* Asks `session` for a new report (open_inodes.h). Called during a request, so the report must come later. */
     void (*query_open_inodes)(struct store_holder *holder);
     struct session *session; /* the session that holds these inodes */
-    /* Returns whether another session's write to the file must yield. */
-    bool (*is_busy)(struct store_holder *holder, uint64_t id);
+    /* Returns whether another session's write to the file must yield. `may_extend`: it may make the file longer. */
+    bool (*is_busy)(struct store_holder *holder, uint64_t id, bool may_extend);
 };
 
 /* Adds fields to the reply to `info`. */

@@ -257,11 +257,14 @@ static bool writes_busy_file(const struct exec *exec)
     const struct kv_request *request = exec->request;
     if (!exec->session->may_yield || !(kv_op_info(request->op)->flags & KV_OP_W))
         return false;
+    if (!request->inode_count)
+        return exec_is_busy_file(exec, request->op == KV_OP_COPY ? &request->target : &request->inode);
+
+    /* The mount must learn of every file, so that it keeps new readers from all of them until the write has run. */
+    bool is_busy = false;
     for (size_t i = 0; i < request->inode_count; i++)
-        if (exec_is_busy_file(exec, &request->inodes[i]))
-            return true;
-    return !request->inode_count &&
-           exec_is_busy_file(exec, request->op == KV_OP_COPY ? &request->target : &request->inode);
+        is_busy |= exec_is_busy_file(exec, &request->inodes[i]);
+    return is_busy;
 }
 
 static int call_handler(struct exec *exec)

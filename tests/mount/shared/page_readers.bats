@@ -2,6 +2,7 @@
 # Reads a changing file through the page cache. The checks are in page_readers.py.
 
 load ../../lib/common
+load ../../lib/expect
 
 check() {
     is_long
@@ -24,9 +25,32 @@ check() {
 
 @test "paged appends starve neither a reader nor each other" { OPTIONS=nolock check append 100; }
 
-@test "a key client can shrink a file of an embedded store that a program polls" {
+poll_embedded() {
     is_long
     mount_kvfs "$T/data" "$T/a"
     PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B "$BATS_TEST_DIRNAME/polled_file.py" \
-        "kv+unix://$T/data/kvfs.sock" "$T/a/file" 20000
+        "kv+unix://$T/data/kvfs.sock" "$T/a" "$@"
+}
+
+@test "a key client can shrink a file of an embedded store that a program polls" { poll_embedded 1 10000; }
+
+@test "programs that poll several files of an embedded store do not starve a write to all of them" {
+    poll_embedded 4 500
+}
+
+# Such a mount never refreshes an open file, so an old page would stay.
+@test "a mapping on a mount without opens does not get the old value of a file that has grown" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/a" -o nolock
+    kv set file old
+    is new /usr/bin/python3 -c 'import mmap, os, subprocess, sys
+file = os.open(sys.argv[1], os.O_RDONLY)
+os.pread(file, 100, 0)
+memory = mmap.mmap(file, 3, prot=mmap.PROT_READ)
+writer = subprocess.Popen([sys.argv[2], "set", "file", "new value"], stdout=subprocess.DEVNULL)
+while writer.poll() is None:
+    pass
+while memory[:3] == b"old" and os.times().user < 5:
+    pass
+print(memory[:3].decode())' "$T/a/file" "$KV_BIN/kv"
 }

@@ -1,6 +1,8 @@
-"""Sets values of changing sizes while another process reads the file without a pause. Fails if a set hangs.
+"""Sets values of changing sizes while other processes read the files without a pause.
 
-    polled_file.py ADDRESS FILE COUNT      FILE is a top-level file on a mount of the store
+    polled_file.py ADDRESS MOUNT FILES COUNT
+
+Fails if a write hangs. Each write changes all FILES files, which are at the top level.
 """
 import multiprocessing
 import os
@@ -8,19 +10,25 @@ import sys
 
 from raw_client import RawClient
 
-ADDRESS, FILE, COUNT = sys.argv[1:]
+ADDRESS, MOUNT, FILES, COUNT = sys.argv[1:]
+KEYS = [f"file{number}" for number in range(int(FILES))]
+client = RawClient(ADDRESS)
 
 
-def poll():
-    file = os.open(FILE, os.O_RDONLY)
+def poll(key):
+    file = os.open(f"{MOUNT}/{key}", os.O_RDONLY)
     while True:
         assert os.pread(file, 100, 0)
 
 
-client = RawClient(ADDRESS)
-reader = multiprocessing.get_context("fork").Process(target=poll, daemon=True)
-client.call("set", os.path.basename(FILE), "x")
-reader.start()
+def set_all(size):
+    client.call("mset", *[argument for key in KEYS for argument in (key, "x" * size)])
+
+
+readers = [multiprocessing.get_context("fork").Process(target=poll, args=[key], daemon=True) for key in KEYS]
+set_all(1)
+for reader in readers:
+    reader.start()
 for i in range(int(COUNT)):
-    client.call("set", os.path.basename(FILE), "x" * (1 + i % 9))
-assert reader.is_alive()
+    set_all(1 + i % 9)
+assert all(reader.is_alive() for reader in readers)

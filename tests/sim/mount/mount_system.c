@@ -46,6 +46,15 @@ char __wrap_proc_stat_read(int thread, uint64_t *ret_ticks)
     return state;
 }
 
+WRAP(proc_read_run_time);
+
+bool __wrap_proc_read_run_time(int thread, uint64_t *ret_ns)
+{
+    (void)thread;
+    (void)ret_ns;
+    return false; /* a fiber that is preempted for some milliseconds would seem to run */
+}
+
 /* --- inode_probe.h --- */
 
 WRAP(inode_probe_enter);
