@@ -89,8 +89,8 @@ bool small_reads_needs_old_value(const struct attr_barrier *barrier, const struc
     if (!fs->backend->shared || !small_reads_apply(fs, read->attr.size))
         return false;
 
-    /* A mapping would keep the old page, unless a refresh replaces it. Only an open file gets a refresh, and its drop of
-     * the page must not lead to the old value again. */
+    /* A mapping would keep the old page, unless a refresh replaces it. Only an open file gets a refresh, and its drop
+     * of the page must not lead to the old value again. */
     if (!fs_is_open(fs, id) || has_started_resize(barrier, id))
         return false;
     if (!has_readers(barrier, id) && !is_hidden(fs, read->req))
