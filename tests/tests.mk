@@ -293,7 +293,7 @@ $(call test_programs,test_key_memory): EXTRA_LIBS += $(MALLOC_LIBS)
 $(call test_programs,test_server): EXTRA_LIBS += -Wl,--wrap=calloc
 # Replaces what /proc shows of a thread.
 $(call test_programs,test_fsd_sent_replies): EXTRA_LIBS += \
-	-Wl,--wrap=inode_probe_thread_state,--wrap=proc_stat_read,--wrap=proc_syscall_classify
+	-Wl,--wrap=inode_probe_thread_state,--wrap=proc_stat_read,--wrap=proc_read_run_time,--wrap=proc_syscall_classify
 $(call test_programs,test_fsd_inherited_names): EXTRA_LIBS += -Wl,--wrap=proc_syscall_classify
 # Replaces the name service.
 $(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo

@@ -43,8 +43,7 @@
 enum {
     ATTR_BARRIER_THREADS = 8, /* from libuv's pool */
     ATTR_BARRIER_RESTARTS = 64,
-    ATTR_BARRIER_DELAYED_WRITES = 16,
-    ATTR_BARRIER_HIDDEN_READS = 64,
+    ATTR_BARRIER_FILE_TIMES = 256,
     ATTR_BARRIER_OPTIONAL_MS = 20,
     ATTR_BARRIER_LOCK_MS = 1000, /* the deadline for a lock that the waiting program may hold itself */
     ATTR_BARRIER_DEADLINE_MS = 10000,
@@ -138,12 +137,10 @@ struct attr_barrier {
     struct attr_restart {
         uint64_t id, at_ms;
     } restarts[ATTR_BARRIER_RESTARTS]; /* the last ATTR_WAIT_RESTART, indexed by thread id */
-    struct attr_hidden_read {
+    /* For small_reads.h: when a hidden thread last read a file, and when a write last waited for its readers. */
+    struct attr_file_time {
         uint64_t id, at_ms;
-    } hidden_reads[ATTR_BARRIER_HIDDEN_READS]; /* the last read of a small file by a hidden thread (small_reads.h) */
-    struct attr_delayed_write {
-        uint64_t id, first_ms, tried_ms;
-    } delayed_writes[ATTR_BARRIER_DELAYED_WRITES]; /* those of small_reads_delay_write; a free entry has the id 0 */
+    } hidden_reads[ATTR_BARRIER_FILE_TIMES], delayed_writes[ATTR_BARRIER_FILE_TIMES];
 };
 
 /* Borrows the loop and `fs`. */

@@ -18,15 +18,21 @@ bool small_reads_apply(const struct fs *fs, uint64_t bytes)
     return fs->limits_read_to_first_size && bytes < KEPT_VALUE_BYTES;
 }
 
+/* Hashes the id, because the first inodes of all hash slots have the same low bits. A collision replaces the entry. */
+static size_t index_of(uint64_t id) { return XXH3_64bits(&id, sizeof id) % ATTR_BARRIER_FILE_TIMES; }
+
+static bool is_recent(const struct attr_barrier *barrier, const struct attr_file_time *times, uint64_t id, uint64_t ms)
+{
+    const struct attr_file_time *time = &times[index_of(id)];
+    return time->id == id && now_ms(barrier) - time->at_ms <= ms;
+}
+
 /* --- the known readers --- */
 
 static bool is_hidden(struct fs *fs, const struct kernel_request *req)
 {
     return fs->barrier->doubts_thread_ids || !sent_replies_can_observe(&fs->sent_replies, req->caller.pid);
 }
-
-/* The ids of the first inodes of all hash slots have the same low bits. */
-static size_t hidden_index_of(uint64_t id) { return XXH3_64bits(&id, sizeof id) % ATTR_BARRIER_HIDDEN_READS; }
 
 /* A thread that finds an empty file reads no page. If memory runs out, the reader stays unknown. */
 static void add_reader(struct kernel_request *req, uint64_t id, uint64_t bytes)
@@ -36,7 +42,7 @@ static void add_reader(struct kernel_request *req, uint64_t id, uint64_t bytes)
     if (!bytes || !small_reads_apply(fs, bytes))
         return;
     if (is_hidden(fs, req))
-        fs->barrier->hidden_reads[hidden_index_of(id)] = (struct attr_hidden_read){id, size.sent_ms};
+        fs->barrier->hidden_reads[index_of(id)] = (struct attr_file_time){id, size.sent_ms};
     else
         (void)sent_replies_add(&fs->sent_replies, size);
 }
@@ -48,7 +54,7 @@ void small_reads_on_getattr(struct kernel_request *req, const struct kv_attr *at
 }
 
 /* After a change, each new read(2) starts with a getattr. A READ without one is then for a mapping or for sendfile(2),
- * which must get the new value. */
+ * and makes no reader known. */
 void small_reads_on_read(struct kernel_request *req, uint64_t id)
 {
     const struct inode_state *state = attr_barrier_state(fs_of(req)->barrier, id);
@@ -58,8 +64,7 @@ void small_reads_on_read(struct kernel_request *req, uint64_t id)
 
 static bool has_readers(const struct attr_barrier *barrier, uint64_t id)
 {
-    const struct attr_hidden_read *hidden = &barrier->hidden_reads[hidden_index_of(id)];
-    if (hidden->id == id && now_ms(barrier) - hidden->at_ms <= HIDDEN_READ_MS)
+    if (is_recent(barrier, barrier->hidden_reads, id, HIDDEN_READ_MS))
         return true;
 
     const struct sent_reply *reply;
@@ -115,20 +120,9 @@ bool small_reads_delay_resize(struct attr_barrier *barrier, struct attr_wait *wa
 
 /* --- an embedded store --- */
 
-static struct attr_delayed_write *find_write(struct attr_barrier *barrier, uint64_t id)
+static bool has_delayed_write(const struct attr_barrier *barrier, uint64_t id)
 {
-    for (size_t i = 0; i < ATTR_BARRIER_DELAYED_WRITES; i++)
-        if (barrier->delayed_writes[i].id == id)
-            return &barrier->delayed_writes[i];
-    return NULL;
-}
-
-/* A write that has failed, or whose client has left, ends without notice. */
-static void drop_old_writes(struct attr_barrier *barrier)
-{
-    for (size_t i = 0; i < ATTR_BARRIER_DELAYED_WRITES; i++)
-        if (now_ms(barrier) - barrier->delayed_writes[i].tried_ms > PREEMPTION_MS)
-            barrier->delayed_writes[i].id = 0;
+    return is_recent(barrier, barrier->delayed_writes, id, WRITE_RETRY_MS_MAX);
 }
 
 /* The thread of such a getattr will use the size that the barrier has already stored. */
@@ -140,61 +134,44 @@ static bool has_waiting_getattr(const struct attr_barrier *barrier, uint64_t id)
     return false;
 }
 
-/* Without valid attributes, each further read starts with a getattr, which then waits for the write. That also shows
- * when a thread that polls the file has ended its call. Returns whether an earlier read may have queued a READ. */
-static bool stop_new_reads(struct fs *fs, uint64_t id)
-{
-    if (!attr_barrier_state(fs->barrier, id)->is_leased)
-        return false;
-    kernel_notify_attrs(fs->conn, ino_of_id(id));
-    return fs->conn->has_requests && fs->conn->has_requests(fs->conn);
-}
-
-bool small_reads_delay_write(struct attr_barrier *barrier, uint64_t id)
+bool small_reads_delay_write(struct attr_barrier *barrier, uint64_t id, bool is_retry)
 {
     struct fs *fs = barrier->fs;
-    if (!fs_kernel_has_inode(fs, id) || !small_reads_apply(fs, attr_barrier_state(barrier, id)->bytes))
+    const struct inode_state *state = attr_barrier_state(barrier, id);
+    struct attr_file_time *write = &barrier->delayed_writes[index_of(id)];
+    if (!fs_kernel_has_inode(fs, id) || !small_reads_apply(fs, state->bytes))
         return false;
 
-    /* The entry stays until the write has run, because the write may still wait for another file. */
-    drop_old_writes(barrier);
-    struct attr_delayed_write *write = find_write(barrier, id);
-    bool is_first_try = !write;
-    if (is_first_try && !(write = find_write(barrier, 0)))
-        return false;
-    if (is_first_try)
-        *write = (struct attr_delayed_write){id, .first_ms = now_ms(barrier)};
-    bool may_have_queued_read = is_first_try && stop_new_reads(fs, id);
-
-    if (write->tried_ms != now_ms(barrier))
+    /* Without valid attributes, each further read starts with a getattr, which then waits for the write. That also
+     * shows when a thread that polls the file has ended its call. */
+    bool was_delayed = has_delayed_write(barrier, id);
+    if (state->is_leased && !was_delayed)
+        kernel_notify_attrs(fs->conn, ino_of_id(id));
+    if (!was_delayed || write->at_ms != now_ms(barrier))
         sent_replies_poll(&fs->sent_replies, SENT_FILE_SIZE, id);
-    write->tried_ms = now_ms(barrier);
-    if (write->tried_ms - write->first_ms >= PREEMPTION_MS)
-        return false;
-    return may_have_queued_read || has_readers(barrier, id) || has_waiting_getattr(barrier, id);
+
+    /* An earlier read may have queued its READ, so the mount reads the device once more. */
+    bool may_have_read = state->is_leased && !is_retry && fs->conn->has_requests && fs->conn->has_requests(fs->conn);
+    bool must_wait = may_have_read || has_readers(barrier, id) || has_waiting_getattr(barrier, id);
+
+    /* A write that is tried again may still wait for another file. This file must get no new readers meanwhile. */
+    if (must_wait || (is_retry && (was_delayed || state->is_leased)))
+        *write = (struct attr_file_time){id, now_ms(barrier)};
+    return must_wait;
 }
 
 void small_reads_on_written(struct attr_barrier *barrier, uint64_t id)
 {
-    struct attr_delayed_write *write = find_write(barrier, id);
-    if (!write)
+    if (!has_delayed_write(barrier, id))
         return;
-    write->id = 0;
+    barrier->delayed_writes[index_of(id)].id = 0;
     deferred_requests_wake(barrier->fs, DEFERRED_KEY_WRITE);
-}
-
-/* A stream of failing writes must not keep the readers waiting, so the write's deadline applies to them too. */
-static bool must_await_write(struct kernel_request *req)
-{
-    struct attr_barrier *barrier = fs_of(req)->barrier;
-    const struct attr_delayed_write *write = find_write(barrier, id_of_ino(req->ino));
-    return write && now_ms(barrier) - write->tried_ms <= WRITE_RETRY_MS_MAX &&
-           now_ms(barrier) - write->first_ms < PREEMPTION_MS;
 }
 
 static void on_due(struct fs *fs, struct deferred_request *getattr)
 {
-    if (must_await_write(getattr->req))
+    bool is_overdue = clock_now_ms() - getattr->since_ms >= PREEMPTION_MS;
+    if (has_delayed_write(fs->barrier, id_of_ino(getattr->req->ino)) && !is_overdue)
         deferred_requests_add(getattr, WRITE_RETRY_MS_MAX, on_due);
     else
         deferred_requests_resume(fs, getattr);
@@ -202,7 +179,9 @@ static void on_due(struct fs *fs, struct deferred_request *getattr)
 
 bool small_reads_defer(struct kernel_request *req, const struct fuse_in_header *message)
 {
-    if (req->opcode != FUSE_GETATTR || !must_await_write(req) || deferred_requests_has_passed(req, DEFERRED_KEY_WRITE))
+    if (req->opcode != FUSE_GETATTR || !has_delayed_write(fs_of(req)->barrier, id_of_ino(req->ino)))
+        return false;
+    if (deferred_requests_has_passed(req, DEFERRED_KEY_WRITE))
         return false;
 
     struct deferred_request getattr = deferred_requests_copy(DEFERRED_KEY_WRITE, req, message);

@@ -32,8 +32,8 @@ bool small_reads_needs_old_value(const struct attr_barrier *barrier, const struc
                                  uint64_t kernel_bytes);
 /* Rule 2. Returns whether no worker may store the size for this wait yet. */
 bool small_reads_delay_resize(struct attr_barrier *barrier, struct attr_wait *wait);
-/* Rule 3. Returns whether a key client's write must be tried again later. */
-bool small_reads_delay_write(struct attr_barrier *barrier, uint64_t id);
+/* Rule 3. Returns whether a key client's write must be tried again later. The store limits the time of the retries. */
+bool small_reads_delay_write(struct attr_barrier *barrier, uint64_t id, bool is_retry);
 /* Rule 3. Call this when another client has changed the file's data. */
 void small_reads_on_written(struct attr_barrier *barrier, uint64_t id);
 /* Rule 3. Returns true if the request is a getattr that now waits for such a write. */

@@ -2,12 +2,14 @@
 
 #include "kvcore/containers/key.h"
 
+enum { READER_WAIT_MS_MAX = 200 }; /* for all files of a request together */
+
 /* Returns true if in doubt. */
 static bool may_extend(const struct kv_request *request, const struct inode *inode)
 {
     switch (request->op) {
     case KV_OP_SET:
-        return request->value.len > inode_size(inode);
+        return !(request->options & KV_OPT_NX) && request->value.len > inode_size(inode);
     case KV_OP_SETATTR:
         return request->options & KV_OPT_SIZE;
     case KV_OP_DEL:
@@ -24,6 +26,16 @@ static bool may_extend(const struct kv_request *request, const struct inode *ino
     }
 }
 
+static enum store_reader_wait classify_write(const struct exec *exec, const struct inode *inode)
+{
+    int64_t until_ms = exec->session->busy_until_ms;
+    if (!may_extend(exec->request, inode))
+        return READER_WAIT_NONE;
+    if (!until_ms)
+        return READER_WAIT_FIRST_TRY;
+    return clock_mono_ms(exec->store->options.clock) < until_ms ? READER_WAIT_RETRY : READER_WAIT_NONE;
+}
+
 bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
 {
     struct store_holder *holder = exec->store->holder;
@@ -35,5 +47,13 @@ bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
         return false;
     if (lookup.inode && inode_is_dir(lookup.inode))
         lookup.inode = tree_lookup(lookup.inode, ref->kind == KV_REF_NAME ? ref->name : bytes_of(RESP_VALUE_NAME));
-    return lookup.inode && holder->is_busy(holder, lookup.inode->id, may_extend(exec->request, lookup.inode));
+    if (!lookup.inode)
+        return false;
+
+    struct session *session = exec->session;
+    if (!holder->is_busy(holder, lookup.inode->id, classify_write(exec, lookup.inode)))
+        return false;
+    if (!session->busy_until_ms)
+        session->busy_until_ms = clock_mono_ms(exec->store->options.clock) + READER_WAIT_MS_MAX;
+    return true;
 }

@@ -70,9 +70,9 @@ bool __wrap_small_reads_delay_resize(struct attr_barrier *barrier, struct attr_w
     return !run_has_bug(BUG_EARLY_RESIZE) && __real_small_reads_delay_resize(barrier, wait);
 }
 
-bool __wrap_small_reads_delay_write(struct attr_barrier *barrier, uint64_t id)
+bool __wrap_small_reads_delay_write(struct attr_barrier *barrier, uint64_t id, bool is_retry)
 {
-    return !run_has_bug(BUG_EARLY_KEY_WRITE) && __real_small_reads_delay_write(barrier, id);
+    return !run_has_bug(BUG_EARLY_KEY_WRITE) && __real_small_reads_delay_write(barrier, id, is_retry);
 }
 
 static bool is_ignored(const struct inode_event *event)

@@ -17,6 +17,7 @@ static struct thread {
     int state;
     enum proc_syscall_kind call;
     uint64_t ticks_per_read;
+    uint64_t run_ns;
 } thread;
 
 static uv_loop_t loop;
@@ -28,6 +29,7 @@ static uv_sem_t exec_end;
 
 int __wrap_inode_probe_thread_state(pid_t id);
 char __wrap_proc_stat_read(int id, uint64_t *ret_ticks);
+bool __wrap_proc_read_run_time(int id, uint64_t *ret_ns);
 enum proc_syscall_kind __wrap_proc_syscall_classify(int id);
 
 int __wrap_inode_probe_thread_state(pid_t id)
@@ -50,6 +52,12 @@ char __wrap_proc_stat_read(int id, uint64_t *ret_ticks)
     take_exec_lock(id);
     *ret_ticks = ticks += thread.ticks_per_read;
     return (char)thread.state;
+}
+
+bool __wrap_proc_read_run_time(int id, uint64_t *ret_ns)
+{
+    *ret_ns = thread.run_ns;
+    return id;
 }
 
 enum proc_syscall_kind __wrap_proc_syscall_classify(int id)
@@ -242,12 +250,32 @@ static void optional_reply_of_a_hidden_thread_is_dropped(void **state)
     assert_int_equal(applied, 0);
 }
 
+static void reader_keeps_its_size_until_it_has_run_for_a_millisecond(void **state)
+{
+    static const struct thread steps[] = {
+        {'R', .run_ns = 5000000},
+        {'D', PROC_SYSCALL_OTHER, .run_ns = 5010000}, /* waits for its page */
+        {'R', .run_ns = 5900000},
+        {'R', .run_ns = 6000000},
+    };
+    (void)state;
+    add_kinds(SENT_FILE_SIZE);
+    for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
+        assert_int_equal(applied, 0);
+        thread = steps[i];
+        sent_replies_poll(&replies, SENT_FILE_SIZE, DIR_ID);
+        uv_run(&loop, UV_RUN_DEFAULT);
+    }
+    assert_int_equal(applied, SENT_FILE_SIZE);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(state_of_the_thread_decides_which_replies_are_applied),
+        TEST(reader_keeps_its_size_until_it_has_run_for_a_millisecond),
         TEST(next_request_applies_the_replies_unless_it_may_overlap_them),
         TEST(thread_that_waits_for_its_reply_has_not_applied_it),
         TEST(result_of_a_check_does_not_apply_to_a_later_reply),
