@@ -53,7 +53,7 @@ void store_events_on_change(struct store_events *events, const struct kv_invalid
 /* Returns whether another client's write to the file must wait: while the kernel gets a new size, for a reader
  * (small_reads.h), and between the requests of one append. The kernel does not mark the last of those, so this starts a
  * wait for the inode's lock. */
-bool store_events_poll_busy(struct store_events *events, uint64_t id, enum store_reader_wait wait);
+enum store_busy store_events_poll_busy(struct store_events *events, uint64_t id, enum store_reader_wait wait);
 /* Handles a write that succeeded after its caller had already received an error or been interrupted. The kernel still
  * has the old state cached, and the store may hold a newly unlinked inode for this mount. */
 void store_events_on_late_reply(struct store_events *events, enum kv_op op, const struct kv_reply *reply);

@@ -8,6 +8,7 @@
 enum {
     /* The store tries a delayed write again in each loop iteration, so after this pause it has probably failed. */
     WRITE_RETRY_MS_MAX = 2,
+    WAYS = 16,          /* the entries of a table that one file may use */
     HIDDEN_READ_MS = 2, /* nothing shows when a hidden thread has ended its call, but few take longer */
 };
 
@@ -18,12 +19,25 @@ bool small_reads_apply(const struct fs *fs, uint64_t bytes)
     return fs->limits_read_to_first_size && bytes < KEPT_VALUE_BYTES;
 }
 
-/* Hashes the id, because the first inodes of all hash slots have the same low bits. A collision replaces the entry. */
-static size_t index_of(uint64_t id) { return XXH3_64bits(&id, sizeof id) % ATTR_BARRIER_FILE_TIMES; }
+/* --- the tables of recent events --- */
+
+/* Returns the file's entry, or else the oldest of those that it may use. The id is hashed, because the first inodes of
+ * all hash slots have the same low bits. */
+static size_t find_entry(const struct attr_file_time *times, uint64_t id)
+{
+    size_t first = XXH3_64bits(&id, sizeof id) % (ATTR_BARRIER_FILE_TIMES / WAYS) * WAYS, oldest = first;
+    for (size_t i = first; i < first + WAYS; i++) {
+        if (times[i].id == id)
+            return i;
+        if (times[i].at_ms < times[oldest].at_ms)
+            oldest = i;
+    }
+    return oldest;
+}
 
 static bool is_recent(const struct attr_barrier *barrier, const struct attr_file_time *times, uint64_t id, uint64_t ms)
 {
-    const struct attr_file_time *time = &times[index_of(id)];
+    const struct attr_file_time *time = &times[find_entry(times, id)];
     return time->id == id && now_ms(barrier) - time->at_ms <= ms;
 }
 
@@ -42,7 +56,8 @@ static void add_reader(struct kernel_request *req, uint64_t id, uint64_t bytes)
     if (!bytes || !small_reads_apply(fs, bytes))
         return;
     if (is_hidden(fs, req))
-        fs->barrier->hidden_reads[index_of(id)] = (struct attr_file_time){id, size.sent_ms};
+        fs->barrier->hidden_reads[find_entry(fs->barrier->hidden_reads, id)] =
+            (struct attr_file_time){id, size.sent_ms};
     else
         (void)sent_replies_add(&fs->sent_replies, size);
 }
@@ -138,12 +153,12 @@ bool small_reads_delay_write(struct attr_barrier *barrier, uint64_t id, bool is_
 {
     struct fs *fs = barrier->fs;
     const struct inode_state *state = attr_barrier_state(barrier, id);
-    struct attr_file_time *write = &barrier->delayed_writes[index_of(id)];
     if (!fs_kernel_has_inode(fs, id) || !small_reads_apply(fs, state->bytes))
         return false;
 
     /* Without valid attributes, each further read starts with a getattr, which then waits for the write. That also
      * shows when a thread that polls the file has ended its call. */
+    struct attr_file_time *write = &barrier->delayed_writes[find_entry(barrier->delayed_writes, id)];
     bool was_delayed = has_delayed_write(barrier, id);
     if (state->is_leased && !was_delayed)
         kernel_notify_attrs(fs->conn, ino_of_id(id));
@@ -164,7 +179,7 @@ void small_reads_on_written(struct attr_barrier *barrier, uint64_t id)
 {
     if (!has_delayed_write(barrier, id))
         return;
-    barrier->delayed_writes[index_of(id)].id = 0;
+    barrier->delayed_writes[find_entry(barrier->delayed_writes, id)] = (struct attr_file_time){0};
     deferred_requests_wake(barrier->fs, DEFERRED_KEY_WRITE);
 }
 

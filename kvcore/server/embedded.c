@@ -309,10 +309,10 @@ static bool is_cached(struct store_holder *holder, uint64_t id, bool recall)
     return true;
 }
 
-static bool is_busy(struct store_holder *holder, uint64_t id, enum store_reader_wait wait)
+static enum store_busy is_busy(struct store_holder *holder, uint64_t id, enum store_reader_wait wait)
 {
     struct embedded_hooks *hooks = container_of(holder, struct embedded, holder)->hooks;
-    return hooks && hooks->is_busy(hooks, id, wait);
+    return hooks ? hooks->is_busy(hooks, id, wait) : BUSY_NONE;
 }
 
 static void query_open_inodes(struct store_holder *holder)

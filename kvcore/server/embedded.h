@@ -74,7 +74,7 @@ struct embedded_hooks {
      * submitted that operation before. */
     void (*on_inuse_query)(struct embedded_hooks *hooks);
     /* Returns whether another client's write to the file must wait. The write is retried in each loop iteration. */
-    bool (*is_busy)(struct embedded_hooks *hooks, uint64_t id, enum store_reader_wait wait);
+    enum store_busy (*is_busy)(struct embedded_hooks *hooks, uint64_t id, enum store_reader_wait wait);
 };
 
 /* Borrows `hooks` until embedded_close. */

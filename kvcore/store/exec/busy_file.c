@@ -51,9 +51,8 @@ bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
         return false;
 
     struct session *session = exec->session;
-    if (!holder->is_busy(holder, lookup.inode->id, classify_write(exec, lookup.inode)))
-        return false;
-    if (!session->busy_until_ms)
+    enum store_busy busy = holder->is_busy(holder, lookup.inode->id, classify_write(exec, lookup.inode));
+    if (busy == BUSY_READERS && !session->busy_until_ms)
         session->busy_until_ms = clock_mono_ms(exec->store->options.clock) + READER_WAIT_MS_MAX;
-    return true;
+    return busy != BUSY_NONE;
 }

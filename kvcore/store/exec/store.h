@@ -88,6 +88,9 @@ struct store_dumper {
 /* Whether a write also waits for the file's readers on an embedded mount, because it may make the file longer. */
 enum store_reader_wait { READER_WAIT_NONE, READER_WAIT_FIRST_TRY, READER_WAIT_RETRY };
 
+/* Why a write to a file must yield for an embedded mount. */
+enum store_busy { BUSY_NONE, BUSY_CHANGING, BUSY_READERS };
+
 /* The interface to an embedded mount, which holds the inodes that it uses when another session removes their last name.
  * `wants` is called before each such effect, and returns whether the inode is in use. */
 struct store_holder {
@@ -98,8 +101,8 @@ struct store_holder {
     /* Asks `session` for a new report (open_inodes.h). Called during a request, so the report must come later. */
     void (*query_open_inodes)(struct store_holder *holder);
     struct session *session; /* the session that holds these inodes */
-    /* Returns whether another session's write to the file must yield. */
-    bool (*is_busy)(struct store_holder *holder, uint64_t id, enum store_reader_wait wait);
+    /* Returns whether another session's write to the file must yield, and why. */
+    enum store_busy (*is_busy)(struct store_holder *holder, uint64_t id, enum store_reader_wait wait);
 };
 
 /* Adds fields to the reply to `info`. */

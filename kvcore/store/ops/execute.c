@@ -498,8 +498,6 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     }
     if (store->awaits_disk)
         wait_for_disk(store, session, request, &outcome);
-    if (!outcome.yields)
-        session->busy_until_ms = 0;
     if (session->has_pending_recalls && !outcome.yields)
         coherence_await_visible(store->coherence);
     if (store->coherence)

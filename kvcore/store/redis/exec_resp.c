@@ -395,10 +395,10 @@ static bool has_busy_undeclared_key(const struct redis_call *call)
 {
     if (!call->undeclared_bytes || !call->exec->store->holder || !call->exec->session->may_yield)
         return false;
+    bool is_busy = false;
     for (size_t i = 0; i < call->path_count; i++)
-        if (exec_is_busy_file(call->exec, &call->paths[i]))
-            return true;
-    return false;
+        is_busy |= exec_is_busy_file(call->exec, &call->paths[i]);
+    return is_busy;
 }
 
 static int reject_script_at_limit(struct redis_call *call)

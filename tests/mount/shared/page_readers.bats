@@ -2,7 +2,6 @@
 # Reads a changing file through the page cache. The checks are in page_readers.py.
 
 load ../../lib/common
-load ../../lib/expect
 
 check() {
     is_long
@@ -43,14 +42,12 @@ poll_embedded() {
     start_server
     mount_kvfs "$KV_STORE" "$T/a" -o nolock
     kv set file old
-    is new /usr/bin/python3 -c 'import mmap, os, subprocess, sys
-file = os.open(sys.argv[1], os.O_RDONLY)
-os.pread(file, 100, 0)
+    PYTHONPATH=$KV_TOP/tests/lib /usr/bin/python3 -B -c 'import mmap, os, sys, time, raw_client
+client, file = raw_client.RawClient(sys.argv[1]), os.open(sys.argv[2], os.O_RDONLY)
 memory = mmap.mmap(file, 3, prot=mmap.PROT_READ)
-writer = subprocess.Popen([sys.argv[2], "set", "file", "new value"], stdout=subprocess.DEVNULL)
-while writer.poll() is None:
-    pass
-while memory[:3] == b"old" and os.times().user < 5:
-    pass
-print(memory[:3].decode())' "$T/a/file" "$KV_BIN/kv"
+os.pread(file, 100, 0)
+client.call("set", "file", "new value")
+deadline = time.monotonic() + 10
+while memory[:3] != b"new":
+    assert time.monotonic() < deadline' "$KV_STORE" "$T/a/file"
 }
