@@ -57,17 +57,21 @@ static const struct kv_request *finish_stat(struct fs_call *call, const struct k
     return request_data(call);
 }
 
-/* Returns false if the read must wait for the file's buffered changes, or if there are none. */
-static bool reply_from_buffer(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size)
+bool ops_read_buffer(struct fs *fs, uint64_t id, uint64_t offset, size_t size)
 {
-    struct fs *fs = fs_of(req);
     if (!fs_is_dirty(fs, id) || !fs_has_leases(fs))
         return false;
     if (fence_forbids_caching(fs, id) || (fs->lock_release && locks_has(&fs->lock_release->held.locks, id)))
         return false; /* only the server knows whether the lock is still held */
 
     const struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(id), .offset = offset, .length = size};
-    if (!write_buffer_read(fs->buffer.changes, &fs->meta_cache, &read, &fs->scratch))
+    return write_buffer_read(fs->buffer.changes, &fs->meta_cache, &read, &fs->scratch);
+}
+
+static bool reply_from_buffer(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size)
+{
+    struct fs *fs = fs_of(req);
+    if (!ops_read_buffer(fs, id, offset, size))
         return false;
 
     fs->meta_cache.values.hits++;

@@ -56,6 +56,9 @@ void op_setxattr(struct kernel_request *req, uint64_t ino, const char *name, con
 void op_listxattr(struct kernel_request *req, uint64_t ino, size_t size);
 void op_removexattr(struct kernel_request *req, uint64_t ino, const char *name);
 
+/* Puts a range of a file into fs->scratch as it will be after the file's buffered changes. Returns false if the read
+ * must wait for those changes, or if there are none. */
+bool ops_read_buffer(struct fs *fs, uint64_t id, uint64_t offset, size_t size);
 /* Runs a READ that bypasses the page cache. `flags` are those of the open file. */
 void direct_read_start(struct kernel_request *req, uint64_t id, uint64_t offset, size_t size, int flags);
 

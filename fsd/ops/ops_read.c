@@ -286,17 +286,42 @@ static void start_read(struct kernel_request *req, uint64_t id, uint64_t offset,
     fs_submit(call, needs_lease || needs_size ? request_attr(call) : request_data(call));
 }
 
+/* A request to the store would wait for the file's buffered changes. The kernel pads a short reply up to its own size,
+ * so this needs an inode of which nothing is stale, and data that ends at that size. */
+static bool reply_with_buffered_data(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
+{
+    struct fs *fs = fs_of(req);
+    const struct inode_state *state = attr_barrier_state(fs->barrier, id);
+    if (!state->is_leased || inode_state_stale(state) || inode_state_delays_read(state, true))
+        return false;
+    if (!ops_read_buffer(fs, id, offset, size))
+        return false;
+    bool is_short = fs->scratch.len < size;
+    if (is_short && offset + fs->scratch.len != state->bytes)
+        return false;
+
+    record_read(req, id, offset, size);
+    pending_writes_on_fill(&fs->direct_io->pending, id, offset, size);
+    reply_with_data(req, id, buf_bytes(&fs->scratch), is_short);
+    return true;
+}
+
+static void read_pages(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
+{
+    small_reads_on_read(req, id);
+    if (!reply_with_kept_data(req, id, offset, size) && !reply_with_buffered_data(req, id, offset, size))
+        start_read(req, id, offset, size, 0);
+}
+
 void op_read(struct kernel_request *req, uint64_t ino, size_t size, off_t offset, struct kernel_file *file)
 {
     if (control_files_read(req, ino, size, offset))
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
-    if (!direct_io_is_direct(file))
-        small_reads_on_read(req, id_of_ino(ino));
     if (direct_io_is_direct(file) && writeback_holds_truncation(fs_of(req), id_of_ino(ino)))
         reply_with_data(req, id_of_ino(ino), bytes_make(NULL, 0), true);
     else if (direct_io_is_direct(file))
         direct_read_start(req, id_of_ino(ino), (uint64_t)offset, size, file->flags);
-    else if (!reply_with_kept_data(req, id_of_ino(ino), (uint64_t)offset, size))
-        start_read(req, id_of_ino(ino), (uint64_t)offset, size, 0);
+    else
+        read_pages(req, id_of_ino(ino), (uint64_t)offset, size);
 }
