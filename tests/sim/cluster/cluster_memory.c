@@ -126,6 +126,12 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     return bugs_allow_eviction(guarded->store, inode) ? EVICT_NORMAL : guarded->real->priority(guarded->real, inode);
 }
 
+static bool is_only_queried(struct evict_owner *owner, const struct inode *inode)
+{
+    struct evict_owner *real = ((struct guarded_owner *)owner)->real;
+    return real->is_only_queried(real, inode);
+}
+
 static bool probe(struct evict_owner *owner, struct inode *inode)
 {
     struct evict_owner *real = ((struct guarded_owner *)owner)->real;
@@ -192,6 +198,7 @@ struct inode *__wrap_evict_next(struct evict *evict, struct tree *tree, struct e
     struct guarded_owner guarded = {*owner, owner, &primary->store};
     guarded.owner.priority = priority_of;
     guarded.owner.probe = probe;
+    guarded.owner.is_only_queried = is_only_queried;
     struct inode *victim = __real_evict_next(evict, tree, &guarded.owner, steps);
     if (victim)
         record_victim(primary, victim);
