@@ -10,6 +10,7 @@
 #include "fsd/locks/lock_release.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
+#include "fsd/writeback/writeback.h"
 
 #include <fcntl.h>
 #include <sys/param.h>
@@ -63,6 +64,8 @@ bool ops_read_buffer(struct fs *fs, uint64_t id, uint64_t offset, size_t size)
         return false;
     if (fence_forbids_caching(fs, id) || (fs->lock_release && locks_has(&fs->lock_release->held.locks, id)))
         return false; /* only the server knows whether the lock is still held */
+    if (writeback_delays_write(fs, id))
+        return false; /* a page without that write would stay cached, and a mapping could write it back */
 
     const struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(id), .offset = offset, .length = size};
     return write_buffer_read(fs->buffer.changes, &fs->meta_cache, &read, &fs->scratch);

@@ -300,6 +300,7 @@ static bool reply_with_buffered_data(struct kernel_request *req, uint64_t id, ui
     if (is_short && offset + fs->scratch.len != state->bytes)
         return false;
 
+    fs->meta_cache.values.hits++;
     record_read(req, id, offset, size);
     pending_writes_on_fill(&fs->direct_io->pending, id, offset, size);
     reply_with_data(req, id, buf_bytes(&fs->scratch), is_short);

@@ -231,6 +231,19 @@ static bool has_lock_waiter(const struct writeback *writeback, uint64_t id, cons
     return waiter != end;
 }
 
+bool writeback_delays_write(const struct fs *fs, uint64_t id)
+{
+    const struct writeback_waiter *waiter;
+    TAILQ_FOREACH(waiter, &fs->writeback->waiters, link) {
+        const struct kv_request *request = &waiter->request;
+        if (!waiter->has_request || !(kv_op_info(request->op)->flags & KV_OP_W))
+            continue;
+        if (request->inode.id == id || request->target.id == id)
+            return true;
+    }
+    return false;
+}
+
 static bool may_buffer(struct writeback *writeback, uint64_t id)
 {
     if (!writeback->fs->buffers_writes || writeback->is_stopping)

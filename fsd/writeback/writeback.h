@@ -82,6 +82,8 @@ static inline bool writeback_holds_truncation(const struct fs *fs, uint64_t id)
 {
     return fs->writeback && write_buffer_holds_truncation(&fs->writeback->buffer, id);
 }
+/* Returns whether an unbuffered write to the file waits for buffered changes. Requires the option writeback. */
+bool writeback_delays_write(const struct fs *fs, uint64_t id);
 /* Makes all pending changes due, and sends them. */
 void writeback_send_all(struct fs *fs);
 

@@ -100,7 +100,7 @@ struct session {
     struct resumable_session *resumable; /* NULL if the session ends with its connection */
     uint64_t message;                    /* request number of the current request; 0 if it has none */
     uint64_t disk_wait;                  /* store.disk_wait when a request was last parked for the disk */
-    int64_t busy_until_ms;               /* see busy_file.h; the caller sets it to 0 for each new request */
+    int64_t busy_until_ms;               /* see busy_file.h; the server sets it to 0 for each new request */
     bool may_yield;                      /* the current request may end with store_outcome.yields */
     bool lacks_read_budget; /* with may_yield: the current request yields instead of sending a large reply */
     /* an earlier slice of the current request caused recalls, for which the reply must wait */

@@ -76,6 +76,16 @@ check() {
     check read_beside_others
 }
 
+@test "page faults between writes do not wait for them, but follow a synchronous write" {
+    local waits
+    start_server "${LONG_LEASES[@]}"
+    mount_writeback
+    waits=$(check fault_between_writes)
+    echo "$waits waits"
+    [ "$waits" -le 5 ]
+    check fault_beside_synchronous_write
+}
+
 @test "reads between writes are right if the file exceeds cache-size" {
     is_long
     start_server

@@ -162,6 +162,48 @@ def read_back():
     assert store.call("get", "output") == expected
 
 
+def fault_between_writes():
+    """A page fault is a paged read on every kernel."""
+    file = create("mapped")
+    os.ftruncate(file, 100 * mmap.PAGESIZE)
+    with mmap.mmap(file, 0, prot=mmap.PROT_READ) as pages:
+        before = metric("writeback.waits")
+        for number in range(100):
+            os.pwrite(file, bytes([number + 1]), number * mmap.PAGESIZE)
+            assert pages[number * mmap.PAGESIZE] == number + 1
+        print(metric("writeback.waits") - before)
+    os.close(file)
+
+
+def fault_beside_synchronous_write():
+    """The write waits for a buffered change. A page without its data would undo it when the page is written back."""
+    file, synchronous_file = create("file"), create("file", os.O_DSYNC)
+    os.pwrite(file, b"a" * 8192, 0)
+    os.fsync(file)
+    pages, libc = mmap.mmap(file, 0), ctypes.CDLL(None)
+    os.pwrite(synchronous_file, b"old", 0)
+    assert os.pread(file, 8192, 0)[:3] == pages[:3] == b"old"
+    address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(pages, 100)))
+
+    # memset faults without the interpreter's lock.
+    writer = threading.Thread(target=os.pwrite, args=(synchronous_file, b"new", 0))
+    storer = threading.Thread(target=libc.memset, args=(address, ord("x"), 1))
+    stop(SERVER_PID)
+    os.pwrite(file, b"b", 5000)
+    before = metric("writeback.waits")
+    writer.start()
+    wait_until(lambda: metric("writeback.waits") > before)
+    storer.start()
+    wait_until(lambda: metric("writeback.waits") > before + 1 or not storer.is_alive())
+    os.kill(SERVER_PID, signal.SIGCONT)
+
+    writer.join()
+    storer.join()
+    pages.flush()
+    value = store.call("get", "file")
+    assert (value[:3], value[100:101], value[5000:5001]) == (b"new", b"x", b"b")
+
+
 def read_beside_others():
     file = create("shared")
     os.pwrite(file, b"a" * 10, 0)
