@@ -77,6 +77,13 @@ static struct replayed_size replay_size(const struct write_buffer_file *file, ui
     return size;
 }
 
+bool write_buffer_knows_size(const struct write_buffer *buffer, const struct kv_attr *stored)
+{
+    const struct write_buffer_file *file = write_buffer_find_file(buffer, stored->id);
+    struct kv_attr applied = *stored;
+    return file && write_buffer_apply(buffer, &applied) && applied.size == replay_size(file, stored->size).bytes;
+}
+
 /* Returns whether a single write replaces the whole range. */
 static bool is_overwritten(const struct write_buffer_file *file, uint64_t start, uint64_t end)
 {

@@ -1,12 +1,13 @@
 /* The mount option `writeback`: connects the write buffer (write_buffer.h) to the kernel and to the server.
  *
  *   write, setattr ──> the buffer ──> the reply to the kernel;  later: fs_submit_buffered
- *   a direct read ──> the cached blocks and the buffer, if they have the data (write_buffer_read.c)
+ *   a read ──> the cached blocks and the buffer, if they have the data (write_buffer_read.c)
  *   any other request for a dirty inode ──> flush ──> wait for the replies ──> the request is sent
  *
  * Attributes: a getattr waits like any other request, as in NFS, so stat(2) shows the server's timestamps and they do
- * not change afterwards. It does not wait for a held truncation. Other replies with the attributes of a dirty inode,
- * such as that to a lookup, get the buffered changes applied and a timeout of 0.
+ * not change afterwards. It does not wait for a held truncation, or before a paged read or SEEK_END whose size the
+ * mount knows. Other replies with the attributes of a dirty inode, such as that to a lookup, get the buffered changes
+ * applied and a timeout of 0.
  *
  * Closes: each open file description that may write has a handle in the buffer. Every `fh` and `handle` below is that
  * one (open_file.writeback), not the kernel's.

@@ -167,9 +167,10 @@ def fault_between_writes():
     file = create("mapped")
     os.ftruncate(file, 100 * mmap.PAGESIZE)
     with mmap.mmap(file, 0, prot=mmap.PROT_READ) as pages:
+        pages.madvise(mmap.MADV_RANDOM)  # the mount has not cached the other pages
         before = metric("writeback.waits")
         for number in range(100):
-            os.pwrite(file, bytes([number + 1]), number * mmap.PAGESIZE)
+            os.pwrite(file, bytes([number + 1]) * mmap.PAGESIZE, number * mmap.PAGESIZE)
             assert pages[number * mmap.PAGESIZE] == number + 1
         print(metric("writeback.waits") - before)
     os.close(file)

@@ -270,6 +270,23 @@ static void a_read_waits_for_an_append(void **state)
     assert_false(read_file(0, 10));
 }
 
+static void size_is_unknown_after_another_host_has_replaced_a_completed_change(void **state)
+{
+    (void)state;
+    add_change(make_resize(100));
+    send_changes();
+    add_change(make_write(0, 1));
+    receive_reply(0, 0);
+    struct kv_attr stored = stored_attr();
+    assert_true(write_buffer_knows_size(&buffer, &stored));
+
+    stored.size = 200;
+    assert_false(write_buffer_knows_size(&buffer, &stored));
+    stored.size = 50;
+    assert_false(write_buffer_knows_size(&buffer, &stored));
+    flush();
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -280,6 +297,7 @@ int main(void)
         TEST(uncached_data_is_needed_only_if_the_changes_leave_it),
         TEST(a_read_waits_after_a_failed_change),
         TEST(a_read_waits_for_an_append),
+        TEST(size_is_unknown_after_another_host_has_replaced_a_completed_change),
     };
     return cmocka_run_group_tests_name("fsd_buffered_reads", tests, NULL, NULL);
 }
