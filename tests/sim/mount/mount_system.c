@@ -212,7 +212,7 @@ bool __wrap_mountinfo_search(mountinfo_finder *find, const char *query, char *re
 bool __wrap_kernel_limits_read_to_first_size(const char *release)
 {
     (void)release;
-    return ((struct host *)fiber_self()->host)->vfs.kernel >= LINUX_7_3;
+    return fiber_self()->host->vfs.kernel >= LINUX_7_3;
 }
 
 bool __wrap_kernel_invalidates_negative(const char *release)

@@ -165,6 +165,19 @@ static bool matches(struct file_state state, struct file_state seen, enum aspect
     return state.cells == seen.cells && (aspect == ASPECT_SIZE || !seen.cells || state.value == seen.value);
 }
 
+/* Returns whether a read on Linux 7.3 has got a newer value with the size of an older one (mount-limits.md). */
+static bool is_cut(const struct file_history *history, unsigned oldest, struct file_state seen)
+{
+    bool has_old_size = false;
+    for (unsigned i = oldest; i <= history->begun; i++) {
+        const struct file_state state = history->states[i];
+        if (has_old_size && state.cells > seen.cells && state.value == seen.value)
+            return fiber_self()->host->vfs.kernel >= LINUX_7_3;
+        has_old_size |= matches(state, seen, ASPECT_SIZE);
+    }
+    return false;
+}
+
 /* `oldest` is the file's `returned` at the start of the call. */
 static void check(unsigned file, unsigned oldest, struct file_state seen, enum aspect aspect, enum mount_violation kind)
 {
@@ -173,7 +186,7 @@ static void check(unsigned file, unsigned oldest, struct file_state seen, enum a
     for (unsigned i = oldest; i <= history->begun; i++)
         if (matches(history->states[i], seen, aspect))
             return;
-    run_fail(kind,
+    run_fail(aspect == ASPECT_DATA && is_cut(history, oldest, seen) ? VIOLATION_CUT : kind,
              "%c sees %s with exists=%d mode=%o cells=%u value=%c acl=%u, which is in none of its states %u to %u",
              fiber_self()->host->name, file_path(file).text, seen.exists, seen.mode, seen.cells,
              seen.value ? seen.value : '-', seen.acl_user, oldest, history->begun);
