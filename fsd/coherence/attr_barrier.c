@@ -543,7 +543,8 @@ void attr_barrier_keep_size(struct attr_barrier *barrier, struct attr_wait *read
 bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id)
 {
     for (const struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
-        if (wait->attr.id == id && wait->parts & INODE_SIZE && age_ms(barrier, wait) < ATTR_BARRIER_OPTIONAL_MS)
+        if (wait->attr.id == id && wait->parts & INODE_SIZE &&
+            age_ms(barrier, wait) < (is_read(wait) ? ATTR_BARRIER_LOCK_MS : ATTR_BARRIER_OPTIONAL_MS))
             return true;
     for (size_t i = 0; barrier->busy && i < ATTR_BARRIER_THREADS; i++)
         if (barrier->repairs[i].worker.id == id && barrier->repairs[i].is_resizing &&

@@ -262,6 +262,12 @@ static void longer_value_is_not_cut_to_the_old_size(void **state)
         expect_coherence((struct mount_options){rng_seed(), WORKLOAD_SCRIPTED, setting, .kernel = LINUX_7_3});
 }
 
+static void stalled_worker_fails_no_page_fault_beside_key_writes(void **state)
+{
+    (void)state;
+    expect_coherence((struct mount_options){20280219, WORKLOAD_MAPPINGS, .setting = SETTING_EMBEDDED_USER});
+}
+
 static void seed_repeats_its_run(void **state)
 {
     (void)state;
@@ -305,6 +311,7 @@ int main(void)
         cmocka_unit_test(write_from_before_a_restart_causes_no_null_bytes),
         cmocka_unit_test(short_timeouts_keep_no_stale_name),
         cmocka_unit_test(longer_value_is_not_cut_to_the_old_size),
+        cmocka_unit_test(stalled_worker_fails_no_page_fault_beside_key_writes),
         cmocka_unit_test(seed_repeats_its_run),
         cmocka_unit_test(every_omitted_rule_is_detected),
         cmocka_unit_test(workloads_survive_kills_and_upgrades),
