@@ -205,8 +205,8 @@ bool write_buffer_holds_truncation(const struct write_buffer *buffer, uint64_t i
 /* Applies the file's changes to attributes from the store, which may already include some of them. Returns false if the
  * file is not dirty. */
 bool write_buffer_apply(const struct write_buffer *buffer, struct kv_attr *attr);
-/* Returns whether write_buffer_apply gives the size that the pending changes will leave. It also counts completed
- * changes, which another host's write may have replaced. `stored` has a lease. */
+/* Returns whether write_buffer_apply gives the size that the pending changes will leave. That function also counts
+ * completed changes, which another host's write may have replaced. `stored` has a lease. */
 bool write_buffer_knows_size(const struct write_buffer *buffer, const struct kv_attr *stored);
 /* Serves a read of a dirty file from its changes and from the cache, which must have valid leases. Replaces the
  * contents of `data`. Returns false if the read must wait for the changes instead. */

@@ -174,7 +174,7 @@ void attr_barrier_on_short_read(struct attr_barrier *barrier, uint64_t id, pid_t
 void attr_barrier_on_applied(struct attr_barrier *barrier, const struct sent_reply *reply);
 
 /* Returns whether a worker is giving the kernel a new size of the file, or is about to. The wait of a READ counts
- * longer than others, because a write's reply would wait for its locked page anyway. */
+ * longer than others, because a write of data would wait for its locked page anyway. Other changes wait as long. */
 bool attr_barrier_is_resizing(const struct attr_barrier *barrier, uint64_t id);
 
 /* Returns whether a worker may still zero the end of a page, which a write that extends the file would expose. */

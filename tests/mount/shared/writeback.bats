@@ -76,7 +76,7 @@ check() {
     check read_beside_others
 }
 
-@test "page faults between writes do not wait for them, but follow a synchronous write" {
+@test "page faults between writes of whole pages do not wait for them, but follow a synchronous write" {
     local waits
     start_server "${LONG_LEASES[@]}"
     mount_writeback

@@ -173,7 +173,7 @@ static bool is_cut(const struct file_history *history, unsigned oldest, struct f
         const struct file_state state = history->states[i];
         if (has_old_size && state.cells > seen.cells && state.value == seen.value)
             return fiber_self()->host->vfs.kernel >= LINUX_7_3;
-        has_old_size |= matches(state, seen, ASPECT_SIZE);
+        has_old_size = state.exists && (has_old_size || matches(state, seen, ASPECT_SIZE));
     }
     return false;
 }
@@ -186,7 +186,7 @@ static void check(unsigned file, unsigned oldest, struct file_state seen, enum a
     for (unsigned i = oldest; i <= history->begun; i++)
         if (matches(history->states[i], seen, aspect))
             return;
-    run_fail(aspect == ASPECT_DATA && is_cut(history, oldest, seen) ? VIOLATION_CUT : kind,
+    run_fail(kind,
              "%c sees %s with exists=%d mode=%o cells=%u value=%c acl=%u, which is in none of its states %u to %u",
              fiber_self()->host->name, file_path(file).text, seen.exists, seen.mode, seen.cells,
              seen.value ? seen.value : '-', seen.acl_user, oldest, history->begun);
@@ -232,6 +232,7 @@ static void visit_file(unsigned file, bool reads)
     }
     check_acl(file, oldest, opened->inode);
     if (reads) {
+        unsigned oldest_at_read = sim.files[file].returned;
         rc = vfs_read(opened, &cells);
         /* The documented exception: a read may fail on a host that also changes the file. */
         bool is_exception = false;
@@ -240,8 +241,9 @@ static void visit_file(unsigned file, bool reads)
         expect_success(is_exception ? 0 : rc, "read", path.text);
         seen.cells = cells.count;
         seen.value = cells.data[0];
+        bool may_be_cut = is_cut(&sim.files[file], oldest_at_read, seen);
         if (rc == 0)
-            check(file, oldest, seen, ASPECT_DATA, VIOLATION_DATA);
+            check(file, oldest, seen, ASPECT_DATA, may_be_cut ? VIOLATION_CUT : VIOLATION_DATA);
     }
     vfs_close(opened);
 }
