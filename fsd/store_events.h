@@ -15,7 +15,7 @@
 #include "fsd/leases/dir_follower.h"
 #include "fsd/leases/recalls.h"
 #include "kvcore/client/client.h"
-#include "kvcore/store/exec/store.h"
+#include "kvcore/rpc/busy_write.h"
 
 struct store_events {
     struct fs *fs;

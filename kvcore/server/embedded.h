@@ -13,6 +13,7 @@
 #include "kvcore/coherence/invalidations.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/rpc/backend.h"
+#include "kvcore/rpc/busy_write.h"
 
 #include <uv.h>
 

@@ -29,6 +29,7 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/redis/refusals.h"
 #include "kvcore/redis/unknown_commands.h"
+#include "kvcore/rpc/busy_write.h"
 #include "kvcore/rpc/durability.h"
 #include "kvcore/rpc/op_stats.h"
 #include "kvcore/rpc/request.h"
@@ -84,12 +85,6 @@ struct store_dumper {
     int (*execute)(struct store_dumper *dumper, const struct kv_request *request, struct kv_reply *reply,
                    struct buf *out);
 };
-
-/* Whether a write also waits for the file's readers on an embedded mount, because it may make the file longer. */
-enum store_reader_wait { READER_WAIT_NONE, READER_WAIT_FIRST_TRY, READER_WAIT_RETRY };
-
-/* Why a write to a file must yield for an embedded mount. */
-enum store_busy { BUSY_NONE, BUSY_CHANGING, BUSY_READERS };
 
 /* The interface to an embedded mount, which holds the inodes that it uses when another session removes their last name.
  * `wants` is called before each such effect, and returns whether the inode is in use. */
