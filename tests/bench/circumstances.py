@@ -54,6 +54,7 @@ REASONS = [
     Reason(r"rewrite: distant-du", (DELAYS,), "the distant host has used each file's lease"),
     Reason(r": (upload|download)", (ROUND_TRIPS, REQUESTS), "prefetching shares the link with the transfer"),
     Reason(r"(grep|sqlite|sqlite-wal|link): download", (DELAYS,), "large reads share the link with the downloads"),
+    Reason(r"cold git: download", (DELAYS,), "its prefetched listings share the link with the downloads"),
     Reason(r"^warm .*: combined", (ROUND_TRIPS,), "the full limit's probes recall the leases, so the job is partly cold"),
     Reason(r": combined", (REQUESTS, DELAYS), "the job shares the mount, the link and the CPUs with other programs"),
 ]
