@@ -12,6 +12,8 @@ static bool may_extend(const struct kv_request *request, const struct inode *ino
         return !(request->options & KV_OPT_NX) && request->value.len > inode_size(inode);
     case KV_OP_SETATTR:
         return request->options & KV_OPT_SIZE;
+
+    /* These leave the data alone. A rename replaces the inode, and its readers keep the old one. */
     case KV_OP_DEL:
     case KV_OP_UNLINK:
     case KV_OP_LINK:
@@ -50,6 +52,7 @@ bool exec_is_busy_file(const struct exec *exec, const struct kv_ref *ref)
     if (!lookup.inode)
         return false;
 
+    /* Only a wait for readers starts the deadline. A long append would otherwise use it up. */
     struct session *session = exec->session;
     enum store_busy busy = holder->is_busy(holder, lookup.inode->id, classify_write(exec, lookup.inode));
     if (busy == BUSY_READERS && !session->busy_until_ms)
