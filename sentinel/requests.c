@@ -5,6 +5,7 @@
 #include "kvcore/base/version.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/rpc/cause.h"
 #include "kvcore/rpc/config_op.h"
 #include "kvcore/topology/member_address.h"
 #include "kvcore/topology/readiness.h"
@@ -283,8 +284,14 @@ static void on_change_members(struct sentinel_conn *client, const struct message
     }
     int rc = message->request.op == KV_OP_ENROLL ? registers->ops->add(registers, address, on_changed, pending)
                                                  : registers->ops->remove(registers, address, on_changed, pending);
-    if (rc < 0)
-        on_changed(pending, rc, rc == KV_BUSY ? "another change of the sentinels is in progress; try again" : NULL);
+    if (rc == KV_BUSY) {
+        send_reply(client, message->id,
+                   &(struct kv_reply){
+                       .error = -EBUSY, .cause = ERROR_CAUSE_RECONFIGURING, .text = RECONFIGURING_TEXT "; try again"});
+        pending_free(pending);
+    } else if (rc < 0) {
+        on_changed(pending, rc, NULL);
+    }
 }
 
 static void try_peer_host(const struct sentinel_conn *client)

@@ -53,6 +53,7 @@ enum error_cause {
     ERROR_CAUSE_NOT_ACCEPTED,   /* KV_MOVED: the node is waiting to join a shard */
     ERROR_CAUSE_MAXMEMORY,      /* -ENOSPC: the store is full, as opposed to the disk */
     ERROR_CAUSE_UNKNOWN_OPTION, /* -EINVAL: the server may be older than the option */
+    ERROR_CAUSE_RECONFIGURING,  /* -EBUSY: a sentinel is making another change of the sentinels */
     /* These arise in a client: */
     ERROR_CAUSE_REVOKED,             /* a store that had accepted the client now rejects it, so requests fail */
     ERROR_CAUSE_SERVER_CERT_EXPIRED, /* KV_TLS: the client rejects the server's certificate because it has expired, */

@@ -13,6 +13,7 @@ static const struct {
     {ERROR_CAUSE_NO_PRIMARY, KV_MOVED, "no_primary", NO_PRIMARY_TEXT},
     {ERROR_CAUSE_MAXMEMORY, -ENOSPC, "maxmemory", STORE_FULL_TEXT},
     {ERROR_CAUSE_UNKNOWN_OPTION, -EINVAL, "unknown_option", UNKNOWN_OPTION_TEXT " '"},
+    {ERROR_CAUSE_RECONFIGURING, -EBUSY, "reconfiguring", RECONFIGURING_TEXT},
 };
 
 enum { ROW_COUNT = sizeof causes / sizeof causes[0] };

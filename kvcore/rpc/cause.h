@@ -11,6 +11,7 @@
 
 #define NO_PRIMARY_TEXT     "not the primary, and it knows of none"
 #define NOT_ACCEPTED_TEXT   "this node has not been accepted by"
+#define RECONFIGURING_TEXT  "another change of the sentinels is in progress"
 #define STORE_FULL_TEXT     "the store is full: it uses"
 #define UNKNOWN_OPTION_TEXT "unknown option"
 

@@ -154,6 +154,26 @@ kv_exits() {
     wait_until counts 3
 }
 
+@test "a change of the sentinels waits for another one" {
+    is_long
+    start_monitored_shard
+    local member adder remover
+    member=kv://$(address_of s2)
+    SENTINELS=$SENTINELS,$(address_of s4) configure_sentinel s4
+    start_sentinel s4
+    kill -STOP "${NODE_PID[s4]}"
+    kv -s "$member" sentinel add "$(address_of s4)" 3>&- &
+    adder=$!
+    is_changing() { kv_exits 4 'another change' -s "$member" --timeout 200ms sentinel remove 127.0.0.1:1; }
+    wait_until is_changing
+    kv -s "$member" sentinel remove "$(address_of s1)" 3>&- &
+    remover=$!
+    is_changing
+    kill -CONT "${NODE_PID[s4]}"
+    wait "$adder"
+    wait "$remover"
+}
+
 # Prints another spelling of a sentinel's address, with the first number in octal.
 alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 

@@ -7,10 +7,12 @@
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
 #include "kvcore/cli/common/suggest.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/status/row.h"
 #include "kvcore/topology/member_address.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 /* --- status --- */
 
@@ -145,6 +147,24 @@ static void use_listed_address(struct cli *cli, char address[MEMBER_ADDRESS_BYTE
     json_decref(rows);
 }
 
+/* The sentinels also change their list by themselves, for example when one of them has a new address. The status shows
+ * the new list before such a change has ended, so a command waits for it. */
+static int request_change(struct cli *cli, const struct kv_request *request)
+{
+    enum { WAIT_MS = 10000, PAUSE_MS = 100 };
+    int64_t end_ms = clock_now_ms() + (cli->timeout_ms ? MIN(WAIT_MS, cli->timeout_ms) : WAIT_MS);
+    const struct kv_reply *reply = cli_call(cli, request);
+    while (reply->error == -EBUSY && reply->cause == ERROR_CAUSE_RECONFIGURING && clock_now_ms() < end_ms) {
+        uv_sleep(PAUSE_MS);
+        reply = cli_call(cli, request);
+    }
+
+    int exit_code = cli_check(cli, NULL, reply);
+    if (exit_code == EXIT_OK)
+        cli_print_text(cli, kv_reply_bytes(reply));
+    return exit_code;
+}
+
 /* Adds or removes a sentinel. The request goes to another sentinel, because the affected one is not yet a voter or is
  * about to stop being one. */
 static int change_sentinels(struct cli *cli, int argc, char **argv, enum kv_op op)
@@ -168,7 +188,7 @@ static int change_sentinels(struct cli *cli, int argc, char **argv, enum kv_op o
     sentinels_exclude(cli, &node);
     if (cli->timeout_ms == DEFAULT_TIMEOUT_MS) /* a sentinel retries for 30 s before it reports the cause */
         cli->timeout_ms += 30000;
-    return run_admin_request(cli, &(struct kv_request){.op = op, .name = bytes_of(address)});
+    return request_change(cli, &(struct kv_request){.op = op, .name = bytes_of(address)});
 }
 
 static int run_add(struct cli *cli, int argc, char **argv) { return change_sentinels(cli, argc, argv, KV_OP_ENROLL); }
