@@ -204,7 +204,7 @@ struct lock *locks_find_conflict(const struct lock_file *file, const struct lock
     const struct lock_owner *own = owner_find(file->inode, spec);
     query->start = spec->start;
     query->last = spec->last;
-    query->skipped_rank = own ? own->rank : 0;
+    query->skipped_rank = own && own->file == file ? own->rank : 0; /* the session's locks may be in another table */
     struct interval *found = interval_find(family->held[false], query);
     return (struct lock *)(found || spec->shared ? found : interval_find(family->held[true], query));
 }

@@ -239,6 +239,21 @@ static int acquire(uint64_t inode, struct lock_spec spec, unsigned owner)
 
 static void release(uint64_t inode, struct lock_spec spec) { assert_int_equal(locks_release(&locks, inode, &spec), 0); }
 
+/* The store tests each grant against its table of expired locks. Both tables count their owners from 1. */
+static void a_lock_in_another_table_hides_no_conflict(void **state)
+{
+    struct locks expired;
+    const struct lock_spec earlier = spec_of(0, LOCK_POSIX, false, 0, 0),
+                           granted_lock = spec_of(1, LOCK_POSIX, false, 0, 0);
+    (void)state;
+    locks_init(&expired);
+    assert_int_equal(locks_acquire(&expired, 7, &earlier, NULL), 0);
+    assert_int_equal(locks_acquire(&locks, 7, &granted_lock, NULL), 0);
+    assert_non_null(locks_test(&expired, 7, &granted_lock));
+    locks_drop_all(&expired, &lockers[0]);
+    locks_close(&expired);
+}
+
 static void waiting_writer_blocks_later_readers(void **state)
 {
     (void)state;
@@ -354,6 +369,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(random_ranges_match_a_per_byte_model, setup, teardown),
         cmocka_unit_test_setup_teardown(many_ranges_on_one_file_stay_fast, setup, teardown),
         cmocka_unit_test_setup_teardown(random_calls_match_the_kernel, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_lock_in_another_table_hides_no_conflict, setup_queue, teardown),
         cmocka_unit_test_setup_teardown(waiting_writer_blocks_later_readers, setup_queue, teardown),
         cmocka_unit_test_setup_teardown(lock_holder_bypasses_the_queue, setup_queue, teardown),
         cmocka_unit_test_setup_teardown(owner_shared_by_two_processes_lets_no_third_bypass_the_queue, setup_queue,
