@@ -23,26 +23,50 @@ static size_t find_entry(const struct lock_turns *turns, const struct kv_request
     return oldest;
 }
 
-static const struct turn_failure *find_recent(const struct lock_turns *turns, const struct kv_request *lock,
-                                              int64_t now_ms)
+/* A process that has used up its time gets no new limit until it has stopped trying for as long. */
+static bool still_counts(const struct turn_failure *failure, int64_t now_ms)
 {
-    if (now_ms >= turns->retries_end_ms)
-        return NULL;
-    const struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
-    return is_failure_of(failure, lock) && now_ms - failure->failed_ms < LOCK_TURNS_RETRY_MS ? failure : NULL;
+    bool is_exhausted = failure->failed_ms >= failure->wait.end_ms && !failure->wait.is_interrupted;
+    return failure->id && now_ms - failure->failed_ms < (is_exhausted ? LOCK_TURNS_WAIT_MS : LOCK_TURNS_RETRY_MS);
+}
+
+/* Returns the failure of the process, on any file, whose wait ends first. */
+static const struct turn_failure *find_earliest(const struct lock_turns *turns, const struct kv_request *lock,
+                                                int64_t now_ms)
+{
+    const struct turn_failure *earliest = NULL;
+    for (const struct turn_failure *at = turns->failures; at < turns->failures + LOCK_TURNS_FAILURES; at++)
+        if (at->process == process_of(lock) && !at->wait.is_interrupted && still_counts(at, now_ms) &&
+            (!earliest || at->wait.end_ms < earliest->wait.end_ms))
+            earliest = at;
+    return earliest;
 }
 
 bool lock_turns_has_waited(const struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms)
 {
-    return find_recent(turns, lock, now_ms);
+    if (now_ms >= turns->failures_end_ms)
+        return false;
+    const struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
+    return is_failure_of(failure, lock) && now_ms - failure->failed_ms < LOCK_TURNS_RETRY_MS;
+}
+
+static struct turn_wait start_wait(const struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms)
+{
+    const struct turn_failure *own = &turns->failures[find_entry(turns, lock)];
+    if (is_failure_of(own, lock) && still_counts(own, now_ms))
+        return own->wait;
+
+    /* The brief wait lets the process use a file that other hosts need only for short jobs. */
+    const struct turn_failure *other = find_earliest(turns, lock, now_ms);
+    return (struct turn_wait){.end_ms = other ? MAX(other->wait.end_ms, now_ms + LOCK_TURNS_JOIN_MS)
+                                              : now_ms + LOCK_TURNS_WAIT_MS};
 }
 
 int64_t lock_turns_plan_wait(const struct lock_turns *turns, const struct kv_request *lock, bool host_has_locks,
                              int64_t now_ms, struct turn_wait *wait)
 {
-    const struct turn_failure *failure = find_recent(turns, lock, now_ms);
     if (!wait->end_ms)
-        *wait = failure ? failure->wait : (struct turn_wait){.end_ms = now_ms + LOCK_TURNS_WAIT_MS};
+        *wait = start_wait(turns, lock, now_ms);
     return host_has_locks ? MIN(wait->end_ms, now_ms + LOCK_TURNS_JOIN_MS) : wait->end_ms;
 }
 
@@ -50,13 +74,16 @@ void lock_turns_record_failure(struct lock_turns *turns, const struct kv_request
                                int64_t now_ms)
 {
     turns->failures[find_entry(turns, lock)] = (struct turn_failure){lock->inode.id, process_of(lock), now_ms, *wait};
-    turns->retries_end_ms = now_ms + LOCK_TURNS_RETRY_MS;
+    turns->failures_end_ms = now_ms + LOCK_TURNS_WAIT_MS;
 }
 
 void lock_turns_record_grant(struct lock_turns *turns, const struct kv_request *lock, int64_t now_ms)
 {
-    if (find_recent(turns, lock, now_ms))
-        turns->failures[find_entry(turns, lock)] = (struct turn_failure){0};
+    if (now_ms >= turns->failures_end_ms)
+        return;
+    struct turn_failure *failure = &turns->failures[find_entry(turns, lock)];
+    if (is_failure_of(failure, lock))
+        *failure = (struct turn_failure){0};
 }
 
 bool lock_turns_should_log(struct lock_turns *turns, struct turn_wait *wait, int64_t now_ms)

@@ -30,7 +30,7 @@ static void the_retries_of_a_process_share_one_limit(void **state)
     other_process.pid++;
     other_file.inode.id++;
     assert_int_equal(plan_new_wait(&turns, &other_process, now_ms), now_ms + LOCK_TURNS_WAIT_MS);
-    assert_int_equal(plan_new_wait(&turns, &other_file, now_ms), now_ms + LOCK_TURNS_WAIT_MS);
+    assert_int_equal(plan_new_wait(&turns, &other_file, now_ms), now_ms + LOCK_TURNS_JOIN_MS);
 }
 
 static void a_pause_or_a_grant_starts_a_new_wait(void **state)
@@ -40,11 +40,35 @@ static void a_pause_or_a_grant_starts_a_new_wait(void **state)
     (void)state;
     lock_turns_record_failure(&turns, &lock, &wait, END_MS);
     assert_true(lock_turns_has_waited(&turns, &lock, END_MS));
-    int64_t later_ms = END_MS + LOCK_TURNS_RETRY_MS;
+    assert_false(lock_turns_has_waited(&turns, &lock, END_MS + LOCK_TURNS_RETRY_MS));
+    int64_t later_ms = END_MS + LOCK_TURNS_WAIT_MS;
+    assert_int_equal(plan_new_wait(&turns, &lock, later_ms - 1), END_MS);
     assert_int_equal(plan_new_wait(&turns, &lock, later_ms), later_ms + LOCK_TURNS_WAIT_MS);
     lock_turns_record_grant(&turns, &lock, END_MS);
     assert_false(lock_turns_has_waited(&turns, &lock, END_MS));
     assert_int_equal(plan_new_wait(&turns, &lock, END_MS), END_MS + LOCK_TURNS_WAIT_MS);
+}
+
+static void a_failure_before_the_limit_counts_only_briefly(void **state)
+{
+    struct lock_turns turns = {0};
+    (void)state;
+    lock_turns_record_failure(&turns, &lock, &(struct turn_wait){.end_ms = END_MS}, START_MS);
+    int64_t later_ms = START_MS + LOCK_TURNS_RETRY_MS;
+    assert_int_equal(plan_new_wait(&turns, &lock, later_ms - 1), END_MS);
+    assert_int_equal(plan_new_wait(&turns, &lock, later_ms), later_ms + LOCK_TURNS_WAIT_MS);
+}
+
+static void a_signal_ends_only_the_retries_for_its_file(void **state)
+{
+    struct lock_turns turns = {0};
+    struct kv_request other_file = lock;
+    (void)state;
+    other_file.inode.id++;
+    lock_turns_record_failure(&turns, &lock, &(struct turn_wait){START_MS, .is_interrupted = true}, START_MS);
+    assert_int_equal(plan_new_wait(&turns, &lock, START_MS), START_MS);
+    assert_int_equal(plan_new_wait(&turns, &other_file, START_MS), END_MS);
+    assert_int_equal(plan_new_wait(&turns, &lock, START_MS + LOCK_TURNS_RETRY_MS), END_MS + LOCK_TURNS_RETRY_MS);
 }
 
 static void a_process_of_the_holding_host_waits_briefly(void **state)
@@ -74,6 +98,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_retries_of_a_process_share_one_limit),
         cmocka_unit_test(a_pause_or_a_grant_starts_a_new_wait),
+        cmocka_unit_test(a_failure_before_the_limit_counts_only_briefly),
+        cmocka_unit_test(a_signal_ends_only_the_retries_for_its_file),
         cmocka_unit_test(a_process_of_the_holding_host_waits_briefly),
         cmocka_unit_test(long_waits_are_logged_once_and_at_a_limited_rate),
     };
