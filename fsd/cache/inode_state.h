@@ -56,6 +56,7 @@ enum {
     INODE_INVALIDATE = 1 << 8,    /* the caller must invalidate the kernel's attributes before it replies */
     INODE_DROP_RANGE = 1 << 9,    /* the caller must have the notifier drop the range of the event */
     INODE_DROP_LISTING = 1 << 10, /* the caller must drop the directory's pages before it replies */
+    INODE_LATER_PAGES = 1 << 11,  /* for the barrier: the pages from attr_wait.drop_start on */
 };
 
 enum __attribute__((packed)) inode_part_state { PART_ABSENT, PART_CURRENT, PART_DROPPING, PART_STALE };

@@ -81,6 +81,7 @@ struct write_buffer_handle {
     int error;              /* the first error since the file was opened or last synced, or 0 */
     bool fails_next_write;  /* `error` is from lost writes or a crash, and no write has returned it */
     bool has_failed_unlock; /* an unlock has reported `error` */
+    bool has_new_error;     /* set at each failed change; the handle's user may clear it */
     uint32_t opener;        /* the thread that opened the file */
     bool has_truncated;     /* the last change through this handle was a truncation */
     uint32_t truncator;     /* if so, the calling thread */

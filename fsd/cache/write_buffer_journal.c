@@ -92,6 +92,7 @@ void write_buffer_restore_handle(struct write_buffer_handle *handle, const struc
     struct record_handle_errors errors;
     records_copy_payload(record, &errors, sizeof errors);
     handle->error = errors.error;
+    handle->has_new_error = errors.error;
     handle->truncation_error = errors.truncation_error;
     handle->gap_error = errors.gap_error;
     handle->fails_next_write = errors.fails_next_write;
@@ -106,7 +107,7 @@ static void fail_file(struct write_buffer_file *file)
     file->is_reported = file->has_lost_changes = false;
     LIST_FOREACH(handle, &file->handles, link) {
         handle->allows_appends |= !handle->truncation_error;
-        handle->fails_next_write = true;
+        handle->fails_next_write = handle->has_new_error = true;
         handle->error = handle->truncation_error = -EIO;
     }
 }

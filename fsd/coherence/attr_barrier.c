@@ -20,7 +20,6 @@ enum {
     READ_FETCHES_MAX = 100,
     OPENS_MAX = 4,
     RESTART_RECORD_MS = 600000, /* a restarted call may need no repair, which would have cleared its record */
-    RESERVED_THREADS = 2,       /* for READs and writes, and as many again for repairs that take no lock */
     ANY_SIZE = -1,
     ATTRS = INODE_PERMS | INODE_SIZE,
 };
@@ -229,7 +228,7 @@ static void pass_blocking_steps(struct attr_repair *repair)
     struct attr_barrier *barrier = repair->barrier;
     unsigned new_contents = repair->results & INODE_NEW_CONTENTS;
     unsigned lasting =
-        repair->blocking & ~(repair->results & (INODE_REPLY | (new_contents ? INODE_CONTENTS : 0))) & ~INODE_DIRTY;
+        repair->blocking & ~(repair->results & (INODE_REPLY | (new_contents ? INODE_CONTENTS : 0))) & ~UNTRACKED_PARTS;
     record_repaired(barrier, repair->worker.id, lasting | new_contents);
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link))
         if (wait->attr.id == repair->worker.id && !is_behind_resize(barrier, wait))
@@ -433,7 +432,8 @@ static void start_worker(struct attr_barrier *barrier, const struct attr_wait *w
     repair->worker.id = wait->attr.id;
     repair->worker.parts = wait->parts;
     repair->worker.write_end = wait->write_end;
-    repair->worker.only_drops = is_drop(wait);
+    repair->worker.drop_start = wait->drop_start;
+    repair->worker.only_drops = is_drop(wait) || wait->parts == INODE_LATER_PAGES;
     repair->worker.is_at_last_page = false;
     repair->worker.is_recognized = !barrier->doubts_thread_ids;
     choose_path(barrier->fs, repair, wait);
@@ -484,10 +484,7 @@ static bool is_behind_completer(struct attr_barrier *barrier, const struct attr_
 void attr_barrier_start_workers(struct attr_barrier *barrier)
 {
     for (struct attr_wait *wait = TAILQ_FIRST(&barrier->waits); wait; wait = TAILQ_NEXT(wait, link)) {
-        unsigned reserved = wait->parts & LOCKING_PARTS ? 2 * RESERVED_THREADS : is_read(wait) ? 0 : RESERVED_THREADS;
-        if (is_drop(wait))
-            reserved = 1;
-        if (wait->parts & ~INODE_ZEROING && barrier->busy + reserved < ATTR_BARRIER_THREADS &&
+        if (wait->parts & ~INODE_ZEROING && barrier->busy + count_reserved_threads(wait) < ATTR_BARRIER_THREADS &&
             !is_behind_read(barrier, wait) && !attr_barrier_find_worker(barrier, wait) &&
             !is_behind_resize(barrier, wait) && !wait->awaits_path && !is_behind_completer(barrier, wait) &&
             !small_reads_delay_resize(barrier, wait))

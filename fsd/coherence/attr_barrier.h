@@ -74,6 +74,7 @@ struct attr_wait {
     struct kv_attr attr;
     uint64_t read_start, read_end; /* the pages that a READ has locked */
     uint64_t write_end;            /* the end of a write that may keep its last page locked, or 0 */
+    uint64_t drop_start;           /* with INODE_LATER_PAGES, the end of the pages that a READ has locked */
     unsigned required;             /* the parts on which the call is known to depend */
     struct kernel_request *req;    /* the request whose signals end the wait, or NULL */
     bool counts_lookup;            /* the inode's lookup count includes the waiting reply */

@@ -7,8 +7,10 @@
 #include "fsd/state/fs.h"
 
 enum {
-    PREEMPTION_MS = 200,                       /* how long a runnable thread may need to apply its reply */
-    LOCKING_PARTS = INODE_REPLY | INODE_DIRTY, /* their repair takes the inode's lock */
+    PREEMPTION_MS = 200,                               /* how long a runnable thread may need to apply its reply */
+    LOCKING_PARTS = INODE_REPLY | INODE_DIRTY,         /* their repair takes the inode's lock */
+    UNTRACKED_PARTS = INODE_DIRTY | INODE_LATER_PAGES, /* their repair serves only earlier waits */
+    RESERVED_THREADS = 2, /* for READs and writes, and as many again for repairs that take no lock */
 };
 
 static inline bool is_read(const struct attr_wait *wait) { return wait->kind == ATTR_WAIT_READ; }
@@ -16,6 +18,16 @@ static inline bool is_read(const struct attr_wait *wait) { return wait->kind == 
 static inline bool is_drop(const struct attr_wait *wait)
 {
     return wait->kind == ATTR_WAIT_STEP && wait->parts == INODE_CONTENTS;
+}
+
+/* Returns how many threads the wait must leave to others, whose programs hold a page or a lock. */
+static inline unsigned count_reserved_threads(const struct attr_wait *wait)
+{
+    if (wait->parts & LOCKING_PARTS)
+        return 2 * RESERVED_THREADS;
+    if (is_read(wait) || wait->parts == INODE_LATER_PAGES)
+        return 0;
+    return is_drop(wait) ? 1 : RESERVED_THREADS;
 }
 
 static inline void set_result(struct attr_wait *wait, enum attr_wait_result result)

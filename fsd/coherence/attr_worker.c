@@ -54,7 +54,7 @@ static int open_inode(struct attr_worker *worker)
 static void drop_contents(struct attr_worker *worker)
 {
     uint64_t ino = ino_of_id(worker->id);
-    int64_t start = 0, length = 0;
+    int64_t start = worker->parts == INODE_LATER_PAGES ? (int64_t)worker->drop_start : 0, length = 0;
     if (worker->write_end) {
         length = getpagesize();
         start = (int64_t)(worker->write_end - 1) / length * length;

@@ -24,6 +24,7 @@ struct attr_worker {
     uint64_t id;
     unsigned parts;      /* the stale parts (inode_state.h) */
     uint64_t write_end;  /* as in struct attr_wait */
+    uint64_t drop_start; /* likewise */
     bool only_drops;     /* the thread drops the contents, and does not open the inode */
     char path[PATH_MAX]; /* below the mount point; empty if unknown */
 

@@ -19,6 +19,7 @@ struct kernel_features kernel_init_features(const struct abi_init_in *init)
         .can_skip_flush = init->minor >= 35,
         .can_map_direct = offered_flags(init) & FUSE_DIRECT_IO_ALLOW_MMAP,
         .has_direct_map_bug = offered_flags(init) & FUSE_DIRECT_IO_ALLOW_MMAP && init->minor < 40,
+        .awaits_write_back = init->minor >= 44,
     };
 }
 

@@ -26,6 +26,7 @@ struct kernel_features {
     bool can_map_direct;     /* a file with FOPEN_DIRECT_IO can have shared mappings (Linux 6.6) */
     bool has_direct_map_bug; /* but writes through them can be lost (before Linux 6.9) */
     bool has_setxattr_ext;   /* setting an ACL states whether it clears S_ISGID (Linux 5.13) */
+    bool awaits_write_back;  /* a page stays under write-back until the reply, and is not copied (Linux 6.16) */
 };
 
 /* Returns the offset of the name in the body of a SETXATTR. */

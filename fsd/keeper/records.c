@@ -5,7 +5,7 @@
 #include <assert.h>
 #include <sys/param.h>
 
-enum { SESSION_PART_BYTES = 16 << 10, FEATURES = 7 };
+enum { SESSION_PART_BYTES = 16 << 10, FEATURES = 8 };
 
 static_assert(sizeof(struct kernel_features) == FEATURES, "each feature needs a bit in the journal");
 
@@ -20,7 +20,7 @@ static bool *feature_at(struct kernel_features *features, unsigned bit)
     bool *fields[FEATURES] = {&features->can_expire_entries, &features->detects_evictions,
                               &features->has_killpriv_v2,    &features->can_skip_flush,
                               &features->can_map_direct,     &features->has_direct_map_bug,
-                              &features->has_setxattr_ext};
+                              &features->has_setxattr_ext,   &features->awaits_write_back};
     return fields[bit];
 }
 

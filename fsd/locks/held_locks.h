@@ -14,7 +14,8 @@ struct journal_record;
 struct held_locks {
     struct locks locks;
     struct locker locker;
-    struct locks lost; /* stored as shared locks, because locks lost at different times may overlap */
+    /* Stored as shared locks, because locks lost at different times may overlap. See wal_index_encode_mode. */
+    struct locks lost;
     struct locker lost_locker;
     struct hash_set *stale_mapping_ids; /* the files in `lost` for which a write-back has failed */
     const struct dentries *dentries;    /* borrowed; provides paths for log messages */

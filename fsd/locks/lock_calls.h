@@ -28,7 +28,7 @@ enum { LOCK_CALL_CONFLICTS_MAX = 4 };
 
 /* One lock request. A zeroed struct is not in flight. */
 struct lock_call {
-    struct kv_request stat; /* follows a grant if the file may have changed */
+    struct kv_request stat; /* follows a grant if the file may have changed; also the steps of wal_locks.h */
     uint64_t lost_leases;   /* recalls.lost at that grant */
     TAILQ_ENTRY(lock_call) link;
     const struct kv_request *request; /* borrowed; NULL if not in flight */

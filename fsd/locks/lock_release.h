@@ -58,6 +58,8 @@ struct kv_request lock_release_make_unlock(const struct kv_request *lock);
 void lock_release_record_unlock(struct lock_release *release, const struct kv_request *unlock);
 /* Sends an unlock request and ignores the reply. The mount may delay it (lock_mount.delay_unlock). */
 void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock);
+/* Calls lock_release_unlock for each part of the range of `lock` that its owner is not known to hold. */
+void lock_release_unlock_gaps(struct lock_release *release, const struct kv_request *lock);
 /* Like lock_release_unlock, but also removes the lock from `held` when the request is sent. */
 void lock_release_end_lock(struct lock_release *release, const struct kv_request *unlock);
 /* Records and sends an unlock that the mount has delayed. */

@@ -5,6 +5,7 @@
 #include "fsd/host/signals.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/locks/mapped_mark.h"
+#include "fsd/locks/wal_files.h"
 #include "fsd/request/call.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -17,7 +18,6 @@
 
 enum { MARK_RETRY_MS = 1000, MARK_WARNING_MS = 60000 };
 enum { FAILURE_LINE_MS = 1000, FAILURE_BURST_LINES = 256, FAILURE_FILE_BURST_LINES = 16 };
-enum { WAL_INDEX_IN_USE_BYTE = 128, WAL_INDEX_RESET_BYTES = 3 }; /* as in SQLite's unixLockSharedMemory */
 
 /* --- what the mount's locks cover --- */
 
@@ -91,6 +91,12 @@ static int fence_failed_write(struct fs *fs, uint64_t id, uint64_t write_end, in
     struct open_inode *inode = open_files_find_inode(&fs->open_files, id);
     if (!release || !inode || fs->conn->state != KERNEL_CONN_READY)
         return error;
+
+    /* Only the former holders depend on these pages, and the next writer rebuilds them. */
+    const struct open_inode *index = wal_files_find_shared(release, id);
+    if (error == KV_LOCKLOST && index && !wal_files_held(release, index))
+        return error;
+
     struct held_locks *held = &release->held;
     bool is_stale = held_locks_has_stale_mapping(held, id);
     if (!is_stale || !inode->write_back_error)
@@ -164,7 +170,7 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
         retry_mark_later(fs, id, error_text(-ENOMEM));
 }
 
-/* The first user of a WAL index resets it: it locks one byte exclusively, truncates the file, and downgrades the lock.
+/* The first user of a WAL index resets it, and then downgrades its lock (wal_index.h).
  * Later users take that shared lock as proof that the memory is valid, but no page has been written back yet. Without a
  * mark, another host would get its shared lock too, and would have to lose it if this host died. SQLite downgrades
  * with F_SETLK, which cannot overtake the mark (bypasses_queues in order_queue.c).
@@ -172,16 +178,13 @@ void mapped_files_mark(struct fs *fs, uint64_t id, uint64_t write_end)
  * Rejected: marking at every downgrade after a truncation. Hosts would then take turns at ordinary lock files. */
 static void mark_if_reset(struct fs *fs, const struct kv_request *lock)
 {
-    if (!(lock->options & KV_OPT_SHARED))
-        return;
-    if (lock->offset != WAL_INDEX_IN_USE_BYTE || lock->length != 1)
-        return;
-    if (attr_barrier_state(fs->barrier, lock->inode.id)->bytes != WAL_INDEX_RESET_BYTES)
+    uint64_t file_bytes = attr_barrier_state(fs->barrier, lock->inode.id)->bytes;
+    if (!(lock->options & KV_OPT_SHARED) || !wal_index_is_reset(wal_files_locks_of(lock), file_bytes))
         return;
     struct kv_request exclusive = *lock;
     exclusive.options &= ~(uint64_t)KV_OPT_SHARED;
     if (held_locks_covers(&fs->lock_release->held, &exclusive))
-        mapped_files_mark(fs, lock->inode.id, WAL_INDEX_RESET_BYTES);
+        mapped_files_mark(fs, lock->inode.id, file_bytes);
 }
 
 /* --- waiting for the turn --- */
@@ -231,6 +234,26 @@ static bool host_has_locks(const struct fs_call *call)
     return held_locks_conflicts(&call->fs->lock_release->held, &whole);
 }
 
+/* Returns whether a process on this host has locks on the file that will probably outlast a brief wait. */
+static bool host_has_service(const struct fs_call *call, int64_t now_ms)
+{
+    const struct lock_owner *owner = open_files_first_owner(&call->fs->open_files, call->id);
+    for (; owner; owner = LIST_NEXT(owner, link)) {
+        const struct kv_request whole = lock_release_make_posix_unlock(call->id, owner->number);
+        if (owner->job_end_ms <= now_ms && held_locks_needs_unlock(&call->fs->lock_release->held, &whole))
+            return true;
+    }
+    return false;
+}
+
+static void mark_owners_as_services(const struct fs_call *call)
+{
+    struct lock_owner *owner = open_files_first_owner(&call->fs->open_files, call->id);
+    for (; owner; owner = LIST_NEXT(owner, link))
+        if (owner->job_end_ms <= call->lock.attempt.end_ms - LOCK_TURNS_JOIN_MS + LOCK_TURNS_JOB_MS)
+            owner->job_end_ms = 0; /* it was there before the wait */
+}
+
 static enum lock_turn turn_of(const struct fs_call *call)
 {
     return (enum lock_turn)(call->second.mode & ~(uint32_t)LOCK_TURN_TRUSTS_MEMORY);
@@ -258,17 +281,33 @@ static void on_check(struct fs_call *call)
         log_wait(call, now_ms);
         return;
     }
+
+    /* The holder is in a long transaction, and each of SQLite's retries would wait again. */
+    if (attempt->awaits_database)
+        open_files_find_inode(&call->fs->open_files, call->id)->wal.has_awaited_creation = true;
+    else
+        mark_owners_as_services(call);
     attempt->is_withdrawn = true;
     backend_withdraw(call->fs->backend, &call->call);
+}
+
+/* Returns whether the store may have refused the request because its database is empty (wal_index.h). If the file is
+ * marked instead, the next attempt waits as usual. */
+static bool may_await_new_database(const struct fs_call *call)
+{
+    return turn_of(call) == LOCK_TURN_CHECK && wal_files_is_on_database(&call->second) && !host_has_locks(call);
 }
 
 /* Returns false if the request fails. */
 static bool continue_after_busy(struct fs_call *call, const struct kv_reply *reply, int *error)
 {
     int64_t now_ms = loop_now_ms(call);
-    bool has_locks = host_has_locks(call);
-    int64_t end_ms =
-        lock_turns_plan_wait(&call->fs->lock_release->turns, &call->second, has_locks, now_ms, &call->lock.turn);
+    int64_t end_ms = lock_turns_plan_wait(&call->fs->lock_release->turns, &call->second, host_has_locks(call), now_ms,
+                                          &call->lock.turn);
+    bool awaits_database = may_await_new_database(call);
+    if (awaits_database)
+        end_ms = MIN(end_ms, now_ms + 1); /* until the first check */
+
     if (call->req->is_interrupted) {
         *error = -EINTR;
         return false;
@@ -278,12 +317,13 @@ static bool continue_after_busy(struct fs_call *call, const struct kv_reply *rep
         *error = -ENOLCK;
         return false;
     }
-    if (end_ms <= now_ms) {
+    if (end_ms <= now_ms || (turn_of(call) == LOCK_TURN_CHECK && host_has_service(call, now_ms))) {
         set_turn(call, LOCK_TURN_JOIN);
         return true;
     }
+
     set_turn(call, LOCK_TURN_WAIT);
-    call->lock.attempt = (struct turn_attempt){.end_ms = end_ms};
+    call->lock.attempt = (struct turn_attempt){.end_ms = end_ms, .awaits_database = awaits_database};
     snprintf(call->lock.attempt.reason, sizeof call->lock.attempt.reason, "%s", reason_of(reply));
     call->on_check = on_check;
     fs_set_deadline(call, -EINTR);
@@ -298,7 +338,10 @@ static bool continue_after_wait(struct fs_call *call, const struct kv_reply *rep
         call->lock.has_unrecorded_grant = true; /* a disconnected client withdraws without the store's reply */
         return true;
     }
-    if (reply->error == -EDEADLK || reply->error == -ENOLCK)
+
+    /* SQLite's threads may open two indexes at once. It repeats the request, and both are soon shared. */
+    bool is_lasting_deadlock = reply->error == -EDEADLK && !wal_files_locks_of(&call->second);
+    if (is_lasting_deadlock || reply->error == -ENOLCK)
         log_failure(call, reply);
     if (reply->error != -EAGAIN || call->req->opcode != FUSE_SETLKW || call->req->is_interrupted)
         return false;
@@ -355,7 +398,7 @@ bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *rep
         *error = -EINTR; /* a signal has kept it from waiting for the conflicting lock */
     /* SQLite retries after EINTR, so a program that handles Ctrl-C would wait again. */
     if (*error == -EINTR && signals_check_fatal(call->req->caller.pid, true) > 0)
-        *wait = (struct turn_wait){.end_ms = now_ms, .has_logged_failure = true};
+        *wait = (struct turn_wait){.end_ms = now_ms, .is_interrupted = true, .has_logged_failure = true};
     lock_turns_record_failure(&call->fs->lock_release->turns, &call->second, wait, now_ms);
     return false;
 }

@@ -6,6 +6,7 @@
 #include "fsd/ops/caller.h"
 #include "fsd/ops/mapped_files.h"
 #include "fsd/ops/paged_write.h"
+#include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
 #include "fsd/state/control_inodes.h"
 #include "fsd/writeback/writeback.h"
@@ -199,6 +200,13 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
         return;
     }
 
+    size_t skipped =
+        file->writepage ? wal_pages_capture(fs_of(req), id_of_ino(ino), (uint64_t)offset, bytes_make(data, size)) : 0;
+    if (skipped && skipped == size) {
+        kernel_reply_write(req, size);
+        return;
+    }
+
     struct fs_call *call = fs_call(req, choose_write_finish(file), id_of_ino(ino));
     if (!call)
         return;
@@ -226,8 +234,8 @@ static void write_data(struct kernel_request *req, uint64_t ino, const char *dat
     struct kv_request request = {.op = append ? KV_OP_APPEND : KV_OP_WRITE,
                                  .inode = kv_ref_id(id_of_ino(ino)),
                                  .is_background = file->writepage,
-                                 .value = bytes_make(data, size),
-                                 .offset = append ? 0 : call->offset};
+                                 .value = bytes_make(data + skipped, size - skipped),
+                                 .offset = append ? 0 : call->offset + skipped};
     writeback_add_condition(call->fs, &request);
     if (call->fs->setid_pending_id == call->id || has_setid || (checks_setid && !cached))
         drop_setid(req, &request, call->id);

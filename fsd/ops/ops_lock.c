@@ -4,10 +4,13 @@
 #include "fsd/ops/ops.h"
 
 #include "fsd/coherence/attr_barrier.h"
+#include "fsd/host/signals.h"
 #include "fsd/keeper/slots.h"
 #include "fsd/leases/recalls.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/locks/wal_files.h"
 #include "fsd/ops/mapped_files.h"
+#include "fsd/ops/wal_locks.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/writeback/guarded_files.h"
@@ -35,13 +38,6 @@ static void add_range(struct kv_request *request, const struct flock *lock)
     request->length = (uint64_t)lock->l_len;
 }
 
-static void unlock_gap(void *release, const struct kv_request *part, bool is_held)
-{
-    struct kv_request unlock = lock_release_make_unlock(part);
-    if (!is_held)
-        lock_release_unlock(release, &unlock);
-}
-
 /* A failed flock(2) also loses the lock that the process held before. Only -EAGAIN on the first attempt proves that the
  * store has no lock. After any other failure it may have granted the new lock or kept the old one. */
 static void fail_lock(struct fs_call *call, int rc)
@@ -56,24 +52,34 @@ static void fail_lock(struct fs_call *call, int rc)
             held_locks_record(&release->held, &unlock);
     }
     if (rc != -EAGAIN || call->lock.has_unrecorded_grant)
-        held_locks_split(&release->held, request, unlock_gap, release);
+        lock_release_unlock_gaps(release, request);
     rc = rc == KV_BUSY ? -ENOLCK : rc; /* too many waiters; EAGAIN would mean that another owner has the lock */
     kernel_reply_error(call->req, fs_errno(call, rc));
 }
 
-static void accept_grant(struct fs_call *call, const struct kv_attr *attr)
+/* Returns the call's next request, or NULL. */
+static const struct kv_request *accept_grant(struct fs_call *call, const struct kv_attr *attr)
 {
     struct lock_release *release = call->fs->lock_release;
     int rc = lock_release_add_owner(release, call->req->fh, &call->second);
     if (rc < 0) {
         fail_lock(call, rc);
-        return;
+        return NULL;
     }
+    const struct kv_request unlock = lock_release_make_unlock(&call->second);
+    call->wal.had_lock = held_locks_needs_unlock(&release->held, &unlock);
     lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
+
+    const struct kv_request *next;
+    call->waits = false;
+    call->wal.needs_refresh = attr;
+    if (wal_locks_continue_grant(call, &next))
+        return next;
     if (attr)
         inode_refresh_repair(call->fs, attr, call->req);
     else
         kernel_reply_error(call->req, 0);
+    return NULL;
 }
 
 /* A signal cannot undo a POSIX lock that the previous daemon has recorded, because the owner's earlier ranges are
@@ -95,7 +101,8 @@ static const struct kv_request *prepare_attempt(struct fs_call *call)
 static const struct kv_request *complete_lock(struct fs_call *call, int rc, const struct kv_attr *attr)
 {
     struct lock_release *release = call->fs->lock_release;
-    const struct kv_request *request = &call->second;
+    const struct kv_request *request = &call->second, *next = NULL;
+
     /* only an unlock or a close clears the loss */
     if (held_locks_has_lost(&release->held, call->id, request->owner)) {
         struct kv_request unlock = lock_release_make_unlock(request);
@@ -106,11 +113,11 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
                                  lock_release_should_retry(release, call->req, request, &call->lock))) {
         return prepare_attempt(call);
     } else if (rc == -EINTR && has_inherited_grant(call)) {
-        accept_grant(call, NULL);
+        next = accept_grant(call, NULL);
     } else if (rc) {
         fail_lock(call, rc);
     } else if (lock_calls_check_grant(&call->lock, &release->held)) {
-        accept_grant(call, attr);
+        next = accept_grant(call, attr);
     } else {
         call->lock.has_unrecorded_grant = true;
         request = prepare_attempt(call);
@@ -118,8 +125,9 @@ static const struct kv_request *complete_lock(struct fs_call *call, int rc, cons
             return request;
         fail_lock(call, -EINTR);
     }
+
     lock_calls_remove(&release->lock_calls, &call->lock);
-    return NULL;
+    return next;
 }
 
 static fs_finish finish_lock;
@@ -172,6 +180,12 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
     return &call->lock.stat;
 }
 
+/* Replies to an unlock, or to a lock request that has not been sent. `error` is a positive errno, or 0. */
+static void reply_to(struct kernel_request *req, const struct kv_request *request, int error)
+{
+    kernel_reply_error(req, error && wal_locks_hides_error(fs_of(req), request) ? 0 : error);
+}
+
 /* The unlock must reach the store even if its caller has stopped waiting. */
 static const struct kv_request *finish_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
@@ -180,7 +194,7 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
     /* the lock ended with the file or the permission */
     bool has_ended = reply->error == -ESTALE || reply->error == -EACCES;
     int error = reply->error && !has_ended ? reply->error : writeback_report_error(call->fs, call->id);
-    kernel_reply_error(call->req, error ? fs_errno(call, error) : 0);
+    reply_to(call->req, &call->second, error ? fs_errno(call, error) : 0);
     return NULL;
 }
 
@@ -237,7 +251,8 @@ static const struct kv_request *finish_writeback(struct fs_call *call, const str
         return finish_none(call, reply);
     if (reply->error) {
         lock_release_end_lock(call->fs->lock_release, &call->second);
-        return finish_none(call, reply);
+        reply_to(call->req, &call->second, fs_errno(call, reply->error));
+        return NULL;
     }
     return await_discard(call) ? NULL : start_unlock(call, reply);
 }
@@ -261,18 +276,43 @@ static void dispatch(struct kernel_request *req, const struct kv_request *reques
 {
     if (request->op == KV_OP_UNLOCK)
         unlock(req, request);
-    else
+    else if (!wal_locks_reply_locally(req, request))
         lock(req, request, waits);
+}
+
+/* Dispatches call->second in a new call. */
+static const struct kv_request *finish_release(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (call->fs->conn->state != KERNEL_CONN_READY)
+        return finish_none(call, reply);
+    kernel_request_set_interrupt(call->req, NULL, NULL);
+    dispatch(call->req, &call->second, call->flags);
+    return NULL;
+}
+
+/* Continues a request once the pages that mappings have modified are written back. */
+static void release_and_dispatch(struct kernel_request *req, const struct kv_request *request, bool waits)
+{
+    if (!wal_locks_start_release(req, request, waits, finish_release))
+        dispatch(req, request, waits);
+}
+
+static void defer_unlock(struct fs *fs, const struct kv_request *unlock)
+{
+    wal_locks_skip_release(fs, unlock);
+    lock_release_defer(fs->lock_release, unlock);
 }
 
 static const struct kv_request *finish_mappings(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error && call->second.op == KV_OP_UNLOCK)
-        lock_release_defer(call->fs->lock_release, &call->second);
-    if (reply->error || call->fs->conn->state != KERNEL_CONN_READY)
-        return finish_none(call, reply);
+        defer_unlock(call->fs, &call->second);
+    if (reply->error || call->fs->conn->state != KERNEL_CONN_READY) {
+        reply_to(call->req, &call->second, reply->error ? fs_errno(call, reply->error) : 0);
+        return NULL;
+    }
     kernel_request_set_interrupt(call->req, NULL, NULL);
-    dispatch(call->req, &call->second, call->flags);
+    release_and_dispatch(call->req, &call->second, call->flags);
     return NULL;
 }
 
@@ -288,16 +328,29 @@ static bool may_leave_dirty_pages(struct fs *fs, const struct kv_request *reques
            held_locks_conflicts(&fs->lock_release->held, &reader);
 }
 
-/* The kernel writes modified pages back before it drops them. */
-static void drop_and_dispatch(struct kernel_request *req, const struct kv_request *request, bool waits)
+/* Returns the file whose modified pages the request must wait for, or 0. */
+static uint64_t find_dirty_file(struct fs *fs, const struct kv_request *request)
+{
+    uint64_t index_id = wal_locks_find_flush(fs, request);
+    if (index_id || wal_files_find_shared(fs->lock_release, request->inode.id))
+        return index_id;
+    return may_leave_dirty_pages(fs, request) ? request->inode.id : 0;
+}
+
+/* The kernel writes modified pages back before it drops them. `dirty_id` may be 0. */
+static void drop_and_dispatch(struct kernel_request *req, const struct kv_request *request, bool waits,
+                              uint64_t dirty_id)
 {
     struct fs *fs = fs_of(req);
-    bool must_wait =
-        may_leave_dirty_pages(fs, request) || lock_release_has_deferred(fs->lock_release, request->inode.id);
-    if (!must_wait || !notifier_inode(fs->notifier, request->inode.id, true)) {
-        dispatch(req, request, waits);
+    uint64_t id =
+        !dirty_id && lock_release_has_deferred(fs->lock_release, request->inode.id) ? request->inode.id : dirty_id;
+    if (!id || !notifier_inode(fs->notifier, id, true)) {
+        if (id && wal_files_find_shared(fs->lock_release, id))
+            wal_locks_fail_flush(fs, id);
+        release_and_dispatch(req, request, waits);
         return;
     }
+
     struct fs_call *call = fs_call(req, finish_mappings, 0);
     if (!call)
         return;
@@ -312,23 +365,63 @@ struct delayed_unlock {
     struct kernel_request *req;
     struct kv_request request;
     bool waits;
+    bool has_failed; /* a worker has reported an error */
 };
+
+/* The notifier cannot replace the worker of an index on an older kernel. Returns false if the request continues now.
+ * Otherwise takes `delayed`. */
+static bool handle_failed_worker(struct fs *fs, struct delayed_unlock *delayed)
+{
+    struct attr_wait *wait = &delayed->wait;
+    const struct kernel_request *req = delayed->req;
+    /* If /proc hides the caller, any signal may be fatal. */
+    bool is_killed = req->is_interrupted && signals_check_fatal(req->caller.pid, true) != 0;
+    if (is_killed && notifier_inode(fs->notifier, wait->attr.id, true)) {
+        if (delayed->request.op == KV_OP_UNLOCK)
+            defer_unlock(fs, &delayed->request);
+        reply_to(delayed->req, &delayed->request, EINTR);
+        free(delayed);
+    } else if (wait->timer.elapsed_ms >= ATTR_BARRIER_LOCK_MS) {
+        attr_barrier_wait(fs->barrier, wait); /* it was merely slow */
+    } else if (!delayed->has_failed) {
+        delayed->has_failed = true; /* fdatasync(2) also reports the failure of an earlier write-back, once */
+        attr_barrier_wait(fs->barrier, wait);
+    } else {
+        wal_locks_fail_flush(fs, wait->attr.id);
+        return false;
+    }
+    return true;
+}
 
 static void on_written_back(struct attr_wait *wait)
 {
     struct delayed_unlock *delayed = container_of(wait, struct delayed_unlock, wait);
     struct fs *fs = fs_of(delayed->req);
-    if (fs->barrier->is_stopped)
+    uint64_t dirty_id = wait->result == ATTR_WAIT_DONE ? 0 : wait->attr.id;
+    if (fs->barrier->is_stopped) {
         kernel_reply_error(delayed->req, ENOTCONN);
-    else if (wait->result == ATTR_WAIT_DONE && !lock_release_has_deferred(fs->lock_release, wait->attr.id))
-        dispatch(delayed->req, &delayed->request, delayed->waits);
-    else
-        drop_and_dispatch(delayed->req, &delayed->request, delayed->waits);
+        free(delayed);
+        return;
+    }
+
+    bool needs_worker = wal_locks_needs_worker(fs) && wal_files_find_shared(fs->lock_release, dirty_id);
+    if (needs_worker && handle_failed_worker(fs, delayed))
+        return;
+    drop_and_dispatch(delayed->req, &delayed->request, delayed->waits, dirty_id);
     free(delayed);
 }
 
-/* The next holder must see the pages that a mapping has modified. A large file is too expensive to read again, so a
- * worker writes its pages back without dropping them, if it can. */
+/* A worker writes pages back without dropping them. A large file is too expensive to read again, and an index would be
+ * read after every commit. */
+static bool prefers_worker(struct fs *fs, uint64_t id)
+{
+    if (!fs->conn->features.can_skip_flush)
+        return false;
+    return wal_files_find_shared(fs->lock_release, id) ||
+           attr_barrier_state(fs->barrier, id)->bytes > INODE_SMALL_BYTES;
+}
+
+/* The next holder must see the pages that a mapping has modified. */
 static void run_request(struct kernel_request *req, const struct kv_request *request, bool waits)
 {
     struct fs *fs = fs_of(req);
@@ -336,23 +429,26 @@ static void run_request(struct kernel_request *req, const struct kv_request *req
         kernel_reply_error(req, EROFS);
         return;
     }
+
     /* After the keeper's reply to an unlock, the program may lock again. A deferral makes that request wait. */
     if (request->op == KV_OP_UNLOCK && req->is_repeated && slots_has_reply(fs->journal, req->slot) &&
         notifier_inode(fs->notifier, request->inode.id, true)) {
-        lock_release_defer(fs->lock_release, request);
+        defer_unlock(fs, request);
         kernel_reply_error(req, 0);
         return;
     }
-    const struct kv_attr file = {.id = request->inode.id, .mode = S_IFREG};
-    bool keeps_pages = req->conn->features.can_skip_flush && may_leave_dirty_pages(fs, request) &&
-                       attr_barrier_state(fs->barrier, file.id)->bytes > INODE_SMALL_BYTES;
-    struct delayed_unlock *delayed = keeps_pages ? malloc(sizeof *delayed) : NULL;
+
+    const struct kv_attr file = {.id = find_dirty_file(fs, request), .mode = S_IFREG};
+    struct delayed_unlock *delayed = file.id && prefers_worker(fs, file.id) ? malloc(sizeof *delayed) : NULL;
     if (!delayed) {
-        drop_and_dispatch(req, request, waits);
+        drop_and_dispatch(req, request, waits, file.id);
         return;
     }
-    *delayed = (struct delayed_unlock){
-        {ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .req = req, .on_done = on_written_back}, req, *request, waits};
+    *delayed =
+        (struct delayed_unlock){{ATTR_WAIT_STEP, file, .required = INODE_DIRTY, .req = req, .on_done = on_written_back},
+                                req,
+                                *request,
+                                .waits = waits};
     attr_barrier_wait(fs->barrier, &delayed->wait);
 }
 
@@ -373,6 +469,7 @@ void op_setlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
     request.options |= KV_OPT_PID | KV_OPT_TURN | (flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0);
     request.pid = (uint32_t)flock->l_pid;
     request.mode = LOCK_TURN_CHECK;
+    request.options |= wal_locks_option(fs_of(req), &request);
     if (flock->l_type == F_UNLCK)
         request = lock_release_make_unlock(&request);
     run_request(req, &request, sleep);
@@ -406,6 +503,10 @@ void op_getlk(struct kernel_request *req, uint64_t ino, struct kernel_file *file
     add_range(&request, flock);
     request.options |= KV_OPT_TURN | (flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0);
     request.mode = LOCK_TURN_CHECK;
+    request.options |= wal_locks_option(fs_of(req), &request);
+    if (wal_locks_reply_locally(req, &request))
+        return;
+
     struct fs_call *call = fs_call(req, finish_getlk, id_of_ino(ino));
     if (!call)
         return;

@@ -11,6 +11,7 @@
 #include "fsd/coherence/small_reads.h"
 #include "fsd/control/control_files.h"
 #include "fsd/host/inode_probe.h"
+#include "fsd/ops/wal_pages.h"
 #include "fsd/request/call.h"
 #include "fsd/request/inode_refresh.h"
 #include "fsd/writeback/writeback.h"
@@ -66,6 +67,8 @@ static void reply_with_data(struct kernel_request *req, uint64_t id, struct byte
 
 static const struct kv_request *reply_with_result(struct fs_call *call, const struct kv_reply *reply)
 {
+    if (reply->error && wal_pages_reply_if_deleted(call, reply->error))
+        return NULL;
     if (!reply->error && reply->bytes < call->size)
         attr_barrier_on_short_read(call->fs->barrier, call->id, call->req->caller.pid);
     return finish_data(call, reply);
@@ -237,11 +240,21 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
     return NULL;
 }
 
+static const struct kv_request *request_data(struct fs_call *call);
+
+/* An index is shorter than the kernel assumes only if it has been reset, and the mount has lost its locks. */
+static const struct kv_request *finish_index_read(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || reply->bytes < call->size)
+        return finish_read(call, reply);
+    return wal_pages_end_read(call, reply) ? NULL : request_data(call);
+}
+
 static const struct kv_request *request_data(struct fs_call *call)
 {
+    call->finish = wal_pages_begin_read(call) ? finish_index_read : finish_read;
     record_read(call->req, call->id, call->offset, call->size);
     pending_writes_on_fill(&call->fs->direct_io->pending, call->id, call->offset, call->size);
-    call->finish = finish_read;
     call->second = (struct kv_request){
         .op = KV_OP_READ, .inode = kv_ref_id(call->id), .offset = call->offset, .length = call->size};
     return &call->second;
@@ -250,7 +263,7 @@ static const struct kv_request *request_data(struct fs_call *call)
 static const struct kv_request *finish_stat(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
-        return finish_data(call, reply);
+        return reply_with_result(call, reply);
     fs_record_attr(call, &reply->attr);
     if (writeback_holds_truncation(call->fs, call->id)) /* see start_read */
         return reply_after_resize(call, &(struct kv_reply){0});
@@ -310,7 +323,8 @@ static bool reply_with_buffered_data(struct kernel_request *req, uint64_t id, ui
 static void read_pages(struct kernel_request *req, uint64_t id, uint64_t offset, uint64_t size)
 {
     small_reads_on_read(req, id);
-    if (!reply_with_kept_data(req, id, offset, size) && !reply_with_buffered_data(req, id, offset, size))
+    if (wal_pages_must_fetch(fs_of(req), id) ||
+        (!reply_with_kept_data(req, id, offset, size) && !reply_with_buffered_data(req, id, offset, size)))
         start_read(req, id, offset, size, 0);
 }
 

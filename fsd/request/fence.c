@@ -2,6 +2,7 @@
 
 #include "fsd/host/proc_status.h"
 #include "fsd/locks/lock_release.h"
+#include "fsd/locks/wal_files.h"
 #include "fsd/request/holder_fence.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/error.h"
@@ -9,13 +10,13 @@
 void fence_call_close(struct fence_call *fence)
 {
     buf_close(&fence->bytes);
-    fence->id = fence->changed_id = 0;
+    fence->id = fence->changed_id = fence->read_id = 0;
 }
 
 /* Returns the file whose contents the request accesses or locks, or 0. */
 static uint64_t file_of(const struct fs_call *call, const struct kv_request *request)
 {
-    if (!(kv_op_info(request->op)->options & KV_OPT_LOCKED))
+    if (!(kv_op_info(request->op)->options & KV_OPT_LOCKED) || call->is_unfenced)
         return 0;
     if (request->op == KV_OP_STAT && !call->is_open_file)
         return 0;
@@ -43,7 +44,7 @@ static bool has_caller_lost(const struct fs_call *call, uint64_t id, uint64_t fh
     if (!locks_has(&held->lost, id))
         return false;
     if (!fh)
-        return true;
+        return !call->is_mapped || !wal_files_allows_write_back(call->fs->lock_release, id);
     const struct lock_owner *owner = open_files_first_owner(&call->fs->open_files, id);
     for (; owner; owner = LIST_NEXT(owner, link))
         if (held_locks_has_lost(held, id, owner->number) &&
@@ -118,7 +119,7 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
 {
     struct fence_call *fence = &call->fence;
     bool may_be_source = fence->request.op == KV_OP_COPY && reply->error == -ESTALE;
-    fence->changed_id = 0;
+    fence->changed_id = fence->read_id = 0;
     if (!fence->id || !lock_check_is_rejection(reply->error) || may_be_source || call->is_aborted) {
         fence->id = 0;
         return NULL;
@@ -130,6 +131,9 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
 bool fence_forbids_caching(const struct fs *fs, uint64_t id)
 {
     const struct lock_release *release = fs->lock_release;
-    return release &&
-           (locks_has(&release->held.lost, id) || (release->check.is_running && locks_has(&release->held.locks, id)));
+    if (!release)
+        return false;
+    if (locks_has(&release->held.lost, id) || wal_files_has_lost_reader(release, id))
+        return true;
+    return release->check.is_running && (locks_has(&release->held.locks, id) || wal_files_is_data(release, id));
 }

@@ -9,7 +9,8 @@
  *
  * Who is fenced: every request through a handle by which the lost lock was taken. If kvfs can see the process that took
  * it, the requests of that process through other handles are fenced too. Requests without a handle, which are a
- * truncation by path and the write-back of a mapping, fail for all processes.
+ * truncation by path and the write-back of a mapping, fail for all processes. SQLite's index is exempt once the
+ * former holders have ended their transactions, because they cannot begin another.
  *
  * Stale mappings: the kernel discards a page whose write-back has failed. If programs use the file as shared memory
  * (mapped_files.h), they would take the old page for their latest state. So the mount's locks on that file count as

@@ -5,6 +5,7 @@
 #include "fsd/host/proc_status.h"
 #include "fsd/locks/lock_release.h"
 #include "fsd/locks/mapped_mark.h"
+#include "fsd/locks/wal_files.h"
 #include "fsd/state/fs.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -145,29 +146,51 @@ static bool is_write_of_holder(const struct fs_call *call, unsigned states)
     uint64_t id = call->fence.changed_id;
     if (!id)
         return false;
+    /* A fenced holder may have the index open too, but only the processes with locks on it change it. */
+    if (call->is_mapped && states == HOLDER_FENCED && wal_files_allows_write_back(call->fs->lock_release, id))
+        return false;
     if (!call->req || call->is_mapped)
         return is_opened_by_holder(call->fs, states, id);
     return is_holder(call->fs, states, (uint32_t)call->req->caller.pid, id);
+}
+
+/* The caller does not matter, because any read may fill a cache from which the holder reads later. */
+static bool is_unchecked_read(const struct fs_call *call)
+{
+    const struct fs *fs = call->fs;
+    uint64_t id = call->fence.read_id;
+    if (!id)
+        return false;
+    const struct open_inode *index = wal_files_find_index_of(fs->lock_release, id);
+    if (!index)
+        return find_unchecked(fs, wal_files_find_database_of(fs->lock_release, id));
+    return find_unchecked(fs, index->id) || find_unchecked(fs, index->wal.database_id);
 }
 
 /* --- holding and failing writes --- */
 
 static bool must_wait(const struct fs_call *call)
 {
-    return is_write_of_holder(call, HOLDER_UNCHECKED | HOLDER_QUERYING);
+    return is_unchecked_read(call) || is_write_of_holder(call, HOLDER_UNCHECKED | HOLDER_QUERYING);
 }
 
-static void cancel_write(struct fs_call *call, int error)
+static uint64_t held_id_of(const struct fs_call *call)
 {
-    call->fence.id = call->fence.changed_id = 0; /* the error does not concern a lock on this file */
+    return call->fence.read_id ? call->fence.read_id : call->fence.changed_id;
+}
+
+static void cancel_request(struct fs_call *call, int error)
+{
+    /* The error does not concern a lock on this file. */
+    call->fence.id = call->fence.changed_id = call->fence.read_id = 0;
     backend_cancel(call->fs->backend, &call->call, error);
 }
 
 static void hold_writes(struct fs *fs)
 {
     for (struct fs_call *call = fs->calls.allocated; call; call = call->next_allocated)
-        if (must_wait(call) && !write_hold_add(fs->holder_fence.client, call->fence.changed_id))
-            cancel_write(call, -ENOMEM);
+        if (must_wait(call) && !write_hold_add(fs->holder_fence.client, held_id_of(call)))
+            cancel_request(call, -ENOMEM);
     fs->holder_fence.may_hold_writes = true;
 }
 
@@ -177,8 +200,8 @@ static void release_writes(struct fs *fs)
     if (!fs->client || !fs->holder_fence.may_hold_writes)
         return;
     for (struct fs_call *call = fs->calls.allocated; call; call = call->next_allocated)
-        if (must_wait(call) && !hash_set_add(&kept_ids, call->fence.changed_id))
-            cancel_write(call, -ENOMEM);
+        if (must_wait(call) && !hash_set_add(&kept_ids, held_id_of(call)))
+            cancel_request(call, -ENOMEM);
     fs->holder_fence.may_hold_writes = kept_ids;
     write_hold_reduce(fs->holder_fence.client, kept_ids);
 }
@@ -195,7 +218,7 @@ static void fail_writes(struct fs *fs)
             continue;
         if (!call->req)
             fs->holder_fence.discard_changes(fs, call->fence.changed_id);
-        cancel_write(call, KV_LOCKLOST);
+        cancel_request(call, KV_LOCKLOST);
     }
 }
 
@@ -214,16 +237,22 @@ int holder_fence_prepare(struct fs_call *call, const struct kv_request *request)
 {
     struct fs *fs = call->fs;
     call->fence.changed_id = changed_id_of(request);
-    if (!count_holders(fs) || !call->fence.changed_id || !fs->client)
+    call->fence.read_id = request->op == KV_OP_READ ? request->inode.id : 0;
+    if (call->fence.read_id && wal_files_has_lost_reader(fs->lock_release, call->fence.read_id))
+        return KV_LOCKLOST;
+    if (!count_holders(fs) || !held_id_of(call) || !fs->client)
         return 0;
+
     if (remove_unlocked_holders(fs))
         release_writes(fs);
     if (call->req && is_write_of_holder(call, HOLDER_FENCED)) /* a fenced holder's changes are not buffered */
         return KV_LOCKLOST;
     if (!must_wait(call))
         return 0;
+
+    call->is_direct |= call->fence.read_id != 0; /* the mount's cache would bypass the hold */
     fs->holder_fence.may_hold_writes = true;
-    return write_hold_add(fs->holder_fence.client, call->fence.changed_id) ? 0 : -ENOMEM;
+    return write_hold_add(fs->holder_fence.client, held_id_of(call)) ? 0 : -ENOMEM;
 }
 
 bool holder_fence_rejects(struct fs *fs, uint32_t thread, uint64_t id)
@@ -324,6 +353,8 @@ static void fence_holders(struct fs *fs, uint64_t id)
  * which this mount has never tried to mark. An earlier daemon's attempts are unknown. */
 static bool is_shared_memory(const struct fs *fs, uint64_t id, const struct kv_reply *reply)
 {
+    if (wal_files_has_log(fs->lock_release, id))
+        return true; /* the lock on SQLite's database guards its WAL, with or without an index */
     if (!reply->error)
         return mapped_mark_is_set(reply);
     if (reply->error != -ESTALE && reply->error != -ENOENT)
@@ -390,10 +421,19 @@ void holder_fence_on_checked(struct fs *fs, uint64_t id)
     release_writes(fs);
 }
 
+static void fail_reads(struct fs *fs)
+{
+    for (struct fs_call *call = fs->calls.allocated; call; call = call->next_allocated)
+        if (call->fence.read_id && !call->read_waiter.piece &&
+            wal_files_has_lost_reader(fs->lock_release, call->fence.read_id))
+            cancel_request(call, KV_LOCKLOST);
+}
+
 void holder_fence_on_loss(struct fs *fs, uint64_t id)
 {
     if (!fs->client || !fs->lock_release)
         return;
+    fail_reads(fs);
     if (id && held_locks_has_stale_mapping(&fs->lock_release->held, id) && !find_unchecked(fs, id))
         return; /* the store still has the locks, so no other host has written */
     if (id)

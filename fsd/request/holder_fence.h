@@ -11,6 +11,9 @@
  * In the first two states, the client holds the requests for the files that the holder writes (write_hold.h). The store
  * is queried because a mount does not know that a file is shared memory until it has written back a page of it.
  *
+ * Reads of SQLite's database and WAL are held too, for any caller. They fail while a read lock on their index is lost
+ * (rule 8 in kvcore/locks/wal_index.h).
+ *
  * A failed write-back alone fences no other file, because the store still has the locks and no other host has written.
  *
  * A buffered change and the write-back of a mapping have no caller, so they belong to the processes that have opened

@@ -22,7 +22,8 @@ static uint64_t unsupported_for_op(const struct link_session *session, enum kv_o
     case KV_OP_LOCK:
     case KV_OP_UNLOCK:
     case KV_OP_GETLOCK:
-        return unless_capable(session, PEER_TURNS, KV_OPT_TURN);
+        return unless_capable(session, PEER_TURNS, KV_OPT_TURN) |
+               unless_capable(session, PEER_WAL_INDEX, KV_OPT_SHARES_INDEX);
     default:
         return 0;
     }

@@ -403,7 +403,8 @@ static int enqueue(struct locks *locks, struct lock_file *file, const struct loc
 
 static int await_turn(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock_wait *wait)
 {
-    if (lock_queue_would_deadlock(locks, file, spec))
+    /* The wait at an empty database ends by itself, and threads that open several databases only seem to deadlock. */
+    if (locks->is_mapped(locks, file->inode) && lock_queue_would_deadlock(locks, file, spec))
         return -EDEADLK;
     lock_queue_add(locks, file, spec, wait);
     return 1;
@@ -416,6 +417,8 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
     int rc;
     if (!file)
         return -ENOMEM;
+
+    /* The turn comes before the conflicts, because shared locks of other sessions will have ended by then. */
     if (spec->turn == LOCK_TURN_WAIT || spec->turn == LOCK_TURN_JOIN)
         lock_turn_record_wait(locks, file, spec);
     bool lacks_turn = lock_turn_is_blocked(locks, file, spec);
@@ -423,6 +426,12 @@ int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *s
         return await_turn(locks, file, spec, wait);
     if (lacks_turn && !lock_turn_has_foreign_writer(file, spec))
         return -EBUSY;
+    if (lock_turn_needs_reset(locks, file, spec)) {
+        locks_mark_changed(locks, file); /* it may be idle */
+        locks_finish_change(locks);
+        return -EAGAIN;
+    }
+
     if (spec->turn == LOCK_TURN_WAIT)
         wait = NULL;
     bool must_queue = wait && lock_queue_find_earlier(locks, file, spec, 0);
@@ -667,7 +676,8 @@ bool locks_has_valid_turn(const struct locks *locks, uint64_t inode, const struc
 bool locks_is_turn_of_other(const struct locks *locks, uint64_t inode, const struct lock_spec *spec)
 {
     const struct lock_file *file = spec->turn != LOCK_TURN_NONE ? file_find(locks, inode) : NULL;
-    const struct lock_owner *holder = file && locks->is_mapped(locks, inode) ? lock_turn_find_holder(file) : NULL;
+    const struct lock_owner *holder =
+        file && locks_takes_turns(locks, inode, spec) ? lock_turn_find_holder(file) : NULL;
     return holder && holder->set->locker != spec->locker;
 }
 

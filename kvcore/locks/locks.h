@@ -19,6 +19,10 @@
  * others get the turn in order of arrival. Until then they see only exclusive locks. So a program that tests for other
  * users of the memory finds none at the start of a turn, and rebuilds what a failed host may have left half-written.
  *
+ * Shared indexes: a mapped file may be an index of SQLite that mounts can use at once (wal_index.h). The requests of
+ * those mounts take no turns there. Other requests do, and can change the index only after resetting it, which ends
+ * the sharing.
+ *
  * Locks are attached to the inode, not to its name, and are released when their session ends. They are not persisted.
  *
  * Cost: acquiring or releasing a lock takes logarithmic time for each lock that it changes and each request that it
@@ -39,6 +43,15 @@ enum lock_kind { LOCK_FLOCK, LOCK_POSIX, LOCK_OFD };
 
 /* 1 on a mapped file. A mount sets it when a program uses the file as shared memory (fsd/ops/mapped_files.h). */
 #define XATTR_MAPPED "user.kv.mapped"
+/* Present if a user has set XATTR_MAPPED to 1. Hosts then take turns even at a shared index. No client sees it. */
+#define XATTR_MAPPED_BY_USER "user.kv.mapped-by-user"
+
+enum lock_index {
+    LOCK_INDEX_NONE,
+    LOCK_INDEX_EMPTY_FILE, /* no index either, but perhaps a new database */
+    LOCK_INDEX_SHARED,
+    LOCK_INDEX_RESERVED, /* mounts follow the rules of wal_index.h, but the file has XATTR_MAPPED_BY_USER */
+};
 
 /* How a request for a record lock on a mapped file takes turns. The numbers are part of the protocol. */
 enum lock_turn {
@@ -69,6 +82,7 @@ struct lock_spec {
     bool shared;
     uint32_t pid;        /* the requesting process, which is reported to other clients */
     enum lock_turn turn; /* LOCK_TURN_NONE in a lock that is held */
+    bool shares_index;   /* the client follows the rules of wal_index.h */
 };
 
 /* A request that is waiting for a lock. Owned by the caller, and must stay valid until on_granted or locks_cancel. */
@@ -98,6 +112,7 @@ struct locks {
     uint64_t steps; /* locks and requests visited so far, for tests */
     /* Returns whether XATTR_MAPPED is 1. May be NULL if all requests have LOCK_TURN_NONE. */
     bool (*is_mapped)(const struct locks *locks, uint64_t inode);
+    enum lock_index (*find_index)(const struct locks *locks, uint64_t inode); /* may be NULL */
 };
 
 void locks_init(struct locks *locks);
@@ -108,7 +123,8 @@ void locks_close(struct locks *locks);
  *
  *   0         the lock is granted
  *   1         the request is waiting, and the table uses `wait` until on_granted is called
- *   -EAGAIN   another owner has a conflicting lock, and `wait` is NULL or only for the turn
+ *   -EAGAIN   another owner has a conflicting lock, and `wait` is NULL or only for the turn; or the client must first
+ *             reset a shared index
  *   -EBUSY    the request must wait for the turn, and no exclusive lock of another session conflicts
  *   -EDEADLK  waiting would deadlock
  *   -ENOLCK   the table would exceed LOCKS_MAX
@@ -171,6 +187,12 @@ bool locks_has_own(const struct locks *locks, uint64_t inode, const struct lock_
 /* Returns the first lock that conflicts with `spec`, or NULL. The result's `locker` is NULL if the lock is abandoned.
  * If spec->locker is NULL, the locks of all owners are considered. */
 const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, const struct lock_spec *spec);
+
+/* Returns whether the file is mapped, and not a shared index. */
+bool locks_is_reserved(const struct locks *locks, uint64_t inode);
+
+/* Returns whether `spec` is granted only to the session that has the turn. */
+bool locks_takes_turns(const struct locks *locks, uint64_t inode, const struct lock_spec *spec);
 
 /* Returns the session that has the turn at a mapped file, or NULL if there is none or its locks are abandoned. */
 struct locker *locks_turn_holder(const struct locks *locks, uint64_t inode);

@@ -122,6 +122,8 @@ void lock_queue_serve(struct locks *locks, struct lock_family *family);
 /* Returns an owner of the session that has the turn if the file is mapped, or NULL if the file has no record locks. */
 struct lock_owner *lock_turn_find_holder(const struct lock_file *file);
 bool lock_turn_is_blocked(const struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
+/* Returns whether `spec` would let its client change a shared index without following its rules. */
+bool lock_turn_needs_reset(const struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
 /* Returns whether an exclusive lock of another session conflicts with `spec`. */
 bool lock_turn_has_foreign_writer(const struct lock_file *file, const struct lock_spec *spec);
 /* Call this when `owner` has been granted `spec`. */

@@ -38,6 +38,9 @@
 #define KV_OPT_KEEP_LIMITS KV_OPT_CHECKED
 /* Of `lock` and `getlock`: request.mode is an enum lock_turn. Likewise, it shares the bit and the name of `mode`. */
 #define KV_OPT_TURN KV_OPT_MODE
+/* With KV_OPT_TURN: the client follows the rules of kvcore/locks/wal_index.h. Likewise, its name is `checked`. */
+#define KV_OPT_SHARES_INDEX KV_OPT_CHECKED
+#define KV_TURN_OPTIONS     (KV_OPT_TURN | KV_OPT_SHARES_INDEX)
 
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
@@ -145,10 +148,10 @@
     X(INUSE, "inuse", "?N", 0, KV_OP_I, NIL)                                                                           \
     X(RELEASE, "release", "N", 0, KV_OP_W, NIL)                                                                        \
     X(LOCK, "lock", "n",                                                                                               \
-      KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID | KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_TURN,       \
+      KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID | KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_TURN_OPTIONS,   \
       KV_OP_I | KV_OP_F | KV_OP_T, NIL)                                                                                \
     X(UNLOCK, "unlock", "n", KV_LOCK_OPTIONS | KV_OPT_TURN, KV_OP_I | KV_OP_F, NIL)                                    \
-    X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_TURN, KV_OP_I | KV_OP_F, MAP)                  \
+    X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_TURN_OPTIONS, KV_OP_I | KV_OP_F, MAP)              \
     X(LOCKS, "locks", "?n", KV_OPT_LIMIT, KV_OP_I | KV_OP_F, ROWS)                                                     \
     X(GETXATTR, "getxattr", "nx", 0, KV_OP_I, BYTES)                                                                   \
     X(SETXATTR, "setxattr", "nxv",                                                                                     \

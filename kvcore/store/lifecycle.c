@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/locks/wal_index.h"
 #include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/redis/script.h"
 #include "kvcore/store/session/exec_session.h"
@@ -14,6 +15,22 @@ static bool is_mapped(const struct locks *locks, uint64_t id)
     const struct inode *inode = tree_find(container_of(locks, struct store, locks)->state.tree, id);
     struct bytes value;
     return inode && inode_get_xattr(inode, bytes_of(XATTR_MAPPED), &value) && bytes_equal(value, bytes_of("1"));
+}
+
+static enum lock_index find_index(const struct locks *locks, uint64_t id)
+{
+    const struct inode *inode = tree_find(container_of(locks, struct store, locks)->state.tree, id);
+    struct bytes head, value;
+    uint64_t bytes;
+    if (!inode || !S_ISREG(inode->mode))
+        return LOCK_INDEX_NONE;
+
+    /* The head is in one piece, because SQLite has written all of it. */
+    if (!tree_value(inode, 0, WAL_HEAD_BYTES, &head, 1, &bytes))
+        return LOCK_INDEX_EMPTY_FILE;
+    if (!wal_index_has_magic(head))
+        return LOCK_INDEX_NONE;
+    return inode_get_xattr(inode, bytes_of(XATTR_MAPPED_BY_USER), &value) ? LOCK_INDEX_RESERVED : LOCK_INDEX_SHARED;
 }
 
 int store_init(struct store *store, const struct store_options *options)
@@ -28,6 +45,7 @@ int store_init(struct store *store, const struct store_options *options)
     store->expiry_clock = expiry_clock_start(store->started_ms, store->state.last_time_ns);
     locks_init(&store->locks);
     store->locks.is_mapped = is_mapped;
+    store->locks.find_index = find_index;
     locks_init(&store->fencing.expired_locks);
     TAILQ_INIT(&store->grace_lock_requests);
     store->state.tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode,

@@ -49,7 +49,6 @@ class Reason(NamedTuple):
 
 # docs/dev/benchmarks.md explains each reason.
 REASONS = [
-    Reason(r"sqlite-wal: (same-job|combined)", FIGURES, "a database in WAL mode is open on one host at a time"),
     Reason(r"^warm .*: (failover|restart)", (ROUND_TRIPS, REQUESTS), "the mount has lost its leases, so it is cold"),
     Reason(r"rewrite: distant-du", (DELAYS,), "the distant host has used each file's lease"),
     Reason(r": (upload|download)", (ROUND_TRIPS, REQUESTS), "prefetching shares the link with the transfer"),

@@ -71,6 +71,7 @@ static struct link_session decode_session(const struct kv_reply *raw)
         {"statfs_id", PEER_STATFS_ID},   {"closes", PEER_CLOSES},
         {"watched", PEER_WATCHED},       {"keep_limits", PEER_LIMITS},
         {"turns", PEER_TURNS},           {"parts", PEER_PARTS},
+        {"wal_index", PEER_WAL_INDEX},
     };
     struct link_session session = {.key = kv_reply_number(raw, "session"),
                                    .id = kv_reply_number(raw, "session_id"),

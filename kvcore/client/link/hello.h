@@ -45,6 +45,7 @@ enum {
     PEER_LIMITS = 1 << 17,     /* KV_OPT_KEEP_LIMITS */
     PEER_TURNS = 1 << 18,      /* KV_OPT_TURN */
     PEER_PARTS = 1 << 19,      /* the operation `part` */
+    PEER_WAL_INDEX = 1 << 20,  /* KV_OPT_SHARES_INDEX */
 };
 
 struct link_session {

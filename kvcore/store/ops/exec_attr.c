@@ -109,23 +109,36 @@ static int set_flags(struct exec *exec, struct inode *inode, const char *name, s
     return (dir_policy_flags(inode) & flags) == flags ? 0 : -ENOMEM;
 }
 
-/* A full store accepts the attribute too, because it still accepts the writes that the attribute protects. */
-static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
+/* A full store accepts these attributes too, because it still accepts the writes that they protect. */
+static int set_mark(struct exec *exec, uint64_t id, const char *name, struct bytes value)
 {
+    struct inode *inode = tree_find(exec->tree, id);
     struct bytes old;
-    if (!S_ISREG(inode->mode) || (!bytes_equal(value, bytes_of("0")) && !bytes_equal(value, bytes_of("1"))))
-        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_MAPPED " takes 0 or 1, on a regular file");
-    bool exists = inode_get_xattr(inode, bytes_of(XATTR_MAPPED), &old);
-    if (exists && exec->request->options & KV_OPT_NX)
-        return -EEXIST;
-    if (exists && bytes_equal(old, value))
+    if (inode_get_xattr(inode, bytes_of(name), &old) && bytes_equal(old, value))
         return 0;
     struct effect effect = exec_inode_effect(exec, EFFECT_SET_XATTR, inode);
-    uint64_t id = inode->id;
-    effect.name = bytes_of(XATTR_MAPPED);
+    effect.name = bytes_of(name);
     effect.value = value;
-    int rc = exec_apply(exec, &effect);
-    if (rc == 0 && bytes_equal(value, bytes_of("0")))
+    return exec_apply(exec, &effect);
+}
+
+static int set_mapped(struct exec *exec, struct inode *inode, struct bytes value)
+{
+    bool is_on = bytes_equal(value, bytes_of("1"));
+    if (!S_ISREG(inode->mode) || (!is_on && !bytes_equal(value, bytes_of("0"))))
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_MAPPED " takes 0 or 1, on a regular file");
+
+    /* A mount never replaces the attribute, so a request that may do so is a user's. */
+    bool is_by_user = !(exec->request->options & KV_OPT_NX);
+    struct bytes old;
+    if (!is_by_user && inode_get_xattr(inode, bytes_of(XATTR_MAPPED), &old))
+        return -EEXIST;
+
+    uint64_t id = inode->id;
+    int rc = set_mark(exec, id, XATTR_MAPPED, value);
+    if (rc == 0 && is_on && is_by_user)
+        rc = set_mark(exec, id, XATTR_MAPPED_BY_USER, value);
+    if (rc == 0 && !is_on)
         locks_end_turns(&exec->store->locks, id);
     return rc;
 }

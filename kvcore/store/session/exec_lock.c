@@ -57,6 +57,7 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
     int rc = read_kind(exec, &spec.kind);
     if (rc < 0)
         return rc;
+
     if (spec.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
         return kv_reply_fail(exec->reply, -EINVAL, "%s: a lock of kind flock takes no offset or length",
                              kv_op_info(request->op)->name);
@@ -66,11 +67,14 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
                                  kv_op_info(request->op)->name);
         spec.last = spec.start + request->length - 1;
     }
+
+    /* The mode of an unlock is no turn, but reports a failed write-back. */
     if (options & KV_OPT_TURN && request->op != KV_OP_UNLOCK) {
         uint32_t turn = request->mode & ~(uint32_t)LOCK_TURN_TRUSTS_MEMORY;
         if (spec.kind == LOCK_FLOCK || turn > LOCK_TURN_JOIN || options & KV_OPT_RECLAIM)
             return kv_reply_fail(exec->reply, -EINVAL, "lock: mode is 0 to 7, for a new lock of kind posix or ofd");
         spec.turn = (enum lock_turn)turn;
+        spec.shares_index = options & KV_OPT_SHARES_INDEX;
     }
     *ret_spec = spec;
     return 0;
@@ -150,7 +154,7 @@ static struct released_turn released_turn_of(const struct store *store, uint64_t
 
 static bool may_have_stale_memory(const struct store *store, uint64_t id)
 {
-    return !locks_turn_holder(&store->locks, id) && store->locks.is_mapped(&store->locks, id) &&
+    return !locks_turn_holder(&store->locks, id) && locks_is_reserved(&store->locks, id) &&
            !released_turns_has(&store->fencing.released_turns, released_turn_of(store, id));
 }
 
@@ -359,7 +363,7 @@ static bool may_wait_for(const struct lock_request *request, const struct resuma
     const struct locks *locks = &request->store->locks;
     if (request->spec.turn == LOCK_TURN_NONE || !lease_scope_has(&lost->lock_scope, request->id))
         return false;
-    if (!locks->is_mapped(locks, request->id))
+    if (!locks_is_reserved(locks, request->id))
         return false;
     const struct locker *holder = locks_turn_holder(locks, request->id);
     return !holder || was_refused_turn(request->store, request->id, holder);
@@ -497,7 +501,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     fields_number(&list->fields, "node", id);
     fields_text(&list->fields, "mount", "%s", fencing_holder_of(spec)->mount);
     const struct locks *locks = &list->exec->store->locks;
-    if (spec->kind != LOCK_FLOCK && locks->is_mapped(locks, id)) /* other listings keep the columns of 0.4.0 */
+    if (spec->kind != LOCK_FLOCK && locks_is_reserved(locks, id)) /* other listings keep the columns of 0.4.0 */
         fields_text(&list->fields, "mapped", "yes");
     return true;
 }

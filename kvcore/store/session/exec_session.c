@@ -450,6 +450,7 @@ static int reply_to_hello(struct exec *exec, const struct session *session, stru
         fields_number(&fields, "rounds", 1);
         fields_number(&fields, "fencing", 1);
         fields_number(&fields, "turns", 1);
+        fields_number(&fields, "wal_index", 1);
         fields_number(&fields, "parts", 1);
         fields_number(&fields, "min_size", 1);
     }

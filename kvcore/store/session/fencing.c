@@ -57,8 +57,8 @@ void fencing_record_grant(struct store *store, uint64_t id, const struct lock_sp
     const struct lock_spec *expired, whole = {.locker = spec->locker, .last = UINT64_MAX, .kind = LOCK_POSIX};
     if (spec->kind != LOCK_FLOCK)
         released_turns_remove(&store->fencing.released_turns, id);
-    /* On a mapped file, the pages of an earlier holder are outdated whatever it has locked. */
-    if (spec->turn != LOCK_TURN_NONE && store->fencing.expired_locks.held && store->locks.is_mapped(&store->locks, id))
+    /* Where hosts take turns, the pages of an earlier holder are outdated whatever it has locked. */
+    if (store->fencing.expired_locks.held && locks_takes_turns(&store->locks, id, spec))
         spec = &whole;
     while ((expired = locks_test(&store->fencing.expired_locks, id, spec)))
         locks_drop_on_inode(&store->fencing.expired_locks, id, expired->locker);

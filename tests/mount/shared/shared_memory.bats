@@ -110,6 +110,13 @@ FAILOVER='until kv failover; do sleep 0.1; done'
     check newcomer
 }
 
+@test "a waiting host does not keep delaying the processes beside a service" {
+    is_long
+    single_node
+    mount_both
+    check service
+}
+
 @test "a new job of the host that has the turn lets a waiting host go first" {
     is_long
     single_node

@@ -1,4 +1,4 @@
-"""Checks that SQLite and LMDB use their shared memory on one host at a time.
+"""Checks that LMDB uses its shared memory on one host at a time, as does SQLite if a user has asked for that.
 
 Usage: shared_memory.py CHECK DIRECTORY_ON_A DIRECTORY_ON_B [ARGUMENT...]
 """
@@ -25,6 +25,10 @@ SQLITE_WRITE_LOCK = 120  # the byte that SQLite locks before it writes to its sh
 
 class Sqlite:
     def __init__(self, directory):
+        with contextlib.suppress(FileExistsError):
+            os.mknod(f"{directory}/sqlite-shm", 0o644)
+        with contextlib.suppress(FileNotFoundError):  # another job has just closed the database
+            os.setxattr(f"{directory}/sqlite-shm", "user.kv.mapped", b"1")
         self.db = sqlite3.connect(f"{directory}/sqlite", timeout=30, isolation_level=None)
         self.db.execute("pragma synchronous = normal")
 
@@ -277,6 +281,22 @@ def newcomer():
         expect(child.result(), None)
     await_waiting(*waiters)
     expect(sorted(row["pid"] for row in locks("waits")), sorted(waiter.process.pid for waiter in waiters))
+
+
+def service():
+    """Once a new process has waited in vain for a program on its own host, the next ones do not wait."""
+    Lmdb.create(A)
+    holder = Program(Lmdb, A).do("add", "a")
+    waiter = Program(Lmdb, B).start("add", "b")
+    await_waiting(waiter)
+    Program(Lmdb, A).do("add", "a1").do("close")
+    request = Program(Lmdb, A).start("add", "a2")
+    while not request.pipe.poll(0.02):
+        expect([row["pid"] for row in locks("waits")], [waiter.process.pid])
+    expect(request.result(), None)
+    request.do("close")
+    holder.do("close")
+    expect(waiter.result(), None)
 
 
 def overlap():

@@ -23,7 +23,8 @@ static struct {
     struct locks locks;
     struct locker lockers[SESSIONS];
     struct process processes[SESSIONS][OWNERS];
-    bool is_mapped, is_revoked[SESSIONS];
+    bool is_mapped, is_revoked[SESSIONS], shares_index[SESSIONS];
+    enum lock_index index;
     uint64_t inode;
 } f;
 
@@ -34,12 +35,20 @@ static bool is_mapped(const struct locks *locks, uint64_t inode)
     return f.is_mapped;
 }
 
+static enum lock_index find_index(const struct locks *locks, uint64_t inode)
+{
+    (void)locks;
+    (void)inode;
+    return f.index;
+}
+
 static int setup(void **state)
 {
     (void)state;
     memset(&f, 0, sizeof f);
     locks_init(&f.locks);
     f.locks.is_mapped = is_mapped;
+    f.locks.find_index = find_index;
     f.is_mapped = true;
     f.inode = 1;
     return 0;
@@ -61,8 +70,8 @@ static void on_granted(struct lock_wait *wait, int error) { ((struct process *)w
 static int request(size_t session, size_t owner, uint64_t byte, bool shared, enum lock_turn turn, bool waits)
 {
     struct process *process = &f.processes[session][owner];
-    const struct lock_spec spec = {&f.lockers[session], owner, byte, byte, LOCK_POSIX, shared,
-                                   (uint32_t)owner + 1, turn};
+    const struct lock_spec spec = {
+        &f.lockers[session], owner, byte, byte, LOCK_POSIX, shared, (uint32_t)owner + 1, turn, f.shares_index[session]};
     *process = (struct process){.wait.on_granted = on_granted, .inode = f.inode};
     process->result = locks_acquire(&f.locks, f.inode, &spec, waits ? &process->wait : NULL);
     return process->result;
@@ -266,6 +275,91 @@ static void random_requests_keep_the_rule(void **state)
     }
 }
 
+/* --- shared indexes: A and B follow their rules, and C is an older client --- */
+
+enum { WRITE_BYTE = 120, IN_USE_BYTE = 128 };
+
+static void use_index(enum lock_index index)
+{
+    f.index = index;
+    f.shares_index[A] = f.shares_index[B] = true;
+}
+
+static void sessions_stop_taking_turns_once_an_index_is_shared(void **state)
+{
+    (void)state;
+    use_index(LOCK_INDEX_NONE);
+    assert_int_equal(try_read(A, 0, IN_USE_BYTE), 0);
+    assert_int_equal(try_write(A, 1, WRITE_BYTE), 0);
+    assert_int_equal(await_read(B, 0, IN_USE_BYTE), WAITING);
+    f.index = LOCK_INDEX_SHARED;
+    unlock(A, 1);
+    assert_int_equal(f.processes[B][0].result, 0);
+    assert_int_equal(try_write(B, 0, WRITE_BYTE), 0);
+    assert_int_equal(try_write(A, 0, WRITE_BYTE), -EAGAIN);
+
+    locks_abort_turns(&f.locks, &f.lockers[B], 0, on_revoked);
+    assert_false(f.is_revoked[A]);
+    f.index = LOCK_INDEX_RESERVED;
+    assert_int_equal(try_read(A, 0, WRITE_BYTE + 4), -EBUSY);
+}
+
+static void an_older_client_must_reset_a_shared_index(void **state)
+{
+    (void)state;
+    use_index(LOCK_INDEX_SHARED);
+    assert_int_equal(try_read(A, 0, IN_USE_BYTE), 0);
+    assert_int_equal(await_read(C, 0, IN_USE_BYTE), WAITING);
+    unlock(A, 0);
+    assert_int_equal(f.processes[C][0].result, -EAGAIN);
+    assert_int_equal(try_read(C, 0, IN_USE_BYTE), -EAGAIN);
+    assert_int_equal(try_write(C, 0, WRITE_BYTE), -EAGAIN);
+    assert_int_equal(try_write(C, 0, IN_USE_BYTE), 0);
+    f.index = LOCK_INDEX_NONE;
+    assert_int_equal(try_read(C, 0, IN_USE_BYTE), 0);
+    assert_int_equal(try_read(A, 0, IN_USE_BYTE), -EBUSY);
+}
+
+static void only_new_processes_wait_behind_an_older_client(void **state)
+{
+    (void)state;
+    use_index(LOCK_INDEX_SHARED);
+    assert_int_equal(try_read(A, 0, IN_USE_BYTE), 0);
+    assert_int_equal(request(C, 0, IN_USE_BYTE, false, LOCK_TURN_WAIT, true), WAITING);
+    assert_int_equal(try_write(A, 0, WRITE_BYTE), 0);
+    assert_int_equal(await_read(B, 0, IN_USE_BYTE), WAITING);
+    assert_int_equal(request(B, 1, IN_USE_BYTE, true, LOCK_TURN_JOIN, false), 0);
+    unlock(B, 1);
+    assert_int_equal(f.processes[B][0].result, WAITING);
+    unlock(A, 0);
+    assert_int_equal(f.processes[C][0].result, 0);
+    assert_int_equal(f.processes[B][0].result, -EAGAIN);
+}
+
+static void a_first_lock_on_an_empty_database_waits_until_it_joins(void **state)
+{
+    enum { PENDING_BYTE = 0x40000000 };
+    (void)state;
+    use_index(LOCK_INDEX_EMPTY_FILE);
+    f.is_mapped = false;
+    assert_int_equal(try_read(A, 0, PENDING_BYTE), 0);
+    assert_int_equal(try_read(A, 1, PENDING_BYTE), 0);
+    assert_int_equal(try_read(B, 0, 0), 0);
+    unlock(B, 0);
+    assert_int_equal(try_read(B, 0, PENDING_BYTE), -EBUSY);
+    assert_int_equal(request(B, 1, PENDING_BYTE, true, LOCK_TURN_JOIN, false), 0);
+    unlock(B, 1);
+
+    f.inode = 2;
+    assert_int_equal(try_read(B, 0, PENDING_BYTE), 0);
+    assert_int_equal(await_read(A, 0, PENDING_BYTE), WAITING);
+    f.inode = 1;
+    assert_int_equal(await_read(B, 0, PENDING_BYTE), WAITING);
+    f.index = LOCK_INDEX_NONE;
+    unlock(A, 1);
+    assert_int_equal(f.processes[B][0].result, 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -280,6 +374,10 @@ int main(void)
         cmocka_unit_test_setup_teardown(an_aborted_turn_ends_what_relies_on_the_memory, setup, teardown),
         cmocka_unit_test_setup_teardown(two_files_in_opposite_order_are_a_deadlock, setup, teardown),
         cmocka_unit_test_setup_teardown(random_requests_keep_the_rule, setup, teardown),
+        cmocka_unit_test_setup_teardown(sessions_stop_taking_turns_once_an_index_is_shared, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_first_lock_on_an_empty_database_waits_until_it_joins, setup, teardown),
+        cmocka_unit_test_setup_teardown(an_older_client_must_reset_a_shared_index, setup, teardown),
+        cmocka_unit_test_setup_teardown(only_new_processes_wait_behind_an_older_client, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
