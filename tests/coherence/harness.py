@@ -49,8 +49,8 @@ def await_exit(process, send_signal):
 
 
 class Mount:
-    def __init__(self, harness, name, namespace=None, options=()):
-        self.options = options
+    def __init__(self, harness, name, namespace=None, options=(), address=None):
+        self.options, self.address = options, address  # without an address, the mount uses the harness's
         self.harness, self.name, self.path, self.namespace = harness, name, f"{harness.workdir}/{name}", namespace
         # 1: the mount's workers must not start calls. -1: they may, and the mount has been killed before.
         self.suspension = multiprocessing.Value("b", 0, lock=False)
@@ -63,7 +63,7 @@ class Mount:
     def start(self):
         device = os.stat(self.harness.workdir).st_dev
         command = os.environ.get("KV_MOUNT_PREFIX", "").split()
-        command += [f"{BIN}/kvfs", "-f", self.harness.address_as(self.user, self.namespace), self.path]
+        command += [f"{BIN}/kvfs", "-f", self.address or self.harness.address_as(self.user, self.namespace), self.path]
         command += ["-o", self.harness.mount_options] if self.harness.mount_options else []
         command += self.options
         if self.namespace:  # not `ip netns exec`, which creates a mount namespace
