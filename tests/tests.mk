@@ -163,7 +163,7 @@ stress: all
 # others. ON=lock-timeout waits out the minute for which a host may wait for shared memory. ON=large-fleet needs root,
 # so it runs only if it is named.
 SOAK_TOOLS = $(filter uv go go-modcacherw cargo yarn venv conda bazel,$(ON))
-SOAK_DATABASES = $(filter sqlite lmdb diskcache pnpm,$(ON))
+SOAK_DATABASES = $(filter sqlite wal lmdb diskcache pnpm,$(ON))
 SOAK_PROGRAMS = $(filter-out fleet large-fleet packages databases lock-timeout $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
@@ -183,6 +183,7 @@ ifneq ($(filter packages $(SOAK_TOOLS),$(or $(ON),packages)),)
 endif
 ifneq ($(filter databases $(SOAK_DATABASES),$(or $(ON),databases)),)
 	@$(if $(filter pnpm,$(or $(SOAK_DATABASES),pnpm)),scripts/install pnpm)
+	@$(if $(filter wal,$(or $(SOAK_DATABASES),wal)),scripts/install sqlite)
 	@PATH='$(CURDIR)/build/pnpm/node_modules/.bin':"$$PATH" $(call run_soak,databases) $(SOAK_SECONDS) \
 		--logs '$(BUILD)/soak/databases' $(if $(SOAK_DATABASES),--programs $(SOAK_DATABASES)) \
 		$(if $(FAULTS),--faults $(filter-out none,$(FAULTS))) $(if $(MOUNTS),--mounts '$(MOUNTS)') \

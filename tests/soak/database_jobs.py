@@ -22,6 +22,9 @@ from typing import NamedTuple
 import diskcache
 import lmdb
 
+import wal_jobs
+from wal_jobs import WrongData
+
 WRONG_DATA_STATUS = 3
 LOCK_TIMEOUT_S = 60
 COMMIT_GAP_MAX_S = 0.1
@@ -35,10 +38,6 @@ class Settings(NamedTuple):
     home: str  # a local directory that only this process uses
     registry: str
     earlier: list  # numbers that were acknowledged before the job started, and which it must find
-
-
-class WrongData(Exception):
-    pass
 
 
 def value_of(number):
@@ -111,6 +110,31 @@ class Sqlite(Database):
         (commits, rows), = self.connection.execute("SELECT commits, (SELECT count(*) FROM entries) FROM counter")
         if commits != rows:
             yield f"the counter is {commits}, but there are {rows} rows"
+
+
+class Wal(Database):
+    """The only job creates the database. The processes of wal_jobs.py make all later commits."""
+
+    def __init__(self, settings):
+        super().__init__(settings)
+        self.path = f"{settings.directory}/{wal_jobs.FILE_NAME}"
+        self.connection = sqlite3.connect(self.path, timeout=LOCK_TIMEOUT_S, isolation_level=None)
+
+    def put(self, number):
+        wal_jobs.create_database(self.connection, number)
+
+    def close(self):
+        self.connection.close()
+
+    def find_lost(self, numbers):
+        return [number for number in numbers if not wal_jobs.has_commit(self.connection, number)]
+
+    def check_integrity(self, _):
+        yield from check_sqlite_file(self.path)
+        try:
+            wal_jobs.read_snapshot(self.connection)
+        except WrongData as error:
+            yield str(error)
 
 
 class Lmdb(Database):
@@ -240,7 +264,7 @@ class Pnpm(Database):
         return check_sqlite_file(self.index_path())
 
 
-DATABASES = {"sqlite": Sqlite, "lmdb": Lmdb, "diskcache": Diskcache, "pnpm": Pnpm}
+DATABASES = {"sqlite": Sqlite, "wal": Wal, "lmdb": Lmdb, "diskcache": Diskcache, "pnpm": Pnpm}
 
 
 def check(database, unfinished_jobs):

@@ -1,24 +1,27 @@
 """make soak ON=databases: SQLite in WAL mode, LMDB, diskcache and pnpm lose no commit when hosts share their files.
 
-The store has three members and three sentinels, and each mount is a host. Every host runs short jobs of each program on
-that program's one database (database_jobs.py). These faults occur in turn, each just after a job opens its database:
+The store has two shards with a replica each, and each mount is a host. Every host runs short jobs of each program on
+that program's one database (database_jobs.py). The program `wal` has long-lived processes instead (wal_load.py). These
+faults occur in turn, each just after a job opens its database or a writer of `wal` gets its lock:
 
-    host      a host's jobs, daemon and keeper are killed, and nothing is written back; the host then mounts again
-    daemon    a mount's daemon is killed, and the keeper starts another
-    primary   the primary is killed, and restarts after the failover
+    host        a host's jobs, daemon and keeper are killed, and nothing is written back; the host then mounts again
+    cut         the first host cannot reach the store for longer than its lease, and then returns
+    daemon      a mount's daemon is killed, and the keeper starts another
+    primary     the primary of the database's shard is killed, and restarts after the failover
+    migration   the directory of each database migrates to the other shard
 
 The run fails if
-  - a later job or the final check on a new mount does not find an acknowledged commit,
+  - a later job, a later transaction or the final check on a new mount does not find an acknowledged commit,
+  - a snapshot is inconsistent, or changes,
   - a database fails its integrity check,
   - a job fails and no fault explains that (Fault.explains), or a job hangs,
-  - a program commits too little on one of the hosts in some period of the run,
+  - a program commits too little, or `wal` reads too little, on one of the hosts in some period of the run,
   - the store or a mount does not recover from a fault, or a daemon exits.
 """
 import argparse
 import collections
 import contextlib
-import dataclasses
-import errno
+import functools
 import itertools
 import json
 import math
@@ -35,55 +38,28 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from database_jobs import DATABASES, LOCK_TIMEOUT_S, WRONG_DATA_STATUS, Settings, value_of
+from database_faults import DatabaseCluster, Fault, Host
+from database_jobs import DATABASES, WRONG_DATA_STATUS, Settings, value_of
 from package_managers import BINARY, integrity, tar_archive
 from registry import start_registry
 from run import run_and_report
 from topology import DEFAULT_LEASE_S
-from faults import Faults  # topology has extended sys.path
-from harness import Harness, Mount, wait_until
+from wal_load import WalLoad, find_libraries
+from harness import Mount, wait_until  # topology has extended sys.path
 
-FAULTS = ("host", "daemon", "primary")
+FAULTS = ("host", "cut", "daemon", "primary", "migration")
 WORKERS = 2  # for each program on each host, so that a host's processes also share a database with each other
 COMMITS_PER_JOB = (2, 6)
-JOB_GAP_MAX_S = 3
+JOB_GAP_MAX_S, LMDB_JOB_GAP_MAX_S = 8, 3  # two cores must suffice, but hosts must compete for LMDB's turns
 JOB_TIMEOUT_S, CHECK_TIMEOUT_S = 120, 600
 FAULT_GAP_MAX_S = 15
 FAULT_DELAY_MAX_S = 0.15  # after a job has opened its database
+WAL_FAULT_DELAY_MAX_S = 0.02  # after a writer has got its lock
+CUT_EXTRA_S = (1, 4)  # beyond the lease
+RECOVERY_S = 15  # see Fault; SQLite tries a lost lock for 10 s before it reports an error
 PERIOD_S, MIN_COMMITS_PER_S = 120, 0.1  # of each program on each host
-# How SQLite and diskcache report a lock timeout. pnpm skips its write to the index, or downloads a package again.
-LOCK_TIMEOUT = re.compile("database is locked|^Timeout|not in the index|HTTP 404")
 PNPM_MAJOR = 12
 PNPM_ADVICE = "Run the test with make soak ON=databases, which installs pnpm."
-
-
-@dataclasses.dataclass
-class Job:
-    program: str
-    host: str
-    process: subprocess.Popen
-    start_s: float
-    is_killed: bool = False
-
-
-@dataclasses.dataclass
-class Fault:
-    kind: str
-    host: str
-    start_s: float
-    end_s: float = math.inf
-
-    def explains(self, job, took_s, message):
-        """Returns whether the fault explains the error of a job that has just ended."""
-        if job.start_s > self.end_s:
-            return False
-        if self.kind == "daemon" and job.host == self.host:
-            return True  # a write in flight fails with EIO
-        if took_s >= LOCK_TIMEOUT_S:
-            return False  # no fault blocks a lock for so long: other hosts have starved the job
-        if self.kind == "host" and os.strerror(errno.ENOLCK) in message:
-            return True  # rare: the job met an exclusive lock, and was waiting for a shared one when the host died
-        return bool(LOCK_TIMEOUT.search(message))  # every fault can delay an unlock
 
 
 class Commit(NamedTuple):
@@ -120,31 +96,8 @@ def command_for(action, settings, numbers):
             *map(str, numbers)]
 
 
-class Host:
-    """A mount and its running jobs. No job starts or ends while `lock` is held."""
-
-    def __init__(self, mount):
-        self.mount, self.lock, self.jobs = mount, threading.Lock(), {}
-
-    def kill_jobs(self):
-        for job in list(self.jobs.values()):
-            job.is_killed = True
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(job.process.pid, signal.SIGKILL)
-
-    def kill_and_restart(self):
-        """Stops the daemon first, because the kernel writes a process's mappings back when the process dies."""
-        with self.lock:
-            self.mount.send_signal(signal.SIGSTOP)
-            status = Path(f"/proc/{self.mount.pid}/status")
-            wait_until(lambda: "State:\tT" in status.read_text(), "a daemon does not stop")
-            self.kill_jobs()
-            self.mount.kill()
-            self.mount.start()
-
-
 class Trial:
-    def __init__(self, store, options, results, commit_log):
+    def __init__(self, store, options, results, commit_log, libraries):
         self.store, self.options, self.results, self.commit_log = store, options, results, commit_log
         self.hosts = [Host(mount) for mount in store.mounts]
         self.acknowledged = set()
@@ -153,8 +106,10 @@ class Trial:
         self.commits = {program: [] for program in options.programs}
         self.counts = collections.Counter()  # by (program, column of the report)
         self.slowest_s = collections.defaultdict(float)  # by program
-        self.last_opened = {}  # by program: the host
+        self.openers = {}  # by program: the hosts that have opened its database since await_open began
         self.faults = []
+        self.duration_s = options.seconds
+        self.wal = WalLoad(self, libraries) if "wal" in options.programs else None
 
     # --- Jobs ---
 
@@ -165,20 +120,18 @@ class Trial:
         with tempfile.TemporaryDirectory(dir=self.store.workdir, ignore_cleanup_errors=True) as home, \
                 tempfile.TemporaryFile("w+", dir=home, errors="replace") as errors:
             settings = Settings(program, f"{host.mount.path}/{program}", home, self.registry, earlier)
-            with host.lock:
-                process = subprocess.Popen(command_for("job", settings, numbers), stdin=subprocess.DEVNULL,
-                                           stdout=subprocess.PIPE, stderr=errors, text=True, start_new_session=True)
-                job = host.jobs[process.pid] = Job(program, host.mount.name, process, self.results.elapsed_s())
-            with process:
-                for line in process.stdout:
+            with host.running(program, self.results, command_for("job", settings, numbers), stdin=subprocess.DEVNULL,
+                              stderr=errors) as job:
+                for line in job.process.stdout:
                     if line == "open\n":
-                        self.last_opened[program] = host
+                        self.record_open(program, host)
                     else:
                         self.record_commit(job, int(line))
-                with host.lock:
-                    del host.jobs[process.pid]
             errors.seek(0)
             self.record_end(job, errors.read().strip())
+
+    def record_open(self, program, host):
+        self.openers.setdefault(program, []).append(host)
 
     def record_commit(self, job, number):
         with self.lock:
@@ -188,57 +141,78 @@ class Trial:
 
     def record_end(self, job, message):
         status, took_s = job.process.returncode, self.results.elapsed_s() - job.start_s
-        description = f"a job on host {job.host} ended with status {status} after {took_s:.0f} s: {message}"
         if status == 0:
-            outcome = "good jobs"
+            self.count(job, "good jobs")
         elif status == -signal.SIGKILL and job.is_killed:
-            outcome = "killed jobs"
-        elif status != WRONG_DATA_STATUS and any(fault.explains(job, took_s, message) for fault in self.faults):
-            outcome = "fault errors"
-            self.results.log_line(f"{job.program}: during a fault, {' '.join(description.split())}")
+            self.count(job, "killed jobs")
         else:
-            outcome = "other errors"
-            self.results.fail(job.program, description)
+            self.record_error(job, f"a job on host {job.host} ended with status {status} after {took_s:.0f} s", message,
+                              is_explainable=status != WRONG_DATA_STATUS)
+
+    def record_error(self, job, description, message, is_explainable):
+        took_s = self.results.elapsed_s() - job.start_s
+        if is_explainable and any(fault.explains(job, took_s, message) for fault in self.faults):
+            self.results.log_line(f"{job.program}: during a fault, {description}: {' '.join(message.split())}")
+            self.count(job, "fault errors")
+        else:
+            self.results.fail(job.program, f"{description}: {message}")
+            self.count(job, "other errors")
+
+    def count(self, job, outcome):
+        with self.lock:
+            self.counts[job.program, outcome] += 1
+        self.record_duration(job)
+
+    def record_duration(self, job):
+        took_s = self.results.elapsed_s() - job.start_s
         if took_s > JOB_TIMEOUT_S:
             self.results.fail(job.program, f"a job on host {job.host} took {took_s:.0f} s")
         with self.lock:
-            self.counts[job.program, outcome] += 1
             self.slowest_s[job.program] = max(self.slowest_s[job.program], took_s)
 
     def run_worker(self, program, host, worker):
         generator = random.Random(f"{self.options.seed} {program} {host.mount.name} {worker}")
+        gap_max_s = (LMDB_JOB_GAP_MAX_S if program == "lmdb" else JOB_GAP_MAX_S) * self.options.slowdown
         try:
-            while not self.stopping.wait(generator.uniform(0, JOB_GAP_MAX_S)):
+            while not self.stopping.wait(generator.uniform(0, gap_max_s)):
                 self.run_job(program, host, generator.randint(*COMMITS_PER_JOB))
         except Exception as error:
             self.results.fail(program, f"the test cannot run a job: {error!r}")
 
     # --- Faults ---
 
-    def await_open(self, program):
-        """Returns the host of the next job that opens the program's database."""
-        self.last_opened.pop(program, None)
-        wait_until(lambda: program in self.last_opened, f"no job of {program} opens its database", JOB_TIMEOUT_S)
-        return self.last_opened[program]
+    def await_open(self, program, hosts):
+        """Returns the next of these hosts on which a job opens the program's database."""
+        openers = self.openers[program] = []
+        wait_until(lambda: any(host in hosts for host in openers), f"no job of {program} opens its database",
+                   JOB_TIMEOUT_S)
+        return next(host for host in openers if host in hosts)
 
     def inject(self, kind, generator):
         program = generator.choice(self.options.programs)
-        host = self.await_open(program)
-        time.sleep(generator.uniform(0, FAULT_DELAY_MAX_S))
-        self.faults.append(fault := Fault(kind, host.mount.name, self.results.elapsed_s()))
+        host = self.await_open(program, self.hosts[:1] if kind == "cut" else self.hosts)
+        time.sleep(generator.uniform(0, WAL_FAULT_DELAY_MAX_S if program == "wal" else FAULT_DELAY_MAX_S))
+        fault = Fault(kind, host.mount.name, self.results.elapsed_s(), RECOVERY_S * self.options.slowdown)
+        self.faults.append(fault)
         self.results.log_line(f"fault {kind}, after an open by {program} on host {fault.host}", is_printed=True)
-        hosts = self.hosts if kind == "primary" else [host]
+        hosts = self.hosts if kind in ("primary", "migration") else [host]
         with self.lock:
             self.counts.update({(job.program, f"{kind} faults") for each in hosts for job in list(each.jobs.values())})
         if kind == "host":
             host.kill_and_restart()
+        elif kind == "cut":
+            self.store.cut_first_host(self.options.lease + generator.uniform(*CUT_EXTRA_S))
+            threading.Timer(fault.recovery_s / 2, host.kill_former_lmdb_holders, [fault]).start()
         elif kind == "daemon":
             host.mount.crash(signal.SIGKILL)
+        elif kind == "primary":
+            self.store.kill_primary(program, generator.random())
         else:
-            Faults(self.store, (), generator.random()).primary(None)
+            for directory in sorted(self.options.programs, key=lambda each: each != program):
+                self.store.migrate(directory)
         self.results.log_line(f"recovered from fault {kind}")
         # A dead host keeps its locks until its lease expires.
-        fault.end_s = self.results.elapsed_s() + (DEFAULT_LEASE_S if kind == "host" else 0)
+        fault.end_s = self.results.elapsed_s() + (self.options.lease if kind == "host" else 0)
 
     def inject_faults(self):
         """Injects each kind once in every cycle. Completes the first cycle even after the time is up."""
@@ -259,8 +233,10 @@ class Trial:
             self.store.run_kv("mkdir", program)
             self.run_job(program, self.hosts[0], 1)
         self.results.start_s = time.monotonic()
+        programs = [program for program in self.options.programs if program != "wal"]
         workers = [threading.Thread(target=self.run_worker, args=arguments, daemon=True)
-                   for arguments in itertools.product(self.options.programs, self.hosts, range(WORKERS))]
+                   for arguments in itertools.product(programs, self.hosts, range(WORKERS))]
+        workers += self.wal.make_threads() if self.wal else []
         for worker in workers:
             worker.start()
         try:
@@ -274,6 +250,7 @@ class Trial:
             self.results.fail("faults", error.code)
         finally:
             self.stopping.set()
+        self.duration_s = self.results.elapsed_s()  # the first cycle of faults can far outlast a short run
         deadline_s = time.monotonic() + JOB_TIMEOUT_S
         for worker in workers:
             worker.join(max(0, deadline_s - time.monotonic()))
@@ -306,22 +283,24 @@ class Trial:
         if process.returncode:
             self.results.fail(program, f"the final check ended with status {process.returncode}: {errors}")
 
-    def check_progress(self, program):
-        periods = max(1, round(self.options.seconds / PERIOD_S))
-        period_s = self.options.seconds / periods
-        minimum = math.ceil(MIN_COMMITS_PER_S * period_s)
-        # The first commit has created the database, before the run.
-        counts = collections.Counter((commit.host, commit.at_s // period_s) for commit in self.commits[program][1:])
+    def check_progress(self, program, name, events):
+        periods = max(1, round(self.duration_s / PERIOD_S))
+        period_s = self.duration_s / periods
+        minimum = math.ceil(MIN_COMMITS_PER_S * period_s / self.options.slowdown)
+        counts = collections.Counter((event.host, event.at_s // period_s) for event in events)
         for host, period in itertools.product(self.hosts, range(periods)):
             if (count := counts[host.mount.name, period]) < minimum:
-                self.results.fail(program, f"host {host.mount.name} made only {count} commits in the {period_s:.0f} s "
+                self.results.fail(program, f"host {host.mount.name} made only {count} {name} in the {period_s:.0f} s "
                                            f"from {period * period_s:.0f} s, and must make {minimum}")
 
     def check(self):
         self.store.mounts.append(mount := Mount(self.store, "check"))
         for program in self.options.programs:
             self.check_database(program, mount)
-            self.check_progress(program)
+            # The first commit has created the database, before the run.
+            self.check_progress(program, "commits", self.commits[program][1:])
+        if self.wal:
+            self.check_progress("wal", "reads", self.wal.reads)
         for process in self.store.processes() + [each.process for each in self.store.mounts]:
             if process.poll() is not None:
                 self.results.fail("daemon", f"{Path(process.args[0]).name} exited with status {process.returncode}")
@@ -333,20 +312,22 @@ class Trial:
             print_row(program, len(commits), *(self.counts[program, column] for column in columns),
                       f"{self.slowest_s[program]:.1f}")
         print(f"{len(self.faults)} faults. A program's row counts those that hit one of its running jobs.")
+        if self.wal:
+            self.wal.print_counts()
 
 
 def print_row(name, *cells):
-    print(f"{name:10}" + "".join(f"{cell:>15}" for cell in cells), flush=True)
+    print(f"{name:10}" + "".join(f"{cell:>17}" for cell in cells), flush=True)
 
 
-def soak(options, results):
-    store = Harness(options.mounts, DEFAULT_LEASE_S, replicas=2, has_sentinels=True)
-    store.mount_options = options.mount_options
+def soak(options, results, libraries):
+    store = DatabaseCluster(options)
     with store, open(options.logs / "commits.csv", "w", encoding="ascii", buffering=1) as commit_log, \
             contextlib.ExitStack() as cleanup:
         cleanup.callback(shutil.copy, store.log.name, options.logs / "daemons.log")
         commit_log.write("seconds,program,host,job,number\n")
-        trial = Trial(store, options, results, commit_log)
+        store.add_mounts(options.mounts)
+        trial = Trial(store, options, results, commit_log, libraries)
         cleanup.callback(trial.kill_jobs)
         trial.run()
         trial.check()
@@ -368,6 +349,8 @@ def main():
     parser.add_argument("--faults", nargs="*", choices=FAULTS, default=list(FAULTS), help="(all; may be empty)")
     parser.add_argument("--mounts", type=int, choices=range(1, 9), default=3, help="(%(default)s)")
     parser.add_argument("--mount-options", default="", help="such as writeback")
+    parser.add_argument("--lease", type=float, default=DEFAULT_LEASE_S, help="in seconds (%(default)s)")
+    parser.add_argument("--slowdown", type=float, default=1, help="multiplies the pauses, for a slow machine")
     parser.add_argument("--seed", type=int, default=1, help="of the jobs' lengths and pauses, and of the faults")
     parser.add_argument("--logs", type=Path, required=True, help="for events.log, daemons.log and commits.csv")
     options = parser.parse_args()
@@ -375,7 +358,11 @@ def main():
         check_pnpm()
     print(f"{options.seconds:.0f} s of {', '.join(options.programs)}; mounts: {options.mounts}; "
           f"faults: {', '.join(options.faults) or 'none'}; seed {options.seed}; logs in {options.logs}", flush=True)
-    return run_and_report(soak, options)
+    libraries = ()
+    if "wal" in options.programs:
+        libraries = find_libraries()
+        print(f"wal: SQLite {' and '.join(library.version for library in libraries)}", flush=True)
+    return run_and_report(functools.partial(soak, libraries=libraries), options)
 
 
 if __name__ == "__main__":
