@@ -4,6 +4,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/mount_path.h"
+#include "kvcore/cli/common/prompt.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/os/clock.h"
 
@@ -34,15 +35,6 @@ static struct {
     uv_timer_t timer;
     struct kv_reply failure; /* the last reply that shows an unreachable store */
 } check;
-
-/* A background job would be stopped if it read from the terminal. */
-static bool is_interactive(void)
-{
-    if (!isatty(STDIN_FILENO) || !isatty(STDERR_FILENO))
-        return false;
-    pid_t foreground = tcgetpgrp(STDIN_FILENO);
-    return foreground < 0 || foreground == getpgrp();
-}
 
 static char *copy_text(const char *text)
 {
@@ -150,15 +142,6 @@ static void add_if_candidate(const char *operand)
         warn(candidate);
 }
 
-static bool is_confirmed(const struct cli *cli)
-{
-    char line[16];
-    fprintf(stderr, "kv: %s: continue with the key in the store's root? [y/N] ", cli->command->name);
-    if (!fgets(line, sizeof line, stdin))
-        return false;
-    return strcasecmp(line, "y\n") == 0 || strcasecmp(line, "yes\n") == 0;
-}
-
 /* Returns whether the command would remove an ambiguous key. Exits if the store is unreachable. */
 static bool removes_ambiguous_key(struct cli *cli)
 {
@@ -218,12 +201,9 @@ void key_ambiguity_check(struct cli *cli, char *const *operands, int count, stru
         add_if_candidate(operands[i]);
     if (!check.count)
         return;
-    bool may_ask = usage.removes && is_interactive(); /* only a removal on a terminal waits for the queries */
+    bool may_ask = usage.removes && prompt_is_possible(); /* only a removal on a terminal waits for the queries */
     if (!may_ask || !removes_ambiguous_key(cli))
         return;
-    cli_disconnect(cli); /* the loop does not run while the user reads the prompt */
-    if (!is_confirmed(cli)) {
-        cli_error(cli, "nothing was changed");
+    if (prompt_confirm(cli, "continue with the key in the store's root?") != EXIT_OK)
         exit(EXIT_NO);
-    }
 }
