@@ -504,6 +504,24 @@ static void add_warning(struct saved_io *io, struct bytes name, struct kv_fields
     fields_text(fields, "warning", "%s", warning.text);
 }
 
+/* Adds the value that a setting has in the files or on the command line, so that `kv` can predict a change's effect. */
+static void add_base_value(struct saved_io *io, struct bytes name, struct kv_fields *fields)
+{
+    struct setting_ref refs[SETTINGS_MAX];
+    size_t count = settings_list(io->live->table, &io->settings.base, refs);
+
+    for (size_t i = 0; i < count; i++) {
+        if (!bytes_equal(name, bytes_of(refs[i].setting->name)))
+            continue;
+
+        char value[SETTING_VALUE_BYTES];
+        setting_format_value(&refs[i], value);
+        fields_row(fields);
+        fields_text(fields, "value", "%s", value);
+        fields_number(fields, "is_on_command_line", io->settings.base.is_on_command_line[i]);
+    }
+}
+
 static int check_changes(struct saved_io *io, struct bytes changes, struct errmsg *errmsg)
 {
     int rc = 0;
@@ -585,6 +603,8 @@ static int execute(struct live_config_extension *extension, struct bytes action,
         add_warning(io, value, fields);
     else if (bytes_equal(action, bytes_of("saved-get")))
         add_state(io, fields);
+    else if (bytes_equal(action, bytes_of("saved-base")))
+        add_base_value(io, value, fields);
     else
         return errmsg_set(errmsg, -EINVAL, "unknown action");
     return 0;

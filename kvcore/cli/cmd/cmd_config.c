@@ -8,6 +8,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/cmd/config_run.h"
+#include "kvcore/cli/cmd/shrink_check.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
@@ -365,6 +366,26 @@ static int execute_and_print(struct config_run *run, const char *action, struct 
     return EXIT_NO;
 }
 
+/* Appends the operands of `set` or `reset` as lines for saved_state_edit. */
+static void encode_entries(const struct args *args, bool is_reset, struct buf *out)
+{
+    for (int i = 1; i < args->count; i += is_reset ? 1 : 2)
+        CHECK((is_reset ? buf_printf(out, "-set %s\n", args->operands[i])
+                        : buf_printf(out, "set %s %s\n", args->operands[i], args->operands[i + 1])) == 0);
+}
+
+/* Returns EXIT_OK if a temporary `set` may continue. */
+static int confirm_temporary(struct cli *cli, const struct args *args, struct bytes lines, bool is_one_node)
+{
+    struct buf entries = {0};
+    encode_entries(args, false, &entries);
+
+    struct shrink_check check = {.entries = buf_bytes(&entries), .temporary_lines = lines, .is_one_node = is_one_node};
+    int exit_code = shrink_check_run(cli, &check);
+    buf_close(&entries);
+    return exit_code;
+}
+
 /* Executes `set --save` and `reset`. */
 static int save_settings(struct cli *cli, const struct args *args, bool is_reset)
 {
@@ -374,9 +395,7 @@ static int save_settings(struct cli *cli, const struct args *args, bool is_reset
     for (int i = 1; i < args->count; i += is_reset ? 1 : 2)
         if (!args->operands[i][0] || strpbrk(args->operands[i], " \t\n"))
             args_fail(args, "'%s' is not the name of a setting", args->operands[i]);
-    for (int i = 1; i < args->count; i += is_reset ? 1 : 2)
-        CHECK((is_reset ? buf_printf(&change.lines, "-set %s\n", args->operands[i])
-                        : buf_printf(&change.lines, "set %s %s\n", args->operands[i], args->operands[i + 1])) == 0);
+    encode_entries(args, is_reset, &change.lines);
     int exit_code = saved_write(cli, &change);
     if (exit_code == EXIT_OK && !cli->json)
         puts(is_reset ? "Reset to the configuration." : "Saved.");
@@ -414,8 +433,16 @@ int run_config(struct cli *cli, int argc, char **argv)
     }
     if (is_one_node && (cli->address.other_count || cli->address.by_sentinels))
         args_fail(&args, "--node needs the address of one daemon: kv -s kv://HOST:PORT");
-    int exit_code = config_run_open(&run, cli, is_one_node);
-    if (exit_code == EXIT_OK && strcmp(action, "set") == 0)
+
+    bool is_set = strcmp(action, "set") == 0;
+    int exit_code = is_set ? confirm_temporary(cli, &args, buf_bytes(&value), is_one_node) : EXIT_OK;
+    if (exit_code != EXIT_OK) {
+        buf_close(&value);
+        return exit_code;
+    }
+
+    exit_code = config_run_open(&run, cli, is_one_node);
+    if (exit_code == EXIT_OK && is_set)
         exit_code = validate_on_all(&run, buf_bytes(&value));
     if (exit_code == EXIT_OK)
         exit_code = execute_and_print(&run, action, buf_bytes(&value));

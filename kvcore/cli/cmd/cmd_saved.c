@@ -7,6 +7,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/config_run.h"
+#include "kvcore/cli/cmd/shrink_check.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/os/random.h"
 #include "kvcore/topology/store_register.h"
@@ -389,7 +390,13 @@ static int write_store(struct cli *cli, const char *node, struct saved_change *c
 
 int saved_write(struct cli *cli, struct saved_change *change)
 {
-    int exit_code = change->is_reset ? for_each_store(cli, change, write_store) : write_store(cli, NULL, change);
+    /* kv+hash:// accepts only a reset, and a change that will be rejected needs no confirmation. */
+    int exit_code = EXIT_OK;
+    if (change->is_reset || !cli->address.by_hash)
+        exit_code = shrink_check_run(cli, &(struct shrink_check){.entries = buf_bytes(&change->lines)});
+
+    if (exit_code == EXIT_OK)
+        exit_code = change->is_reset ? for_each_store(cli, change, write_store) : write_store(cli, NULL, change);
     buf_close(&change->lines);
     return exit_code;
 }

@@ -40,7 +40,7 @@ struct saved_change {
 
 /* Appends the store's saved text to `out`. */
 int saved_read(struct cli *cli, struct buf *out);
-/* Saves the change, and applies it on all members that are up. Frees change->lines. */
+/* Saves the change, and applies it on all members that are up. May ask first (shrink_check.h). Frees change->lines. */
 int saved_write(struct cli *cli, struct saved_change *change);
 
 int saved_export(struct cli *cli);
