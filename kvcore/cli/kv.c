@@ -346,7 +346,7 @@ static const struct command commands[] = {
      "If -s names a node, the command reaches every member of its shard or cluster. If it names a sentinel, the\n"
      "command reaches all sentinels. At a proxy, it reaches only that proxy.\n\n"
      "If maxmemory or its policy would evict more than half of the data, set, reset and import print a warning.\n"
-     "On a terminal, they also ask for confirmation; add </dev/null to skip the question.\n\n"
+     "On a terminal, set and reset also ask for confirmation; add </dev/null to skip the question.\n\n"
      "  --save    with set: keep the values across restarts, on a single server or in a store with sentinels\n"
      "  --node    reach only the daemon that -s names\n",
      run_config},

@@ -32,7 +32,7 @@ static void rebuild(const struct tree *tree, struct dir_path *path, const struct
             path->setting_dir = step;
             path->setting_child = child;
         }
-        if (!path->setting_dir && tree->has_entries && dir_policy_is_entry(tree, step))
+        if (!path->setting_dir && dir_policy_is_entry(tree, step))
             path->entry = step;
     }
     for (size_t at = path->len; (name = inode_dir_dentry(dir)); dir = name->dir) {
@@ -55,7 +55,7 @@ static void descend(const struct tree *tree, struct dir_path *path, const struct
     } else if (path->setting_dir && !path->setting_child) {
         path->setting_child = child;
     }
-    if (!path->entry && tree->has_entries && dir_policy_is_entry(tree, child))
+    if (!path->entry && dir_policy_is_entry(tree, child))
         path->entry = child;
 }
 
@@ -89,7 +89,7 @@ const struct dir_path *dir_path_of(const struct tree *tree, const struct inode *
 
 void dir_path_invalidate(struct tree *tree) { tree->path->dir = NULL; }
 
-void dir_path_unlink(struct tree *tree, const struct inode *dir)
+void dir_path_forget(struct tree *tree, const struct inode *dir)
 {
     if (dir_count(inode_dir(dir)))
         dir_path_invalidate(tree);

@@ -29,10 +29,10 @@ struct dir_path {
 /* Returns the cache, updated for `dir`. The result is valid until the next call or the next change to the tree. */
 const struct dir_path *dir_path_of(const struct tree *tree, const struct inode *dir);
 
-/* Empties the cache. Must be called before a directory is renamed or freed, or its settings or DIR_ENTRY change. */
+/* Empties the cache. Must be called before a directory is renamed or freed, or its settings change. */
 void dir_path_invalidate(struct tree *tree);
 
-/* Must be called before a directory is unlinked. */
-void dir_path_unlink(struct tree *tree, const struct inode *dir);
+/* Must be called before a directory is unlinked, and when it becomes or ceases to be an entry. */
+void dir_path_forget(struct tree *tree, const struct inode *dir);
 
 #endif

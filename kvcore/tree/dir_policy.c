@@ -87,20 +87,24 @@ unsigned dir_policy_flags(const struct inode *dir)
 {
     struct bytes value;
     if (inode_is_dir(dir) && !(dir->flags & INODE_EXT))
-        return (unsigned char)inode_dir_part(dir)->flags;
-    return get(dir, XATTR_DIR_FLAGS, &value) && value.len ? (unsigned char)value.data[0] : 0;
+        return inode_dir_part(dir)->flags ? (unsigned char)inode_dir_part(dir)->flags : DIR_NEW_ENTRY;
+    return get(dir, XATTR_DIR_FLAGS, &value) && value.len ? (unsigned char)value.data[0] : DIR_NEW_ENTRY;
 }
 
-bool dir_policy_is_marked_entry(const struct inode *inode)
+bool dir_policy_may_be_entry(const struct inode *inode)
 {
     return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_ENTRY;
 }
 
+bool dir_policy_is_below_top_level(const struct tree *tree, const struct inode *dir)
+{
+    return inode_dir_parent(dir) && inode_dir_parent(dir) != tree->root;
+}
+
 bool dir_policy_is_entry(const struct tree *tree, const struct inode *inode)
 {
-    return tree->has_entries && dir_policy_is_marked_entry(inode) && inode_dir_parent(inode) &&
-           inode_dir_parent(inode) != tree->root && !(tree->has_settings && dir_policy_has_setting(inode)) &&
-           !tree_spread_of(tree, inode);
+    return dir_policy_is_package(inode) && dir_policy_is_below_top_level(tree, inode) &&
+           !(tree->has_settings && dir_policy_has_setting(inode)) && !tree_spread_of(tree, inode);
 }
 
 bool dir_policy_has_other_xattrs(const struct inode *inode)
@@ -120,10 +124,15 @@ void dir_policy_index(struct tree *tree, const struct inode *inode)
     struct bytes value;
     tree->has_set_setting |= get(inode, XATTR_SET, &value);
     tree->has_settings |= dir_policy_has_setting(inode);
-    tree->has_entries |= dir_policy_is_marked_entry(inode);
+    dir_policy_index_entry(tree, inode);
     if (dir_policy_flags(inode) & DIR_EMPTIED)
         (void)radix_set(&tree->emptied, &tree->mem, inode->id, tree);
     dir_policy_index_transient(tree, inode);
+}
+
+void dir_policy_index_entry(struct tree *tree, const struct inode *dir)
+{
+    tree->has_entries |= dir_policy_may_be_entry(dir) && dir_policy_is_below_top_level(tree, dir);
 }
 
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir)
@@ -209,7 +218,7 @@ static bool may_be_in_entry(const struct tree *tree, const struct inode *dir)
         const struct dentry *name = inode_first_dentry(dir);
         if (!name || name->dir == tree->root)
             return false;
-        if (dir_policy_flags(dir) & DIR_ENTRY)
+        if (dir_policy_is_package(dir))
             return true;
         dir = name->dir;
     }

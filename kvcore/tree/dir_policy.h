@@ -16,13 +16,13 @@
  * The first four are called settings. Every limit above an inode applies. For the other settings, the value on the
  * nearest ancestor applies.
  *
- * An entry is a directory that the store has recognized as one item of a cache, such as an unpacked package
+ * An entry is a directory that the store treats as one item of a cache, such as an unpacked package
  * (kvcore/store/exec/entries.h). LRU and LFU evict the outermost entry as a whole, unless "never" or "unit" applies.
  */
 #ifndef KV_TREE_DIR_POLICY_H
 #define KV_TREE_DIR_POLICY_H
 
-#include "kvcore/tree/tree.h"
+#include "kvcore/tree/dir_layout.h"
 
 #define XATTR_EVICT_ENTRIES "user.kv.evict-entries"
 
@@ -31,7 +31,7 @@ enum dir_flag {
     DIR_EMPTIED = 2,     /* emptied by expiry or eviction at least once */
     DIR_TRANSIENT = 4,   /* created as a missing parent by a Redis command, and removed when it is empty */
     DIR_PUBLISHED = 8,   /* renamed or made read-only soon after its creation */
-    DIR_NEW_ENTRY = 16,  /* created by mkdir under LRU or LFU, and not dissolved since */
+    DIR_NEW_ENTRY = 16,  /* created by mkdir, and not dissolved since */
     DIR_INCOMPLETE = 32, /* lost a file to eviction soon after its creation */
     DIR_ENTRY = DIR_PUBLISHED | DIR_NEW_ENTRY,
 };
@@ -60,16 +60,23 @@ static inline struct bytes dir_policy_client_name(struct bytes name)
 /* Returns the value of the directory's user.kv.limit, or 0 if that is absent or invalid. */
 uint64_t dir_policy_limit_bytes(const struct inode *dir);
 
-/* Returns the directory's flags (enum dir_flag). */
+/* Returns the directory's flags (enum dir_flag). One without stored flags has DIR_NEW_ENTRY, so that it is protected
+ * whichever policy or release has created it. */
 unsigned dir_policy_flags(const struct inode *dir);
 /* Returns whether the inode is a directory with a flag of DIR_ENTRY. */
-bool dir_policy_is_marked_entry(const struct inode *inode);
+bool dir_policy_may_be_entry(const struct inode *inode);
+/* Returns whether, in addition, the store has not found a tool's cache in it. */
+static inline bool dir_policy_is_package(const struct inode *inode)
+{
+    return dir_policy_may_be_entry(inode) && !dir_layout_is_cache(inode);
+}
 /* Returns whether the inode is a directory that was made read-only although it was incomplete. */
 static inline bool dir_policy_is_damaged(const struct inode *inode)
 {
     return inode_is_dir(inode) && !(~dir_policy_flags(inode) & (DIR_PUBLISHED | DIR_INCOMPLETE));
 }
-/* Returns whether the inode is an entry: it is marked, is below the top level, is not spread and has no setting. */
+bool dir_policy_is_below_top_level(const struct tree *tree, const struct inode *dir);
+/* Returns whether the inode is an entry: a package that is below the top level, is not spread and has no setting. */
 bool dir_policy_is_entry(const struct tree *tree, const struct inode *inode);
 /* Returns whether the inode has any xattr other than XATTR_DIR_FLAGS. */
 bool dir_policy_has_other_xattrs(const struct inode *inode);
@@ -77,6 +84,8 @@ bool dir_policy_has_other_xattrs(const struct inode *inode);
 /* Updates the tree's has_ flags, tree->emptied and tree->empty_transient. Must be called after an xattr is set on an
  * inode, and when a directory with DIR_EMPTIED becomes empty again. If out of memory, omits the directory. */
 void dir_policy_index(struct tree *tree, const struct inode *inode);
+/* Updates only tree->has_entries. Must be called when a directory gets a name. */
+void dir_policy_index_entry(struct tree *tree, const struct inode *dir);
 /* Updates only tree->empty_transient. A directory counts as empty there if its only entry is "@value". Must be called
  * when a directory has lost an entry, or has got that one. */
 void dir_policy_index_transient(struct tree *tree, const struct inode *dir);

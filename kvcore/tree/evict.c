@@ -79,12 +79,19 @@ static bool is_excluded_by_policy(const struct evict *evict, const struct inode 
     return evict->policy == EVICT_TTL && inode_is_file(inode) && !(inode->flags & INODE_EXPIRES);
 }
 
-enum evict_scope evict_scope_by_entry(const struct evict *evict, const struct tree *tree, const struct dentry *name)
+enum evict_scope evict_scope_by_entry(const struct evict_search *search, const struct dentry *name)
 {
-    const struct inode *entry = evict->lrulfu.kind == LRULFU_NONE ? NULL : dir_policy_entry(tree, name);
-    if (!entry)
+    if (search->evict->lrulfu.kind == LRULFU_NONE)
         return SCOPE_DEFAULT;
-    return entry == dentry_inode(name) ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
+
+    /* An entry is classified again whenever a hand reaches it. The store's hand may reach its files first. */
+    for (const struct inode *entry; (entry = dir_policy_entry(search->tree, name));) {
+        if (entry == dentry_inode(name) || inode_dir_part(entry)->layout == LAYOUT_UNKNOWN)
+            search->owner->classify(search->owner, entry);
+        if (!dir_layout_is_cache(entry))
+            return entry == dentry_inode(name) ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
+    }
+    return SCOPE_DEFAULT;
 }
 
 enum inode_class evict_classify_in_scope(const struct evict *evict, const struct inode *inode, enum evict_scope scope)
@@ -102,8 +109,10 @@ enum inode_class evict_classify_in_scope(const struct evict *evict, const struct
     return is_top_level(inode) ? CLASS_PROTECTED : CLASS_SECONDARY;
 }
 
-static enum inode_class classify(const struct evict *evict, const struct tree *tree, const struct inode *inode)
+static enum inode_class classify(const struct evict_search *search, const struct inode *inode)
 {
+    const struct evict *evict = search->evict;
+    const struct tree *tree = search->tree;
     const struct inode *unit;
     if (!tree->has_settings && !tree->has_entries && inode_is_file(inode) && inode_embeds_name(inode))
         return is_excluded_by_policy(evict, inode) ? CLASS_PROTECTED : CLASS_CANDIDATE;
@@ -114,7 +123,7 @@ static enum inode_class classify(const struct evict *evict, const struct tree *t
     enum evict_scope scope = dir_policy_scope(tree, inode, &unit);
     for (const struct dentry *name = inode_first_dentry(inode); name && tree->has_entries && scope == SCOPE_DEFAULT;
          name = inode_next_dentry(name))
-        scope = evict_scope_by_entry(evict, tree, name);
+        scope = evict_scope_by_entry(search, name);
     return evict_classify_in_scope(evict, inode, scope);
 }
 
@@ -129,10 +138,11 @@ uint64_t evict_secondary_bytes(const struct inode *inode)
     return bytes;
 }
 
-bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
+bool evict_is_protected(struct evict *evict, const struct tree *tree, struct evict_owner *owner,
                         const struct inode *inode)
 {
-    return priority_of(classify(evict, tree, inode), owner, inode) == EVICT_LOCKED;
+    const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
+    return priority_of(classify(&search, inode), owner, inode) == EVICT_LOCKED;
 }
 
 uint64_t evict_protected_bytes(const struct evict *evict)
@@ -300,7 +310,7 @@ static bool visit_candidate(const struct evict_search *search, struct inode *ino
 
 void evict_probe_if_entry(const struct evict_search *search, struct inode *candidate)
 {
-    if (search->tree->has_entries && dir_policy_is_marked_entry(candidate))
+    if (search->tree->has_entries && dir_policy_is_package(candidate))
         search->owner->probe(search->owner, candidate);
 }
 
@@ -318,7 +328,7 @@ static void count_protected(const struct evict_search *search, const struct inod
 static bool visit(const struct evict_search *search, struct inode *inode)
 {
     struct evict *evict = search->evict;
-    enum inode_class kind = classify(evict, search->tree, inode);
+    enum inode_class kind = classify(search, inode);
     enum evict_priority priority = priority_of(kind, search->owner, inode);
     if (priority == EVICT_LOCKED) {
         count_protected(search, inode);
@@ -425,7 +435,7 @@ static struct inode *take_emptied(const struct evict_search *search)
     struct inode *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
     evict->next_id = 0;
     if (!dir || !(is_empty_dir(dir) || (evict->lrulfu.kind != LRULFU_NONE && dir_policy_is_damaged(dir))) ||
-        classify(evict, search->tree, dir) != CLASS_CANDIDATE ||
+        classify(search, dir) != CLASS_CANDIDATE ||
         (evict->policy == EVICT_LRU && is_empty_dir(dir) && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff))
         return NULL;
     enum victim_check check = evict_check_victim(search, dir);
@@ -492,7 +502,7 @@ static struct inode *next_emptied(const struct evict_search *search, struct tree
         evict->next_emptied = id + 1;
         struct inode *dir = tree_find(tree, id), *unit;
         const struct inode *above;
-        if (!is_empty_dir(dir) || classify(evict, tree, dir) != CLASS_CANDIDATE)
+        if (!is_empty_dir(dir) || classify(search, dir) != CLASS_CANDIDATE)
             radix_remove(&tree->emptied, &tree->mem, id);
         else if (evict->policy == EVICT_TTL && dir_policy_scope(tree, dir, &above) == SCOPE_UNIT_MEMBER &&
                  (unit = victim_for(search, dir)))

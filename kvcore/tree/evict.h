@@ -67,6 +67,8 @@ struct evict_owner {
     enum evict_priority (*priority)(struct evict_owner *owner, const struct inode *inode);
     /* If a client has cached the inode, recalls the lease so that the next access is visible, and returns true. */
     bool (*probe)(struct evict_owner *owner, struct inode *inode);
+    /* Updates the layout of an entry (dir_layout.h), which may then be no entry any more. */
+    void (*classify)(struct evict_owner *owner, const struct inode *entry);
     uint64_t memory_bytes_max;
     int64_t recent_ns; /* a file modified after this time may belong to a unit that is still being written */
     bool has_deferred; /* `probe` has changed priorities, so the passes so far do not show that there is no victim */
@@ -193,7 +195,7 @@ uint64_t evict_protected_bytes(const struct evict *evict);
 /* Likewise, but without the unlinked inodes that were only waiting for an in-use query. */
 uint64_t evict_protected_bytes_after_queries(const struct evict *evict);
 /* Returns whether the inode is protected (see evict_protected_bytes). */
-bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
+bool evict_is_protected(struct evict *evict, const struct tree *tree, struct evict_owner *owner,
                         const struct inode *inode);
 
 #endif

@@ -20,6 +20,7 @@ enum {
     PASSES_WITH_CUTOFF = 4,
     STAGE_PASSES = PASSES_WITH_CUTOFF + 2,
     HAND_PASSES_MAX = (EVICT_LAST + 1) * STAGE_PASSES,
+    LAYOUT_STEPS_MAX = 1024, /* that the first classification of a directory counts as (dir_layout.h) */
     SAMPLES_MAX = EVICT_HAND_RANKS * EVICT_HAND_SHARE,
     /* The prober ages no file beyond this, and none under LFU. The store's hand would otherwise take the files of a
      * directory that often grows and shrinks before colder ones. */
@@ -48,7 +49,7 @@ static enum inode_class classify_name(struct evict_search *search, const struct 
         return CLASS_OTHER;
     enum evict_scope scope = scope_by_settings(search, name);
     if (scope == SCOPE_DEFAULT)
-        scope = evict_scope_by_entry(search->evict, search->tree, name);
+        scope = evict_scope_by_entry(search, name);
     if (search->evict->policy == EVICT_NONE && !(is_empty_dir(inode) && dir_policy_flags(inode) & DIR_EMPTIED))
         return CLASS_PROTECTED;
     enum inode_class kind = evict_classify_in_scope(search->evict, inode, scope);
@@ -257,8 +258,10 @@ static const struct dentry *step_hand(struct evict_search *search, const struct 
                                       const struct dentry **at, uint64_t *steps)
 {
     const struct dentry *name = *at;
+    const struct inode *inode = dentry_inode(name);
+    bool needs_layout = dir_policy_may_be_entry(inode) && inode_dir_part(inode)->layout == LAYOUT_UNKNOWN;
+    uint64_t cost = 1 + (needs_layout ? MIN(dir_count(inode_dir(inode)), LAYOUT_STEPS_MAX) : 0);
     enum inode_class kind = classify_name(search, name);
-    uint64_t cost = 1;
     bool is_candidate = count_name(search, hand, name, kind) && search->evicts;
     bool is_victim = is_candidate && visit_candidate(search, hand, name, &cost);
     if (kind == CLASS_CANDIDATE && search->evicts && search->evict->lrulfu.kind != LRULFU_NONE)

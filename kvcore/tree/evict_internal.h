@@ -53,7 +53,7 @@ static inline bool allows(const struct evict_search *search, enum evict_priority
 static inline bool is_last_resort(const struct evict_search *search) { return search->stage > EVICT_NORMAL; }
 
 /* LRU and LFU treat an entry like a unit. An empty entry is an ordinary directory. */
-enum evict_scope evict_scope_by_entry(const struct evict *evict, const struct tree *tree, const struct dentry *name);
+enum evict_scope evict_scope_by_entry(const struct evict_search *search, const struct dentry *name);
 /* Without LRU or LFU, an emptied directory inside a unit is classified like any other, because expiry has already made
  * the unit incomplete. */
 enum inode_class evict_classify_in_scope(const struct evict *evict, const struct inode *inode, enum evict_scope scope);

@@ -62,6 +62,7 @@ static inline void file_counts_add(struct inode *dir, struct file_counts counts,
         below->files += (uint64_t)sign * counts.files;
         below->expiring += (uint64_t)sign * counts.expiring;
         below->bytes += (uint64_t)sign * counts.bytes;
+        inode_dir_part(dir)->is_unchanged = false;
         dir = name ? name->dir : NULL;
     }
 }

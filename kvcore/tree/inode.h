@@ -54,7 +54,7 @@ enum inode_flag {
 
     INODE_EXT = 1 << 5,
     INODE_ROPE = 1 << 6,   /* the value is ext->rope, not inline */
-    INODE_PROBED = 1 << 7, /* eviction invalidated the attributes in an embedded mount; not accessed since */
+    INODE_PROBED = 1 << 7, /* eviction has probed the inode (evict.h), and it was not accessed since */
 };
 
 enum {
@@ -106,7 +106,10 @@ struct dir_part {
     uint32_t nlink;
     uint16_t limits; /* directories with a limit (dir_limit.h) in the subtree, including this one */
     char flags;      /* without an extension: the value of XATTR_DIR_FLAGS, or 0 if that is absent */
-    bool is_probed;  /* LRU: a limit's hand has probed all descendants, and none was accessed since */
+    /* The remaining fields are neither stored nor replicated. */
+    bool is_probed : 1;    /* LRU: a limit's hand has probed all descendants, and none was accessed since */
+    bool is_unchanged : 1; /* the subtree has not changed since `layout` was set */
+    unsigned layout : 3;   /* enum dir_layout, as last determined */
 };
 
 struct inode_ext {

@@ -64,9 +64,6 @@ void tree_free(struct tree *tree)
     for (uint64_t id = 0; radix_next(&tree->limits, id, &id); id++)
         mem_free(&tree->mem, radix_find(&tree->limits, id));
     radix_close(&tree->limits, &tree->mem);
-    for (uint64_t id = 0; radix_next(&tree->growth, id, &id); id++)
-        mem_free(&tree->mem, radix_find(&tree->growth, id));
-    radix_close(&tree->growth, &tree->mem);
     radix_close(&tree->deferred_bytes, &tree->mem);
     radix_close(&tree->emptied, &tree->mem);
     radix_close(&tree->empty_transient, &tree->mem);

@@ -54,9 +54,8 @@ struct tree {
     struct expiry expiry;
     bool has_settings;    /* some directory has, or once had, a policy setting (dir_policy.h) */
     bool has_set_setting; /* the same for user.kv.set alone */
-    bool has_entries;     /* some directory has, or once had, a flag of DIR_ENTRY */
+    bool has_entries;     /* some directory may be, or may have been, an entry (dir_policy.h) */
     struct radix limits;  /* id of each directory with a limit -> struct dir_limit */
-    struct radix growth;  /* id of an entry that gains files -> struct dir_growth */
     struct pending_bytes pending_bytes;
     struct radix deferred_bytes;        /* id of a file -> growth that its names do not count yet (file_counts.h) */
     struct radix emptied;               /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */

@@ -258,8 +258,8 @@ static int64_t left_ms(int64_t expires_ns)
     return left > 0 ? left : 1;
 }
 
-/* An entry is marked before its contents, to keep them together, and after them, because the store dissolves a large
- * entry that keeps growing. An older node fails this with EPERM, and has no entries. */
+/* An entry is marked before its contents, to keep them together, and after them, because the store can dissolve a
+ * large entry meanwhile. An older node fails this with EPERM, and has no entries. */
 static int put_entry_mark(struct sink_store *store, const struct copy_item *item, const char *key)
 {
     struct kv_request set = {

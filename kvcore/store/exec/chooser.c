@@ -6,7 +6,10 @@
 
 #include <stdlib.h>
 
-enum { RECENT_MS = 5000 }; /* see evict_owner.recent_ns */
+enum {
+    RECENT_MS = 5000, /* see evict_owner.recent_ns */
+    REPORT_MS = 3000, /* in which a mount has surely reported a use of a cached file */
+};
 
 static int compare_ids(const void *a, const void *b)
 {
@@ -44,7 +47,7 @@ static enum evict_priority record_blocked(struct chooser *chooser, const struct 
 
 bool chooser_dissolve_blocked(struct chooser *chooser, bool is_exhausted)
 {
-    bool has_dissolved = entries_dissolve_reported(chooser->store);
+    bool has_dissolved = entries_dissolve_around_configured(chooser->store);
     if (has_dissolved || !is_exhausted || !*blocked_id_of(chooser))
         return has_dissolved;
     has_dissolved = entries_dissolve_blocked(chooser->store, *blocked_id_of(chooser));
@@ -77,10 +80,6 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
         if (entries_find_dissolvable(store, inode))
             store->evict.configured_id = inode->id;
         return EVICT_LOCKED;
-    }
-    if (inode_is_dir(inode) && entries_is_oversized(store, inode, owner->memory_bytes_max)) {
-        store->eviction.oversized_id = inode->id;
-        return EVICT_NOT_NOW;
     }
     if (locks_has(&store->locks, inode->id))
         return record_blocked(chooser, inode, EVICT_LOCKED);
@@ -119,14 +118,30 @@ static bool recall_cached(struct store *store, struct inode *inode)
     return true;
 }
 
+/* du(1) makes a mount cache everything again, but the mount still reports the first use. So a probe defers an eviction
+ * only once after each use, unless the cache turns over too fast for those reports. A directory with contents is used
+ * only through those. */
+static bool probe_for_lru(struct chooser *chooser, struct inode *inode)
+{
+    int64_t half_turnover_ns = chooser->owner.now_ns - chooser->store->eviction.recent.start_ns[ENTRY_SHARE / 2];
+    bool was_probed = inode->flags & INODE_PROBED, was_cached = recall_cached(chooser->store, inode);
+    inode->flags |= INODE_PROBED;
+    if (half_turnover_ns < REPORT_MS * 1000000ll)
+        return was_cached;
+    return was_cached && !was_probed && !(inode_is_dir(inode) && dir_count(inode_dir(inode)));
+}
+
 /* The store's LRU hand leaves time between a probe and the eviction. The other hands may return within one request,
  * before the mount can report that a program is using the entry. */
 static bool probe(struct evict_owner *owner, struct inode *inode)
 {
     struct chooser *chooser = (struct chooser *)owner;
     struct store *store = chooser->store;
+    if (store->evict.policy == EVICT_LRU && !chooser->limit)
+        return probe_for_lru(chooser, inode);
     if (!recall_cached(store, inode))
         return false;
+
     bool may_return_soon = chooser->limit || store->evict.policy == EVICT_LFU;
     if (!may_return_soon || entries_is_spared_entry(&chooser->spared, inode))
         return true;
@@ -157,6 +172,11 @@ void chooser_probe_spared(const struct chooser *chooser, const struct inode *vic
     }
 }
 
+static void classify(struct evict_owner *owner, const struct inode *entry)
+{
+    entries_classify(((struct chooser *)owner)->store, entry);
+}
+
 static bool is_only_queried(struct evict_owner *owner, const struct inode *inode)
 {
     const struct store *store = ((struct chooser *)owner)->store;
@@ -167,8 +187,8 @@ static bool is_only_queried(struct evict_owner *owner, const struct inode *inode
 struct chooser chooser_of(struct store *store, const struct memory_need *need, struct dir_limit *limit)
 {
     int64_t now_ns = clock_real_ns(store->options.clock), recent_ns = now_ns - RECENT_MS * 1000000ll;
-    struct chooser chooser = {.owner = {priority_of, probe, limit ? limit->max_bytes : store_limit(store), recent_ns,
-                                        .now_ns = now_ns, .is_only_queried = is_only_queried},
+    struct chooser chooser = {.owner = {priority_of, probe, classify, limit ? limit->max_bytes : store_limit(store),
+                                        recent_ns, .now_ns = now_ns, .is_only_queried = is_only_queried},
                               .store = store,
                               .need = need,
                               .limit = limit};

@@ -2,7 +2,6 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/entries_internal.h"
-#include "kvcore/tree/dir_growth.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
 
@@ -15,30 +14,16 @@ enum {
     LOST_NAMES_MAX = 4096,  /* of a victim, that are searched for unpublished directories */
 };
 
-/* Returns whether the directory separates caches, so that neither it nor its ancestors belong to an entry below it. */
-static bool is_boundary(const struct exec *exec, const struct inode *dir)
-{
-    return !parent_of(dir) || (exec->tree->has_settings && dir_policy_has_setting(dir)) ||
-           store_is_pinned(exec->store, dir);
-}
-
 static bool may_be_published(const struct exec *exec, const struct inode *dir)
 {
     return !(dir_policy_flags(dir) & DIR_IMPLICIT) &&
            inode_btime_ns(dir) > exec->now_ns - PUBLISH_SECONDS * 1000000000ll;
 }
 
-/* Stores the marked directories at and above `dir`, innermost first, and returns their number. */
-static size_t find_marked(const struct exec *exec, struct inode *dir, struct inode *ret_dirs[ENTRY_DEPTH_MAX])
+static bool has_default_scope(const struct tree *tree, const struct inode *dir)
 {
-    size_t count = 0;
-    for (int depth = 0; depth < ENTRY_DEPTH_MAX; depth++, dir = parent_of(dir)) {
-        if (parent_of(dir) == exec->tree->root || is_boundary(exec, dir))
-            break;
-        if (dir_policy_is_marked_entry(dir))
-            ret_dirs[count++] = dir;
-    }
-    return count;
+    const struct inode *unit;
+    return dir_policy_scope(tree, dir, &unit) == SCOPE_DEFAULT;
 }
 
 /* --- directories that have lost all files --- */
@@ -76,7 +61,7 @@ void entries_record_lost(struct exec *exec, const struct inode *victim)
             record_lost(exec, victim, 0); /* its ctime is that of an eviction */
         return;
     }
-    if ((dir_policy_flags(victim) & DIR_ENTRY) != DIR_NEW_ENTRY)
+    if (dir_policy_flags(victim) & DIR_PUBLISHED || !has_default_scope(exec->tree, victim))
         return;
     const struct dentry *name = inode_dir_dentry(victim);
     for (int left = LOST_NAMES_MAX; name && left > 0; name = tree_next_in_subtree(victim, name), left--)
@@ -93,27 +78,17 @@ static void mark_if_lost(struct exec *exec, struct inode *new_dir)
     lost->until_s = 0;
     entries_mark_incomplete(exec, new_dir);
     /* tar(1) creates missing parents and exits with 0, and no rename follows that could fail. */
-    if (exec->now_ns / 1000000000 - lost->filled_s >= FILL_PAUSE_SECONDS)
-        return;
-    struct inode *marked[ENTRY_DEPTH_MAX];
-    size_t count = find_marked(exec, new_dir, marked);
-    if (count > 0)
-        entries_warn_of_interrupted(exec->store, marked[count - 1]);
+    if (exec->now_ns / 1000000000 - lost->filled_s < FILL_PAUSE_SECONDS)
+        entries_warn_of_interrupted(exec->store, new_dir);
 }
 
 /* --- filling --- */
-
-static bool has_default_scope(const struct tree *tree, const struct inode *dir)
-{
-    const struct inode *unit;
-    return dir_policy_scope(tree, dir, &unit) == SCOPE_DEFAULT;
-}
 
 void entries_after_mkdir(struct exec *exec, struct inode *dir)
 {
     if (!entries_are_used(exec->store) || parent_of(dir) == exec->tree->root)
         return;
-    if (has_default_scope(exec->tree, dir))
+    if (has_default_scope(exec->tree, dir)) /* a replica of 0.5.0 needs the flag to be stored */
         exec_add_dir_flags(exec, dir, DIR_NEW_ENTRY);
     if (exec->store->eviction.has_lost_dirs)
         mark_if_lost(exec, dir);
@@ -121,28 +96,9 @@ void entries_after_mkdir(struct exec *exec, struct inode *dir)
 
 void entries_after_add(struct exec *exec, struct inode *dir)
 {
-    struct inode *marked[ENTRY_DEPTH_MAX];
-    if (!exec->tree->has_entries || !entries_are_used(exec->store))
-        return;
-    size_t count = find_marked(exec, dir, marked);
-    if (count == 0 || !has_default_scope(exec->tree, dir))
-        return;
-    const struct entry_cache cache = entries_cache_of(exec->store, dir);
-    for (size_t i = 0; i < count; i++)
-        entries_measure_growth(exec, &cache, marked[i]);
-    while (count > 0 && entries_dissolve_if_growing(exec, &cache, marked[count - 1]))
-        count--;
-    if (count > 0)
-        entries_spare_filled(exec, marked[count - 1]);
-}
-
-void entries_after_setting(struct exec *exec, struct inode *dir)
-{
-    struct inode *marked[ENTRY_DEPTH_MAX];
-    size_t count = parent_of(dir) ? find_marked(exec, parent_of(dir), marked) : 0;
-    for (size_t i = 0; i < count; i++)
-        (void)entries_unmark(exec, marked[i]);
-    (void)entries_unmark(exec, dir);
+    const struct inode *entry = parent_of(dir) ? dir_policy_entry(exec->tree, inode_dir_dentry(dir)) : NULL;
+    if (entry && entries_are_used(exec->store) && has_default_scope(exec->tree, dir))
+        entries_spare_filled(exec, entry);
 }
 
 /* --- publishing --- */
@@ -165,7 +121,7 @@ static void warn_of_read_only(struct exec *exec, const struct inode *dir)
 void entries_publish(struct exec *exec, struct inode *inode)
 {
     if (!entries_are_used(exec->store) || !inode_is_dir(inode) || !inode_dir_part(inode)->below.files ||
-        parent_of(inode) == exec->tree->root || is_boundary(exec, inode) || !may_be_published(exec, inode) ||
+        parent_of(inode) == exec->tree->root || is_boundary(exec->store, inode) || !may_be_published(exec, inode) ||
         dir_policy_flags(inode) & DIR_PUBLISHED)
         return;
     bool is_incomplete = dir_policy_flags(inode) & DIR_INCOMPLETE;
@@ -177,7 +133,6 @@ void entries_publish(struct exec *exec, struct inode *inode)
         exec->store->evict.next_id = inode->id;
         warn_of_read_only(exec, inode);
     } else {
-        dir_growth_stop(exec->tree, inode);
         entries_spare_published(exec, inode);
     }
 }
@@ -187,7 +142,8 @@ int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_t
     struct store *store = exec->store;
     char key[EXEC_SHOWN_KEY_BYTES];
     if (!entries_are_used(store) || to_top_level || !inode_is_dir(inode) ||
-        !(dir_policy_flags(inode) & DIR_INCOMPLETE) || is_boundary(exec, inode) || !may_be_published(exec, inode))
+        !(dir_policy_flags(inode) & DIR_INCOMPLETE) || is_boundary(exec->store, inode) ||
+        !may_be_published(exec, inode))
         return 0;
     store->stats.incomplete_renames++;
     kv_reply_fail(exec->reply, -ENOSPC,
@@ -201,7 +157,7 @@ int entries_check_rename(struct exec *exec, const struct inode *inode, bool to_t
 
 void entries_mark_incomplete(struct exec *exec, struct inode *dir)
 {
-    for (int depth = 0; entries_are_used(exec->store) && depth < ENTRY_DEPTH_MAX && !is_boundary(exec, dir);
+    for (int depth = 0; entries_are_used(exec->store) && depth < ENTRY_DEPTH_MAX && !is_boundary(exec->store, dir);
          depth++, dir = parent_of(dir))
         if (!(dir_policy_flags(dir) & DIR_INCOMPLETE) && may_be_published(exec, dir))
             exec_add_dir_flags(exec, dir, DIR_INCOMPLETE);

@@ -2,21 +2,20 @@
  * written. Applies under LRU and LFU. Internal to the store.
  *
  * A package manager trusts a directory that exists, so evicting one of its files breaks the package. Every directory
- * that mkdir creates below the top level is therefore marked as an entry (kvcore/tree/dir_policy.h), and the outermost
- * entry is evicted whole. A tool's own cache directory starts as an entry too. It keeps growing
- * (kvcore/tree/dir_growth.h), so the store dissolves it once it is large, and its children become the outermost
- * entries. A small one is dissolved if it and many siblings keep gaining files, as in ccache.
+ * below the top level is therefore an entry (kvcore/tree/dir_policy.h), unless a key operation has created it, and the
+ * outermost entry is evicted whole. When a clock hand reaches an entry, the store checks whether it is a tool's whole
+ * cache instead (kvcore/tree/dir_layout.h). Its children are then the outermost entries. That result is only cached,
+ * until the directory loses its first file: it is then dissolved in the log, because it can never be whole again.
  *
- *   mkdir ──> an entry ──────────────> published: renamed, or made read-only, in its first hour
- *                │ it keeps growing, or it stops the cache      ^
- *                v                                              │
- *             an ordinary directory ────────────────────────────┘
- *                │ a file is evicted
- *                v
- *             incomplete: the rename fails
+ *   an entry ───────────────────────> published: renamed, or made read-only, in its first hour
+ *      │ ^ by its layout                ^
+ *      v │                              │
+ *   a tool's cache ─────────────────────┘
+ *      │ a file is evicted
+ *      v
+ *   dissolved; in its first hour also incomplete, so that its rename fails
  *
- * Rejected: binding to a directory only the files of its first minute. A slow `pip install` then loses files, and a
- * cache of single files keeps its first ones for ever.
+ * Rejected: watching a directory grow. A full cache prevents growth, and a copy or a failover hides it.
  *
  * Two kinds of files are evicted last, so that a program rarely loses a directory that it is working on: those in the
  * few entries that were just being filled or looked up, and the newest files. Each kind is limited to a share of the
@@ -34,7 +33,7 @@ static inline bool entries_are_used(const struct store *store) { return store->e
 void entries_after_mkdir(struct exec *exec, struct inode *dir);
 /* Call this after an inode was created in `dir`, or linked or renamed into it. */
 void entries_after_add(struct exec *exec, struct inode *dir);
-/* Call this after a directory has got a setting. Neither it nor a directory around it remains an entry. */
+/* Call this after a directory has got a setting. The entries around it are dissolved. */
 void entries_after_setting(struct exec *exec, struct inode *dir);
 /* Call this after an inode was renamed, or has lost its last write permission. */
 void entries_publish(struct exec *exec, struct inode *inode);
@@ -55,22 +54,21 @@ void entries_record_stat(struct exec *exec, struct inode *inode);
  * directory. It may be in use, and is spared after those that are known to be. */
 bool entries_record_probe(struct store *store, const struct inode *inode);
 
+/* Calls dir_layout_update with the cache in which the directory is stored. */
+enum dir_layout entries_classify(const struct store *store, const struct inode *dir);
 /* Makes the directory an ordinary one, in the current record. */
-int entries_unmark(struct exec *exec, struct inode *dir);
-/* Returns whether the inode is an entry that must be dissolved, because its eviction would empty a cache of this
- * capacity. A published entry is known to be one package, so it counts only if it also grows. */
-bool entries_is_oversized(const struct store *store, const struct inode *inode, uint64_t capacity);
+int entries_dissolve(struct exec *exec, struct inode *dir);
 /* Returns the entry at or above the inode if it may be dissolved when nothing else can be evicted, or NULL. A small
  * published entry may not. */
 const struct inode *entries_find_dissolvable(const struct store *store, const struct inode *inode);
 
-/* These dissolve entries in records of their own, and return whether they did. The first takes those that a clock hand
- * has reported in evict.configured_id and eviction.oversized_id. The second takes a dissolvable entry. */
-bool entries_dissolve_reported(struct store *store);
+/* The next three write records of their own. Call the first before a name is evicted from `dir`. It dissolves the
+ * tools' caches at and above `dir`. It returns false if one has become a package, so that the name must stay. */
+bool entries_dissolve_above(struct store *store, struct inode *dir);
+/* Dissolves the outermost entry around evict.configured_id, which could never be evicted. Returns whether it did. */
+bool entries_dissolve_around_configured(struct store *store);
+/* Dissolves a dissolvable entry, and returns whether it did. */
 bool entries_dissolve_blocked(struct store *store, uint64_t id);
-/* Dissolves a victim that is a large entry and still gains many files, such as a directory of sessions. Evicting it
- * would remove the newest files too. Returns whether it did. */
-bool entries_dissolve_busy(struct store *store, const struct inode *victim);
 /* Returns how many entries were dissolved with a warning. The count restarts after an hour without one. */
 uint64_t entries_recently_dissolved(const struct store *store);
 

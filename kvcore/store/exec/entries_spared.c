@@ -142,7 +142,7 @@ static uint64_t add_spared(const struct tree *tree, const struct dir_limit *limi
 {
     if (!dir || is_spared_dir(spared, dir))
         return 0;
-    if (!dir_policy_is_marked_entry(dir) && !is_emptied(dir)) /* it was dissolved */
+    if (!dir_policy_is_package(dir) && !is_emptied(dir)) /* it was dissolved */
         return 0;
     if (limit && !inode_is_within(dir, tree_find(tree, limit->id)))
         return 0;

@@ -465,7 +465,7 @@ static bool must_wait_for_queries(const struct store *store, const struct memory
 int eviction_free_memory(struct store *store, struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
-    entries_dissolve_reported(store);
+    entries_dissolve_around_configured(store);
     if (need->limit_id)
         return free_below_limits(store, need);
     store_release_overdue(store);

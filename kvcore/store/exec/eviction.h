@@ -108,10 +108,9 @@ struct eviction {
     bool has_lost_dirs;
     struct evict_recent recent;
     char warnings[WARNING_COUNT][ERROR_TEXT_BYTES]; /* the engine logs and clears them */
-    int64_t next_incomplete_warning_ms, next_hashed_report_ms;
+    int64_t next_incomplete_warning_ms;
     struct dissolve_report reports[DISSOLVE_REPORTS_MAX]; /* the engine logs and clears them too */
     size_t report_count;                                  /* including those that did not fit */
-    uint64_t oversized_id;                                /* an entry that a clock hand has found too large, or 0 */
     uint64_t interrupted_id;                              /* the last argument of entries_warn_of_interrupted */
     uint64_t dissolved;                                   /* see entries_recently_dissolved */
     int64_t dissolved_ms;                                 /* when that was last incremented */

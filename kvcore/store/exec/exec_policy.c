@@ -82,7 +82,7 @@ int exec_check_keeps_limits(struct exec *exec, const struct inode *inode)
 
 static int set_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
 {
-    const char all = (char)flags;
+    const char all = (char)(flags & DIR_IMPLICIT ? flags & ~DIR_NEW_ENTRY : flags);
     struct effect effect;
     exec_effect_init(&effect, exec, EFFECT_SET_XATTR);
     effect.flags = EFFECT_QUIET;

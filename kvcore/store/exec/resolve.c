@@ -79,7 +79,7 @@ static bool counts_for_lfu(const struct tree *tree, const struct inode *inode, b
 {
     if (by_id && writes)
         return false; /* a mount sends several requests for one write */
-    if (!dir_policy_is_marked_entry(inode) && !is_dir_of_unit(tree, inode))
+    if (!dir_policy_is_entry(tree, inode) && !is_dir_of_unit(tree, inode))
         return true;
     /* An entry or a unit is as hot as its hottest file. The creation of each file would otherwise count as a use. */
     return !writes && !inode_dir_part(inode)->below.files;

@@ -65,7 +65,7 @@ static bool is_unused_dir(const struct inode *inode)
 static bool keeps_unused_dirs(const struct store *store, const struct inode *victim)
 {
     const struct dir *children = inode_dir(victim);
-    if ((dir_policy_flags(victim) & DIR_ENTRY) != DIR_NEW_ENTRY)
+    if (dir_policy_flags(victim) & DIR_PUBLISHED)
         return false;
     if (dir_policy_is_below_evict(store->state.tree, victim))
         return false; /* the operator has declared it a unit or a package */
@@ -92,8 +92,11 @@ static int remove_used_dirs(struct exec *exec, const struct inode *entry, bool d
 
 int victim_remove(struct store *store, struct inode *victim, const struct dentry *name)
 {
-    if (inode_is_dir(victim) && entries_dissolve_busy(store, victim))
-        return 0;
+    for (const struct dentry *link = name ? name : inode_first_dentry(victim); link;
+         link = name ? NULL : inode_next_dentry(link))
+        if (!entries_dissolve_above(store, link->dir))
+            return 0;
+
     struct inode *parent = (name ? name : inode_first_dentry(victim))->dir;
     uint64_t names = name && !inode_is_dir(victim) ? 1 : count_names(victim);
     bool is_dir = inode_is_dir(victim),

@@ -5,7 +5,7 @@
 #include "kvcore/store/exec/store.h"
 
 /* Writes one record, so that a crash or a failover never leaves a partial unit. Of a file, removes only the link
- * `name`, or all links if that is NULL. May dissolve an entry instead (entries_dissolve_busy).
+ * `name`, or all links if that is NULL. Keeps a victim that has just become part of an entry.
  * Returns 0, -EDQUOT (the log has no space) or -ENOSPC. */
 int victim_remove(struct store *store, struct inode *victim, const struct dentry *name);
 

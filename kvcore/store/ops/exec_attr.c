@@ -76,6 +76,17 @@ static int reply_number(struct exec *exec, unsigned long long number)
     return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(text));
 }
 
+static bool is_entry(const struct exec *exec, const struct inode *inode)
+{
+    const struct inode *unit;
+    if (!dir_policy_is_entry(exec->tree, inode) || entries_classify(exec->store, inode) != LAYOUT_PACKAGE)
+        return false;
+
+    /* A dump copies a stored mark, also from where it has no effect. */
+    bool applies = entries_are_used(exec->store) && dir_policy_scope(exec->tree, inode, &unit) == SCOPE_DEFAULT;
+    return applies || inode_get_xattr(inode, bytes_of(XATTR_DIR_FLAGS), &(struct bytes){0});
+}
+
 static int get_virtual(struct exec *exec, const struct inode *inode, struct bytes name)
 {
     if (bytes_equal(name, bytes_of(XATTR_VERSION)))
@@ -85,7 +96,7 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
     if (bytes_equal(name, bytes_of(XATTR_TRANSIENT)))
         return inode_is_dir(inode) && dir_policy_flags(inode) & DIR_TRANSIENT ? reply_number(exec, 1) : -ENODATA;
     if (bytes_equal(name, bytes_of(XATTR_ENTRY)))
-        return dir_policy_is_entry(exec->tree, inode) ? reply_number(exec, 1) : -ENODATA;
+        return is_entry(exec, inode) ? reply_number(exec, 1) : -ENODATA;
     struct bytes value;
     if (bytes_equal(name, bytes_of(XATTR_MAPPED)))
         return inode_get_xattr(inode, name, &value) ? exec_reply_bytes(exec, value) : -ENODATA;
@@ -320,7 +331,9 @@ int exec_REMOVEXATTR(struct exec *exec)
     }
     if (shown_xattrs_is_virtual(exec->request->name)) {
         if (bytes_equal(exec->request->name, bytes_of(XATTR_ENTRY)))
-            return dir_policy_is_marked_entry(inode) ? entries_unmark(exec, inode) : -ENODATA;
+            return dir_policy_may_be_entry(inode) && dir_policy_is_below_top_level(exec->tree, inode)
+                       ? entries_dissolve(exec, inode)
+                       : -ENODATA;
         if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
             return -EPERM;
         return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;

@@ -439,7 +439,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
         return -ENODATA;
     cow_hook_notify(tree, inode);
     bool is_limit = inode_is_dir(inode) && bytes_equal(effect->name, bytes_of(XATTR_LIMIT));
-    bool was_entry = dir_policy_is_marked_entry(inode);
+    unsigned old_flags = inode_is_dir(inode) ? dir_policy_flags(inode) : 0;
     uint64_t before = file_counts_xattr_bytes(inode);
     int rc = is_limit && !removes ? dir_limit_reserve(tree, inode) : 0;
     if (rc == 0 && (removes || !preserves_times(tree, effect, inode) ||
@@ -454,8 +454,12 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
         return rc;
     if (file_counts_xattr_bytes(inode) != before)
         file_counts_resize(tree, inode, file_counts_xattr_bytes(inode) - before);
-    if (dir_policy_is_setting(dir_policy_client_name(effect->name)) || was_entry != dir_policy_is_marked_entry(inode))
+    if (dir_policy_is_setting(dir_policy_client_name(effect->name))) {
         dir_path_invalidate(tree);
+    } else if (inode_is_dir(inode) && (old_flags ^ dir_policy_flags(inode)) & DIR_ENTRY) {
+        inode_dir_part(inode)->layout = LAYOUT_UNKNOWN;
+        dir_path_forget(tree, inode);
+    }
     dir_policy_index(tree, inode);
     touch_attr(tree, inode, effect);
     effect->ret_inode = inode;

@@ -3,7 +3,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/tree/dir_growth.h"
 #include "kvcore/tree/dir_limit.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/file_counts.h"
@@ -71,6 +70,8 @@ static int insert_dentry(struct tree *tree, struct inode *dir, struct dentry *de
     int rc = dir_insert(inode_dir(dir), &tree->mem, dentry);
     if (rc < 0)
         return rc;
+    if (!tree->has_entries)
+        dir_policy_index_entry(tree, dir);
     dir_policy_unindex_transient(tree, dir);
     if (bytes_equal(dentry_name(dentry), bytes_of(RESP_VALUE_NAME)))
         dir_policy_index_transient(tree, dir);
@@ -94,6 +95,7 @@ static void adjust_parent(struct tree *tree, struct inode *dir, const struct ino
         return;
     }
     if (dir_count(inode_dir(child))) {
+        tree->has_entries |= dir != tree->root && dir_policy_may_be_entry(child); /* it may have left the top level */
         file_counts_flush(tree);
         file_counts_add(dir, file_counts_of(child), change);
     } else { /* this also moves the pending bytes out of `child` */
@@ -182,7 +184,6 @@ static void free_inode(struct tree *tree, struct inode *inode)
         radix_remove(&tree->emptied, &tree->mem, inode->id);
         dir_policy_unindex_transient(tree, inode);
         dir_limit_remove(tree, inode);
-        dir_growth_stop(tree, inode);
     }
     if (tree->deferred_bytes.count)
         radix_remove(&tree->deferred_bytes, &tree->mem, inode->id);
@@ -215,7 +216,7 @@ static void drop_dentry(struct tree *tree, struct dentry *dentry, bool hold)
     bool last = inode_is_dir(inode) || inode_nlink(inode) == 1;
     bool kept = hold || (ext && ext->holds); /* an O_TMPFILE inode may still have its initial hold */
     if (inode_is_dir(inode))
-        dir_path_unlink(tree, inode);
+        dir_path_forget(tree, inode);
     if (dentry->kind == DENTRY_LINK)
         inode_link_free(inode_link_of(dentry), &tree->mem);
     if (!last) {

@@ -359,6 +359,7 @@ static void finalize_dirs(struct tree_loader *loader)
         if (!inode_dir_dentry(dir) && dir->id != ROOT_ID)
             inode_dir_part(dir)->nlink = 0;
         if (dir_count(inode_dir(dir))) { /* its flags may have been loaded before its entries */
+            dir_policy_index_entry(loader->tree, dir);
             dir_policy_unindex_transient(loader->tree, dir);
             dir_policy_index_transient(loader->tree, dir);
         }

@@ -115,3 +115,57 @@ stays_whole() {
     kv load -q "$T/dump"
     evicts_whole_packages cache 25
 }
+
+# write_tools DIR: a project's cache of 64 hashed files, and a git repository whose objects are loose.
+write_tools() {
+    local number hash
+    for number in {1..64}; do
+        hash=$(md5sum <<<"$number")
+        mkdir -p "$1/project/ccache/${hash::1}"
+        printf %s "${VALUE::2000}" >"$1/project/ccache/${hash::1}/${hash:1:31}"
+    done
+    git init -q --bare --template= "$1/mirror"
+    for number in {1..40}; do head -c 2000 /dev/urandom | git -C "$1/mirror" hash-object -w --stdin; done >"$T/objects"
+}
+
+# keeps_what_is_used MOUNT: turns the cache over while one file of each tool is in use.
+keeps_what_is_used() {
+    local number hash
+    hash=$(md5sum <<<1)
+    for number in {1..60}; do
+        kv get "ci/project/ccache/${hash::1}/${hash:1:31}" >/dev/null
+        kv get ci/mirror/HEAD >/dev/null
+        printf %s "$VALUE" >"$1/other$number"
+    done
+    [ "$(find "$1/ci/project" -type f | wc -l)" = 1 ]
+    xargs -n 1 git -C "$1/ci/mirror" cat-file -e <"$T/objects"
+}
+
+@test "a copied cache loses single files, and a copied repository none" {
+    write_tools "$T/ci"
+    start_server "${CACHE[@]}"
+    mount_kvfs "$KV_STORE" "$T/a"
+    cp -r "$T/ci" "$T/a"
+    keeps_what_is_used "$T/a"
+}
+
+@test "data from before the policy is evicted alike after a restart and after kv load" {
+    start_server --maxmemory 2M --dir "$T/data"
+    mount_kvfs "$KV_STORE" "$T/a"
+    write_tools "$T/a/ci"
+    kv dump -q "$T/dump"
+    kv snapshot --wait
+    umount_kvfs "$T/a"
+    stop_server
+
+    start_server "${CACHE[@]}" --dir "$T/data"
+    mount_kvfs "$KV_STORE" "$T/a"
+    keeps_what_is_used "$T/a"
+    umount_kvfs "$T/a"
+    stop_server
+
+    start_server "${CACHE[@]}"
+    kv load -q "$T/dump"
+    mount_kvfs "$KV_STORE" "$T/a"
+    keeps_what_is_used "$T/a"
+}

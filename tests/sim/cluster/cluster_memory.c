@@ -132,6 +132,12 @@ static bool is_only_queried(struct evict_owner *owner, const struct inode *inode
     return real->is_only_queried(real, inode);
 }
 
+static void classify(struct evict_owner *owner, const struct inode *entry)
+{
+    struct evict_owner *real = ((struct guarded_owner *)owner)->real;
+    real->classify(real, entry);
+}
+
 static bool probe(struct evict_owner *owner, struct inode *inode)
 {
     struct evict_owner *real = ((struct guarded_owner *)owner)->real;
@@ -183,7 +189,7 @@ static void record_victim(const struct primary *primary, const struct inode *ino
     if (!inode_is_dir(inode) && (policy == EVICT_NONE || (policy == EVICT_TTL && !(inode->flags & INODE_EXPIRES))))
         cluster_violation("shard %u evicts %s despite %s", primary->shard->number, victim.key,
                           evict_policy_names[policy]);
-    bool is_entry = dir_policy_is_marked_entry(inode) && (policy == EVICT_LRU || policy == EVICT_LFU);
+    bool is_entry = dir_policy_is_package(inode) && (policy == EVICT_LRU || policy == EVICT_LFU);
     if (parent && !is_entry)
         cluster_violation("shard %u evicts %s whole, which is no entry", primary->shard->number, victim.key);
     cluster.result.counts.evicted_entries += parent != NULL;
@@ -198,6 +204,7 @@ struct inode *__wrap_evict_next(struct evict *evict, struct tree *tree, struct e
     struct guarded_owner guarded = {*owner, owner, &primary->store};
     guarded.owner.priority = priority_of;
     guarded.owner.probe = probe;
+    guarded.owner.classify = classify;
     guarded.owner.is_only_queried = is_only_queried;
     struct inode *victim = __real_evict_next(evict, tree, &guarded.owner, steps);
     if (victim)

@@ -401,7 +401,7 @@ static void large_entry_that_grows_by_renames_dissolves(void **state)
     (void)state;
     cache_open(EVICT_LRU);
     publish("c/tree", FILES);
-    for (unsigned i = 0; i < 3 * CAPACITY; i++) {
+    for (unsigned i = 0; i < 3 * CAPACITY; i++, advance_ms(10000)) {
         DO(SET, key("c/temporary"), .value = ZEROS(VALUE));
         DO(RENAME, key("c/temporary"), .target = key("c/tree/new%u", i));
     }

@@ -3,6 +3,9 @@
 #include "tests/support/cache_load.h"
 #include "tests/support/entry_fixture.h"
 
+#include <inttypes.h>
+#include <xxhash.h>
+
 enum { MINUTE_MS = 60 * 1000 };
 
 static void add_file(const char *dir, unsigned number, size_t bytes)
@@ -172,18 +175,22 @@ static void many_packages_that_are_unpacked_in_parallel_stay_entries(void **stat
     }
 }
 
+static struct kv_ref session_key(unsigned number)
+{
+    return key("c/%c/sess_%016" PRIx64, "ab"[number % 2], (uint64_t)XXH3_64bits(&number, sizeof number));
+}
+
 static void restored_directories_of_sessions_keep_their_newest_files(void **state)
 {
-    enum { RESTORED = CAPACITY * 4 / 10 };
-    static const char *const dirs[] = {"c/a", "c/b"};
+    enum { RESTORED = CAPACITY * 8 / 10 };
     FOR_EACH_POLICY(state)
     {
-        for (size_t i = 0; i < 2; i++)
-            unpack(dirs[i], 0, RESTORED);
-        advance_ms(2 * HOUR_MS);
-        for (unsigned number = 0; number < 2 * CAPACITY; number++, advance_ms(500)) {
-            add_file(dirs[number % 2], number, VALUE);
-            assert_true(number < 20 || exists(key("%s/late%u", dirs[number % 2], number - 20)));
+        DO(MKDIR, key("c/a"), .options = KV_OPT_PARENTS);
+        DO(MKDIR, key("c/b"));
+        for (unsigned number = 0; number < RESTORED + 2 * CAPACITY; number++) {
+            advance_ms(number < RESTORED ? 0 : number == RESTORED ? 2 * HOUR_MS : 500);
+            DO(SET, session_key(number), .value = ZEROS(VALUE));
+            assert_true(number < RESTORED + 20 || exists(session_key(number - 20)));
         }
     }
 }
@@ -221,34 +228,24 @@ static void caches_that_fill_the_store_together_are_dissolved_before_it_evicts(v
 
 enum { SMALL_ENTRIES = 12 }; /* none is large when they fill the store together */
 
-/* Stores results as joblib does, in all caches at once. Returns how many temporary files were evicted. */
-static unsigned count_failed_renames(void)
+static struct kv_ref result_key(unsigned function, unsigned result, const char *file)
 {
-    unsigned failed = 0;
-    for (unsigned result = 0; result < 2 * CAPACITY / SMALL_ENTRIES; result++) {
-        for (unsigned i = 0; i < SMALL_ENTRIES; i++, advance_ms(10)) {
-            DO(MKDIR, key("c/%u/function/%u", i, result), .options = KV_OPT_PARENTS);
-            DO(SET, key("c/%u/function/%u/tmp", i, result), .value = ZEROS(VALUE));
-        }
-        for (unsigned i = 0; i < SMALL_ENTRIES; i++) {
-            struct kv_ref output = key("c/%u/function/%u/output", i, result);
-            failed += RUN(RENAME, key("c/%u/function/%u/tmp", i, result), .target = output) == -ENOENT;
-        }
-    }
-    return failed;
+    return key("c/%u/function/%016" PRIx64 "%s", function, (uint64_t)XXH3_64bits(&result, sizeof result), file);
 }
 
-/* The store cannot tell these caches from the packages of the next test. */
-static void many_small_caches_need_a_setting_to_keep_their_newest_files(void **state)
+/* Stores results as joblib does, in all caches at once. Only their names tell them from the next test's packages. */
+static void many_small_caches_keep_their_newest_files(void **state)
 {
-    FOR_EACH_POLICY(state) { assert_true(count_failed_renames() > 0); }
     FOR_EACH_POLICY(state)
     {
-        for (unsigned i = 0; i < SMALL_ENTRIES; i++) {
-            DO(MKDIR, key("c/%u/function", i), .options = KV_OPT_PARENTS);
-            assert_int_equal(SETTING(key("c/%u/function", i), XATTR_EVICT, "entries"), 0);
+        for (unsigned result = 0; result < 2 * CAPACITY / SMALL_ENTRIES; result++) {
+            for (unsigned i = 0; i < SMALL_ENTRIES; i++, advance_ms(10)) {
+                DO(MKDIR, result_key(i, result, ""), .options = KV_OPT_PARENTS);
+                DO(SET, result_key(i, result, "/tmp"), .value = ZEROS(VALUE));
+            }
+            for (unsigned i = 0; i < SMALL_ENTRIES; i++)
+                DO(RENAME, result_key(i, result, "/tmp"), .target = result_key(i, result, "/output"));
         }
-        assert_int_equal(count_failed_renames(), 0);
     }
 }
 
@@ -302,24 +299,6 @@ static void directories_that_are_created_in_advance_stay_entries(void **state)
         for (unsigned i = 0; i < COUNT * FILES; i++, advance_ms(1))
             DO(SET, key("c/%u/%u", i % COUNT, i), .value = ZEROS(10));
         assert_int_equal(cache.store.eviction.report_count, 0);
-    }
-}
-
-static void download_after_a_lock_file_is_no_second_single_file(void **state)
-{
-    FOR_EACH_POLICY(state)
-    {
-        for (unsigned number = 0; number < 10; number++) {
-            DO(MKDIR, key("c/%u", number), .options = KV_OPT_PARENTS);
-            DO(SET, key("c/%u/first", number), .value = ZEROS(number ? VALUE : 0));
-        }
-        advance_ms(1000);
-        fill(CAPACITY / 2);
-        advance_ms(1000);
-        add_file("c/0", 0, VALUE);
-        add_file("c/1", 0, VALUE);
-        assert_true(is_entry("c/0"));
-        assert_false(is_entry("c/1"));
     }
 }
 
@@ -471,11 +450,10 @@ int main(void)
         cmocka_unit_test(restored_directories_of_sessions_keep_their_newest_files),
         cmocka_unit_test(new_download_stays_while_a_tool_reads_from_every_package),
         cmocka_unit_test(caches_that_fill_the_store_together_are_dissolved_before_it_evicts),
-        cmocka_unit_test(many_small_caches_need_a_setting_to_keep_their_newest_files),
+        cmocka_unit_test(many_small_caches_keep_their_newest_files),
         cmocka_unit_test(packages_that_have_just_filled_the_store_together_are_evicted_whole),
         cmocka_unit_test(hashed_directories_cost_at_most_two_points_of_hit_ratio),
         cmocka_unit_test(directories_that_are_created_in_advance_stay_entries),
-        cmocka_unit_test(download_after_a_lock_file_is_no_second_single_file),
         cmocka_unit_test(many_growing_environments_stay_entries),
         cmocka_unit_test(large_victim_with_some_later_files_is_evicted_whole),
         cmocka_unit_test(entry_of_many_small_files_stays_beside_large_cold_ones),

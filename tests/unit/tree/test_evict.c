@@ -70,7 +70,7 @@ static bool probe(struct evict_owner *owner, struct inode *inode)
 
 static int evict_one(struct cache *cache, enum evict_priority even)
 {
-    struct owner owner = {{priority_of, probe, UINT64_MAX, .recent_ns = INT64_MAX}, even};
+    struct owner owner = {{priority_of, probe, .memory_bytes_max = UINT64_MAX, .recent_ns = INT64_MAX}, even};
     uint64_t steps = UINT64_MAX;
     struct inode *inode = evict_next(&cache->evict, cache->tree, &owner.owner, &steps);
     cache->steps += UINT64_MAX - steps;
