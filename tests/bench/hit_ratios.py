@@ -1,11 +1,22 @@
-"""Hit ratios of a directory's limit against those of maxmemory, from hitratio.c. It runs this checkout's store in its own
-process, so KV_BIN has no effect."""
+"""Hit ratios of a directory's limit against those of maxmemory, from hitratio.c, and those of mixed caches against an
+exact LRU, from mixedhits.c. Both run this checkout's store in their own process, so KV_BIN has no effect."""
 from argparse import Namespace
 
 import harness
 from report import Report
 
-BAR_POINTS = 2
+BAR_POINTS, MIXED_BAR_POINTS = 2, 3
+
+
+def run_mixed(runner: harness.Runner, options: Namespace, report: Report) -> None:
+    first, partial_reads = len(report.rows), 0
+    for line in runner.run(harness.tool("mixedhits"), options.rows).splitlines()[1:]:
+        title, ours, exact, partial = line.rsplit(maxsplit=3)
+        partial_reads += int(partial)
+        report.at_most(title, round(float(exact) - float(ours), 1), MIXED_BAR_POINTS, 1, f"{ours} % against {exact} %")
+
+    report.at_most("reads that found a part of a package", partial_reads, 0, digits=0)
+    report.table("Points by which the hit ratio of a mixed cache is below that of an exact LRU", first)
 
 
 def run(runner: harness.Runner, options: Namespace, report: Report) -> None:
@@ -16,3 +27,4 @@ def run(runner: harness.Runner, options: Namespace, report: Report) -> None:
         report.at_most(title, round(store - min(limit, small_limit), 1), BAR_POINTS, 1,
                        f"maxmemory {store} %, limit {limit} %, small limit {small_limit} %")
     report.table("Points by which a limit's hit ratio is below that of maxmemory", first)
+    run_mixed(runner, options, report)
