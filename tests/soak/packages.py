@@ -1,7 +1,8 @@
 """make soak ON=packages: package managers share a full cache between two mounts, and never get a partial package.
 
 Each tool runs on a new store under allkeys-lru and under allkeys-lfu. Its cache is first a top-level directory that has the
-whole store, and then a child of a directory with a limit. No directory has another setting. Both hosts run the tool, each
+whole store, and then a child of a directory with a limit. In a fifth case, the store gets its policy only when the cache is
+three quarters full. No directory has another setting. Both hosts run the tool, each
 for a few Zipf-distributed packages, and at the same time if the tool allows that. A case fails if
   - the tool fails, or its result is wrong (package_managers.py),
   - the cache has a partial package between two runs,
@@ -37,9 +38,10 @@ WEIGHTS = [(package + 1) ** -ZIPF_EXPONENT for package in PACKAGES]
 PACKAGES_PER_RUN = 2
 FILL_RUNS, RUNS_PER_TURNOVER = 40, 16  # ten turnovers in 200 runs
 NEIGHBORS = [f"sessions/{number}" for number in range(50)]
-Case = collections.namedtuple("Case", "policy has_limit")
+Case = collections.namedtuple("Case", "policy has_limit is_set_afterwards", defaults=[False])
 CASES = {"lru": Case("allkeys-lru", False), "lfu": Case("allkeys-lfu", False),
-         "lru-limit": Case("allkeys-lru", True), "lfu-limit": Case("allkeys-lfu", True)}
+         "lru-limit": Case("allkeys-lru", True), "lfu-limit": Case("allkeys-lfu", True),
+         "lru-afterwards": Case("allkeys-lru", False, True)}
 DEFAULT_PROGRAMS = ["uv", "go", "cargo", "yarn", "venv", "conda", "bazel"]
 INSTALL_ADVICE = ('Install it, or name the other programs, as in make soak ON="go cargo". '
                   '"Soak test" in docs/dev/testing.md says where to get each.')
@@ -50,11 +52,19 @@ class Store(Harness):
         super().__init__(mounts=MOUNTS, lease_s=DEFAULT_LEASE_S)
         self.case, self.tool, self.mount_options = case, tool, mount_options
         self.client = self.native_client = None
+        self.awaits_policy = case.is_set_afterwards
 
     def users_option(self):
         """The harness appends the result to the node's command line."""
         store_bytes = STORE_BYTES_WITH_LIMIT if self.case.has_limit else CACHE_BYTES
+        if self.case.is_set_afterwards:
+            return ["--maxmemory", str(STORE_BYTES_WITH_LIMIT)]
         return ["--maxmemory", str(store_bytes), "--maxmemory-policy", self.case.policy]
+
+    def set_policy_if_due(self):
+        if self.awaits_policy and self.usage_bytes() > CACHE_BYTES * 3 / 4:
+            self.awaits_policy = False
+            self.run_kv("config", "set", "maxmemory", str(CACHE_BYTES), "maxmemory-policy", self.case.policy)
 
     def start_nodes(self):
         super().start_nodes()
@@ -104,6 +114,7 @@ class Trial:
                 choices = [self.choose_packages() for _ in hosts]
                 self.hits += len(self.cached.intersection(sum(choices, [])))
                 self.run_on_each_host(hosts, choices)
+                self.store.set_policy_if_due()
                 self.check_cache()
 
     def run_on_each_host(self, hosts, choices):
