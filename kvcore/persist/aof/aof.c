@@ -127,12 +127,20 @@ static int get_spare(struct aof *aof, struct spare_file *spare)
 {
     pthread_mutex_lock(&aof->lock);
     *spare = (struct spare_file){aof->next, AOF_NEXT_NAME, aof->next_allocated};
-    aof->next = NULL;
     pthread_mutex_unlock(&aof->lock);
     if (spare->file)
         return 0;
     *spare = (struct spare_file){.name = AOF_NOW_NAME};
     return disk_open(aof->disk, spare->name, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &spare->file);
+}
+
+/* Lets aof_prepare create the next file. Before the spare has its new name, that would truncate it. */
+static void release_spare_name(struct aof *aof, const struct spare_file *spare)
+{
+    pthread_mutex_lock(&aof->lock);
+    if (aof->next == spare->file)
+        aof->next = NULL;
+    pthread_mutex_unlock(&aof->lock);
 }
 
 /* Preallocates space for a new segment. On a full disk, moves the current segment's preallocated space to the new one.
@@ -203,6 +211,7 @@ int aof_begin_segment(struct aof *aof, uint64_t synced_index, bool abandon)
         allocate_spare(aof, &spare);
     if (rc == 0)
         rc = name_segment(aof, &spare, &header);
+    release_spare_name(aof, &spare);
     if (rc < 0) {
         disk_close(spare.file);
         free(segment);

@@ -344,6 +344,42 @@ static void power_loss_never_leaves_a_directory_without_a_log(void **state)
     }
 }
 
+static const struct disk_ops *sim_ops;
+static struct aof *rotating_aof;
+
+static int rename_after_prepare(struct disk *disk, const char *from, const char *to)
+{
+    aof_prepare(rotating_aof);
+    return sim_ops->rename(disk, from, to);
+}
+
+static void the_background_thread_may_prepare_during_a_rotation(void **state)
+{
+    (void)state;
+    struct log_run run = {.disk = disk_sim_new(1)};
+    struct recovery recovery = {0};
+    assert_int_equal(open_run(&run, &recovery), 0);
+    rotating_aof = run.aof;
+    sim_ops = run.disk->ops;
+    struct disk_ops ops = *sim_ops;
+    ops.rename = rename_after_prepare;
+    run.disk->ops = &ops;
+
+    uint64_t index = 0;
+    while (index < SAMPLE_LOG_RECORDS) {
+        index++;
+        assert_int_equal(aof_append(run.aof, index, sample_log_record(index)), 0);
+        assert_int_equal(aof_write(run.aof), 0);
+        aof_prepare(run.aof);
+    }
+    assert_true(disk_sim_calls(run.disk, DISK_SIM_RENAME) > 3);
+    aof_close(run.aof);
+
+    run.disk->ops = sim_ops;
+    sample_log_expect_recovered(run.disk, index, index, &recovery);
+    disk_free(run.disk);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -356,6 +392,7 @@ int main(void)
         cmocka_unit_test(segments_that_a_snapshot_covers_are_removed),
         cmocka_unit_test(records_of_a_failed_sync_are_rewritten_at_the_next_start),
         cmocka_unit_test(power_loss_never_leaves_a_directory_without_a_log),
+        cmocka_unit_test(the_background_thread_may_prepare_during_a_rotation),
     };
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }
