@@ -73,6 +73,16 @@ static void expect_misdirected_clients(struct replication *replication)
         role_expect_misdirected(&store->role, clock_mono_ms(store->options.clock) + SENTINEL_STALE_MS);
 }
 
+/* Retains the log after `index` for the other members, or none with UINT64_MAX. Only a member's acknowledgements
+ * advance that index, so a node must retain nothing for members that do not replicate from it, or for itself. */
+static void retain_log_for_members(struct replication *replication, uint64_t index)
+{
+    const struct shard_config *config = &replication->member.file.membership.config;
+    for (uint32_t i = 0; i < config->count; i++)
+        if (config->members[i].node != replication->member.file.node)
+            senders_retain_log(&replication->senders, config->members[i].node, index, clock_now_ms());
+}
+
 static void step_down(struct member_host *host)
 {
     struct replication *replication = replication_of(host);
@@ -84,6 +94,7 @@ static void step_down(struct member_host *host)
     expect_misdirected_clients(replication);
     aof_writer_set_replicated(replication_aof_writer(replication), false);
     replication->server.set_lease_check(replication->server.user, NULL, NULL);
+    retain_log_for_members(replication, UINT64_MAX);
 }
 
 static int become_primary(struct member_host *host, bool lost, uint64_t *ret_index)
@@ -104,8 +115,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
         return rc;
     aof_writer_set_replicated(replication_aof_writer(replication), true);
     replication->server.set_lease_check(replication->server.user, has_lease, replication);
-    for (uint32_t i = 0; i < config->count; i++)
-        senders_retain_log(&replication->senders, config->members[i].node, before.index, clock_now_ms());
+    retain_log_for_members(replication, before.index);
     return 0;
 }
 

@@ -102,6 +102,31 @@ outpaces_periodic_sync() {
     fails grep 'starting a full sync' "$T/a.log"
 }
 
+# drops_segment NODE PATH: takes a snapshot of a new write, and checks that the segment is gone.
+drops_segment() { on b incr writes >/dev/null && on "$1" snapshot --wait >/dev/null && [ ! -e "$2" ]; }
+
+# removes_log_after_switchover NODE: b takes over from a, and then the node must remove its current segment.
+removes_log_after_switchover() {
+    local segments
+    start_shard a b
+    on a config set keep-snapshots 1 keep-history 0
+    on a failover "$(address_of b)"
+    wait_until in_sync b a
+    on b set after promotion
+    segments=("$T/$1"/log-[0-9]*.aof)
+    [ -e "${segments[-1]}" ]
+    sleep 1.5 # a node updates the retained range once a second
+    wait_until drops_segment "$1" "${segments[-1]}"
+}
+
+@test "a promoted primary removes the log that its replicas have" {
+    removes_log_after_switchover b
+}
+
+@test "a former primary retains no log for the other members" {
+    removes_log_after_switchover a
+}
+
 @test "a paused replica delays writes only briefly" {
     use_product_timeouts
     start_shard a b
