@@ -1,4 +1,4 @@
-"""Stores of three members with TLS, of kvfs, etcd and Valkey, behind one interface for disturbances.py.
+"""Stores of three members of kvfs, etcd and Valkey, behind one interface for disturbances.py and disks.py.
 
 A store has a network of its own, so that a fault affects no other store. Its methods open sockets, so they must run on
 the client host: see Host.call.
@@ -37,9 +37,11 @@ Put = Callable[[str], object]
 class Store(Deployment):
     name: str
     has_priority = False  # gives PREFERRED_REPLICA a better priority; set it before `begin`
+    has_tls = True  # etcd always has it
 
     def __init__(self, network: Network, disk: Disk) -> None:
         super().__init__(network, disk)
+        self.settings: dict[str, str] = {}  # further settings of kvfs's or Valkey's nodes, for `begin`
         # The system's openssl.cnf marks the issuer as a CA, which etcd requires.
         self.runner.run("env", "-u", "OPENSSL_CONF", os.path.join(harness.TOP, "tests/failover/certify"), self.workdir,
                         *(ADDRESS[host] for host in HOSTS))
@@ -88,12 +90,12 @@ class Store(Deployment):
 
         wait_until(is_reached, f"{self.name} {failure}", pause_s=POLL_S)
 
-    def open_socket(self, host: str, port: int, timeout_s: float) -> ssl.SSLSocket:
+    def open_socket(self, host: str, port: int, timeout_s: float) -> socket.socket:
         """All clients connect here, so that they have the same timeouts and the same cost of TLS."""
         with socket.create_connection((ADDRESS[host], port), CONNECT_TIMEOUT_S) as plain:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             plain.settimeout(timeout_s)
-            return self.tls.wrap_socket(plain, server_hostname=ADDRESS[host])
+            return self.tls.wrap_socket(plain, server_hostname=ADDRESS[host]) if self.has_tls else plain.dup()
 
     def identity(self, host: str) -> str:
         return f"{self.workdir}/{ADDRESS[host]}.pem"
@@ -196,16 +198,29 @@ class KvfsStore(SentinelStore):
             self.nodes[host] = self.start(
                 host, f"node.{host}", f"{programs}/kvcored", "--members", ",".join(self.addresses.values()),
                 "--listen", self.addresses[host], "--dir", f"{self.workdir}/{host}", "--password-file", password,
-                "--tls-ca-cert-file", self.authority, "--tls-cert-file", self.identity(host),
-                "--tls-auth-clients", "no", "--priority", str(self.priority(host)))
+                "--priority", str(self.priority(host)), *self.node_options(host))
         self.await_complete()
         if self.primary_host() != FIRST_PRIMARY:
             self.runner.run(*self.network.at(CLIENTS), *self.kv(self.primary_host()), "failover",
                             self.addresses[FIRST_PRIMARY])
 
+    def node_options(self, host: str) -> list[str]:
+        tls = {"tls-ca-cert-file": self.authority, "tls-cert-file": self.identity(host), "tls-auth-clients": "no"}
+        return [f"--{name}={value}" for name, value in (self.settings | (tls if self.has_tls else {})).items()]
+
+    def url(self, *hosts: str) -> str:
+        return f"{'kvs' if self.has_tls else 'kv'}://:{PASSWORD}@{','.join(self.addresses[host] for host in hosts)}"
+
     def kv(self, host: str) -> list[str]:
-        return [f"{harness.BIN}/kv", "-s", f"kvs://:{PASSWORD}@{self.addresses[host]}",
-                "--tls-ca-cert-file", self.authority]
+        return [f"{harness.BIN}/kv", "-s", self.url(host), *["--tls-ca-cert-file", self.authority] * self.has_tls]
+
+    def mount(self, options: str) -> harness.Subject:
+        """Mounts the store on the client host."""
+        options += f",tls-ca-cert-file={self.authority}" * self.has_tls
+        self.mounts.append(self.runner.mount(os.path.relpath(self.workdir, "/").replace("/", "_"),
+                                             *self.network.at(CLIENTS), f"{harness.BIN}/kvfs", "-f", "-o", options,
+                                             self.url(*HOSTS), log=f"{self.workdir}/mount.log"))
+        return self.mounts[-1]
 
     def is_complete(self) -> bool:
         if not self.sentinels_agree():
@@ -219,7 +234,7 @@ class KvfsStore(SentinelStore):
 
 
 class ValkeyStore(RedisShard, SentinelStore):
-    """The peer's shard of the part `sentinels`, with TLS and an AOF."""
+    """The peer's shard of the part `sentinels`, with an AOF."""
 
     DOWN_AFTER_S = 1
 
@@ -228,13 +243,18 @@ class ValkeyStore(RedisShard, SentinelStore):
         self.name = harness.peer_version()
 
     def base_settings(self, host: str, kind: str, port: int) -> list[str]:
-        node_settings = ["appendonly yes", f"replica-priority {self.priority(host)}"]
-        return [*super().base_settings(host, kind, 0), f"tls-port {port}", "tls-replication yes", "tls-auth-clients no",
-                f'tls-cert-file "{self.identity(host)}"', f'tls-key-file "{self.identity(host)}"',
-                f'tls-ca-cert-file "{self.authority}"', *(node_settings if kind == "node" else [])]
+        settings = super().base_settings(host, kind, 0 if self.has_tls else port)
+        if self.has_tls:
+            settings += [f"tls-port {port}", "tls-replication yes", "tls-auth-clients no",
+                         f'tls-cert-file "{self.identity(host)}"', f'tls-key-file "{self.identity(host)}"',
+                         f'tls-ca-cert-file "{self.authority}"']
+        if kind == "node":
+            settings += ["appendonly yes", f"replica-priority {self.priority(host)}",
+                         *(f"{name} {value}" for name, value in self.settings.items())]
+        return settings
 
     def cli(self, host: str, port: int, *args: str) -> str:
-        return super().cli(host, port, "--tls", "--cacert", self.authority, *args)
+        return super().cli(host, port, *["--tls", "--cacert", self.authority] * self.has_tls, *args)
 
     def is_complete(self) -> bool:
         for host in HOSTS:

@@ -3,6 +3,7 @@ met."""
 import statistics
 import sys
 from collections.abc import Sequence
+from typing import Optional
 
 
 class Report:
@@ -27,6 +28,11 @@ class Report:
         """Adds a result that must not exceed a constant. `ours` is one number, or a list with one for each round."""
         self.beside(what, ours, None, bar, digits, note)
 
+    def at_least(self, what: str, ours: float, bar: Optional[float]) -> None:
+        """Adds a result that must reach a constant."""
+        self.at_most(what, ours, bar)
+        self.rows[-1].update(ok=bar is None or ours >= bar, is_minimum=True)
+
     def beside(self, what, ours, theirs, bar, digits=2, note=""):
         """Like at_most, but also shows the peer's result, if any. Without a bar, the row is informational."""
         rounds = ours if isinstance(ours, (list, tuple)) else ()
@@ -38,7 +44,8 @@ class Report:
         for row in self.rows[first:]:
             number = f",.{row['digits']}f"
             constant = row["ratio"] is None
-            verdict = ["", ""] if row["bar"] is None else [f"<= {row['bar']:g}" if constant else f"{row['bar']:.2f}",
+            sign = ">=" if row.get("is_minimum") else "<="
+            verdict = ["", ""] if row["bar"] is None else [f"{sign} {row['bar']:g}" if constant else f"{row['bar']:.2f}",
                                                            "ok" if row["ok"] else "short"]
             cells.append([row["what"], format(row["ours"], number),
                           "" if row["theirs"] is None else format(row["theirs"], number),

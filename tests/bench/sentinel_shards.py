@@ -181,7 +181,7 @@ class RedisShard(Shard):
 
     def begin(self) -> None:
         for host in HOSTS:
-            os.mkdir(f"{self.workdir}/{host}")
+            os.makedirs(f"{self.workdir}/{host}", exist_ok=True)
             role = [] if host == "a" else [f"replicaof {ADDRESS['a']} {self.node_port}"]
             settings = self.write(f"node.{host}.conf", *self.base_settings(host, "node", self.node_port), 'save ""',
                                   "repl-diskless-sync no", *role)  # a diskless sync adds a second's pause
