@@ -405,6 +405,12 @@ static int append_value(const struct setting_ref *ref, struct buf *out)
 
 void setting_format_value(const struct setting_ref *ref, char ret_text[SETTING_VALUE_BYTES])
 {
+    if (ref->setting->effective) {
+        char number[NUMBER_TEXT_BYTES];
+        strcpy(ret_text, format_number(ref->setting, ref->setting->effective(ref->config), number));
+        return;
+    }
+
     struct buf text = {0};
     if (append_value(ref, &text) < 0)
         strcpy(ret_text, "(out of memory)");

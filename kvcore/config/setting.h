@@ -73,6 +73,9 @@ struct setting {
     int (*parse)(const struct setting_input *input, struct errmsg *errmsg);
     /* For SETTING_CUSTOM and a section's title: appends the value, or one list element, in the syntax of `parse`. */
     int (*format)(const void *field, struct buf *out);
+    /* For a number whose default follows other settings: returns the value in effect, which setting_format_value
+     * shows. The field stays below `min` until it is set, so setting_equal tells the default from an explicit value. */
+    uint64_t (*effective)(const void *config);
     unsigned flags;
     char letter;             /* the short option, or 0 */
     const char *placeholder; /* names the value in --help; NULL selects the type's default */

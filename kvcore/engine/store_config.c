@@ -43,6 +43,16 @@ static int format_history(const void *field, struct buf *out)
     return ms == SNAPSHOTS_HISTORY_AUTO ? buf_printf(out, "auto") : setting_format_duration(ms, out);
 }
 
+/* A second snapshot is a fallback if the newest is corrupt. With its log, it takes three times the size of the data,
+ * which is too much for files that a cache may evict anyway. */
+static uint64_t effective_keep_snapshots(const void *user)
+{
+    const struct store_config *config = user;
+    if (config->keep_snapshots)
+        return config->keep_snapshots;
+    return config->eviction == EVICT_NONE ? SNAPSHOTS_KEEP_DEFAULT : 1;
+}
+
 #define FIELD(field) SETTING_FIELD(struct store_config, field)
 
 static const struct setting rows[] = {
@@ -60,8 +70,9 @@ static const struct setting rows[] = {
      .help = "pairs of SECONDS and WRITES: take a snapshot once both are reached; "
              "\"\": only when the log is long and larger than the data "
              "(default: " SAVE_DEFAULT_WITH_LOG "; if persistence is snapshots: " SAVE_DEFAULT_WITHOUT_LOG ")"},
-    {"keep-snapshots", SETTING_NUMBER, FIELD(snapshots.keep), .min = 1, .max = SNAPSHOTS_KEPT_MAX,
-     .initial = SNAPSHOTS_KEEP_DEFAULT, .flags = SETTING_LIVE, .help = "number of snapshots to keep"},
+    {"keep-snapshots", SETTING_NUMBER, FIELD(keep_snapshots), .min = 1, .max = SNAPSHOTS_KEPT_MAX,
+     .effective = effective_keep_snapshots, .flags = SETTING_LIVE,
+     .help = "number of snapshots to keep (default: 2, or 1 with eviction)"},
     {"keep-history", SETTING_CUSTOM, FIELD(snapshots.history_ms), .parse = parse_history, .format = format_history,
      .initial_text = "auto", .placeholder = "TIME", .flags = SETTING_LIVE,
      .help = "how far back `kvfs -o at=TIME` can go; auto is 1h, or 0 with eviction"},
@@ -107,6 +118,7 @@ void store_config_init(struct store_config *config)
 
 void store_config_finalize(struct store_config *config)
 {
+    config->snapshots.keep = (unsigned)effective_keep_snapshots(config);
     config->snapshots.at_exit = config->snapshot_at_exit == TRISTATE_UNSET
                                     ? config->persistence == PERSISTENCE_SNAPSHOTS
                                     : config->snapshot_at_exit == TRISTATE_YES;

@@ -29,6 +29,7 @@ struct store_config {
     enum durability durability;
     struct snapshot_policy snapshots;
     enum tristate snapshot_at_exit; /* as configured; store_config_finalize derives snapshots.at_exit */
+    unsigned keep_snapshots;        /* as configured, or 0; store_config_finalize derives snapshots.keep */
     uint64_t memory_bytes_max;      /* 0: derived from the limits of the machine and its cgroups (memory_limit.h) */
     enum evict_policy eviction;
     bool is_persistence_given, is_durability_given; /* set explicitly, even if to the default */
@@ -45,7 +46,7 @@ void store_config_init(struct store_config *config);
 /* Gives `save` its default for this persistence mode. Keeps explicit rules. */
 void store_config_set_default_save(struct store_config *config, enum persistence persistence);
 
-/* Derives the snapshot policy from the persistence mode. Call it after all settings have been applied. */
+/* Derives the snapshot policy from the other settings. Call it after all of them have been applied. */
 void store_config_finalize(struct store_config *config);
 
 /* Logs a warning for each setting that promises more than the store can do. */

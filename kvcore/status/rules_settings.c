@@ -181,6 +181,8 @@ static bool is_exempt(const struct rule_input *input, const json_t *reference, c
         return find_synced_member(input);
     if (strcmp(name, "save") == 0) /* a rolling upgrade */
         return has_default_save(input->row) && has_default_save(reference);
+    if (strcmp(name, "keep-snapshots") == 0) /* a rolling upgrade, or a difference in maxmemory-policy */
+        return has_source(input->row, name, "default") && has_source(reference, name, "default");
     if (strcmp(name, "http") == 0 && has_source(reference, name, "pending"))
         return true;               /* the finding of that member reports it */
     if (strcmp(name, "http") == 0) /* each node may have its own address, unless the store has saved one */

@@ -120,6 +120,42 @@ fill() {
     exits 0 "^save +live +'86400 1' +default$" kv config get save
 }
 
+has_snapshots() { [ "$(find "$T/data" -name 'snapshot-*.rdb' | wc -l)" -eq "$1" ]; }
+
+# keeps_snapshots COUNT SOURCE: checks the reported setting, and its effect.
+keeps_snapshots() {
+    exits 0 "^keep-snapshots +live +$1 +$2\$" kv config get keep-snapshots
+    for _ in 1 2 3; do
+        kv incr writes
+        kv snapshot --wait
+    done
+    wait_until has_snapshots "$1"
+}
+
+@test "the default of keep-snapshots follows the eviction policy" {
+    start_server --dir "$T/data" --keep-history 0 --maxmemory-policy allkeys-lru
+    keeps_snapshots 1 default
+    kv config set maxmemory-policy noeviction
+    keeps_snapshots 2 default
+    kv config reload
+    keeps_snapshots 1 default
+}
+
+@test "an explicit keep-snapshots applies with every eviction policy, until it is reset" {
+    start_server --dir "$T/data" --keep-history 0
+    kv config set --save keep-snapshots 2
+    kv config set --save maxmemory-policy allkeys-lru save '900 1'
+    keeps_snapshots 2 saved
+    stop_server
+    start_server --dir "$T/data"
+    keeps_snapshots 2 saved
+    kv config reset keep-snapshots
+    keeps_snapshots 1 default
+    kv config set keep-snapshots 2
+    kv config reset save
+    keeps_snapshots 2 temporary
+}
+
 @test "explicit save rules apply with every persistence, until they are reset" {
     start_server --dir "$T/data" --save '' --persistence snapshots
     value_is save ''

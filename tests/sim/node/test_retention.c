@@ -78,7 +78,7 @@ static int begin(void **state)
     (void)state;
     loop_sim_begin();
     node_sim_init(&node, 1);
-    node.config.snapshots.keep = 1;
+    node.config.keep_snapshots = 1;
     node.config.snapshots.history_ms = SNAPSHOTS_HISTORY_AUTO;
     return 0;
 }
