@@ -161,18 +161,19 @@ stress: all
 # ON="joblib keys" runs some programs of the first part, ON=fleet the second part, ON=packages or ON="go cargo" the
 # third, and ON=databases or ON="sqlite lmdb" the fourth. RUNS applies to the third part, and SECONDS to each of the
 # others. ON=lock-timeout waits out the minute for which a host may wait for shared memory. ON=large-fleet needs root,
-# so it runs only if it is named.
+# so it runs only if it is named. DISK_MB_PER_S puts the nodes of the first part on slow disks.
 SOAK_TOOLS = $(filter uv go go-modcacherw cargo yarn venv conda bazel,$(ON))
 SOAK_DATABASES = $(filter sqlite wal lmdb diskcache pnpm,$(ON))
 SOAK_PROGRAMS = $(filter-out fleet large-fleet packages databases lock-timeout $(SOAK_TOOLS) $(SOAK_DATABASES),$(ON))
 SOAK_SECONDS = $(if $(SECONDS),--seconds '$(SECONDS)')
 run_soak = KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/$1.py --seed '$(RUN_SEED)'
-soak: all $(if $(filter large-fleet,$(ON)),$(SOAK_SIMULATOR))
+soak: all $(if $(filter large-fleet,$(ON)),$(SOAK_SIMULATOR)) $(if $(DISK_MB_PER_S),$(BUILD)/tests/bench/slowdisk)
 ifneq ($(filter large-fleet,$(ON)),)
 	@$(call run_soak,large_fleet) $(SOAK_SECONDS) $(if $(MOUNTS),--mounts '$(MOUNTS)') --logs '$(BUILD)/soak/large-fleet'
 endif
 ifneq ($(if $(ON),$(SOAK_PROGRAMS),all),)
-	@$(call run_soak,run) $(SOAK_SECONDS) --logs '$(BUILD)/soak' $(if $(SOAK_PROGRAMS),--programs $(SOAK_PROGRAMS))
+	@$(call run_soak,run) $(SOAK_SECONDS) --logs '$(BUILD)/soak' $(if $(SOAK_PROGRAMS),--programs $(SOAK_PROGRAMS)) \
+		$(if $(DISK_MB_PER_S),--disk-mb-per-s '$(DISK_MB_PER_S)')
 endif
 ifneq ($(filter fleet,$(or $(ON),fleet)),)
 	@$(call run_soak,fleet) $(SOAK_SECONDS) --logs '$(BUILD)/soak/fleet'

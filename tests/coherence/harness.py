@@ -365,6 +365,9 @@ class Harness:
         if kind:
             sys.stdout.write(self.log.read()[-4000:])
         self.log.close()
+        self.remove_workdir()
+
+    def remove_workdir(self) -> None:
         shutil.rmtree(self.workdir, ignore_errors=True)
 
 

@@ -28,6 +28,7 @@ from growth import measure_growth
 from programs import COMMAND_TIMEOUT_S, PROGRAMS, Settings
 from registry import start_registry
 from topology import CACHE, SHARDS, CacheCluster, Events
+from slow_disk import missing_requirement  # topology has added its directory to the path
 
 MIB = 1 << 20
 DATA_PER_STORE_BYTE = 5
@@ -237,7 +238,7 @@ class Monitor:
 
 def soak(options, results):
     nested_dirs = [name for program in options.programs for name in PROGRAMS[program].SPREAD]
-    with CacheCluster(options.store_mib * MIB, "keys" in options.programs, nested_dirs) as cluster, \
+    with CacheCluster(options.store_mib * MIB, "keys" in options.programs, nested_dirs, options.disk_mb_per_s) as cluster, \
             contextlib.ExitStack() as cleanup:
         monitor, stopping = Monitor(options, cluster, results), threading.Event()
         cleanup.callback(shutil.copy, cluster.log.name, options.logs / "daemons.log")
@@ -270,6 +271,7 @@ def parse_options():
     parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=list(PROGRAMS), help="(all)")
     parser.add_argument("--store-mib", type=int, default=48, help="maxmemory of all shards together (48)")
     parser.add_argument("--pace", type=float, default=1, help="a factor on the programs' request rates (1)")
+    parser.add_argument("--disk-mb-per-s", type=int, default=0, help="give each node a disk of this speed; needs root")
     parser.add_argument("--seed", type=int, default=1, help="of the reads and the moves")
     parser.add_argument("--logs", type=Path, required=True, help="directory for events.log, daemons.log and samples.csv")
     return parser.parse_args()
@@ -290,6 +292,8 @@ def run_and_report(test, options):
 
 def main():
     options = parse_options()
+    if options.disk_mb_per_s and (missing := missing_requirement()):
+        sys.exit(f"soak: slow disks need {missing}")
     print(f"{options.seconds:.0f} s of {', '.join(options.programs)} on a store of {options.store_mib} MiB; seed {options.seed}; "
           f"logs in {options.logs}", flush=True)
     return run_and_report(soak, options)

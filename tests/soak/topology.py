@@ -19,6 +19,7 @@ from faults import Faults
 from harness import BIN, PASSWORD, wait_until
 from shards import ClusterHarness
 from raw_client import RawClient
+from slow_disk import SlowDisk
 
 __all__ = ["BIN", "CACHE", "PASSWORD", "SHARDS", "CacheCluster", "Events", "connect"]
 
@@ -28,6 +29,7 @@ DEFAULT_LEASE_S = 10
 UNUSED_BYTES = 4096
 MOVED_SLOTS = 16  # of the 256 that CACHE has
 INFO_TIMEOUT_S = 0.5
+SLOW_DISK_PROGRAM, SLOW_DISK_MIB = f"{BIN}/../tests/bench/slowdisk", 4096
 
 
 def connect(address, timeout_s):
@@ -37,25 +39,41 @@ def connect(address, timeout_s):
 
 
 class CacheCluster(ClusterHarness):
-    def __init__(self, store_bytes, with_proxy, nested_dirs):
+    def __init__(self, store_bytes, with_proxy, nested_dirs, disk_mb_per_s=0):
         super().__init__(types.SimpleNamespace(mounts=MOUNTS, lease=DEFAULT_LEASE_S, replicas=1, shards=SHARDS, proxy=False))
         self.shard_bytes, self.with_proxy = store_bytes // SHARDS, with_proxy
         self.spread_dirs = [CACHE, *(f"{CACHE}/{name}" for name in nested_dirs)]
         self.node_options = ["--maxmemory", str(self.shard_bytes), "--maxmemory-policy", "allkeys-lru"]
+        self.disk_mb_per_s, self.disks = disk_mb_per_s, []
 
     def users_option(self):
         """The harness appends the result to the command line of each node and of the proxy."""
         return self.node_options
 
     def start_nodes(self):
+        if self.disk_mb_per_s:
+            self.mount_slow_disks()
         super().start_nodes()
         self.kv_checked("mkdir", *self.spread_dirs)
         self.kv_checked("cluster", "spread", *self.spread_dirs)
         self.fill()
+        for disk in self.disks:
+            disk.limit()
         if self.with_proxy:
             node_options, self.node_options = self.node_options, []
             self.start_proxy()
             self.node_options = node_options
+
+    def mount_slow_disks(self) -> None:
+        """Gives each node a disk of its own as its data directory."""
+        for shard, member in itertools.product(range(1, SHARDS + 1), "ab"):
+            self.disks.append(SlowDisk(SLOW_DISK_PROGRAM, f"{self.workdir}/data{shard}{member}", SLOW_DISK_MIB,
+                                       self.disk_mb_per_s))
+
+    def remove_workdir(self) -> None:
+        for disk in self.disks:
+            disk.close()
+        super().remove_workdir()
 
     def fill(self):
         """Fills the cache with keys that no program reads, so that it is full however slowly the programs write."""
@@ -112,6 +130,15 @@ class CacheCluster(ClusterHarness):
         processes = self.processes() + [mount.process for mount in self.mounts]
         return [f"{os.path.basename(each.args[0])} exited with status {each.returncode}" for each in processes
                 if each.poll() is not None]
+
+
+def empty_directory(directory: str) -> None:
+    """Keeps the directory itself, which may be a mount point."""
+    for path in Path(directory).iterdir():
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
 
 
 def disk_bytes(directory):
@@ -210,7 +237,7 @@ class Events:
             self.command(replica, "failover")
             self.cluster.await_all_in_sync()
         replica.kill()
-        shutil.rmtree(f"{self.cluster.workdir}/data{replica.number}")
+        empty_directory(f"{self.cluster.workdir}/data{replica.number}")
         try:
             wait_until(lambda: primary.run_kv("forget", replica.address)[1], "the primary does not forget its dead replica")
         finally:
