@@ -230,11 +230,15 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     engine->disk_rejections += disk_is_full_error(rc) || rc == -EIO;
     if (!reply)
         return rc; /* the rules below are for the writes of clients */
-    bool may_fit_elsewhere = disk_is_full_error(rc) && !is_oversized;
-    if (may_fit_elsewhere && engine->admission.expects_switchover)
-        return delay_write(engine, "the primary's disk is full, and a replica is about to take over", reply);
+    bool may_succeed_elsewhere = rc == -EIO || (disk_is_full_error(rc) && !is_oversized);
+    if (may_succeed_elsewhere && engine->admission.expects_switchover)
+        return delay_write(engine, "the primary's disk is full or has failed, and a replica is about to take over",
+                           reply);
     if (rc != 0 || need->shrinks)
         return rc;
+    /* Without a log, no reply is ever queued, so the request waits instead. */
+    if (!engine->has_writer && need->may_wait && backpressure_applies(engine->snapshots.pressure, need->record_bytes))
+        return delay_write(engine, "the store is waiting for its disk to write a snapshot", reply);
     if (engine->admission.needs_full_replica) /* that replica's remaining space is for deletes */
         return kv_reply_fail(reply, -ENOSPC,
                              "no disk space on a replica that min-in-sync requires (see `kv replicas`); free some "
@@ -245,6 +249,8 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
 void engine_set_admission(struct engine *engine, struct engine_admission admission)
 {
     engine->admission = admission;
+    if (engine->has_writer)
+        aof_writer_expect_switchover(&engine->writer, admission.expects_switchover);
     if (engine->store.disk_wait)
         store_wake_parked(&engine->store);
 }

@@ -75,7 +75,7 @@ struct engine_loading {
 
 /* What a shard requires of its primary's writes. Zeroed on any other node. */
 struct engine_admission {
-    bool expects_switchover; /* on a full disk, a write waits instead of failing */
+    bool expects_switchover; /* on a full or failed disk, a write waits instead of failing */
     bool needs_full_replica; /* only writes that shrink the store are admitted */
 };
 

@@ -282,6 +282,7 @@ static int apply_first(struct engine *engine, const struct record *record)
     if (rc < 0)
         return mark_corrupt(engine, rc);
     engine->writer.builder.epoch = record->header.epoch;
+    engine->snapshots.applied_bytes += record->length;
     pop(&engine->role, record->length);
     return 0;
 }
@@ -322,7 +323,7 @@ int engine_apply(struct engine *engine, uint64_t index)
     if (index >= role->uncommitted_index)
         role_set_uncommitted(&engine->store.role, false);
     (void)reservations_admit(&engine->reservations, 0); /* so that a promotion need not wait for higher limits */
-    snapshots_throttle_replica(&engine->snapshots);
+    snapshots_update_backpressure(&engine->snapshots);
     return rc;
 }
 

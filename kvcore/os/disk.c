@@ -12,6 +12,7 @@
 
 #include "kvcore/base/liveness.h"
 #include "kvcore/os/blocking.h"
+#include "kvcore/os/clock.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -20,9 +21,11 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <sys/sysmacros.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 struct system_disk {
@@ -33,7 +36,8 @@ struct system_disk {
 struct system_file {
     struct disk_file file; /* must be first */
     int fd;
-    bool stream; /* opened for writing with DISK_STREAM */
+    bool stream;       /* opened for writing with DISK_STREAM */
+    bool lacks_nowait; /* the file system rejects RWF_NOWAIT */
 };
 
 static int directory_fd(const struct disk *disk) { return ((const struct system_disk *)disk)->fd; }
@@ -61,6 +65,8 @@ static int system_open(struct disk *disk, const char *name, unsigned flags, stru
     file->fd = file->stream ? open_stream(directory_fd(disk), name, open_flags)
                             : openat(directory_fd(disk), name, open_flags, 0600);
     blocking_end();
+    if (file->fd >= 0 && !(flags & DISK_WRITE)) /* an update of the access time would wait for the journal */
+        (void)fcntl(file->fd, F_SETFL, O_NOATIME);
     if (file->fd >= 0 && flags & DISK_STREAM)
         posix_fadvise(file->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
     if (file->fd < 0) {
@@ -96,6 +102,23 @@ static int64_t system_read(struct disk_file *file, uint64_t offset, void *bytes,
         done += (size_t)got;
     }
     return (int64_t)done;
+}
+
+/* A read that the page cache serves in part is short, and the next one tells that from the end of the file. */
+static int64_t system_read_cached(struct disk_file *file, uint64_t offset, void *bytes, size_t length)
+{
+    size_t done = 0;
+    while (done < length && !file_of(file)->lacks_nowait) {
+        const struct iovec rest = {(char *)bytes + done, length - done};
+        ssize_t got = preadv2(file_fd(file), &rest, 1, (off_t)(offset + done), RWF_NOWAIT);
+        if (got == 0)
+            return (int64_t)done;
+        if (got < 0 && errno == EAGAIN)
+            return -EAGAIN;
+        file_of(file)->lacks_nowait = got < 0; /* as on tmpfs; system_read reports any other error */
+        done += got < 0 ? 0 : (size_t)got;
+    }
+    return done == length ? (int64_t)done : system_read(file, offset, bytes, length);
 }
 
 /* Switches the file to buffered I/O. Returns false if it was not using O_DIRECT. */
@@ -168,6 +191,22 @@ static int system_birth_time(struct disk_file *file, int64_t *ret_time_ns)
 }
 
 static int system_sync(struct disk_file *file) { return result(fdatasync(file_fd(file))); }
+
+/* Waits for the previous step only after starting this one, so that the device is never idle. */
+static void system_write_back(struct disk_file *file, uint64_t offset, uint64_t length)
+{
+    const off_t earlier = (off_t)MIN(offset, DISK_WRITE_BACK_BYTES_MAX);
+    sync_file_range(file_fd(file), (off_t)offset, (off_t)length, SYNC_FILE_RANGE_WRITE);
+    if (earlier)
+        sync_file_range(file_fd(file), (off_t)offset - earlier, earlier, SYNC_FILE_RANGE_WAIT_BEFORE);
+}
+
+static bool system_is_removed(struct disk_file *file)
+{
+    struct statx info;
+    return statx(file_fd(file), "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_NLINK, &info) == 0 &&
+           info.stx_mask & STATX_NLINK && info.stx_nlink == 0;
+}
 
 static int system_rename(struct disk *disk, const char *from, const char *to)
 {
@@ -269,6 +308,9 @@ static const struct disk_ops system_ops = {
     .open = system_open,
     .close = system_close,
     .read = system_read,
+    .read_cached = system_read_cached,
+    .write_back = system_write_back,
+    .is_removed = system_is_removed,
     .write = system_write,
     .allocate = system_allocate,
     .truncate = system_truncate,
@@ -319,6 +361,12 @@ void disk_close(struct disk_file *file)
 int64_t disk_read(struct disk_file *file, uint64_t offset, void *bytes, size_t length)
 {
     return file->disk->ops->read(file, offset, bytes, length);
+}
+
+int64_t disk_read_cached(struct disk_file *file, uint64_t offset, void *bytes, size_t length)
+{
+    const struct disk_ops *ops = file->disk->ops;
+    return (ops->read_cached ? ops->read_cached : ops->read)(file, offset, bytes, length);
 }
 
 /* Returns the call's entry in disk->calls, or NULL if older calls occupy all entries. */
@@ -374,6 +422,32 @@ int disk_sync(struct disk_file *file)
 {
     _Atomic uint64_t *call = begin_call(file->disk);
     return end_call(call, file->disk->ops->sync(file));
+}
+
+/* Each step costs CPU time, so the steps grow while the device finishes them at once. Two steps are in its queue, and
+ * other requests wait behind them. Each call starts with short steps, because a disk's speed can change at any time. */
+void disk_write_back(struct disk_file *file, uint64_t from, uint64_t to)
+{
+    enum { FAST_STEP_NS = 1000000 };
+    uint64_t step_bytes = DISK_WRITE_BACK_BYTES_MIN;
+    for (uint64_t at = from; file->disk->ops->write_back && at < to;) {
+        uint64_t length = MIN(step_bytes, to - at);
+        int64_t start_ns = clock_now_ns();
+        _Atomic uint64_t *call = begin_call(file->disk);
+        file->disk->ops->write_back(file, at, length);
+        end_call(call, 0);
+
+        /* The first step waits only for earlier calls, whose steps may have ended long ago. */
+        bool is_fast = at > from && clock_now_ns() - start_ns < FAST_STEP_NS;
+        step_bytes =
+            is_fast ? MIN(4 * step_bytes, DISK_WRITE_BACK_BYTES_MAX) : MAX(step_bytes / 2, DISK_WRITE_BACK_BYTES_MIN);
+        at += length;
+    }
+}
+
+bool disk_is_removed(struct disk_file *file)
+{
+    return file->disk->ops->is_removed && file->disk->ops->is_removed(file);
 }
 
 int disk_rename(struct disk *disk, const char *from, const char *to) { return disk->ops->rename(disk, from, to); }

@@ -34,6 +34,7 @@ enum disk_open_flag {
 };
 
 enum { DISK_STREAM_BYTES = 4096 };
+enum { DISK_WRITE_BACK_BYTES_MIN = 256 << 10, DISK_WRITE_BACK_BYTES_MAX = 2 << 20 }; /* of one step */
 
 typedef void disk_on_name(const char *name, void *user);
 
@@ -54,6 +55,10 @@ struct disk_ops {
     uint64_t (*free_bytes)(struct disk *disk);
     uint64_t (*boot_id)(struct disk *disk);
     void (*free)(struct disk *disk);
+    /* The rest may be NULL, on a disk without a page cache. */
+    int64_t (*read_cached)(struct disk_file *file, uint64_t offset, void *bytes, size_t length);
+    void (*write_back)(struct disk_file *file, uint64_t offset, uint64_t length); /* one step */
+    bool (*is_removed)(struct disk_file *file);
 };
 
 enum { DISK_TRACKED_CALLS = 16 };
@@ -75,6 +80,8 @@ void disk_close(struct disk_file *file);
 
 /* Returns the number of bytes read, which is less than `length` only at end of file, or a negative error. */
 int64_t disk_read(struct disk_file *file, uint64_t offset, void *bytes, size_t length);
+/* Like disk_read, but fails with -EAGAIN instead of waiting for the device. */
+int64_t disk_read_cached(struct disk_file *file, uint64_t offset, void *bytes, size_t length);
 /* Writes all bytes. After an error any part of them may have been written. */
 int disk_write(struct disk_file *file, uint64_t offset, const void *bytes, size_t length);
 /* Preallocates disk space, even beyond the end of the file, without changing the file size. Later writes to the range
@@ -86,6 +93,11 @@ int disk_size(struct disk_file *file, uint64_t *ret_size);
  * not record it. */
 int disk_birth_time(struct disk_file *file, int64_t *ret_time_ns);
 int disk_sync(struct disk_file *file);
+/* Passes a range from the page cache to the device, in steps that keep the device's queue short, and waits for all but
+ * the last step. Promises no durability, and leaves errors to disk_sync. */
+void disk_write_back(struct disk_file *file, uint64_t from, uint64_t to);
+/* Returns whether the file has lost its name. Does not wait for the device. */
+bool disk_is_removed(struct disk_file *file);
 
 /* Renames `from`, replacing an existing `to`. */
 int disk_rename(struct disk *disk, const char *from, const char *to);

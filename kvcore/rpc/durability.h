@@ -15,10 +15,18 @@ enum durability {
     DURABILITY_WRITTEN,    /* write(2) of the record has returned; survives a process crash */
     DURABILITY_REPLICATED, /* also written on every in-sync replica; survives the loss of the machine */
     DURABILITY_SYNCED,     /* fdatasync(2) has also returned on all of these nodes; survives a power failure */
-    /* No request can ask for this. It guarantees only DURABILITY_REPLICATED, and also waits until the primary has
-     * started to sync the record (write_throttle.h). */
+    /* No request can ask for this. It guarantees DURABILITY_REPLICATED in a shard and DURABILITY_WRITTEN elsewhere, and
+     * also waits until the disks have caught up (flow_control.h). */
     DURABILITY_THROTTLED,
+    DURABILITY_THROTTLED_SYNCED, /* the same, but it guarantees DURABILITY_SYNCED */
 };
+
+static inline bool durability_needs_sync(enum durability level)
+{
+    return level == DURABILITY_SYNCED || level == DURABILITY_THROTTLED_SYNCED;
+}
+
+static inline bool durability_is_throttled(enum durability level) { return level >= DURABILITY_THROTTLED; }
 
 /* The condition for sending a reply: the log must reach `level` up to `index`. With index 0 the reply does not wait. */
 struct durability_wait {

@@ -259,7 +259,7 @@ void latency_flush_log(struct server *server)
 static enum timing_phase phase_of(const struct server *server, enum outbox_reason reason)
 {
     const struct aof_writer *writer = server->outboxes.writer;
-    if (reason != OUTBOX_SYNCED && reason != OUTBOX_THROTTLED)
+    if (reason != OUTBOX_SYNCED && reason != OUTBOX_THROTTLED && reason != OUTBOX_THROTTLED_SYNCED)
         return PHASE_REPLICA;
     bool is_disk = !writer || !writer->is_replicated || writer->is_reporting_sync;
     return is_disk ? PHASE_DISK : PHASE_REPLICA;

@@ -271,7 +271,7 @@ static void on_commit(struct commit_wait *wait, int error)
         conn_close(conn, rc);
         return;
     }
-    if (queue->reason == OUTBOX_THROTTLED) {
+    if (queue->reason == OUTBOX_THROTTLED || queue->reason == OUTBOX_THROTTLED_SYNCED) {
         queue->outbox->throttled_bytes = 0;
         conn_pause_writer(conn, false);
     }
@@ -302,8 +302,8 @@ enum outbox_reason outbox_reason_of(struct outbox *outbox, const struct durabili
     case REPLY_AFTER_FLUSH:
         return OUTBOX_WRITTEN;
     case REPLY_AFTER_COMMIT:
-        if (wait->level == DURABILITY_THROTTLED)
-            return OUTBOX_THROTTLED;
+        if (durability_is_throttled(wait->level))
+            return durability_needs_sync(wait->level) ? OUTBOX_THROTTLED_SYNCED : OUTBOX_THROTTLED;
         return wait->level == DURABILITY_SYNCED ? OUTBOX_SYNCED : OUTBOX_REPLICATED;
     case REPLY_READY:
         break;
@@ -402,11 +402,15 @@ int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded,
     return rc < 0 ? rc : target_end(outbox, id, wait, &target);
 }
 
+static bool has_replies(const struct outbox *outbox, enum outbox_reason reason)
+{
+    return outbox->queues[reason] && reply_queue_count(&outbox->queues[reason]->replies) > 0;
+}
+
 void outbox_limit_writer(struct outbox *outbox, uint64_t bytes)
 {
     enum { THROTTLED_BYTES_MAX = 2 << 20 };
-    const struct outbox_queue *queue = outbox->queues[OUTBOX_THROTTLED];
-    if (!queue || reply_queue_count(&queue->replies) == 0)
+    if (!has_replies(outbox, OUTBOX_THROTTLED) && !has_replies(outbox, OUTBOX_THROTTLED_SYNCED))
         return;
     outbox->throttled_bytes += bytes;
     if (outbox->throttled_bytes > THROTTLED_BYTES_MAX)

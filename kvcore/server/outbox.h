@@ -6,7 +6,7 @@
  *    replicated   The encoded reply is kept in a struct reply_queue, which waits in the commit queue for its first
  *    synced       reply, and then releases all replies that are ready. Each of the two levels has its own queue,
  *                 because a sync takes longer.
- *    the disk     A throttled reply (write_throttle.h) has a third such queue, so that it delays no other reply.
+ *    the disk     Throttled replies (flow_control.h) have two more such queues, so that they delay no other reply.
  *    the lease    A primary without a lease must not reply, because it may have been replaced. Replies stay in a
  *                 separate queue until the lease is renewed, and then wait for their durability level.
  *
@@ -32,6 +32,7 @@ enum outbox_reason {
     OUTBOX_REPLICATED,
     OUTBOX_SYNCED,
     OUTBOX_THROTTLED,
+    OUTBOX_THROTTLED_SYNCED,
     OUTBOX_WRITTEN,
     OUTBOX_NOTHING,
 };

@@ -5,7 +5,7 @@
 #include <errno.h>
 
 static_assert(MESSAGE_BYTES_MAX < 1u << 28, "the length of a reply fits into an entry");
-static_assert(DURABILITY_THROTTLED < 8, "a durability level fits into an entry");
+static_assert(DURABILITY_THROTTLED_SYNCED < 8, "a durability level fits into an entry");
 
 void reply_queue_close(struct reply_queue *queue)
 {

@@ -177,9 +177,12 @@ static bool is_loading(const struct member_host *host)
     return engine_is_loading(replication->engine) || replication->leave || replication->on_closed;
 }
 
+/* A failed log counts at once, because its repair would leave the replicas without the records that it has lost. */
 static enum disk_health disk_health(const struct member_host *host)
 {
-    return engine_disk_health(replication_of(host)->engine);
+    const struct aof_writer *writer = replication_aof_writer(replication_of(host));
+    enum disk_health health = engine_disk_health(replication_of(host)->engine);
+    return health < DISK_FAILING && writer && aof_writer_error(writer) < 0 ? DISK_FAILING : health;
 }
 
 static bool has_primary(const struct member_host *host)
@@ -237,6 +240,20 @@ static void on_log(void *user)
         return;
     replication_push(replication, false);
     replication_finish_step(replication);
+}
+
+/* An older record may have been removed to free disk space, and the replica then gets a snapshot. */
+static bool on_read_error(void *user, uint64_t index, int error)
+{
+    struct replication *replication = user;
+    struct aof_writer *writer = replication_aof_writer(replication);
+    bool lacks_resources = error == -ENOMEM || error == -EMFILE || error == -ENFILE; /* the log itself is intact */
+    if (!writer || !member_is_primary(&replication->member) || lacks_resources)
+        return false;
+    if (index <= replication->engine->snapshots.state.last_index)
+        return false;
+    aof_writer_fail(writer, error);
+    return true;
 }
 
 static void retain_log(struct replication *replication)
@@ -401,6 +418,7 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     store_add_info_source(&engine->store, &replication->info);
     senders_open(&replication->senders, loop, engine->disk, &replication->member.file.membership, on_snapshot_needed,
                  replication);
+    replication->senders.on_read_error = on_read_error;
     replication->senders.lineage = &replication->member.file.lineage;
     uv_timer_init(loop, &replication->tick);
     uv_unref((uv_handle_t *)&replication->tick);

@@ -31,6 +31,20 @@ void replication_on_part_closed(void *user)
     replication->on_closed(replication->user);
 }
 
+/* A hung replica is not waited for: if min-in-sync requires it, it would stop the large writes permanently. */
+static enum backpressure backpressure_for_replicas(const struct replication *replication)
+{
+    enum backpressure pressure = BACKPRESSURE_NONE;
+    for (const struct replica_link *link = replication->senders.first; link; link = link->next) {
+        if (!link->conn || link->ack.pressure <= pressure || link->ack.disk_health == DISK_HUNG)
+            continue;
+        const struct shard_member *member = shard_config_find(&replication->member.shard.config, link->replica.node);
+        if (member && member->in_sync)
+            pressure = link->ack.pressure;
+    }
+    return pressure;
+}
+
 static void release_replies(struct replication *replication)
 {
     const struct member *member = &replication->member;
@@ -41,6 +55,10 @@ static void release_replies(struct replication *replication)
                               ? MEMBER_NO_QUORUM_TEXT
                               : replication->min_in_sync_error;
     role_set_readonly(&store->role, readonly_reason);
+    if (member_is_primary(member) && replication_aof_writer(replication))
+        aof_writer_set_backpressure(replication_aof_writer(replication), PRESSURE_FROM_REPLICA,
+                                    backpressure_for_replicas(replication));
+
     uint64_t committed = member_releasable_index(member, store_session_only_end(store));
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;

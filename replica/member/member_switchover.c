@@ -9,6 +9,7 @@
 
 enum {
     SWITCHOVER_TIMEOUT_MS = 2000,
+    FAILED_DRAIN_MS = 100, /* after this time, a failed log has sent what it can */
     NOTICE_TIMEOUT_MS = 3000,
     LOG_SWITCHOVER_PERIOD_MS = 60000, /* between switchovers for a write that may be too large for any disk */
 };
@@ -125,8 +126,9 @@ static void step_down_if_drained(struct member *member, const struct member_repl
     struct shard *shard = &member->shard;
     struct shard_actions actions = {0};
     bool was_drained = switchover->stage == SWITCHOVER_DRAINED;
-    bool is_drained = shard->committed == shard->tail.index && target->ack.heartbeat_ms >= switchover->start_ms &&
-                      !target->is_unconfirmed &&
+    bool cannot_drain = shard->disk_health == DISK_FAILING && member->now_ms - switchover->start_ms > FAILED_DRAIN_MS;
+    bool is_drained = (shard->committed == shard->tail.index || cannot_drain) &&
+                      target->ack.heartbeat_ms >= switchover->start_ms && !target->is_unconfirmed &&
                       (!member_is_monitored(member) || member->register_client.reply_ms >= switchover->start_ms);
     switchover->stage = is_drained ? SWITCHOVER_DRAINED : SWITCHOVER_DRAINING;
     if (!is_drained || !was_drained || !shard_switch_over(shard, switchover->target, member->now_ms, &actions))

@@ -219,8 +219,15 @@ static void write_snapshot_chunk(struct primary_link *link, const struct append 
         link->events->on_reload(link, false, true);
 }
 
+static enum backpressure needed_backpressure(const struct primary_link *link)
+{
+    const struct aof_writer *writer = engine_aof_writer(link->engine);
+    return writer ? aof_writer_needed_backpressure(writer) : BACKPRESSURE_NONE;
+}
+
 static void acknowledge(struct primary_link *link)
 {
+    link->ack.pressure = needed_backpressure(link);
     struct ack ack = link->ack;
     struct buf bytes = {0};
     struct conn *conn = primary_conn_socket(&link->primary);
@@ -251,11 +258,14 @@ void primary_link_resume(struct primary_link *link)
 
 void primary_link_report_synced(struct primary_link *link, uint64_t synced)
 {
-    if (link->state != PRIMARY_LINK_STREAMING || !primary_conn_is_up(&link->primary) || synced <= link->ack.synced ||
-        link->to_sync <= link->ack.synced)
+    if (link->state != PRIMARY_LINK_STREAMING || !primary_conn_is_up(&link->primary))
         return;
-    link->ack.synced = synced;
-    acknowledge(link);
+
+    bool is_awaited = synced > link->ack.synced && link->to_sync > link->ack.synced;
+    if (is_awaited)
+        link->ack.synced = synced;
+    if (is_awaited || (link->ack.epoch && link->ack.pressure != needed_backpressure(link)))
+        acknowledge(link);
 }
 
 void primary_link_report_progress(struct primary_link *link, int64_t heartbeat_ms)

@@ -8,7 +8,7 @@
 
 enum {
     SNAPSHOT_POLL_MS = 100, /* interval between checks for a requested snapshot */
-    /* a backlog up to this size is still in the page cache, so it is read in the loop's thread */
+    /* the loop's thread reads a backlog up to this size, as far as the page cache has it */
     FRESH_RECORDS = 8192,
 };
 
@@ -128,6 +128,19 @@ static void queue_work(struct replica_link *link, uv_work_cb job, uv_after_work_
     CHECK(uv_queue_work(link->senders->loop, &link->work, job, after) == 0);
 }
 
+static int send_cached(struct replica_link *link, uint64_t end)
+{
+    int rc;
+    log_reader_set_cached_only(link->reader, true);
+    while ((rc = read_log(link, end)) == 0 && link->chunk.len) {
+        send_chunk(link);
+        if (log_reader_index(link->reader) >= end || !can_send(link))
+            break;
+    }
+    log_reader_set_cached_only(link->reader, false);
+    return rc;
+}
+
 static void push(struct replica_link *link, bool with_heartbeat)
 {
     uint64_t end = link->senders->header.end;
@@ -138,15 +151,9 @@ static void push(struct replica_link *link, bool with_heartbeat)
     if (!link->is_working)
         link->piece_bytes = send_window_piece_bytes(&link->window);
     if (is_near && can_send(link)) {
-        int rc;
-        while ((rc = read_log(link, end)) == 0 && link->chunk.len) {
-            send_chunk(link);
-            if (log_reader_index(link->reader) >= end || !can_send(link))
-                break;
-        }
-        if (rc < 0)
-            conn_close(link->conn, rc);
-        return;
+        if (send_cached(link, end) == 0)
+            return;
+        is_near = false; /* the thread pool repeats the read, and reports any error */
     }
     if (with_heartbeat)
         send_append(link, link->senders->header);
@@ -163,6 +170,9 @@ static void on_read(uv_work_t *work, int status)
         free_link(link);
         return;
     }
+    if (link->rc < 0 && link->state == REPLICA_LINK_STREAMING &&
+        link->senders->on_read_error(link->senders->user, log_reader_index(link->reader) + 1, link->rc))
+        return;         /* the replica must stay connected to take over */
     if (link->rc < 0) { /* the segment or snapshot was removed; the replica will reconnect */
         conn_close(link->conn, link->rc);
         return;
@@ -216,7 +226,12 @@ static void work_open(uv_work_t *work)
 static bool is_too_old(const struct replica_link *link)
 {
     uint64_t end = link->senders->header.end, theirs = link->replica.shard ? link->replica.tail.index : 0;
-    return link->copy.end.index < (theirs < end ? theirs : end);
+    if (link->copy.end.index < (theirs < end ? theirs : end))
+        return true;
+
+    /* The replica's log ends at this snapshot, so the log after it is unusable. A link requests only one snapshot. */
+    bool has_snapshot = theirs && link->copy.end.index == theirs && link->copy.end.epoch == link->replica.tail.epoch;
+    return has_snapshot && theirs < end && link->state != REPLICA_LINK_WAIT_SNAPSHOT;
 }
 
 /* Called once the newest snapshot is open, or none was found. */

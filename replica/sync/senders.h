@@ -95,6 +95,8 @@ struct senders {
     struct buf scratch;
     /* Called when a full sync needs a snapshot and there is no usable one. The caller should start a snapshot. */
     void (*on_snapshot_needed)(void *user);
+    /* Called when the record with this index cannot be read. Returns whether the log has failed. The owner sets it. */
+    bool (*on_read_error)(void *user, uint64_t index, int error);
     void (*on_closed)(void *user); /* set by senders_close */
     void *user;
 };

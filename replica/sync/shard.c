@@ -510,8 +510,14 @@ bool shard_switch_over(struct shard *shard, uint64_t node, int64_t now_ms, struc
     const struct shard_peer *peer = find_peer(shard, node);
     const struct shard_member *member = in_sync(&shard->config, node);
     if (shard->role != ROLE_PRIMARY || !shard->first_index || shard->proposed.version || !peer || !member ||
-        peer->incarnation != member->incarnation || peer->matched != shard->tail.index)
+        peer->incarnation != member->incarnation)
         return false;
+
+    /* A failed log may be unable to send its last records. No client has seen them, so they may be lost. */
+    bool has_committed = shard->committed >= shard->first_index && peer->matched >= shard->committed;
+    if (peer->matched != shard->tail.index && !(shard->disk_health == DISK_FAILING && has_committed))
+        return false;
+
     struct shard_config config = shard->config;
     config.primary = node;
     config.cause = CAUSE_SWITCHOVER;

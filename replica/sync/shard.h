@@ -245,8 +245,8 @@ int64_t shard_required_ms(const struct shard *shard, uint64_t node, int64_t *ret
 bool shard_can_read(const struct shard *shard, int64_t now_ms);
 
 /* Starts a switchover to a member that is caught up. Returns false if the member is not caught up or a configuration
- * change is in progress. Under load no member catches up unless new writes are paused. No member serves until the
- * register has replied. */
+ * change is in progress. Under load no member catches up unless new writes are paused. If the disk is failing, the
+ * committed records suffice. No member serves until the register has replied. */
 bool shard_switch_over(struct shard *shard, uint64_t node, int64_t now_ms, struct shard_actions *actions);
 
 /* --- as a replica --- */

@@ -143,7 +143,7 @@ int ack_encode(struct buf *out, const struct ack *ack)
 {
     return PEER_CODEC_PUT(out, PEER_CODEC_VERSION, ack->epoch, ack->promised, ack->matched, ack->synced, ack->received,
                           (uint64_t)ack->heartbeat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes, ack->disk_health,
-                          ack->is_saving, ack->saved_version);
+                          ack->is_saving, ack->saved_version, ack->pressure);
 }
 
 int ack_decode(struct bytes bytes, struct ack *ret_ack)
@@ -161,5 +161,7 @@ int ack_decode(struct bytes bytes, struct ack *ret_ack)
         peer_codec_has_more(&decode) ? (enum disk_health)decode_varint_to(&decode, DISK_HUNG) : DISK_HEALTHY;
     ret_ack->is_saving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     ret_ack->saved_version = peer_codec_has_more(&decode) ? decode_varint(&decode) : UINT64_MAX;
+    ret_ack->pressure = peer_codec_has_more(&decode) ? (enum backpressure)decode_varint_to(&decode, BACKPRESSURE_ALL)
+                                                     : BACKPRESSURE_NONE;
     return peer_codec_end(&decode);
 }

@@ -8,6 +8,7 @@
 #ifndef KV_REPLICA_SYNC_SYNC_CODEC_H
 #define KV_REPLICA_SYNC_SYNC_CODEC_H
 
+#include "kvcore/engine/writer/flow_control.h"
 #include "kvcore/topology/member_status.h"
 #include "replica/sync/lineage.h"
 
@@ -76,6 +77,7 @@ struct ack {
     bool is_saving; /* the replica acknowledges more once it has saved shard.conf */
     /* the version of this epoch's membership that it has saved, or 0; UINT64_MAX from an earlier release */
     uint64_t saved_version;
+    enum backpressure pressure; /* that the replica's disk needs */
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

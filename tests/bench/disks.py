@@ -71,6 +71,7 @@ class Row(NamedTuple):
     has_bulk_writers: bool = True
     has_tls: bool = False
     has_memory_limit: bool = False
+    is_synced: bool = False  # every reply waits for a sync, so its latency has no bar
     mount_options: str = "lazydirtimes"
     bulk_bar_mb_per_s: Optional[float] = None
     pause_bar_ms: Optional[float] = None  # replaces the bars on percentiles and elections
@@ -83,6 +84,7 @@ ROWS = (
     Row("a replica catches up", event=restart_replica),
     Row("a memory limit and TLS at 125 MB/s", disk_mb_per_s=125, has_tls=True, has_memory_limit=True,
         bulk_bar_mb_per_s=30),
+    Row("synced writes", seconds=30, is_synced=True, mount_options="lazydirtimes,writeback"),
     Row("a hung primary", seconds=HANG_S + 2, event=hang_primary, is_full=False, has_bulk_writers=False,
         pause_bar_ms=1000),
     Row("disks with ample space", seconds=30, disk_factor=40),
@@ -154,6 +156,8 @@ def start_store(store: SentinelStore, row: Row, cleanup: contextlib.ExitStack) -
 
     store.has_tls = row.has_tls
     store.settings = {"maxmemory": f"{row.maxmemory_mib}mb", "maxmemory-policy": "allkeys-lru"}
+    if row.is_synced:
+        store.settings |= {"durability": "synced"} if isinstance(store, KvfsStore) else {"appendfsync": "always"}
     store.begin()
     store.await_complete()
     for host, group in groups.items():
@@ -273,8 +277,8 @@ def add_bars(report: Report, title: str, row: Row, result: Result) -> None:
 
     report.at_most(f"{title}: failed writes", len(result.errors), 0)
     report.at_most(f"{title}: elections", result.elections, 0)
-    report.at_most(f"{title}: p99 of get, ms", result.get_p99_ms, GET_BAR_MS)
-    report.at_most(f"{title}: p99 of set, ms", result.set_p99_ms, SET_BAR_MS)
+    report.at_most(f"{title}: p99 of get, ms", result.get_p99_ms, None if row.is_synced else GET_BAR_MS)
+    report.at_most(f"{title}: p99 of set, ms", result.set_p99_ms, None if row.is_synced else SET_BAR_MS)
     report.at_least(f"{title}: bulk data, MB/s", result.bulk_mb_per_s, row.bulk_bar_mb_per_s)
     report.at_most(f"{title}: peak disk space / maxmemory", result.disk_factor, None)
 

@@ -48,7 +48,7 @@ has_evicted() { [ "$(kv ls | wc -l)" -lt 4 ]; }
         done
     done
     limit_is 64mb file
-    exits 0 ' 2 +default$' kv config get keep-snapshots
+    exits 0 ' 1 +default$' kv config get keep-snapshots
     kv exists k{1..8}
 
     on_terminal 0 'y\n' 'config set --save maxmemory 2mb'

@@ -37,7 +37,10 @@ set_disk_writes() {
     mv "$T/$1.disk.new" "$T/$1.disk.writes"
 }
 
-release_disks() { rm -f "$T"/*.disk "$T"/*.disk.writes; }
+# fail_disk_reads DISK PART-OF-PATH
+fail_disk_reads() { echo "$2" >"$T/$1.disk.reads"; }
+
+release_disks() { rm -f "$T"/*.disk "$T"/*.disk.writes "$T"/*.disk.reads; }
 
 # sync_hangs DISK [PATTERN]: succeeds if a sync, of a file whose path matches, has begun to hang since set_disk.
 sync_hangs() { grep -qsE -- "${2:-.}" "$T/$1.disk.hung"; }

@@ -7,6 +7,8 @@
  * The file SLOW_DISK.writes holds the duration, or `hang`, of each pwrite(2) of an event loop. The second word
  * `large` limits it to long writes. The first long write removes the file.
  *
+ * The file SLOW_DISK.reads holds a part of a path. Reads at an offset of such files fail with EIO.
+ *
  * A thread that has waited in epoll counts as an event loop. Each of its syncs appends a line to the file named by
  * SLOW_DISK_REPORT.
  */
@@ -23,6 +25,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -94,13 +97,43 @@ static bool wait_for_disk(const char *control, const char *name)
     }
 }
 
+static void read_path(int fd, char ret_name[PATH_MAX])
+{
+    char link[PATH_MAX];
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    ssize_t len = readlink(link, ret_name, PATH_MAX - 1);
+    ret_name[len < 0 ? 0 : len] = '\0';
+}
+
+/* Sets errno if it returns true. */
+static bool is_unreadable(int fd)
+{
+    char control[PATH_MAX], name[PATH_MAX], part[SETTING_BYTES];
+    if (!getenv("SLOW_DISK"))
+        return false;
+
+    snprintf(control, sizeof control, "%s.reads", getenv("SLOW_DISK"));
+    read_setting(control, part);
+    read_path(fd, name);
+    errno = EIO;
+    return part[0] && strstr(name, part);
+}
+
+ssize_t pread(int fd, void *bytes, size_t length, off_t offset)
+{
+    return is_unreadable(fd) ? -1 : syscall(SYS_pread64, fd, bytes, length, offset);
+}
+
+ssize_t preadv2(int fd, const struct iovec *parts, int count, off_t offset, int flags)
+{
+    return is_unreadable(fd) ? -1 : syscall(SYS_preadv2, fd, parts, count, offset, 0L, flags);
+}
+
 static int sync_file(long call, int fd)
 {
     const char *control = getenv("SLOW_DISK"), *report = getenv("SLOW_DISK_REPORT");
-    char link[PATH_MAX], name[PATH_MAX];
-    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    ssize_t len = readlink(link, name, sizeof name - 1);
-    name[len < 0 ? 0 : len] = '\0';
+    char name[PATH_MAX];
+    read_path(fd, name);
     if (report && is_event_loop)
         report_sync(report, "", name);
     if (!control || wait_for_disk(control, name))

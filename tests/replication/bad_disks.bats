@@ -89,13 +89,6 @@ with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as node:
     wait $client
 }
 
-@test "a throttled write does not wait for a replica's sync" {
-    start_members --min-in-sync 3
-    set_disk a 300
-    set_disk b hang
-    kv -s "kv://$(address_of a)" --timeout 60s bench -q -t set -c 4 -n 100 -r 10 -d 1000000 -k bulk/
-}
-
 @test "a primary that blocks in a large write permanently is replaced" {
     start_members
     monitor_members
@@ -160,6 +153,101 @@ with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as node:
     set_disk a 0
     wait_until on a ready
     wait_until node_has a key 1
+}
+
+@test "a write that finds the primary's disk failed waits for the switchover, and is applied once" {
+    start_members --durability synced
+    monitor_members
+    set_disk a fail
+    is 1 store incr count
+    is 2 store incr count
+    fails is_primary a
+
+    set_disk a 0
+    wait_until node_has a count 2
+}
+
+@test "a primary whose log is removed switches over without a full sync of its replicas" {
+    start_members
+    monitor_members
+    store set count 1
+    on a snapshot --wait
+    : >"$T/a.log"
+    rm "$T"/a/log-*.aof
+    is 2 store incr count
+    wait_until fails is_primary a
+    fails grep 'starting a full sync' "$T/a.log"
+    wait_until node_has a count 2
+}
+
+@test "a primary that cannot read its log switches over, and the write is applied once" {
+    start_members
+    monitor_members
+    store set count 1
+    fail_disk_reads a .aof
+    is 2 store incr count
+    fails is_primary a
+}
+
+@test "a returning replica gets a full sync if the primary cannot read an older segment" {
+    start_members
+    on a set count 1
+    kill_node c
+    is 2 on a incr count
+    local segments=("$T"/a/log-*.aof)
+    on a snapshot --wait
+    fail_disk_reads a "${segments[-1]##*/}"
+    with_disk c start_node c
+    wait_until node_has c count 2
+    grep -q 'starting a full sync' "$T/a.log"
+    is_primary a
+}
+
+@test "a returning replica gets a new snapshot if the primary cannot read the log after the last one" {
+    start_members
+    on a set count 1
+    kill_node c
+    on a snapshot --wait
+    kill_node b
+    is 2 on a incr count
+    local segments=("$T"/a/log-*.aof)
+    fail_disk_reads a "${segments[-1]##*/}"
+    with_disk c start_node c
+    wait_until node_has c count 2
+    is_primary a
+}
+
+@test "a single node whose log is removed saves its data again" {
+    start_node a
+    on a set count 1
+    rm "$T"/a/log-*.aof
+    wait_until grep -q 'the log is repaired' "$T/a.log"
+    grep -q 'has removed the current log' "$T/a.log"
+    is 2 on a incr count
+    kill_node a
+    start_node a
+    is 2 on a get count
+}
+
+@test "a bulk load waits for the disk of a single node" {
+    with_disk a start_node a
+    set_disk a hang
+    kv -s "kv://$(address_of a)" --timeout 60s bench -q -t set -c 1 -n 100 -r 100 -d 1000000 -k bulk/ 3>&- &
+    local client=$!
+    wait_until sh -c 'on a info persistence | grep -c -e ^log_waiting:1 -e ^disk_health:hung | grep -q 2'
+    is 1 on a incr count
+    [ "$(log_bytes_of a)" -lt 40000000 ]
+    set_disk a 0
+    wait $client
+}
+
+@test "a bulk load waits for an in-sync replica's disk until that counts as hung" {
+    start_members --min-in-sync 3
+    set_disk b hang
+    kv -s "kv://$(address_of a)" --timeout 60s bench -q -t set -c 1 -n 200 -r 10 -d 1000000 -k bulk/ 3>&- &
+    local client=$!
+    wait $client
+    grep -q 'disk of the data directory is hung' "$T/b.log"
 }
 
 @test "a sentinel reports its hung disk, and the others fail over" {

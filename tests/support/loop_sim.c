@@ -24,7 +24,6 @@ static bool started;
 static uint64_t now_ns, wall_ahead_ns, read_ns;
 static struct waiting_work works[WORKS_MAX];
 static size_t work_count;
-static uint64_t pool_ms = 1, slept_ms;
 static atomic_int idle_slowdown; /* 0 if the idle clock is not in use */
 static _Atomic uint64_t idle_ns = 1000000000000000000;
 
@@ -52,7 +51,6 @@ int epoll_wait(int fd, struct epoll_event *events, int events_max, int timeout_m
 void loop_sim_begin(void)
 {
     started = true;
-    pool_ms = 1;
     read_ns = CLOCK_READ_NS;
     wall_ahead_ns = 0;
     now_ns = 1000000000000000000;
@@ -98,8 +96,6 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb on_work, uv_after
     return 0;
 }
 
-void loop_sim_set_pool_ms(uint64_t ms) { pool_ms = ms; }
-
 /* Simulates the thread pool making progress while the loop thread sleeps. */
 void uv_sleep(unsigned ms)
 {
@@ -109,14 +105,12 @@ void uv_sleep(unsigned ms)
         return;
     }
     now_ns += ms * 1000000ull;
-    for (slept_ms += ms; slept_ms >= pool_ms; slept_ms -= pool_ms) {
+    for (; ms > 0; ms--) { /* each work item takes a millisecond */
         size_t next = 0;
         while (next < work_count && works[next].done)
             next++;
-        if (next == work_count) {
-            slept_ms = 0;
+        if (next == work_count)
             return;
-        }
         works[next].done = true;
         works[next].on_work(works[next].work);
     }

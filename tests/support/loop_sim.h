@@ -26,9 +26,6 @@ void loop_sim_set_read_ns(uint64_t ns);
 /* Sets the wall clock `ahead_ms` ahead of the monotonic clocks. */
 void loop_sim_set_wall(int64_t ahead_ms);
 
-/* Sets how long each work item takes while the loop thread is in uv_sleep. The default is 1 ms. */
-void loop_sim_set_pool_ms(uint64_t ms);
-
 /* Runs the completion callbacks of the work items that finished during uv_sleep. */
 void loop_sim_deliver(void);
 

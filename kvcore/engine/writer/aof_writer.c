@@ -1,5 +1,6 @@
 #include "kvcore/engine/writer/aof_writer.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -17,11 +18,16 @@ static struct aof_writer *writer_of(struct record_builder *builder)
     return container_of(builder, struct aof_writer, builder);
 }
 
+static void flush_soon(struct aof_writer *writer)
+{
+    if (!writer->on_closed && !uv_is_active((uv_handle_t *)&writer->flush_idle))
+        uv_idle_start(&writer->flush_idle, on_flush_idle);
+}
+
 static void count_record(struct aof_writer *writer, struct bytes record)
 {
     writer->bytes += record.len;
-    if (!uv_is_active((uv_handle_t *)&writer->flush_idle))
-        uv_idle_start(&writer->flush_idle, on_flush_idle);
+    flush_soon(writer);
 }
 
 static void on_record(struct record_builder *builder, uint64_t index, struct bytes record)
@@ -57,12 +63,31 @@ void aof_writer_format_error(int error, char *text, size_t text_bytes)
                  error_text(error));
 }
 
-/* Returns the index up to which throttled replies may be sent. A failed log starts no sync to wait for. */
-static uint64_t unthrottled_index(const struct aof_writer *writer)
+/* Returns the index up to which throttled replies may be sent. A failed log starts no write-back to wait for. */
+static uint64_t unthrottled_index(const struct aof_writer *writer, bool needs_sync)
 {
-    if (!writer->aof || aof_writer_error(writer) < 0)
-        return writer->committed;
-    return MIN(writer->committed, MAX(writer->sync_started_index, aof_synced(writer->aof)));
+    if (!writer->aof)
+        return 0;
+
+    uint64_t written = writer->is_replicated ? writer->committed : aof_written(writer->aof);
+    uint64_t synced = writer->is_replicated ? writer->committed_synced : aof_synced(writer->aof);
+    uint64_t durable = needs_sync ? synced : written;
+    return aof_writer_error(writer) < 0 ? durable : MIN(durable, writer->released_index);
+}
+
+static void release_throttled(struct aof_writer *writer)
+{
+    commit_queue_release(&writer->throttled, unthrottled_index(writer, false));
+    commit_queue_release(&writer->throttled_synced, unthrottled_index(writer, true));
+}
+
+/* An outbox requeues the replies that are still safe (aof_writer_failure_action). */
+static void fail_queues(struct aof_writer *writer, int error)
+{
+    commit_queue_fail(&writer->synced, error);
+    commit_queue_fail(&writer->replicated, error);
+    commit_queue_fail(&writer->throttled, error);
+    commit_queue_fail(&writer->throttled_synced, error);
 }
 
 /* Fails the waiting replies, and logs the error once. */
@@ -77,15 +102,30 @@ static void fail(struct aof_writer *writer, int error)
     writer->error_logged = true;
     if (writer->on_failure)
         writer->on_failure(writer);
-    commit_queue_fail(&writer->synced, error);
-    commit_queue_fail(&writer->replicated, error);
-    commit_queue_fail(&writer->throttled, error); /* queues the written ones again */
-    commit_queue_release(&writer->throttled, unthrottled_index(writer));
+
+    release_throttled(writer);
+    if (!writer->expects_switchover)
+        fail_queues(writer, error);
+}
+
+void aof_writer_fail(struct aof_writer *writer, int error)
+{
+    if (aof_writer_error(writer) == 0)
+        fail(writer, aof_set_error(writer->aof, error));
+}
+
+void aof_writer_expect_switchover(struct aof_writer *writer, bool is_expected)
+{
+    bool has_ended = writer->expects_switchover && !is_expected;
+    writer->expects_switchover = is_expected;
+    if (has_ended && aof_writer_error(writer) < 0)
+        fail(writer, aof_writer_error(writer));
 }
 
 static void report_progress(struct aof_writer *writer)
 {
     writer->reported_written = aof_written(writer->aof);
+    writer->reported_pressure = aof_writer_needed_backpressure(writer);
     if (writer->on_progress)
         writer->on_progress(writer);
 }
@@ -105,6 +145,8 @@ int aof_writer_reserve(struct aof_writer *writer, uint64_t bytes, bool shrinks, 
 
 bool aof_writer_can_repair(const struct aof_writer *writer, uint64_t snapshot_index)
 {
+    if (writer->expects_switchover)
+        return false; /* a repair leaves a gap in the log, so that every replica would need a full sync */
     return aof_writer_error(writer) < 0 && snapshot_index >= aof_appended(writer->aof);
 }
 
@@ -125,6 +167,7 @@ int aof_writer_repair(struct aof_writer *writer, uint64_t snapshot_index)
     if (rc < 0)
         return rc;
     writer->error_logged = false;
+    flush_soon(writer); /* for the throttled replies */
     aof_writer_notify_synced(writer);
     log_info("the log is repaired, and continues after record %llu", (unsigned long long)aof_appended(writer->aof));
     return 0;
@@ -142,7 +185,8 @@ void aof_writer_add_info(const struct aof_writer *writer, struct kv_fields *fiel
     fields_counter(fields, "persistence.log_syncs", writer->sync_times.count, "Syncs of the log.");
     fields_gauge(fields, "persistence.log_waiting",
                  commit_queue_count_replies(&writer->synced) + commit_queue_count_replies(&writer->replicated) +
-                     commit_queue_count_replies(&writer->throttled),
+                     commit_queue_count_replies(&writer->throttled) +
+                     commit_queue_count_replies(&writer->throttled_synced),
                  "Replies waiting for a sync or for replicas.");
     fields_counter(fields, "persistence.log_errors", writer->errors, "Errors in writing or syncing the log.");
     fields_histogram(fields, "persistence.log_write_duration", &writer->write_times, "Duration of writes to the log.");
@@ -173,17 +217,10 @@ static void request_sync(struct aof_writer *writer, uint64_t index)
 
 static bool is_sync_pending(const struct aof_writer *writer) { return writer->sync_wanted > aof_synced(writer->aof); }
 
-static bool should_sync_now(const struct aof_writer *writer)
-{
-    if (is_sync_pending(writer) || write_throttle_is_sync_due(&writer->throttle))
-        return true;
-    /* The limit may have grown since a reply was throttled. */
-    return writer->throttled_index > writer->sync_started_index;
-}
-
 static bool has_waiters(const struct aof_writer *writer)
 {
-    return writer->synced.first || writer->replicated.first || writer->throttled.first;
+    return writer->synced.first || writer->replicated.first || writer->throttled.first ||
+           writer->throttled_synced.first;
 }
 
 /* Runs in the thread pool. */
@@ -203,12 +240,65 @@ static void start_sync(struct aof_writer *writer)
 {
     if (writer->syncing || writer->on_closed || aof_writer_error(writer) < 0)
         return;
-    write_throttle_begin_sync(&writer->throttle, (int64_t)uv_now(writer->loop));
+    writer->syncing_bytes = aof_unsynced_bytes(writer->aof);
     writer->syncing = uv_queue_work(writer->loop, &writer->work, work_sync, on_synced) == 0;
-    writer->sync_started_index = aof_written(writer->aof);
+}
+
+/* Runs in the thread pool. */
+static void work_write_back(uv_work_t *work) { aof_write_back(((struct aof_writer *)work->data)->aof); }
+
+static void on_written_back(uv_work_t *work, int status)
+{
+    (void)status;
+    struct aof_writer *writer = work->data;
+    writer->is_writing_back = false;
+    if (writer->on_closed)
+        finish_close(writer);
+    else
+        flush_soon(writer);
+}
+
+static enum backpressure current_backpressure(const struct aof_writer *writer)
+{
+    enum backpressure pressure = flow_control_backpressure(&writer->flow, aof_unsynced_bytes(writer->aof));
+    return MAX(pressure, MAX(writer->pressures[PRESSURE_FROM_SNAPSHOT], writer->pressures[PRESSURE_FROM_REPLICA]));
+}
+
+static enum flow_action next_action(struct aof_writer *writer)
+{
+    uint64_t written = aof_written(writer->aof);
+    const struct flow_input input = {
+        .unsynced_bytes = aof_unsynced_bytes(writer->aof),
+        .is_syncing = writer->syncing,
+        .is_writing_back = writer->is_writing_back,
+        .has_waiters = MIN(writer->throttled_index, written) > writer->write_back_index,
+        .pressure = current_backpressure(writer),
+    };
+    return aof_writer_error(writer) < 0 ? FLOW_WAIT : flow_control_step(&writer->flow, &input);
+}
+
+/* Starts the jobs that are due, and releases the throttled replies that they cover. */
+static void continue_write_back(struct aof_writer *writer)
+{
+    enum flow_action action = next_action(writer);
+    if (action == FLOW_SYNC) {
+        start_sync(writer);
+        action = next_action(writer);
+    }
+    if (action == FLOW_WRITE_BACK) {
+        CHECK(uv_queue_work(writer->loop, &writer->write_back_work, work_write_back, on_written_back) == 0);
+        writer->is_writing_back = true;
+        writer->write_back_index = aof_written(writer->aof);
+    }
+
+    if (current_backpressure(writer) == BACKPRESSURE_NONE)
+        writer->released_index = writer->write_back_index;
     writer->is_reporting_sync = true;
-    commit_queue_release(&writer->throttled, unthrottled_index(writer));
+    release_throttled(writer);
     writer->is_reporting_sync = false;
+
+    if (writer->reported_pressure != aof_writer_needed_backpressure(writer))
+        report_progress(writer);
 }
 
 static void on_synced(uv_work_t *work, int status)
@@ -218,15 +308,19 @@ static void on_synced(uv_work_t *work, int status)
     writer->syncing = false;
     histogram_add(&writer->sync_times, writer->sync_ns);
     writer->last_sync_ms = (int64_t)(writer->sync_ns / 1000000);
-    write_throttle_end_sync(&writer->throttle, writer->last_sync_ms);
+    flow_control_end_sync(&writer->flow, writer->syncing_bytes, writer->last_sync_ms);
     if (writer->sync_error < 0)
         fail(writer, writer->sync_error);
     else
         aof_writer_notify_synced(writer);
-    if (writer->on_closed)
+    if (writer->on_closed) {
         finish_close(writer);
-    else if (aof_writer_flush(writer) == 0 && should_sync_now(writer)) /* also writes the marker for this sync */
+        return;
+    }
+
+    if (aof_writer_flush(writer) == 0 && is_sync_pending(writer)) /* also writes the marker for this sync */
         start_sync(writer);
+    continue_write_back(writer);
 }
 
 int aof_writer_flush(struct aof_writer *writer)
@@ -272,6 +366,9 @@ int aof_writer_append(struct aof_writer *writer, const struct log_end *last, str
     }
     histogram_add(&writer->write_times, uv_hrtime() - started_ns);
     writer->bytes += records.len;
+    flow_control_add(&writer->flow, records.len, BACKPRESSURE_NONE);
+    if (writer->flow.bytes >= FLOW_BYTES_MAX / 2)
+        flush_soon(writer);
     sync_later(writer);
     report_progress(writer);
     return 0;
@@ -291,9 +388,10 @@ static void on_flush_idle(uv_idle_t *idle)
     struct aof_writer *writer = container_of(idle, struct aof_writer, flush_idle);
     uv_idle_stop(idle);
     aof_writer_flush(writer);
-    if (should_sync_now(writer))
+    if (is_sync_pending(writer))
         start_sync(writer);
     sync_later(writer);
+    continue_write_back(writer);
 }
 
 /* Runs once a second while records are unsynced, or still unwritten because the disk was full. */
@@ -301,33 +399,46 @@ static void on_timer(uv_timer_t *timer)
 {
     struct aof_writer *writer = timer->data;
     aof_writer_flush(writer);
-    if (is_dirty(writer))
-        start_sync(writer);
-    else
+    writer->flow.is_sync_due = is_dirty(writer);
+    if (!is_dirty(writer))
         uv_timer_stop(timer);
+    continue_write_back(writer);
 }
 
 /* --- replies --- */
 
-/* A node without a shard cannot lose an election, so its clients may fill the page cache. */
 void aof_writer_throttle(struct aof_writer *writer, uint64_t bytes, struct durability_wait *wait)
 {
-    if (!writer->is_replicated)
+    bool must_wait = flow_control_add(&writer->flow, bytes, current_backpressure(writer));
+    if (!must_wait || wait->is_read || !wait->index)
         return;
-    bool must_wait = write_throttle_add(&writer->throttle, bytes, (int64_t)uv_now(writer->loop));
-    if (!must_wait || wait->is_read || wait->level != DURABILITY_REPLICATED)
-        return;
-    wait->level = DURABILITY_THROTTLED;
+
     writer->throttled_index = wait->index;
+    wait->level = durability_needs_sync(wait->level) ? DURABILITY_THROTTLED_SYNCED : DURABILITY_THROTTLED;
+}
+
+void aof_writer_set_backpressure(struct aof_writer *writer, enum pressure_source source, enum backpressure pressure)
+{
+    if (writer->pressures[source] != pressure)
+        flush_soon(writer);
+    writer->pressures[source] = pressure;
+}
+
+enum backpressure aof_writer_needed_backpressure(const struct aof_writer *writer)
+{
+    enum backpressure pressure = writer->aof
+                                     ? flow_control_replica_backpressure(&writer->flow, aof_unsynced_bytes(writer->aof))
+                                     : BACKPRESSURE_NONE;
+    return MAX(pressure, writer->pressures[PRESSURE_FROM_SNAPSHOT]);
 }
 
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait)
 {
-    bool synced = wait->level == DURABILITY_SYNCED;
+    bool synced = durability_needs_sync(wait->level);
     if (wait->index == 0)
         return REPLY_READY;
-    if (writer->is_replicated && wait->level == DURABILITY_THROTTLED)
-        return wait->index <= unthrottled_index(writer) ? REPLY_READY : REPLY_AFTER_COMMIT;
+    if (durability_is_throttled(wait->level))
+        return wait->index <= unthrottled_index(writer, synced) ? REPLY_READY : REPLY_AFTER_COMMIT;
     if (writer->is_replicated)
         return wait->index <= (synced ? writer->committed_synced : writer->committed) ? REPLY_READY
                                                                                       : REPLY_AFTER_COMMIT;
@@ -345,24 +456,25 @@ void aof_writer_enqueue(struct aof_writer *writer, const struct durability_wait 
         return;
     wait->index = target->index;
     wait->reads = target->is_read;
-    if (target->level == DURABILITY_THROTTLED)
-        commit_queue_add(&writer->throttled, wait);
+
+    bool synced = durability_needs_sync(target->level);
+    if (durability_is_throttled(target->level))
+        commit_queue_add(synced ? &writer->throttled_synced : &writer->throttled, wait);
     else
-        commit_queue_add(target->level == DURABILITY_SYNCED ? &writer->synced : &writer->replicated, wait);
+        commit_queue_add(synced ? &writer->synced : &writer->replicated, wait);
 }
 
 void aof_writer_wait(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait)
 {
     aof_writer_enqueue(writer, target, wait);
-    if (target->level == DURABILITY_SYNCED)
+    if (durability_needs_sync(target->level))
         request_sync(writer, target->index);
-    if (!uv_is_active((uv_handle_t *)&writer->flush_idle))
-        uv_idle_start(&writer->flush_idle, on_flush_idle);
+    flush_soon(writer);
 }
 
 enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer, const struct durability_wait *target)
 {
-    uint64_t safe_index = target->level == DURABILITY_SYNCED ? aof_synced(writer->aof) : aof_written(writer->aof);
+    uint64_t safe_index = durability_needs_sync(target->level) ? aof_synced(writer->aof) : aof_written(writer->aof);
     if (target->index <= safe_index)
         return LOG_FAILURE_KEEP_WAITING;
     if (!target->is_read)
@@ -376,7 +488,7 @@ void aof_writer_set_committed(struct aof_writer *writer, uint64_t index, uint64_
     writer->committed_synced = synced;
     commit_queue_release(&writer->replicated, index);
     commit_queue_release(&writer->synced, synced);
-    commit_queue_release(&writer->throttled, unthrottled_index(writer));
+    release_throttled(writer);
 }
 
 /* Releases the replies that waited for replicas, as far as the local log allows. */
@@ -384,10 +496,10 @@ static void release_replies(struct aof_writer *writer)
 {
     if (!writer->aof)
         return;
-    if (aof_writer_flush(writer) == 0) {
+    if (aof_writer_flush(writer) == 0)
         commit_queue_release(&writer->replicated, aof_written(writer->aof));
-        commit_queue_release(&writer->throttled, aof_written(writer->aof));
-    }
+    aof_writer_set_backpressure(writer, PRESSURE_FROM_REPLICA, BACKPRESSURE_NONE);
+    flush_soon(writer); /* for the throttled replies */
     aof_writer_notify_synced(writer);
 }
 
@@ -408,12 +520,12 @@ void aof_writer_open(struct aof_writer *writer, uv_loop_t *loop, struct store *s
     /* Reserve space for deletes on a full disk, or as much of that space as is available. */
     for (uint64_t bytes = AOF_WRITER_RESERVE_BYTES; bytes && aof_reserve(aof, bytes) < 0; bytes /= 2)
         continue;
-    write_throttle_init(&writer->throttle);
+    flow_control_init(&writer->flow);
     uv_idle_init(loop, &writer->flush_idle);
     uv_timer_init(loop, &writer->timer);
     uv_unref((uv_handle_t *)&writer->timer);
     uv_timer_start(&writer->timer, on_timer, AOF_WRITER_SYNC_PERIOD_MS, AOF_WRITER_SYNC_PERIOD_MS);
-    writer->timer.data = writer->work.data = writer;
+    writer->timer.data = writer->work.data = writer->write_back_work.data = writer;
     record_builder_open(&writer->builder, store, epoch, on_record);
     writer->builder.on_gap_record = on_gap_record;
 }
@@ -426,10 +538,10 @@ static void on_handle_closed(uv_handle_t *handle)
         finish_close(writer);
 }
 
-/* Called after each handle has closed and after a running sync has finished. Only the last of these calls acts. */
+/* Called after each handle has closed and after each running job has finished. Only the last of these calls acts. */
 static void finish_close(struct aof_writer *writer)
 {
-    if (writer->syncing || writer->open_handles)
+    if (writer->syncing || writer->is_writing_back || writer->open_handles)
         return;
     struct aof *aof = writer->aof;
     writer->aof = NULL;
@@ -441,9 +553,7 @@ void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user, s
 {
     writer->on_closed = on_closed;
     writer->user = user;
-    commit_queue_fail(&writer->synced, -ECANCELED);
-    commit_queue_fail(&writer->replicated, -ECANCELED);
-    commit_queue_fail(&writer->throttled, -ECANCELED);
+    fail_queues(writer, -ECANCELED);
     writer->open_handles = 2;
     uv_close((uv_handle_t *)&writer->flush_idle, on_handle_closed);
     uv_close((uv_handle_t *)&writer->timer, on_handle_closed);

@@ -14,28 +14,33 @@
  *
  * Replication: on a shard's primary (aof_writer_set_replicated), a reply that depends on a write waits at least until
  * the shard has committed that write. With the durability `synced`, it waits until every member has synced the write.
- * The shard reports its progress with aof_writer_set_committed. If the writers are faster than the disk, some replies
- * also wait for the next sync to start (write_throttle.h).
+ * The shard reports its progress with aof_writer_set_committed.
+ *
+ * Throttling: if the writers are faster than the disk, some replies also wait for the next write-back to start, and for
+ * the end of any backpressure (flow_control.h).
  *
  * Errors: on a full disk, a request is rejected before it executes; aof_writer_reserve keeps AOF_WRITER_RESERVE_BYTES
  * for requests that shrink the store. If a write or sync fails, the log enters the failed state: the waiting replies
  * become errors, further writes are rejected, and reads continue. In a shard, however, a read of a write that the log
  * has lost keeps waiting, because that write is committed only after the repair. Once a snapshot is durable,
- * aof_writer_repair starts a new segment after it.
+ * aof_writer_repair starts a new segment after it. If a replica is about to take over, the log is not repaired and all
+ * replies keep waiting: the clients then repeat their requests at the new primary.
  */
 #ifndef KV_ENGINE_WRITER_AOF_WRITER_H
 #define KV_ENGINE_WRITER_AOF_WRITER_H
 
 #include "kvcore/base/histogram.h"
 #include "kvcore/engine/writer/commit_queue.h"
+#include "kvcore/engine/writer/flow_control.h"
 #include "kvcore/engine/writer/record_builder.h"
-#include "kvcore/engine/writer/write_throttle.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/store/exec/store.h"
 
 #include <uv.h>
 
 enum { AOF_WRITER_RESERVE_BYTES = 1 << 20, AOF_WRITER_SYNC_PERIOD_MS = 1000 };
+
+enum pressure_source { PRESSURE_FROM_SNAPSHOT, PRESSURE_FROM_REPLICA, PRESSURE_SOURCES };
 
 struct aof_writer {
     uv_loop_t *loop;
@@ -48,21 +53,30 @@ struct aof_writer {
     int64_t last_sync_ms;                          /* duration of the last sync */
     bool full;                                     /* a request was rejected because the disk is full */
     void (*on_failure)(struct aof_writer *writer); /* optional; called when writing or syncing the log fails */
-    /* optional; called when more is written or synced, or a sync is requested */
+    /* optional; called when more is written or synced, a sync is requested, or aof_writer_needed_backpressure
+     * changes */
     void (*on_progress)(struct aof_writer *writer);
     /* The fields below are private. */
     /* replies that wait for a sync, and replies that wait for the shard's commit */
     struct commit_queue synced, replicated;
-    uint64_t sync_wanted;      /* highest index for which a sync has been requested */
-    uint64_t reported_written; /* written index at the last on_progress */
+    uint64_t sync_wanted;                /* highest index for which a sync has been requested */
+    uint64_t reported_written;           /* written index at the last on_progress */
+    enum backpressure reported_pressure; /* aof_writer_needed_backpressure at that time */
     bool is_replicated;
     bool is_reporting_sync;               /* replies that are released now were waiting for this node's own sync */
     uint64_t committed, committed_synced; /* if is_replicated: indexes that the shard has committed, and synced */
     bool error_logged;                    /* the current failure has been logged */
-    struct write_throttle throttle;
-    struct commit_queue throttled; /* replies that wait for the commit, and for the start of a sync */
-    uint64_t throttled_index;      /* of the last reply that was throttled */
-    uint64_t sync_started_index;   /* the last sync that has started covers this index */
+    bool expects_switchover;
+    struct flow_control flow;
+    enum backpressure pressures[PRESSURE_SOURCES];
+    struct commit_queue throttled;        /* replies that wait for the commit, and for released_index */
+    struct commit_queue throttled_synced; /* those that also wait for a sync */
+    uint64_t throttled_index;             /* of the last reply that was throttled */
+    uint64_t write_back_index;            /* the last write-back that has started covers this index */
+    uint64_t released_index;              /* the same, but it stays behind under backpressure */
+    uint64_t syncing_bytes;               /* that the running sync covers */
+    uv_work_t write_back_work;
+    bool is_writing_back;
     uv_idle_t flush_idle;
     uv_timer_t timer;
     uv_work_t work;
@@ -106,6 +120,16 @@ static inline bool aof_writer_has_unwritten(const struct aof_writer *writer)
 
 /* Call this after a client's request has logged `bytes`. Raises the level of `wait` if the client must slow down. */
 void aof_writer_throttle(struct aof_writer *writer, uint64_t bytes, struct durability_wait *wait);
+
+/* Releases no reply before it returns, so the caller may be executing a request. */
+void aof_writer_set_backpressure(struct aof_writer *writer, enum pressure_source source, enum backpressure pressure);
+/* Returns the backpressure that this node needs from its primary, if it is a replica. */
+enum backpressure aof_writer_needed_backpressure(const struct aof_writer *writer);
+
+/* Fails the log, because it has been removed or cannot be read. */
+void aof_writer_fail(struct aof_writer *writer, int error);
+/* Sets whether a replica would take over if the log failed. If that ends, a failed log fails its replies. */
+void aof_writer_expect_switchover(struct aof_writer *writer, bool is_expected);
 
 /* When a reply may be sent. */
 enum reply_readiness {

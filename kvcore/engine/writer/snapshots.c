@@ -32,7 +32,6 @@ static void work_remove(uv_work_t *work)
     struct aof *aof = snapshots->writer ? snapshots->writer->aof : NULL;
     snapshots->work_rc = retention_prune(snapshots->disk, aof, &snapshots->retention, &snapshots->files);
     temp_files_remove(snapshots->disk, "snapshot-");
-    atomic_store(&snapshots->busy, false);
 }
 
 static void on_removed(uv_work_t *work, int status);
@@ -100,8 +99,6 @@ static void update_oldest(struct snapshots *snapshots)
 static void start_remove(struct snapshots *snapshots, struct retention_policy retention)
 {
     snapshots->retention = retention;
-    snapshots->stalled_ms = 0;
-    atomic_store(&snapshots->busy, true);
     snapshots->working = uv_queue_work(snapshots->loop, &snapshots->work, work_remove, on_removed) == 0;
 }
 
@@ -126,6 +123,7 @@ static void on_removed(uv_work_t *work, int status)
         return;
     }
     snapshots_reserve_space(snapshots);
+    snapshots_update_backpressure(snapshots);
     if (snapshots->writer)
         aof_writer_notify_synced(snapshots->writer);
 }
@@ -202,36 +200,22 @@ static void work_write(uv_work_t *work)
 {
     struct snapshots *snapshots = work->data;
     snapshots->work_rc = snapshot_write(snapshots->current);
-    atomic_store(&snapshots->busy, false);
 }
 
 static void on_written(uv_work_t *work, int status);
-
-static void queue_write(struct snapshots *snapshots, uv_work_t *work)
-{
-    work->data = snapshots;
-    snapshots->working = true;
-    snapshots->write_jobs++;
-    atomic_store(&snapshots->busy, true);
-    CHECK(uv_queue_work(snapshots->loop, work, work_write, on_written) == 0);
-}
 
 static void start_write(struct snapshots *snapshots)
 {
     if (snapshots->working)
         return;
-    snapshots->stalled_ms = 0;
-    queue_write(snapshots, &snapshots->work);
+    snapshots->working = true;
+    CHECK(uv_queue_work(snapshots->loop, &snapshots->work, work_write, on_written) == 0);
 }
 
 static void on_written(uv_work_t *work, int status)
 {
     (void)status;
     struct snapshots *snapshots = work->data;
-    if (work != &snapshots->work)
-        free(work);
-    if (--snapshots->write_jobs > 0)
-        return;
     snapshots->working = false;
     if (snapshots->on_closed) {
         finish_close(snapshots);
@@ -268,18 +252,15 @@ static int slice(struct snapshots *snapshots, size_t bytes)
     return snapshots->sessions.sessions ? slice_sessions(snapshots, bytes) : snapshot_slice(snapshots->current, bytes);
 }
 
-static void encode_slices(struct snapshots *snapshots)
+static void on_walker(uv_idle_t *walker)
 {
+    struct snapshots *snapshots = walker->data;
     uint64_t end = uv_hrtime() + SNAPSHOTS_SLICE_US * 1000ull;
     do
         snapshots->walk = slice(snapshots, SLICE_BYTES);
     while (snapshots->walk == SNAPSHOT_WALKING && uv_hrtime() < end);
-}
 
-static void on_walker(uv_idle_t *walker)
-{
-    struct snapshots *snapshots = walker->data;
-    encode_slices(snapshots);
+    snapshots_update_backpressure(snapshots);
     if (snapshots->walk != SNAPSHOT_WALKING)
         uv_idle_stop(walker);
     if (snapshots->walk < 0 && !snapshots->working)
@@ -297,7 +278,8 @@ static int begin(struct snapshots *snapshots, enum snapshot_reason reason)
     snapshots->info = (struct snapshot_info){
         .epoch = writer ? writer->builder.epoch : 0, .index = store->state.index, .time_ns = store->state.last_time_ns};
     snapshots->reason = reason;
-    snapshots->admitted_overhead_bytes = 0;
+    snapshots->allowed_overhead_bytes = snapshots_overhead_max(store) / 2;
+    snapshots->overhead_ok_ms = now_ms(snapshots);
     snapshots->walk = SNAPSHOT_WALKING;
     snapshots->started_ms = now_ms(snapshots);
     if (writer && aof_writer_flush(writer) == 0)
@@ -363,6 +345,7 @@ static void on_timer(uv_timer_t *timer)
         return;
     snapshots_update_budget(snapshots);
     snapshots_sample_disk(snapshots);
+    snapshots_update_backpressure(snapshots);
     if (snapshots->current || snapshots->working || reclaim_if_short(snapshots))
         return;
     enum snapshot_reason reason = snapshots_due(&snapshots->policy, current_state(snapshots), now_ms(snapshots));
@@ -387,18 +370,6 @@ void snapshots_step(struct snapshots *snapshots)
         snapshots->walk = slice(snapshots, SLICE_BYTES);
     else
         (void)snapshot_slice(snapshots->current, 0);
-}
-
-bool snapshots_resume_writer(struct snapshots *snapshots)
-{
-    if (atomic_load(&snapshots->busy))
-        return false;
-    uv_work_t *work = malloc(sizeof *work); /* libuv owns the previous request until the loop has run its callback */
-    if (!work)
-        return false;
-    encode_slices(snapshots);
-    queue_write(snapshots, work);
-    return true;
 }
 
 uint64_t snapshots_request(struct snapshots *snapshots)

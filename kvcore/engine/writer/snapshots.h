@@ -14,11 +14,9 @@
  * Disk space (disk_budget.h) is checked on each timer tick, and before any write that could exhaust the space seen at
  * the last check (snapshots_admit). When space is short, a snapshot is taken and the older ones are removed.
  *
- * Throttling: an inode that is modified before it has been written is first saved in memory. If this overhead exceeds
- * snapshots_overhead_max, the write waits for the disk. If the log has little space left until the snapshot completes,
- * each write first does a share of the snapshot's work. Neither delay exceeds SNAPSHOTS_STALL_MS. If the disk is slower
- * still, a snapshot that uses too much memory is aborted and retried later. All writes together wait at most
- * SNAPSHOTS_TOTAL_STALL_MS for one thread pool job, such as a long sync, because reads are blocked along with them.
+ * Throttling: an inode that is modified before it has been written is first saved in memory. Replies wait
+ * (flow_control.h) while this overhead is large, and while the log uses its last space faster than the snapshot
+ * progresses. A snapshot is aborted, and retried later, only if the store has used up all its allowances of memory.
  * Rejected: failing the writes instead, because programs treat ENOSPC as fatal; and letting the overhead grow, which
  * could double the memory usage.
  *
@@ -39,8 +37,6 @@
 #include "kvcore/os/disk_health.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 
-#include <stdatomic.h>
-
 enum {
     SNAPSHOTS_KEEP_DEFAULT = 2,
     SNAPSHOTS_HISTORY_AUTO = -1,
@@ -48,9 +44,6 @@ enum {
     SNAPSHOTS_SLICE_US = 250,
     SNAPSHOTS_PERIOD_MS = 100,
     SNAPSHOTS_RETRY_MS = 5000,
-    SNAPSHOTS_STALL_MS = 250,
-    SNAPSHOTS_REPLICA_STALL_MS = 30,
-    SNAPSHOTS_TOTAL_STALL_MS = 1000,
     /* a snapshot is due when the log is this many times as large as the last snapshot */
     SNAPSHOTS_GROWTH_FACTOR = 2,
     SNAPSHOTS_GROWTH_BYTES = 64 << 20, /* and also larger than this, and than the data */
@@ -116,6 +109,8 @@ struct snapshots {
     struct snapshot_files files; /* complete snapshots on disk; the thread pool may modify this while `working` */
     uint64_t taken, failed;      /* counters since the start */
     int last_error;
+    enum backpressure pressure; /* as of the last snapshots_update_backpressure */
+    uint64_t applied_bytes;     /* of the records that a replica has applied, which it logs earlier */
     /* The fields below are private. */
     struct snapshot *current;
     struct snapshot_info info;    /* describes `current` */
@@ -130,17 +125,16 @@ struct snapshots {
     uint64_t missing_bytes;
     uint64_t allowed_bytes; /* writes of this total size are admitted without checking the disk again */
     int64_t rejected_ms;    /* when a write was last rejected for lack of disk space, or 0 */
-    atomic_bool busy;       /* the thread pool is still writing or removing files */
-    unsigned stalled_ms;    /* how long writes have waited for that job */
     int walk;               /* enum snapshot_state: the result of the last slice */
     uv_idle_t walker;
     uv_timer_t timer;
     uv_work_t work;
-    struct retention_policy retention; /* of the running removal */
-    struct recovery_base oldest;       /* a copy of files.oldest that the loop may always read */
-    int64_t cut_span_ms;               /* the configured span when a removal last left less than half of it, or 0 */
-    uint64_t admitted_overhead_bytes;  /* the overhead of `current` when the last write was admitted */
-    unsigned write_jobs;               /* jobs whose callback is pending; only the newest can still be writing */
+    struct retention_policy retention;     /* of the running removal */
+    struct recovery_base oldest;           /* a copy of files.oldest that the loop may always read */
+    int64_t cut_span_ms;                   /* the configured span when a removal last left less than half of it, or 0 */
+    uint64_t allowed_overhead_bytes;       /* of `current`; above this, large writes wait */
+    int64_t overhead_ok_ms;                /* when the overhead was last within that */
+    int64_t overhead_ok_unexplained_bytes; /* at that time; see snapshots_admit.c */
     bool working;
     int work_rc;
     int open_handles;
@@ -157,15 +151,13 @@ void snapshots_open(struct snapshots *snapshots, uv_loop_t *loop, struct store *
                     struct aof_writer *writer, const struct snapshot_policy *policy, const struct snapshot_info *last,
                     uint64_t log_bytes);
 
-/* Admits a write that needs up to record_bytes in the log and adds up to data_bytes to the next snapshot. May block for
- * up to SNAPSHOTS_STALL_MS. If disk space is short, returns -ENOSPC and sets it in `reply`, which may be NULL. Deletes
- * need no admission. */
+/* Admits a write that needs up to record_bytes in the log and adds up to data_bytes to the next snapshot. If disk space
+ * is short, returns -ENOSPC and sets it in `reply`, which may be NULL. Deletes need no admission. */
 int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t data_bytes, struct kv_reply *reply);
 /* Call this after snapshots_admit has rejected a write. Returns whether only its size was the reason. */
 bool snapshots_has_ordinary_room(const struct snapshots *snapshots);
-/* Throttles a replica, which calls this for each batch of records. If the snapshot's overhead is too large, waits for
- * the disk, but briefly enough that the primary does not time the replica out. */
-void snapshots_throttle_replica(struct snapshots *snapshots);
+/* Delays the replies to writes while a snapshot is behind, and aborts the snapshot if memory runs out. */
+void snapshots_update_backpressure(struct snapshots *snapshots);
 /* Returns the limit on the memory overhead of a running snapshot. */
 uint64_t snapshots_overhead_max(const struct store *store);
 
@@ -184,8 +176,6 @@ uint64_t snapshots_bytes_max(const struct snapshots *snapshots);
  * snapshots_step encodes one slice of the running snapshot. */
 void snapshots_check_soon(struct snapshots *snapshots);
 void snapshots_step(struct snapshots *snapshots);
-/* Gives an idle writer thread more blocks, without waiting for the loop. Returns whether it has started a job. */
-bool snapshots_resume_writer(struct snapshots *snapshots);
 
 /* Requests a snapshot of the current state. Returns the index that it will include. */
 uint64_t snapshots_request(struct snapshots *snapshots);

@@ -2,10 +2,10 @@
  * running one. disk_budget.h does the calculations.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/writer/snapshots.h"
 #include "kvcore/store/exec/allowance.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 
 #include <sys/param.h>
 
@@ -15,7 +15,8 @@ enum {
     ROUNDED_BYTES = 8192,
     REJECTED_SIZE_MS = 60000,       /* for this long, the disk is full unless the last rejected write would fit */
     ORDINARY_WRITE_BYTES = 1 << 20, /* a disk that rejects only larger writes is not full */
-    CACHED_REPLY_BYTES = 256,       /* estimated size of a short cached reply (session_log.h) */
+    OVERHEAD_WAIT_MS_MAX = 1000,
+    CACHED_REPLY_BYTES = 256, /* estimated size of a short cached reply (session_log.h) */
 };
 
 uint64_t snapshots_overhead_max(const struct store *store)
@@ -86,13 +87,6 @@ void snapshots_reserve_space(struct snapshots *snapshots)
 
 /* --- throttling --- */
 
-/* Reports progress, because the waits of several writes must not add up to a failover. */
-static void sleep_one_ms(void)
-{
-    liveness_report(LIVENESS_STEP_BYTES);
-    uv_sleep(1);
-}
-
 static bool exceeds_all_allowances(const struct store *store)
 {
     return store->state.tree->mem.used > allowance_tree_peak_bytes(store->options.memory_bytes_max, store_limit(store));
@@ -107,75 +101,76 @@ static void abort_for_slow_disk(struct snapshots *snapshots)
     snapshots_step(snapshots); /* makes the walk notice the abort, and stop saving inodes */
 }
 
-/* Waits up to `timeout_ms` until the snapshot's writer thread has reduced the overhead enough. Aborts the snapshot if
- * one job of that thread takes all this time, or if no other allowance has room for the rest.
- *
- * A single request can add more overhead than a healthy disk writes in that time, for example by removing a huge file.
- * Later writes then wait only for further growth, so that they do not block the loop until all of it is written. */
-static void wait_for_writer(struct snapshots *snapshots, int timeout_ms)
+/* Grows if writes take more memory than their records. The quarter is for the allocator's rounding. */
+static int64_t unexplained_bytes(const struct snapshots *snapshots)
 {
-    uint64_t max = MAX(snapshots_overhead_max(snapshots->store), snapshots->admitted_overhead_bytes);
-    bool has_finished_job = false;
-    for (int waited_ms = 0; snapshots->walk >= 0 && snapshot_overhead_bytes(snapshots->current) > max; waited_ms++) {
-        if (snapshots_resume_writer(snapshots) && waited_ms > 0)
-            has_finished_job = true;
-        if (waited_ms == timeout_ms) {
-            if (!has_finished_job || exceeds_all_allowances(snapshots->store))
-                abort_for_slow_disk(snapshots);
-            break;
-        }
-        snapshots_step(snapshots);
-        sleep_one_ms();
+    uint64_t log_bytes = snapshots->writer ? snapshots->writer->bytes : 0;
+    uint64_t bytes = snapshots->store->role.is_replica ? snapshots->applied_bytes : log_bytes;
+    return (int64_t)snapshots->store->state.tree->mem.used - (int64_t)(bytes + bytes / 4);
+}
+
+static enum backpressure backpressure_for_memory(struct snapshots *snapshots)
+{
+    uint64_t overhead = snapshot_overhead_bytes(snapshots->current), max = snapshots_overhead_max(snapshots->store);
+    int64_t now_ms = (int64_t)uv_now(snapshots->loop);
+
+    /* Removing large files can add more overhead than a healthy disk writes in many seconds. That memory was in use
+     * before, so the writers wait only for further growth. The allowance falls again as that overhead is written. */
+    if (now_ms - snapshots->overhead_ok_ms > OVERHEAD_WAIT_MS_MAX)
+        snapshots->allowed_overhead_bytes = MAX(snapshots->allowed_overhead_bytes, overhead);
+    if (overhead <= snapshots->allowed_overhead_bytes) {
+        snapshots->allowed_overhead_bytes = MIN(snapshots->allowed_overhead_bytes, overhead + max / 2);
+        snapshots->overhead_ok_ms = now_ms;
+        snapshots->overhead_ok_unexplained_bytes = unexplained_bytes(snapshots);
+        return BACKPRESSURE_NONE;
     }
-    snapshots->admitted_overhead_bytes = snapshot_overhead_bytes(snapshots->current);
+
+    /* Small writes wait only if they are the cause, as when each of them copies a part of a large file. */
+    bool has_grown = unexplained_bytes(snapshots) > snapshots->overhead_ok_unexplained_bytes + (int64_t)max / 2;
+    return has_grown ? BACKPRESSURE_ALL : BACKPRESSURE_LARGE;
 }
 
-/* Waits one millisecond for the thread pool. Returns false instead if writes have already waited too long for its
- * current job. */
-static bool stall(struct snapshots *snapshots)
+/* The log may use its space only about as fast as the snapshot progresses that will free that space. A part is left for
+ * the writes that are in flight, and for those during the snapshot's sync. */
+static enum backpressure backpressure_for_space(const struct snapshots *snapshots)
 {
-    if (snapshots->stalled_ms >= SNAPSHOTS_TOTAL_STALL_MS)
-        return false;
-    snapshots->stalled_ms++;
-    sleep_one_ms();
-    return true;
+    const double paced_share = 0.6, large_lead = 0.1, all_lead = 0.2; /* fractions of the log's space */
+    double left = (double)disk_budget_for_log(&snapshots->budget);
+    if (!snapshots->writer || left > (double)snapshots->budget.data)
+        return BACKPRESSURE_NONE;
+    if (!disk_budget_admits(&snapshots->budget, ROUNDED_BYTES, ROUNDED_BYTES, AOF_WRITER_RESERVE_BYTES))
+        return BACKPRESSURE_NONE; /* only deletes are admitted, and they must not wait for the snapshot */
+
+    double used = (double)(snapshots->writer->bytes - snapshots->log_bytes_at_start);
+    double done = (double)snapshot_encoded_bytes(snapshots->current) / (double)snapshots->planned_bytes;
+    double lead = used / (used + left) - paced_share * done;
+    return lead > all_lead ? BACKPRESSURE_ALL : lead > large_lead ? BACKPRESSURE_LARGE : BACKPRESSURE_NONE;
 }
 
-/* Returns how many bytes of the snapshot must be encoded before a write may add `bytes` to the log. The share of the
- * remaining snapshot equals the write's share of half the log's space. The snapshot therefore completes before that
- * space runs out, whatever the write rate. */
-static uint64_t share_of(const struct snapshots *snapshots, uint64_t bytes)
-{
-    uint64_t done = snapshot_encoded_bytes(snapshots->current), half = disk_budget_for_log(&snapshots->budget) / 2;
-    double left = snapshots->planned_bytes > done ? (double)(snapshots->planned_bytes - done) : 0;
-    double share = left * (double)bytes / (double)(half + 1);
-    return share < left ? (uint64_t)share : (uint64_t)left;
-}
+/* Returns whether the thread pool is removing old files. */
+static bool is_reclaiming(const struct snapshots *snapshots) { return !snapshots->current && snapshots->working; }
 
-/* Makes a write that uses log space first do its share of the snapshot that will free that space. */
-static void throttle(struct snapshots *snapshots, uint64_t bytes)
+void snapshots_update_backpressure(struct snapshots *snapshots)
 {
-    const struct disk_budget *budget = &snapshots->budget;
-    wait_for_writer(snapshots, SNAPSHOTS_STALL_MS);
-    if (!snapshots->writer || disk_budget_for_log(budget) > budget->data)
-        return;
-    uint64_t until = snapshot_encoded_bytes(snapshots->current) + share_of(snapshots, bytes);
-    for (int waited_ms = 0; waited_ms < SNAPSHOTS_STALL_MS && snapshots->walk >= 0;) {
-        if (snapshots->walk != SNAPSHOT_WALKED && snapshot_encoded_bytes(snapshots->current) >= until)
-            return;
-        snapshots_step(snapshots);
-        if (snapshots->walk == SNAPSHOT_WALKING)
-            continue;
-        if (!atomic_load(&snapshots->busy) || !stall(snapshots))
-            return;
-        waited_ms++;
+    bool is_running = snapshots->current && snapshots->walk >= 0;
+    if (is_running && snapshot_overhead_bytes(snapshots->current) > snapshots_overhead_max(snapshots->store) &&
+        exceeds_all_allowances(snapshots->store))
+        abort_for_slow_disk(snapshots);
+
+    enum backpressure pressure = BACKPRESSURE_NONE;
+    if (is_running) {
+        pressure = backpressure_for_memory(snapshots);
+        pressure = MAX(pressure, backpressure_for_space(snapshots));
+    } else if (is_reclaiming(snapshots) && disk_budget_spare(&snapshots->budget) == 0) {
+        pressure = BACKPRESSURE_LARGE;
     }
-}
 
-void snapshots_throttle_replica(struct snapshots *snapshots)
-{
-    if (snapshots->current)
-        wait_for_writer(snapshots, SNAPSHOTS_REPLICA_STALL_MS);
+    bool has_eased = pressure < snapshots->pressure;
+    snapshots->pressure = pressure;
+    if (snapshots->writer)
+        aof_writer_set_backpressure(snapshots->writer, PRESSURE_FROM_SNAPSHOT, pressure);
+    else if (has_eased && snapshots->store->disk_wait)
+        store_wake_parked(snapshots->store);
 }
 
 /* --- admission --------------------------------------------------------------------------------------------------- */
@@ -210,20 +205,14 @@ static int reject(struct snapshots *snapshots, bool fits, struct kv_reply *reply
     return reply ? kv_reply_fail(reply, -ENOSPC, "%s", text) : -ENOSPC;
 }
 
-/* Returns whether the thread pool is removing old files. */
-static bool is_reclaiming(const struct snapshots *snapshots)
-{
-    return !snapshots->current && atomic_load(&snapshots->busy);
-}
-
 int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t data_bytes, struct kv_reply *reply)
 {
     /* allow for the allocator's rounding, because snapshot sizes are estimated from memory usage */
     data_bytes += data_bytes / 4 + ROUNDED_BYTES;
     uint64_t bytes = record_bytes + data_bytes;
     const struct disk_budget *budget = &snapshots->budget;
-    if (snapshots->current)
-        throttle(snapshots, record_bytes);
+    if (snapshots->current || snapshots->working)
+        snapshots_update_backpressure(snapshots);
     if (bytes <= snapshots->allowed_bytes) {
         snapshots->allowed_bytes -= bytes;
         return 0;
@@ -240,10 +229,8 @@ int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t
         snapshots_update_budget(snapshots);
         admits = disk_budget_admits(budget, record_bytes, data_bytes, AOF_WRITER_RESERVE_BYTES);
     }
-    for (int ms = 0; fits && !admits && is_reclaiming(snapshots) && ms < SNAPSHOTS_STALL_MS && stall(snapshots); ms++) {
-        snapshots_update_budget(snapshots);
-        admits = disk_budget_admits(budget, record_bytes, data_bytes, AOF_WRITER_RESERVE_BYTES);
-    }
+    if (is_reclaiming(snapshots)) /* the space for the next snapshot is being freed */
+        admits |= budget->free >= record_bytes + AOF_WRITER_RESERVE_BYTES;
     if (!fits || !admits) {
         snapshots->writer->full |= fits; /* a snapshot frees space, whatever has used it up */
         snapshots->rejected_bytes = data_bytes < ORDINARY_WRITE_BYTES ? data_bytes : ORDINARY_WRITE_BYTES;
@@ -284,7 +271,13 @@ void snapshots_sample_disk(struct snapshots *snapshots)
 {
     struct disk_monitor *monitor = &snapshots->disk_monitor;
     enum disk_health before = monitor->health;
-    disk_monitor_sample(monitor, disk_oldest_call(snapshots->disk), snapshots->writer ? probe_admission(snapshots) : 0,
+    struct aof_writer *writer = snapshots->writer;
+    if (writer && aof_writer_error(writer) == 0 && aof_is_removed(writer->aof)) {
+        log_error("another program has removed the current log-*.aof; to free disk space, run `kv snapshot` instead");
+        aof_writer_fail(writer, -ENOENT);
+    }
+
+    disk_monitor_sample(monitor, disk_oldest_call(snapshots->disk), writer ? probe_admission(snapshots) : 0,
                         (int64_t)uv_now(snapshots->loop));
     if (monitor->health != before && monitor->health != DISK_HEALTHY)
         log_warning("the disk of the data directory is %s", disk_health_name(monitor->health));

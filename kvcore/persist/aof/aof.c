@@ -80,6 +80,8 @@ bool aof_can_preallocate(const struct aof *aof, uint64_t bytes)
     return kept == 0 || disk_free_bytes(aof->disk) >= kept + bytes;
 }
 
+bool aof_is_removed(const struct aof *aof) { return disk_is_removed(aof->current->file); }
+
 int aof_set_error(struct aof *aof, int rc)
 {
     int none = 0;

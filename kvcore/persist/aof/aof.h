@@ -78,6 +78,15 @@ int aof_write(struct aof *aof);
  * concurrent calls are serialized. */
 int aof_sync(struct aof *aof, uint64_t *ret_index);
 
+/* Passes the records that were written since the last call to the device (disk_write_back). For one background thread
+ * at a time, which may run beside aof_sync. */
+void aof_write_back(struct aof *aof);
+
+/* Returns whether someone else has removed the current segment, so that its records would not survive a restart. */
+bool aof_is_removed(const struct aof *aof);
+/* Puts the log into the failed state with `rc`, unless it has already failed. Returns the log's error. */
+int aof_set_error(struct aof *aof, int rc);
+
 /* Limits preallocation so that `bytes` of the disk stay free. Space requested with aof_reserve is allocated
  * regardless. */
 void aof_set_min_free(struct aof *aof, uint64_t bytes);

@@ -39,6 +39,8 @@ struct aof {
     int space_error;       /* -ENOSPC or -EDQUOT if the last write must be retried; otherwise 0 */
     struct offset_index offsets;
 
+    struct log_offset write_back_offset; /* where aof_write_back continues */
+
     /* Shared between the threads without the lock. */
     atomic_uint_least64_t appended, written, synced;
     /* Written length and allocated length of the current segment. */
@@ -62,9 +64,6 @@ struct aof {
     unsigned generation;   /* incremented by each aof_repair */
     bool names_changed;
 };
-
-/* Puts the log into the failed state with `rc`, unless it has already failed. Returns the log's error. */
-int aof_set_error(struct aof *aof, int rc);
 
 /* aof_grow_segment_list ensures capacity for one more entry. aof_add_segment then adds it, and requires the lock. */
 int aof_grow_segment_list(struct aof *aof);

@@ -2,6 +2,7 @@
  * next segment and removes obsolete ones. aof.c describes the design.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/base/limits.h"
 #include "kvcore/persist/aof/aof_internal.h"
 #include "kvcore/persist/aof/segment.h"
 
@@ -93,6 +94,37 @@ int aof_sync(struct aof *aof, uint64_t *ret_index)
     int rc = sync_all(aof, ret_index);
     pthread_mutex_unlock(&aof->sync_lock);
     return rc;
+}
+
+/* Opens the segment again, because aof_sync may close its file meanwhile, and must still see its errors. */
+static void write_back_segment(struct aof *aof, struct log_offset from, uint64_t to)
+{
+    char name[LOG_NAME_BYTES];
+    struct disk_file *file;
+    uint64_t size;
+    segment_name(from.segment, name);
+    if (from.offset >= to || disk_open(aof->disk, name, 0, &file) < 0)
+        return;
+
+    if (disk_size(file, &size) == 0)
+        disk_write_back(file, from.offset, size < to ? size : to);
+    disk_close(file);
+}
+
+void aof_write_back(struct aof *aof)
+{
+    /* The end is left out: the store's thread would have to wait for a page that the device is writing. */
+    pthread_mutex_lock(&aof->lock);
+    struct log_offset end = {aof->current->first_index, atomic_load(&aof->end)};
+    pthread_mutex_unlock(&aof->lock);
+    end.offset -= end.offset % DISK_WRITE_BACK_BYTES_MIN;
+
+    if (aof->write_back_offset.segment != end.segment) {
+        write_back_segment(aof, aof->write_back_offset, UINT64_MAX);
+        aof->write_back_offset = (struct log_offset){end.segment, 0};
+    }
+    write_back_segment(aof, aof->write_back_offset, end.offset);
+    aof->write_back_offset = end;
 }
 
 /* Preallocates more space for the current segment, unless enough remains or the segment will rotate soon. */

@@ -18,6 +18,7 @@ struct log_reader {
     struct log_end end;        /* the last record that was read */
     uint32_t common_checksum;  /* see log_reader_checksum */
     struct offset_entry entry; /* where log_reader_open starts its search */
+    bool is_cached_only;
     /* Used by log_reader_read_parts. */
     size_t whole_bytes_max;         /* larger records are read in parts; 0 for no limit */
     struct log_end large;           /* the large record at `offset` */
@@ -37,6 +38,16 @@ void log_reader_close(struct log_reader *reader)
 }
 
 /* --- reading --- */
+
+void log_reader_set_cached_only(struct log_reader *reader, bool is_cached_only)
+{
+    reader->is_cached_only = is_cached_only;
+}
+
+static int64_t read_at(const struct log_reader *reader, uint64_t offset, void *bytes, size_t length)
+{
+    return (reader->is_cached_only ? disk_read_cached : disk_read)(reader->file, offset, bytes, length);
+}
 
 /* Part of a segment, read into the end of the output buffer. Its records are compacted in place to remove the sync
  * markers. */
@@ -113,7 +124,7 @@ static int read_batch(struct log_reader *reader, uint64_t until, size_t bytes, s
     int rc = buf_reserve(out, bytes);
     if (rc < 0)
         return rc;
-    int64_t got = disk_read(reader->file, reader->offset, out->data + out->len, bytes);
+    int64_t got = read_at(reader, reader->offset, out->data + out->len, bytes);
     if (got < 0)
         return (int)got;
     struct read_batch batch = {.bytes = out->data + out->len, .len = (size_t)got};
@@ -189,8 +200,7 @@ static int read_part(struct log_reader *reader, size_t max_bytes, struct buf *ou
 {
     size_t left = reader->large_bytes - reader->large_read, bytes = left < max_bytes ? left : max_bytes;
     int rc = buf_reserve(out, bytes);
-    int64_t got =
-        rc < 0 ? rc : disk_read(reader->file, reader->offset + reader->large_read, out->data + out->len, bytes);
+    int64_t got = rc < 0 ? rc : read_at(reader, reader->offset + reader->large_read, out->data + out->len, bytes);
     if (got < 0 || (size_t)got < bytes)
         return got < 0 ? (int)got : -ENODATA;
     out->len += bytes;
@@ -358,22 +368,26 @@ static int search_snapshots(struct log_reader *reader, const struct recovery_fil
     return rc > 0 && !log_end_reaches(theirs, next) && theirs.epoch < ours.epoch;
 }
 
-/* A missing, corrupt or discontinuous segment proves nothing, and counts as "not found". */
-static int ignore_unusable(int rc) { return rc == -ENOENT || rc == -ENODATA || rc == -EBADMSG ? 0 : rc; }
+/* A missing, corrupt or discontinuous segment proves nothing, and counts as "not found". So does one that
+ * is still unreadable in a retry, because the replica would otherwise reconnect without end. */
+static int ignore_unusable(int rc, bool is_retry)
+{
+    return rc == -ENOENT || rc == -ENODATA || rc == -EBADMSG || (rc == -EIO && is_retry) ? 0 : rc;
+}
 
 /* Positions the reader after the last record that both logs have. Returns 1, or 0 if that record cannot be
  * determined. */
-static int find_common(struct log_reader *reader, struct log_end theirs, struct log_end ours)
+static int find_common(struct log_reader *reader, struct log_end theirs, struct log_end ours, bool is_retry)
 {
     struct recovery_files files = {0};
     struct buf scratch = {0};
     int rc = recovery_files_list(reader->disk, &files);
     if (rc == 0)
-        rc = ignore_unusable(continues_epoch(reader, theirs, ours, &scratch));
+        rc = ignore_unusable(continues_epoch(reader, theirs, ours, &scratch), is_retry);
     if (rc == 0)
-        rc = ignore_unusable(search_segments(reader, &files, theirs, ours, &scratch));
+        rc = ignore_unusable(search_segments(reader, &files, theirs, ours, &scratch), is_retry);
     if (rc == 0)
-        rc = ignore_unusable(search_snapshots(reader, &files, theirs, ours, &scratch));
+        rc = ignore_unusable(search_snapshots(reader, &files, theirs, ours, &scratch), is_retry);
     recovery_files_close(&files);
     buf_close(&scratch);
     return rc;
@@ -390,7 +404,9 @@ int log_reader_open(struct disk *disk, struct log_end theirs, struct log_end our
     reader->disk = disk;
     if (entry)
         reader->entry = *entry;
-    int rc = theirs.index ? find_common(reader, theirs, ours) : 0;
+    int rc = theirs.index ? find_common(reader, theirs, ours, false) : 0;
+    if (rc == -EIO) /* a transient error must not cause a full sync */
+        rc = find_common(reader, theirs, ours, true);
     if (rc > 0 && log_end_equal(reader->end, theirs)) {
         *ret_reader = reader;
         *ret_catchup = CATCHUP_CONTINUE;

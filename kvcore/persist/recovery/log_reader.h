@@ -36,9 +36,9 @@ enum catchup { CATCHUP_CONTINUE, CATCHUP_TRUNCATE, CATCHUP_FULL_SYNC };
  * - CATCHUP_CONTINUE: *ret_reader reads the records after `theirs`.
  * - CATCHUP_TRUNCATE: the replica must truncate its log at *ret_common (log_truncate) and retry. This may take several
  *   attempts, because the replica may have records of several epochs that this log lacks.
- * - CATCHUP_FULL_SYNC: this log does not reach back far enough, is corrupt at that point, or cannot prove a common
- *   record. An empty replica also needs a full sync, because the log does not contain the store's initial state (struct
- *   initial_state).
+ * - CATCHUP_FULL_SYNC: this log does not reach back far enough, is corrupt or unreadable at that point, or cannot prove
+ *   a common record. An empty replica also needs a full sync, because the log does not contain the store's initial
+ *   state (struct initial_state).
  *
  * Returns -ESTALE if the replica is ahead of `ours` and this log has no later epoch, in which case the replica must not
  * truncate. Returns -errno or -ENOMEM on other failures.
@@ -66,6 +66,9 @@ int log_reader_read(struct log_reader *reader, uint64_t until, size_t max_bytes,
 enum { LOG_READER_WHOLE = -1 };
 int log_reader_read_parts(struct log_reader *reader, uint64_t until, size_t max_bytes, struct buf *out,
                           int64_t *ret_offset);
+
+/* While this is set, a read that would wait for the device fails with -EAGAIN, and can be repeated. */
+void log_reader_set_cached_only(struct log_reader *reader, bool is_cached_only);
 
 /* Returns the index of the last record that was read. */
 uint64_t log_reader_index(const struct log_reader *reader);

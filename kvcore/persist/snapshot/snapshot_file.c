@@ -6,7 +6,7 @@
 #include <stdio.h>
 
 enum {
-    WRITE_BYTES = 1 << 20,     /* size of one write */
+    WRITE_BYTES = 512 << 10,   /* size of one write; the log's journal waits behind it at the device */
     ALLOCATE_BYTES = 32 << 20, /* disk space is preallocated in steps of this size */
     BUFFER_BYTES = WRITE_BYTES + BLOCK_BYTES_MAX,
 };
@@ -73,14 +73,14 @@ int snapshot_file_put(struct snapshot_file *file, const struct block *block)
     block_seal(at, &header, file->seed);
     file->number++;
     file->filled += block->length;
-    if (file->filled < WRITE_BYTES)
-        return 0;
-    int rc = write_buffer(file, WRITE_BYTES);
-    if (rc < 0)
-        return rc;
-    file->offset += WRITE_BYTES;
-    file->filled -= WRITE_BYTES;
-    memmove(file->buffer, file->buffer + WRITE_BYTES, file->filled);
+    while (file->filled >= WRITE_BYTES) {
+        int rc = write_buffer(file, WRITE_BYTES);
+        if (rc < 0)
+            return rc;
+        file->offset += WRITE_BYTES;
+        file->filled -= WRITE_BYTES;
+        memmove(file->buffer, file->buffer + WRITE_BYTES, file->filled);
+    }
     return 0;
 }
 

@@ -195,12 +195,13 @@ static int admit_need(struct store_storage *storage, const struct storage_need *
     return rc;
 }
 
-int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply)
+int store_admit_record(struct store *store, const struct session *session, const struct kv_request *request,
+                       struct kv_reply *reply)
 {
     if (!store->storage || request->op == KV_OP_RESP) /* its handler calls exec_admit_record */
         return 0;
     uint64_t record = record_bytes(request);
-    struct storage_need need = {record, record + shared_bytes(store, request), shrinks(request)};
+    struct storage_need need = {record, record + shared_bytes(store, request), shrinks(request), session->may_yield};
     return admit_need(store->storage, &need, request->op, reply);
 }
 
@@ -210,5 +211,6 @@ int exec_admit_record(struct exec *exec, struct storage_need more)
         return 0;
     more.record_bytes += record_bytes(exec->request);
     more.data_bytes += more.record_bytes;
+    more.may_wait = exec_may_yield(exec);
     return admit_need(exec->store->storage, &more, exec->request->op, exec->reply);
 }

@@ -88,16 +88,20 @@ void exec_end(struct exec *exec)
     store->session_entry = (struct session_entry){0};
 }
 
+bool exec_may_yield(const struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    bool is_transaction = kv_op_is_resp(request->op) && request->resp_flags & KV_RESP_EXEC;
+    return exec->session->may_yield && !exec->changed && !is_transaction;
+}
+
 int exec_prepare_list(const struct exec *exec, const struct inode *dir)
 {
     enum { STEP_ENTRIES = 1 << 17 }; /* sorting this many names takes about 20 ms */
-    const struct kv_request *request = exec->request;
-    bool is_transaction = kv_op_is_resp(request->op) && request->resp_flags & KV_RESP_EXEC;
-    bool may_yield = exec->session->may_yield && !exec->changed && !is_transaction;
     int rc;
     do
         rc = dir_prepare_list(inode_dir(dir), &exec->tree->order_mem, STEP_ENTRIES);
-    while (rc == -EINPROGRESS && !may_yield);
+    while (rc == -EINPROGRESS && !exec_may_yield(exec));
     return rc;
 }
 

@@ -143,6 +143,8 @@ void exec_end(struct exec *exec);
 
 /* Prepares a directory for dir_list. Returns 0, -ENOMEM, or -EINPROGRESS if the request must yield. */
 int exec_prepare_list(const struct exec *exec, const struct inode *dir);
+/* Returns whether the request could stop here, and run again later from its start. */
+bool exec_may_yield(const struct exec *exec);
 
 /* Returns the lease duration: how long a session may be unresponsive before it loses what it holds. */
 static inline int64_t store_lease_ms(const struct store *store)
@@ -182,7 +184,8 @@ int exec_reject_full(struct exec *exec, int cause);
 
 /* Checks that the disk has space for the request's record. On failure returns a negative error and sets a message in
  * the reply. */
-int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply);
+int store_admit_record(struct store *store, const struct session *session, const struct kv_request *request,
+                       struct kv_reply *reply);
 /* The same for `resp`, whose need only its handler knows. `more` is what the request's size does not show. */
 int exec_admit_record(struct exec *exec, struct storage_need more);
 

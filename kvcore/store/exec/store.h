@@ -65,6 +65,7 @@ struct storage_need {
     uint64_t record_bytes; /* in the log */
     uint64_t data_bytes;   /* added to the next snapshot */
     bool shrinks;          /* the write makes the store smaller, so it may use the reserve for deletes */
+    bool may_wait;         /* the request has changed nothing yet, and can run again later */
 };
 
 /* The interface to the store's disk. */

@@ -188,7 +188,7 @@ static int admit_record(struct redis_call *call, bool grows, uint64_t copied_byt
 {
     struct exec *exec = call->exec;
     uint64_t reply_bytes = exec_can_replay(exec->session) ? CACHED_REPLY_BYTES_MAX : 0;
-    return exec_admit_record(exec, (struct storage_need){reply_bytes, copied_bytes, !grows});
+    return exec_admit_record(exec, (struct storage_need){reply_bytes, copied_bytes, .shrinks = !grows});
 }
 
 /* Replaces what a failed command has appended after `start` by its error. */
@@ -384,7 +384,7 @@ static int admit_script_record(struct redis_call *call)
     if (bytes <= call->script->record_bytes[grows])
         return 0;
     uint64_t reserved = bytes + MIN(bytes, SCRIPT_SPARE_BYTES_MAX);
-    int rc = exec_admit_record(exec, (struct storage_need){reserved + CACHED_REPLY_BYTES_MAX, 0, !grows});
+    int rc = exec_admit_record(exec, (struct storage_need){reserved + CACHED_REPLY_BYTES_MAX, .shrinks = !grows});
     if (rc == 0)
         call->script->record_bytes[grows] = reserved;
     return rc;

@@ -133,7 +133,7 @@ int store_admit(struct store *store, struct session *session, const struct kv_re
                              error_text(rc));
     if (role_rejects_write(&store->role, request->op))
         return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->role.readonly_reason);
-    return store_admit_record(store, request, reply);
+    return store_admit_record(store, session, request, reply);
 }
 
 void store_drop_sessions(struct store *store)

@@ -425,87 +425,148 @@ static void a_full_disk_keeps_only_the_newest_snapshot(void **state)
     assert_int_equal(set("again", VALUE_BYTES_LIMIT), 0);
 }
 
-/* Overwrites the keys, in an order unrelated to the snapshot's, while a snapshot is in progress. Returns the snapshot's
- * peak memory overhead. */
+/* Overwrites the keys, in an order unrelated to the snapshot's, while a snapshot is in progress. The thread pool runs
+ * only when a reply has waited for several iterations. Returns the snapshot's peak memory overhead. */
 static uint64_t outrun_the_disk(int keys, size_t bytes)
 {
+    static char value[VALUE_BYTES_LIMIT];
     struct snapshots *snapshots = &f.node.engine.snapshots;
     uint64_t most = 0;
     char key[16];
     for (int i = keys - 1; i >= 0 && snapshots->current; i--) {
         snprintf(key, sizeof key, "%d", i);
-        assert_int_equal(set_without_pool(key, bytes), 0);
-        loop_sim_deliver();
+        struct kv_request request = request_set(key, bytes_make(value, bytes), NULL);
+        request.op = bytes < VALUE_BYTES_LIMIT ? KV_OP_WRITE : request.op;
+        client_sim_send(&f.client, &request);
+        for (int steps = 1; !client_sim_receive(&f.client); steps++) {
+            assert_true(steps < 10000);
+            node_sim_step(&f.node);
+            if (steps % 4 == 0)
+                loop_sim_work(0);
+        }
+        assert_int_equal(f.client.reply.error, 0);
+
         uint64_t cost = snapshots->current ? snapshot_overhead_bytes(snapshots->current) : 0;
         most = cost > most ? cost : most;
     }
     return most;
 }
 
-static void snapshot_memory_stays_bounded_when_writes_outrun_the_disk(void **state)
+enum { OUTRUN_KEYS = 4000 };
+
+static void start_large_snapshot(enum persistence persistence)
 {
-    (void)state;
-    enum { MANY = 4000 };
     char key[16];
-    struct snapshots *snapshots = &f.node.engine.snapshots;
     begin(0, DURABILITY_MEMORY);
+    node_sim_stop(&f.node);
+    client_sim_close(&f.client);
+    f.node.config.persistence = persistence;
+    node_sim_start(&f.node);
+    client_sim_open(&f.client, &f.node);
+    loop_sim_set_read_ns(20000); /* the writers wait for at most a second, which must not pass by reading the clock */
+
     f.node.engine.memory.is_configured = true;
     f.node.engine.store.options.memory_bytes_max = 256 << 20;
-    for (int i = 0; i < MANY; i++) {
+    for (int i = 0; i < OUTRUN_KEYS; i++) {
         snprintf(key, sizeof key, "%d", i);
         assert_int_equal(set(key, VALUE_BYTES_LIMIT), 0);
     }
-    /* A slow disk: the snapshot still completes. */
-    snapshots_request(snapshots);
-    await_snapshot_start();
-    loop_sim_set_pool_ms(20);
-    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20,
-                    snapshots_overhead_max(snapshots->store) + (1 << 20));
     node_sim_run_until_idle(&f.node);
-    assert_int_equal(snapshots->taken, 1);
-    /* A stalled disk: the snapshot is aborted, and writes continue. */
-    snapshots_request(snapshots);
+    snapshots_request(&f.node.engine.snapshots);
     await_snapshot_start();
-    loop_sim_set_pool_ms(1 << 30);
-    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20,
-                    snapshots_overhead_max(snapshots->store) + (1 << 20));
+}
+
+/* A small write into a large value adds as much overhead as a large one. */
+static void snapshot_memory_stays_bounded_when_writes_outrun_the_disk(void **state)
+{
+    for (int i = 0; i < 4; i++) {
+        if (i > 0)
+            end(state);
+        start_large_snapshot(i & 1 ? PERSISTENCE_SNAPSHOTS : PERSISTENCE_LOG);
+        struct snapshots *snapshots = &f.node.engine.snapshots;
+        uint64_t max = snapshots_overhead_max(snapshots->store), taken = snapshots->taken;
+
+        uint64_t most = outrun_the_disk(OUTRUN_KEYS, i & 2 ? 1 : VALUE_BYTES_LIMIT);
+        assert_in_range(most, max / 4, (i & 2 ? max : max / 2) + (1 << 20));
+        node_sim_run_until_idle(&f.node);
+        assert_int_equal(snapshots->taken, taken + 1);
+        assert_int_equal(snapshots->failed, 0);
+    }
+}
+
+/* Writes go on slowly, until the store has used up its allowances. */
+static void a_snapshot_on_a_stalled_disk_is_aborted(void **state)
+{
+    static char value[VALUE_BYTES_LIMIT];
+    char key[16];
+    (void)state;
+    start_large_snapshot(PERSISTENCE_SNAPSHOTS);
+    struct snapshots *snapshots = &f.node.engine.snapshots;
+    struct store *store = snapshots->store;
+    store->options.memory_bytes_max = store_used(store) + (1 << 20);
+
+    for (int i = OUTRUN_KEYS - 1; i >= 0 && snapshots->walk >= 0; i--) {
+        snprintf(key, sizeof key, "%d", i);
+        struct kv_request request = request_set(key, bytes_make(value, sizeof value), NULL);
+        client_sim_send(&f.client, &request);
+        for (int steps = 0; !client_sim_receive(&f.client); steps++, loop_sim_advance(SNAPSHOTS_PERIOD_MS)) {
+            assert_true(steps < 100);
+            node_sim_step(&f.node);
+        }
+        assert_int_equal(f.client.reply.error, 0);
+    }
     node_sim_run_until_idle(&f.node);
-    assert_int_equal(snapshots->taken, 1);
     assert_int_equal(snapshots->failed, 1);
     assert_null(snapshots->current);
 }
 
-/* The pool's completion callbacks are withheld, as if all writes arrived in one loop iteration. */
-static void a_burst_of_large_writes_waits_for_the_snapshot(void **state)
+static void a_large_synced_write_waits_for_backpressure_and_for_its_sync(void **state)
 {
+    static char value[VALUE_BYTES_LIMIT];
+    struct aof_writer *writer = &f.node.engine.writer;
     (void)state;
-    enum { COUNT = 320, BYTES = 128 << 10 };
-    static char value[BYTES];
-    char key[16];
-    struct snapshots *snapshots = &f.node.engine.snapshots;
-    memset(value, 'v', sizeof value);
-    begin(0, DURABILITY_MEMORY);
-    f.node.engine.memory.is_configured = true;
-    f.node.engine.store.options.memory_bytes_max = 64 << 20;
-    for (int i = 0; i < COUNT; i++) {
-        snprintf(key, sizeof key, "%d", i);
-        struct kv_request request = request_set(key, bytes_make(value, BYTES), NULL);
-        assert_int_equal(client_sim_call(&f.client, &f.node, &request), 0);
-    }
-    snapshots_request(snapshots);
-    await_snapshot_start();
-    loop_sim_set_pool_ms(2);
-    for (int i = 0; i < COUNT; i++) {
-        snprintf(key, sizeof key, "%d", i);
-        assert_int_equal(set_without_pool(key, 1), 0);
-        assert_non_null(snapshots->current);
-        assert_in_range(snapshot_overhead_bytes(snapshots->current), 0,
-                        snapshots_overhead_max(snapshots->store) + 2 * BYTES);
-    }
-    loop_sim_deliver();
+    begin(0, DURABILITY_SYNCED);
+    aof_writer_set_backpressure(writer, PRESSURE_FROM_REPLICA, BACKPRESSURE_LARGE);
+    assert_int_equal(set("small", 5), 0);
+
+    struct kv_request request = request_set("large", bytes_make(value, sizeof value), NULL);
+    client_sim_send(&f.client, &request);
     node_sim_run_until_idle(&f.node);
-    assert_int_equal(snapshots->taken, 1);
-    assert_int_equal(snapshots->failed, 0);
+    assert_int_equal(aof_synced(writer->aof), aof_appended(writer->aof));
+    assert_false(client_sim_receive(&f.client));
+
+    struct client_sim other;
+    struct kv_request get = request_get("large"), small = request_set("small", bytes_of("new"), NULL);
+    client_sim_open(&other, &f.node);
+    assert_int_equal(client_sim_call(&other, &f.node, &get), 0);
+    assert_int_equal(client_sim_call(&other, &f.node, &small), 0);
+    client_sim_close(&other);
+
+    aof_writer_set_backpressure(writer, PRESSURE_FROM_REPLICA, BACKPRESSURE_NONE);
+    node_sim_run_until_idle(&f.node);
+    assert_true(client_sim_receive(&f.client));
+    lose_power_and_start();
+    assert_int_equal(call(KV_OP_GET, "large"), 0);
+}
+
+static void a_pipeline_of_large_writes_pauses_under_backpressure(void **state)
+{
+    static char value[VALUE_BYTES_LIMIT];
+    struct aof_writer *writer = &f.node.engine.writer;
+    struct kv_request request = request_set("large", bytes_make(value, sizeof value), NULL);
+    for (int is_synced = 0; is_synced < 2; is_synced++) {
+        if (is_synced)
+            end(state);
+        begin(0, is_synced ? DURABILITY_SYNCED : DURABILITY_WRITTEN);
+        aof_writer_set_backpressure(writer, PRESSURE_FROM_REPLICA, BACKPRESSURE_LARGE);
+        for (uint64_t earlier_bytes = UINT64_MAX; writer->bytes != earlier_bytes;) {
+            earlier_bytes = writer->bytes;
+            assert_in_range(earlier_bytes, 0, 4 << 20);
+            client_sim_send(&f.client, &request);
+            node_sim_run_until_idle(&f.node);
+        }
+        assert_true(writer->bytes > 1 << 20);
+    }
 }
 
 static void the_shutdown_snapshot_contains_all_writes(void **state)
@@ -567,7 +628,9 @@ int main(void)
         cmocka_unit_test_teardown(a_missing_log_is_detected, end),
         cmocka_unit_test_teardown(the_shutdown_snapshot_contains_all_writes, end),
         cmocka_unit_test_teardown(snapshot_memory_stays_bounded_when_writes_outrun_the_disk, end),
-        cmocka_unit_test_teardown(a_burst_of_large_writes_waits_for_the_snapshot, end),
+        cmocka_unit_test_teardown(a_snapshot_on_a_stalled_disk_is_aborted, end),
+        cmocka_unit_test_teardown(a_large_synced_write_waits_for_backpressure_and_for_its_sync, end),
+        cmocka_unit_test_teardown(a_pipeline_of_large_writes_pauses_under_backpressure, end),
     };
     return cmocka_run_group_tests_name("durable", tests, node_sim_setup_logging, NULL);
 }

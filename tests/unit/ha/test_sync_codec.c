@@ -76,7 +76,7 @@ static void append_and_ack_round_trip(void **state)
     (void)state;
     struct append append = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0, 0, 0, 0},
                   append_to;
-    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true, 9}, ack_to;
+    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8, DISK_HUNG, true, 9, BACKPRESSURE_LARGE}, ack_to;
     struct buf buf = {0};
     assert_int_equal(append_encode(&buf, &append), 0);
     assert_int_equal(append_decode(buf_bytes(&buf), &append_to), 0);
@@ -89,7 +89,8 @@ static void append_and_ack_round_trip(void **state)
     assert_int_equal(ack_decode(buf_bytes(&buf), &ack_to), 0);
     assert_memory_equal(&ack_to, &ack, offsetof(struct ack, is_saving) + sizeof ack.is_saving);
     assert_int_equal(ack_to.saved_version, 9);
-    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 5);
+    assert_int_equal(ack_to.pressure, BACKPRESSURE_LARGE);
+    ASSERT_REJECTS_TRUNCATION(ack_decode, buf, ack_to, 6);
 }
 
 static void partial_record_round_trips(void **state)
@@ -111,6 +112,7 @@ static void ack_of_an_older_replica_implies_the_default_lease(void **state)
     struct ack ack;
     assert_int_equal(ack_decode(bytes_make(older, sizeof older), &ack), 0);
     assert_int_equal(ack.lease_ms, 300);
+    assert_int_equal(ack.pressure, BACKPRESSURE_NONE);
 }
 
 static void status_request_and_member_status_round_trip(void **state)
