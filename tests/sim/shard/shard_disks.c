@@ -5,7 +5,7 @@
 
 #include <errno.h>
 
-enum { FAST_SAVE_MS = 4, FAST_LOG_SYNC_MS = 30 };
+enum { FAST_SAVE_MS = 4, FAST_LOG_SYNC_MS = 30, UNNOTICED_MS_MAX = 60 };
 
 static void schedule_end(int endpoint, uint32_t job, unsigned syncs, unsigned fast_ms)
 {
@@ -52,6 +52,26 @@ void sim_disk_limit(int at, uint64_t records, int64_t end_ms)
     sim_trace("* the disk of n%d holds %" PRIu64 " records until %" PRId64, at, sim.disks[at].capacity, end_ms);
 }
 
+void sim_disk_fail(int at, int64_t end_ms)
+{
+    struct disk_faults *faults = &sim.disks[at];
+    sim_trace("* the disk of n%d fails until %" PRId64, at, end_ms);
+    faults->readable = sim_disk_readable_tail(at);
+    faults->failed_ms = sim.now_ms + sim_below(UNNOTICED_MS_MAX);
+    faults->failed_until_ms = end_ms;
+}
+
+bool sim_disk_has_failed(int endpoint)
+{
+    return sim.disks[endpoint].failed_ms <= sim.now_ms && sim.now_ms < sim.disks[endpoint].failed_until_ms;
+}
+
+uint32_t sim_disk_readable_tail(int at)
+{
+    uint32_t tail = sim.nodes[at].disk.tail;
+    return sim.now_ms < sim.disks[at].failed_until_ms ? sim_common(sim.disks[at].readable, tail) : tail;
+}
+
 static bool lacks_space(int at, uint64_t records)
 {
     return at < NODES && sim.disks[at].limited_until_ms > sim.now_ms &&
@@ -60,7 +80,8 @@ static bool lacks_space(int at, uint64_t records)
 
 bool sim_is_full(int endpoint)
 {
-    return sim.processes[endpoint].full_until_ms > sim.now_ms || lacks_space(endpoint, 1);
+    return sim.processes[endpoint].full_until_ms > sim.now_ms || lacks_space(endpoint, 1) ||
+           sim_disk_has_failed(endpoint);
 }
 
 /* --- a node's jobs --- */
@@ -90,6 +111,8 @@ static int write_file(int at)
     node->saving.job = 0;
     if (sim.processes[at].full_until_ms > sim.now_ms)
         return -ENOSPC;
+    if (sim_disk_has_failed(at) && sim.disks[at].failed_ms % 2) /* otherwise only the log is affected */
+        return -EIO;
     node->disk.file = node->saving.file;
     node->disk.knows_committed = node->saving.knows_committed;
     node->disk.may_be_truncated = false;

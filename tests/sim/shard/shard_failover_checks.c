@@ -136,7 +136,7 @@ static void all_nodes_move(void)
     expect_write(SEARCH_MS, "all nodes had moved");
 }
 
-/* --- slow, hung and full disks --- */
+/* --- slow, hung, failed and full disks --- */
 
 enum { SYNC_MS_MIN = 300, SYNC_MS_MAX = 2000, FAILOVER_SYNCS = 6, HUNG_MS = 5000 };
 
@@ -212,6 +212,13 @@ static void hung_disk(void)
     expect_write(HUNG_MS, "a disk had hung");
 }
 
+static void failed_disk(void)
+{
+    sim_disk_fail(sim_maybe(700) ? sim_primary() : any_replica(), HORIZON_MS);
+    pass(100); /* the node notices the failure */
+    expect_write(FAILOVER_MS, "a disk had failed");
+}
+
 /* min-in-sync keeps the replica in the set, and it has the best priority. */
 static void failover_beside_full_disk(void)
 {
@@ -236,6 +243,7 @@ static void check_bad_disks(void)
                                            replica_fails_on_slow_disks,
                                            switchover_on_slow_disks,
                                            hung_disk,
+                                           failed_disk,
                                            failover_beside_full_disk};
     settle();
     checks[sim_below(sizeof checks / sizeof *checks)]();

@@ -301,6 +301,7 @@ static int pick_disk(void) { return sim.sentinel_count && sim_maybe(300) ? pick_
 static unsigned pick_sync_ms(void) { return 20 + sim_below(sim_maybe(700) ? 400 : 2000); }
 static void slow_down_disks(void) { sim_disks_slow_down(pick_sync_ms(), sim_after(sim_below(8000))); }
 static void hang_disk(void) { sim_disk_hang(pick_disk(), sim_after(sim_below(2 * DISK_HUNG_MS))); }
+static void fail_disk(void) { sim_disk_fail(pick_node(), sim_after(sim_below(5000))); }
 static void limit_disk(void) { sim_disk_limit(pick_node(), sim_below(100), sim_after(sim_below(5000))); }
 
 static void slow_down_disk(void)
@@ -423,6 +424,7 @@ static const struct {
     {slow_down_disk, {1, 1, 1, 1, 1, 1, 0, 1, 1, 0, 3, 6}},
     {hang_disk, {1, 1, 1, 1, 1, 1, 0, 1, 1, 0, 2, 8}},
     {limit_disk, {1, 0, 1, 0, 0, 1, 0, 1, 0, 0, 1, 5}},
+    {fail_disk, {0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8}},
 };
 
 enum { KINDS = sizeof kinds / sizeof *kinds };

@@ -143,6 +143,9 @@ struct disk_faults {
     unsigned sync_ms;
     bool is_erratic;   /* sync_ms is only the maximum */
     uint64_t capacity; /* of the log, in records */
+    /* Until failed_until_ms, the log cannot be read beyond `readable`. From failed_ms on, the node knows that. */
+    int64_t failed_ms, failed_until_ms;
+    uint32_t readable;
 };
 
 enum network_fault_kind { NETWORK_ACCEPTED, NETWORK_DIALED, NETWORK_SIZE_LIMIT, NETWORK_LOSS, NETWORK_FAULT_KINDS };
@@ -405,6 +408,12 @@ void sim_disks_slow_down(unsigned sync_ms, int64_t end_ms);
 void sim_disk_hang(int endpoint, int64_t end_ms);
 /* Leaves space for this many more records. */
 void sim_disk_limit(int at, uint64_t records, int64_t end_ms);
+/* Makes the node's log unreadable from its present end. The node notices that a little later, and then rejects
+ * writes. */
+void sim_disk_fail(int at, int64_t end_ms);
+bool sim_disk_has_failed(int endpoint);
+/* Returns the last record that the node can send to its replicas. */
+uint32_t sim_disk_readable_tail(int at);
 void sim_disk_begin_job(int endpoint, uint32_t job, unsigned syncs);
 /* Starts the node's jobs that are due. */
 void sim_disk_begin_jobs(int at);

@@ -44,6 +44,7 @@ void sim_links_send(int at)
         if (!sim.nodes[at].links[to].id)
             continue;
         struct message message = message_on(at, to, APPEND);
+        message.record = sim_disk_readable_tail(at);
         message.number = member->shard.committed;
         message.synced_version = member_synced_version(member);
         message.stretch_ms = sim_has_bug(SHARD_KEEPS_SHORT_LEASE) ? 0 : member->shard.stretch.ms;

@@ -315,6 +315,8 @@ static void heartbeat(struct member_host *host) { sim_links_send(endpoint_of(hos
 static enum disk_health disk_health(const struct member_host *host)
 {
     const struct node *node = (const struct node *)host;
+    if (sim_disk_has_failed(endpoint_of(host)))
+        return DISK_FAILING;
     return sim_has_bug(SHARD_KEEPS_HUNG_PRIMARY) && member_is_primary(&node->member) ? DISK_HEALTHY
                                                                                      : node->disk_monitor.health;
 }
