@@ -301,8 +301,10 @@ static bool visit_candidate(const struct evict_search *search, struct inode *ino
         defer_eviction(evict, inode);
     } else if (!allows(search, priority)) {
         return false;
-    } else if (is_probe_due(evict, inode)) {
-        search->owner->probe(search->owner, inode);
+    } else if (is_probe_due(evict, inode) && search->owner->probe(search->owner, inode)) {
+        /* A client may have read it from its cache until now. The next pass can start before that client reports. */
+        if (evict->policy == EVICT_LRU && evict->cutoff != CUTOFF_UNKNOWN)
+            lrulfu_cap_idleness(&evict->lrulfu, inode, 0);
     }
     count_candidate(evict, lrulfu_idleness(&evict->lrulfu, inode));
     return false;

@@ -17,10 +17,11 @@
  * creation order only within a slot.
  *
  * Probes: a kernel reads a cached file without sending a request, so the file looks idle while it is in use. When a
- * cached file reaches a quarter of the cutoff age, its lease is recalled, which makes the next read visible. A file
- * that is still cached at the cutoff is probed, and its eviction is deferred. Access through a mount and access by key
- * are thus ranked alike. The top directory of an entry is probed in every pass, because a small cache can replace all
- * its entries while a program reads one of them.
+ * cached file reaches a quarter of the cutoff age, its lease is recalled, which makes the next read visible. Under the
+ * store's LRU hand, the age of a single file then starts again, because it may have been read until then. A file that
+ * is still cached at the cutoff is probed, and its eviction is deferred. Access through a mount and access by key are
+ * thus ranked alike. The top directory of an entry is probed in every pass, because a small cache can replace all its
+ * entries while a program reads one of them.
  *
  *   access ───────────── probe ──────────────────────── cutoff
  *     reads are invisible  |  a read counts as an access  |  evicted

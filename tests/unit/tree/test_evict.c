@@ -50,7 +50,7 @@ static int key_of(const struct inode *inode)
     return atoi(name + 1);
 }
 
-/* An evict_owner that assigns a given priority to files with even keys, and reports no client caching. */
+/* An evict_owner that assigns a given priority to files with even keys. */
 struct owner {
     struct evict_owner owner; /* must be first */
     enum evict_priority even;
@@ -61,11 +61,20 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
     return !inode_is_file(inode) || key_of(inode) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
 }
 
+/* The files that a client caches. `recalled_at` is the value of `now` at the probe that has ended that. */
+static struct {
+    bool is_cached[KEYS];
+    int now, recalled_at[KEYS];
+} client;
+
 static bool probe(struct evict_owner *owner, struct inode *inode)
 {
     (void)owner;
-    (void)inode;
-    return false;
+    if (!inode_is_file(inode) || !client.is_cached[key_of(inode)])
+        return false;
+    client.is_cached[key_of(inode)] = false;
+    client.recalled_at[key_of(inode)] = client.now;
+    return true;
 }
 
 static int evict_one(struct cache *cache, enum evict_priority even)
@@ -351,6 +360,25 @@ static void ttl_policy_returns_to_a_new_file_among_locked_ones(void **state)
     cache_free(&cache);
 }
 
+static void a_client_gets_time_to_report_its_use_of_a_probed_file(void **state)
+{
+    (void)state;
+    struct cache cache = cache_new(EVICT_LRU);
+    int shortest = KEYS;
+    for (client.now = 1; client.now < KEYS; client.now++) {
+        int victim = cache.count == CAPACITY ? evict_one(&cache, EVICT_NORMAL) : 0;
+        if (client.now > 2 * CAPACITY && client.recalled_at[victim] &&
+            client.now - client.recalled_at[victim] < shortest)
+            shortest = client.now - client.recalled_at[victim];
+
+        access_key(&cache, client.now);
+        client.is_cached[client.now] = client.now % 2;
+    }
+    memset(&client, 0, sizeof client);
+    cache_free(&cache);
+    assert_in_range(shortest, CAPACITY / 2, KEYS - 1);
+}
+
 int main(void)
 {
     rng = rng_start("evict");
@@ -367,6 +395,7 @@ int main(void)
         cmocka_unit_test(only_unlocked_regular_files_are_evicted),
         cmocka_unit_test(nothing_is_evicted_without_a_policy),
         cmocka_unit_test(ttl_policy_returns_to_a_new_file_among_locked_ones),
+        cmocka_unit_test(a_client_gets_time_to_report_its_use_of_a_probed_file),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
