@@ -69,7 +69,7 @@ static void seeds_of_rare_races_pass(void **state)
         [RACE_CLOSE_BEFORE_KEEP] = {9304866},
         [RACE_RECLAIM_AFTER_LINK] = {512602},
         [RACE_RESUME_AT_DEPOSED] = {5002345},
-        [RACE_INHERITED_LOSS] = {10234},
+        [RACE_INHERITED_LOSS] = {20172},
     };
     bool reaches_all = true;
     (void)state;
