@@ -284,7 +284,7 @@ def newcomer():
 
 
 def service():
-    """Once a new process has waited in vain for a program on its own host, the next ones do not wait."""
+    """Once a new process has waited without success for a program on its own host, the next ones do not wait."""
     Lmdb.create(A)
     holder = Program(Lmdb, A).do("add", "a")
     waiter = Program(Lmdb, B).start("add", "b")
