@@ -22,6 +22,14 @@ export KV_ADDRESS_CACHE :=
 # V=1 shows the commands.
 Q := $(if $(V),,@)
 
+# The compiler may not be installed yet when this file is read, so the search repeats until it succeeds.
+ifeq ($(origin CC),default)
+keep_compiler = $(if $1,$(eval CC := $1)$1,cc)
+CC = $(call keep_compiler,$(shell scripts/find-compiler))
+else
+GIVEN_CC := CC
+endif
+
 # The target of a cross compiler, taken from its name: aarch64-linux-gnu for CC=aarch64-linux-gnu-gcc.
 CROSS := $(filter-out $(shell uname -m)-%,$(shell echo '$(notdir $(CC))' | grep -oE '\w+(-\w+)?-linux-gnu\w*-gcc' | sed 's/-gcc$$//'))
 PKG_CONFIG ?= $(CROSS:=-)pkg-config
@@ -69,9 +77,11 @@ SAN_FLAGS := $(if $(SAN),-fsanitize=$(SAN) $(if $(filter-out thread,$(SAN)),-fno
 # With gcc's two shared runtimes, the undefined-behaviour sanitizer ignores log_path, and a daemon's report is lost.
 SAN_STATIC = $(if $(and $(findstring address,$(SAN)),$(findstring undefined,$(SAN))), \
 	$(if $(findstring clang,$(shell $(CC) --version)),,-static-libasan -static-libubsan))
-COMPILE = $(CC) -std=c11 -D_GNU_SOURCE -I. $(CPPFLAGS) $(CFLAGS) -fno-omit-frame-pointer $(WARNINGS) $(SAN_FLAGS)
+COMPILE = $(CC) $(COMPILE_FLAGS)
+COMPILE_FLAGS = -std=c23 -D_GNU_SOURCE -I. $(CPPFLAGS) $(CFLAGS) -fno-omit-frame-pointer $(WARNINGS) $(SAN_FLAGS)
 # --as-needed: each program loads only the libraries that it uses.
-LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
+LINK = $(CC) $(LINK_FLAGS)
+LINK_FLAGS = -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 
 # --- version -----------------------------------------------------------------------------------------
 
@@ -152,7 +162,7 @@ include $(wildcard tests/tests.mk)
 PACKAGE_GROUPS := $(sort $(call for_goals,lint fmt,lint) $(call for_goals,deb,packages) $(TEST_PACKAGE_GROUPS))
 DEMO_GROUP := $(call for_goals,run cluster,demo)
 quote = '$(subst ','\'',$1)'
-BUILD_CHECK := $(foreach name,CC CPPFLAGS CFLAGS PKG_CONFIG,$(name)=$(call quote,$($(name)))) scripts/build-check $(UNIT_GROUP)
+BUILD_CHECK := $(foreach name,$(GIVEN_CC) CPPFLAGS CFLAGS PKG_CONFIG,$(name)=$(call quote,$($(name)))) scripts/build-check $(UNIT_GROUP)
 
 # A single target, so that parallel jobs do not contend for the lock of the package database. Libraries that pass the
 # check need no package, wherever they came from. This machine's packages are of no use to a cross compiler.
@@ -164,10 +174,13 @@ packages:
 # --- changed flags -------------------------------------------------------------------------------------
 
 # Objects depend on compile.flags, and programs on link.flags. Each file holds the output of one of these commands, and
-# is rewritten only when that changes. A new variable with compiler flags must be added here.
-print_compile := { printf '%s\n' $(call quote,$(strip $(COMPILE) $(TRACKED_COMPILE_FLAGS))); \
+# is rewritten only when that changes. A new variable with compiler flags must be added here. The flags are expanded now,
+# without those of any target, and the compiler once it is installed.
+ALL_COMPILE_FLAGS := $(strip $(COMPILE_FLAGS) $(TRACKED_COMPILE_FLAGS))
+ALL_LINK_FLAGS := $(strip $(LINK_FLAGS) $(TRACKED_LINK_FLAGS) $(AR))
+print_compile = { printf '%s\n' $(call quote,$(CC) $(ALL_COMPILE_FLAGS)); \
 	LC_ALL=C $(CC) --version | head -n 1; $(PKG_CONFIG) --cflags $(CORE_PACKAGES) fuse3 libcurl; }
-print_link := printf '%s\n' $(call quote,$(strip $(LINK) $(TRACKED_LINK_FLAGS) $(AR)))
+print_link = printf '%s\n' $(call quote,$(CC) $(ALL_LINK_FLAGS))
 changed_flags = $(shell $(print_$1) 2>/dev/null | cmp -s - $(BUILD)/$1.flags || echo $(BUILD)/$1.flags)
 
 # sudo drops the environment, so `make install` installs what was built, unless it is given flags.
@@ -175,10 +188,12 @@ GIVEN_FLAGS := $(filter command environment,$(foreach name,CC CPPFLAGS CFLAGS LD
 ifneq ($(MAKECMDGOALS)$(GIVEN_FLAGS),install)
 .PHONY: $(call changed_flags,compile) $(call changed_flags,link)
 else ifneq ($(call changed_flags,compile),)
-# A changed source would be compiled with other flags than the rest.
-REJECT_MIXED_BUILD = $(if $(filter-out %/version.c,$<),$(if $(WAS_BUILT), \
+# A changed source would be compiled with other flags than the rest. For version.c, any usable compiler will do.
+REJECT_MIXED_BUILD = $(if $(filter-out $(if $(shell scripts/find-compiler),%/version.c),$<),$(if $(WAS_BUILT), \
 	$(error $< must be recompiled, but the build had other flags: repeat that build, or run make, before make install)))
 WAS_BUILT := $(wildcard $(BUILD)/compile.flags)
+# Root may not find the compiler that has built the programs.
+BUILD_CHECK := $(if $(WAS_BUILT),true,$(BUILD_CHECK))
 endif
 
 $(BUILD)/compile.flags $(BUILD)/link.flags: | packages
@@ -197,7 +212,7 @@ step = $(if $(V),,$(eval STEPS_STARTED += x)@scripts/build-step $(words $(STEPS_
 # --- build rules -------------------------------------------------------------------------------------
 
 $(BUILD)/obj/fsd/%.o: override CPPFLAGS += $(FUSE_CFLAGS)
-$(BUILD)/obj/sentinel/etcd/%.o: override CPPFLAGS += $(CURL_CFLAGS)
+$(BUILD)/obj/sentinel/etcd/%.o $(BUILD)/obj/kvcore/bucket/s3/%.o: override CPPFLAGS += $(CURL_CFLAGS)
 
 $(BUILD)/obj/%.o: %.c $(BUILD)/compile.flags | packages
 	@mkdir -p $(@D) $(REJECT_MIXED_BUILD)
@@ -235,7 +250,8 @@ $(LIBEXEC)/kv-copy: $(BUILD)/obj/kvcore/cli/kv.o $(LIBKVCORE)
 $(BIN)/kvfs: $(BUILD)/obj/fsd/main.o $(LIBKVFS) $(LIBKVCORE)
 $(BIN)/kvcored $(BIN)/kvproxy: EXTRA_LIBS = $(MALLOC_LIBS)
 $(BIN)/kvfs: EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
-# Only kvsentinel talks to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.
+# libcurl loads some thirty libraries, which would slow down every start. Only kvsentinel links it, for etcd; kvcored
+# loads it for a bucket in S3.
 $(BIN)/kvsentinel: EXTRA_LIBS = $(CURL_LIBS)
 $(BIN)/kvcored $(BIN)/kvsentinel $(BIN)/kvproxy $(BIN)/kv $(BIN)/kvfs $(LIBEXEC)/kv-copy:
 	@mkdir -p $(@D)

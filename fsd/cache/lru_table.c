@@ -2,7 +2,6 @@
 
 #include "kvcore/base/hash_table.h"
 
-#include <stdbool.h>
 #include <stdlib.h>
 
 enum { CAPACITY_FIRST = 64 };

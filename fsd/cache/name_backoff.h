@@ -11,7 +11,6 @@
 #ifndef KV_FSD_CACHE_NAME_BACKOFF_H
 #define KV_FSD_CACHE_NAME_BACKOFF_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum {

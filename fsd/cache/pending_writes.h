@@ -14,7 +14,6 @@
 
 #include "kvcore/base/buf.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { PENDING_WRITES_BYTES_MAX = 64 << 20 }; /* further writes are not kept */

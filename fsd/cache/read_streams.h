@@ -19,8 +19,6 @@
 #include "fsd/cache/lru_table.h"
 #include "kvcore/client/bulk_flow.h"
 
-#include <stdbool.h>
-
 enum {
     READ_STREAMS_FILES_MAX = 1024,
     READ_STREAMS_PER_FILE = 16,

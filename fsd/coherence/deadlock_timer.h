@@ -9,7 +9,6 @@
 #ifndef KV_FSD_COHERENCE_DEADLOCK_TIMER_H
 #define KV_FSD_COHERENCE_DEADLOCK_TIMER_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { DEADLOCK_TIMER_PERIOD_MS = 50 };

@@ -26,8 +26,6 @@
 #include "fsd/cache/pending_writes.h"
 #include "fsd/fuse/kernel_reply.h"
 
-#include <stdbool.h>
-
 struct client;
 struct fs;
 struct fs_call;

@@ -2,7 +2,6 @@
 #ifndef KV_FSD_COHERENCE_LISTING_END_H
 #define KV_FSD_COHERENCE_LISTING_END_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 struct fs;

@@ -9,7 +9,6 @@
 
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 struct client;

@@ -4,7 +4,6 @@
 
 #include "fsd/fuse/abi.h"
 
-#include <stdbool.h>
 #include <stddef.h>
 
 enum {

@@ -7,8 +7,6 @@
 #ifndef KV_FSD_HOST_EVENT_CALLS_H
 #define KV_FSD_HOST_EVENT_CALLS_H
 
-#include <stdbool.h>
-
 /* Returns an O_PATH descriptor for inode_probe_close. The path is relative to `dir_fd`, which may be AT_FDCWD, and can
  * leave it neither by a symlink nor by a nested mount. */
 int event_calls_open(int dir_fd, const char *path);

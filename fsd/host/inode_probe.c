@@ -22,7 +22,7 @@ enum {
 
 int inode_probe_enter(const char *mountpoint, const char *device)
 {
-    static _Thread_local bool is_unshared;
+    static thread_local bool is_unshared;
     char path[PATH_MAX];
     if (!is_unshared && unshare(CLONE_FS) != 0)
         return -errno;

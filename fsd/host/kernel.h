@@ -2,8 +2,6 @@
 #ifndef KV_FSD_HOST_KERNEL_H
 #define KV_FSD_HOST_KERNEL_H
 
-#include <stdbool.h>
-
 /* Returns whether FUSE_NOTIFY_INVAL_ENTRY invalidates a negative dentry. In Linux 6.19 to 7.1 it does not, so a program
  * that polls for a file would never see it appear. `release` is from uname(2). Returns false if it cannot be parsed. */
 bool kernel_invalidates_negative(const char *release);

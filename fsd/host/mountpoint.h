@@ -5,7 +5,6 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
 #include <stddef.h>
 
 /* Checks that kvfs can be mounted on `path`, and stores the canonical path in ret_path. On failure sets `errmsg` and

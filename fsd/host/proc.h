@@ -8,7 +8,6 @@
 #ifndef KV_FSD_HOST_PROC_H
 #define KV_FSD_HOST_PROC_H
 
-#include <stdbool.h>
 #include <stdint.h>
 #include <sys/types.h>
 

@@ -2,7 +2,6 @@
 #ifndef KV_FSD_HOST_SIGNALS_H
 #define KV_FSD_HOST_SIGNALS_H
 
-#include <stdbool.h>
 #include <sys/types.h>
 
 /* Returns 1 if the thread has a signal that terminates its process, or 0. With `include_handled`, SIGINT,

@@ -7,7 +7,6 @@
 #include "fsd/keeper/keeper_message.h"
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
 #include <uv.h>
 
 struct keeper_link {
@@ -34,6 +33,6 @@ void keeper_link_send(struct keeper_link *link, enum keeper_message_type type, c
 /* Closes the handles. The socket stays open until the process exits. */
 void keeper_link_close(struct keeper_link *link);
 /* Exits without ending the mount or the session. */
-_Noreturn void keeper_link_exit(int status);
+[[noreturn]] void keeper_link_exit(int status);
 
 #endif

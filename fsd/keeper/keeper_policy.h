@@ -9,7 +9,6 @@
 #ifndef KV_FSD_KEEPER_KEEPER_POLICY_H
 #define KV_FSD_KEEPER_KEEPER_POLICY_H
 
-#include <stdbool.h>
 #include <stdint.h>
 #include <sys/types.h>
 

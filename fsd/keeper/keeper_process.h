@@ -11,7 +11,6 @@
 
 #include <limits.h>
 #include <signal.h>
-#include <stdbool.h>
 
 #define KEEPER_GUARD_NAME     "kvguard"      /* the argv[0] by which main recognizes it */
 #define KEEPER_SUCCESSOR_FLAG "--successor=" /* a successor's last argument, with the descriptor of its socket */
@@ -34,13 +33,13 @@ void keeper_process_stop_guard(struct keeper_process *process);
 pid_t keeper_process_fork(const struct keeper_process *process, int *ret_fd);
 /* Executes the last executable that has served, which needs no path. For an upgrade, executes the program at the
  * path. Repeated failures alternate between the two, because a library of the old program may have been removed. */
-_Noreturn void keeper_process_exec(const struct keeper_process *process, int fd, const struct keeper_message *mount,
-                                   uint64_t failed_starts);
+[[noreturn]] void keeper_process_exec(const struct keeper_process *process, int fd, const struct keeper_message *mount,
+                                      uint64_t failed_starts);
 /* Allows core dumps again, which keeper_process_exec disables after a few failed starts. */
 void keeper_process_on_ready(pid_t daemon, uint64_t failed_starts);
 
 /* Ends this process in the same way as the child with this status of wait(2). */
-_Noreturn void keeper_process_exit(int status);
+[[noreturn]] void keeper_process_exit(int status);
 
 int keeper_process_guard_main(void);
 

@@ -7,7 +7,6 @@
 #include <pthread.h>
 #include <sched.h>
 #include <signal.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -127,7 +126,7 @@ static int run_reporter(void *user)
  * on the mount. Before Linux 5.16, closing a duplicate waits for a FLUSH. */
 void liveness_report_crash(int stat_fd, int socket)
 {
-    static _Alignas(16) char stack[REPORTER_STACK_BYTES];
+    static alignas(16) char stack[REPORTER_STACK_BYTES];
     struct watch watch = {.stat_fd = stat_fd, .socket = socket};
     if (stat_fd >= 0 && socket >= 0)
         clone(run_reporter, stack + sizeof stack, CLONE_FILES | SIGCHLD, &watch);

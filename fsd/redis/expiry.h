@@ -4,7 +4,6 @@
 #ifndef KV_FSD_REDIS_EXPIRY_H
 #define KV_FSD_REDIS_EXPIRY_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum {

@@ -4,8 +4,6 @@
 
 #include "kvcore/base/limits.h"
 
-#include <stdbool.h>
-
 /* Hashes a password with a new salt and the system's preferred method (yescrypt on Debian). Returns 0 or -errno. */
 int password_hash_make(const char *password, char ret_hash[USER_HASH_BYTES]);
 

@@ -13,7 +13,6 @@
 #ifndef KV_AUTH_THROTTLE_H
 #define KV_AUTH_THROTTLE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum {

@@ -94,7 +94,7 @@ static bool update_stamp(struct users_file *file)
  * one tick of the file system's clock may leave it unchanged. */
 static bool drain_events(struct users_file *file)
 {
-    _Alignas(struct inotify_event) char events[4096];
+    alignas(struct inotify_event) char events[4096];
     const char *slash = strrchr(file->path, '/'), *name = slash ? slash + 1 : file->path;
     bool has_event = false;
     for (ssize_t len; file->inotify >= 0 && (len = read(file->inotify, events, sizeof events)) > 0;)

@@ -3,7 +3,6 @@
 #include "kvcore/base/log.h"
 
 #include <signal.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <time.h>
 

@@ -2,7 +2,6 @@
 #ifndef KV_BASE_HASH_SET_H
 #define KV_BASE_HASH_SET_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

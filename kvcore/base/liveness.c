@@ -5,8 +5,8 @@
 #include <stdint.h>
 #include <sys/mman.h>
 
-static _Thread_local struct liveness_observer current;
-static _Thread_local size_t unreported_bytes;
+static thread_local struct liveness_observer current;
+static thread_local size_t unreported_bytes;
 
 struct liveness_observer liveness_observe(struct liveness_observer observer)
 {

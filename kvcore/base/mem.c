@@ -3,7 +3,6 @@
 #include "kvcore/base/check.h"
 
 #include <malloc.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>

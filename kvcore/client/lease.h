@@ -15,7 +15,6 @@
 #ifndef KV_CLIENT_LEASE_H
 #define KV_CLIENT_LEASE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* A zeroed struct means that the client has no leases. */

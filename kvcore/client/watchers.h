@@ -2,8 +2,6 @@
 #ifndef KV_CLIENT_WATCHERS_H
 #define KV_CLIENT_WATCHERS_H
 
-#include <stdbool.h>
-
 struct client;
 
 /* Returns false if every shard is connected, and had no such watcher when the client connected. */

@@ -6,7 +6,6 @@
 #ifndef KV_COHERENCE_LEASE_THROTTLE_H
 #define KV_COHERENCE_LEASE_THROTTLE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { LEASE_THROTTLE_ENTRIES = 4096 };

@@ -10,7 +10,6 @@
 #include "kvcore/base/errmsg.h"
 
 #include <limits.h>
-#include <stdbool.h>
 
 /* Returns the path to open: `path` itself or, if this process may not read it, the path of its copy, which is written
  * to ret_copy. */

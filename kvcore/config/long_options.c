@@ -2,7 +2,6 @@
 
 #include "kvcore/base/check.h"
 
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -15,8 +15,6 @@
 
 #include "kvcore/base/mem.h"
 
-#include <stdbool.h>
-
 struct radix {
     void *root;   /* private; NULL if the map is empty */
     size_t count; /* number of keys */

@@ -10,7 +10,6 @@
 
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #define DATADIR_SOCKET "kvfs.sock"

@@ -6,8 +6,6 @@
 
 #include "kvcore/base/mem.h"
 
-#include <stdbool.h>
-
 enum { HEAP_STORE_ARENA = 0 }; /* the arena of the main thread, in which the store runs */
 
 /* Applies the settings. Call it once, in the store's thread, after the process's last fork(2). Does nothing if the

@@ -7,7 +7,6 @@
 #ifndef KV_LOCKS_INTERVAL_TREE_H
 #define KV_LOCKS_INTERVAL_TREE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 struct interval {

@@ -34,7 +34,6 @@
 
 #include "kvcore/locks/interval_tree.h"
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <sys/queue.h>

@@ -7,7 +7,6 @@
 #ifndef KV_LOCKS_RELEASED_TURNS_H
 #define KV_LOCKS_RELEASED_TURNS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -46,7 +46,6 @@
 
 #include "kvcore/base/bytes.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { WAL_HEAD_BYTES = 136 };

@@ -13,7 +13,6 @@
 #ifndef KV_NET_BUSY_POLL_H
 #define KV_NET_BUSY_POLL_H
 
-#include <stdbool.h>
 #include <stdint.h>
 #include <uv.h>
 

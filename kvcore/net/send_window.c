@@ -1,7 +1,5 @@
 #include "kvcore/net/send_window.h"
 
-#include <stdbool.h>
-
 /* Change of the window per round trip. Growth falls linearly with the queuing delay. It reaches zero before the target,
  * because each sample reflects the window of one round trip earlier. */
 enum { GROWTH_PERCENT = 100, SHRINK_PERCENT = 50 };

@@ -7,7 +7,6 @@
 #define KV_NET_SOCKET_ADDRESS_H
 
 #include <netinet/in.h>
-#include <stdbool.h>
 #include <uv.h>
 
 union socket_address {

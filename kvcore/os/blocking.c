@@ -6,7 +6,6 @@
 #include <pthread.h>
 #include <semaphore.h>
 #include <signal.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <time.h>
 
@@ -21,7 +20,7 @@ struct observed_thread {
 };
 
 /* Thread-local for the same reason as the observer in kvcore/base/liveness.h. */
-static _Thread_local struct observed_thread *current;
+static thread_local struct observed_thread *current;
 
 /* Returns false if the poller must stop. */
 static bool sleep_until_next_poll(struct observed_thread *observed)

@@ -4,7 +4,6 @@
 
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 #include <uv.h>
 

@@ -12,7 +12,6 @@
 #define KV_OS_DISK_H
 
 #include <errno.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

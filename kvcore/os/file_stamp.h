@@ -2,7 +2,6 @@
 #ifndef KV_OS_FILE_STAMP_H
 #define KV_OS_FILE_STAMP_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* All fields are zero if the file does not exist. */

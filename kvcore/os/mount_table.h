@@ -3,7 +3,6 @@
 #define KV_OS_MOUNT_TABLE_H
 
 #include <limits.h>
-#include <stdbool.h>
 
 /* A line of mountinfo. */
 struct mountinfo_entry {

@@ -2,7 +2,6 @@
 #ifndef KV_OS_SIGNAL_STATE_H
 #define KV_OS_SIGNAL_STATE_H
 
-#include <stdbool.h>
 #include <uv.h>
 
 /* Returns whether the program inherited SIG_IGN for this signal, in which case the signal must stay ignored. nohup(1)

@@ -6,7 +6,6 @@
 
 #include "kvcore/base/bytes.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* Each level up to DURABILITY_SYNCED implies the preceding ones. */

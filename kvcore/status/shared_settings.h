@@ -5,7 +5,6 @@
 #define KV_STATUS_SHARED_SETTINGS_H
 
 #include <jansson.h>
-#include <stdbool.h>
 
 /* Returns a new object with a node's values of these settings, from its replies to `config get` and `info`. A setting
  * that the node does not report is omitted. */

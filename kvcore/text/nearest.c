@@ -1,7 +1,6 @@
 #include "kvcore/text/nearest.h"
 
 #include <ctype.h>
-#include <stdbool.h>
 #include <string.h>
 
 enum { WORD_MAX = 63, PREFIX_MIN = 3 };

@@ -2,7 +2,6 @@
 #ifndef KV_TEXT_PROGRESS_H
 #define KV_TEXT_PROGRESS_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 struct progress {

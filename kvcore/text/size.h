@@ -2,7 +2,6 @@
 #ifndef KV_TEXT_SIZE_H
 #define KV_TEXT_SIZE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* Parses "512mb", "4G", "1.5 GiB" or "1000": a number, optionally followed by k, m, g or t (powers of 1024) and by b or

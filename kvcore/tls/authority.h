@@ -8,8 +8,6 @@
 
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
-
 /* The common name of each CA starts with this text. */
 #define AUTHORITY_NAME_PREFIX "kvfs CA "
 

@@ -29,7 +29,6 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/topology/login.h"
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #define KV_PORT_DEFAULT          7400

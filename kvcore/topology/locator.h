@@ -10,7 +10,6 @@
 
 #include "kvcore/topology/member_address.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum {

@@ -6,7 +6,6 @@
 
 #include "kvcore/base/errmsg.h"
 
-#include <stdbool.h>
 #include <stddef.h>
 
 enum { MEMBER_ADDRESS_BYTES = 264 }; /* a 255-byte host name, a colon, the port and a NUL */

@@ -6,8 +6,6 @@
 #ifndef KV_TOPOLOGY_PRIMARY_CHANGE_H
 #define KV_TOPOLOGY_PRIMARY_CHANGE_H
 
-#include <stdbool.h>
-
 struct primary_change {
     const char *shard, *event, *text;
 };

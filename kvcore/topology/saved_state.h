@@ -15,7 +15,6 @@
 
 #include "kvcore/base/buf.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* All fields borrow from the text. `line` includes the newline. */

@@ -13,7 +13,6 @@
 
 #include "kvcore/base/buf.h"
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #define STORE_REGISTER "store"

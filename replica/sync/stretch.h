@@ -12,7 +12,6 @@
 #ifndef KV_REPLICA_SYNC_STRETCH_H
 #define KV_REPLICA_SYNC_STRETCH_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* A failover may take 3.5 s at most. That covers STRETCH_MS_MAX plus an eighth for clock drift, the election, and the

@@ -64,7 +64,7 @@ static void fail(const char *what, const char *reason)
  * skips such stalls. Leases and the reported times use CLOCK_BOOTTIME, which stays real. */
 int clock_gettime(clockid_t clock, struct timespec *ret_time)
 {
-    static _Thread_local int64_t last_ns, skipped_ns;
+    static thread_local int64_t last_ns, skipped_ns;
     int rc = (int)syscall(SYS_clock_gettime, clock, ret_time);
     if (rc < 0 || (clock != CLOCK_MONOTONIC && clock != CLOCK_MONOTONIC_COARSE))
         return rc;

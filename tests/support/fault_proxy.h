@@ -12,7 +12,6 @@
 #include <cmocka.h>
 
 #include <netinet/in.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <uv.h>
 

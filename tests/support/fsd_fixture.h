@@ -44,7 +44,7 @@ static struct kernel_conn conn;
 static uint64_t unique;
 static uint32_t caller_pid;
 /* The last message written to the kernel. */
-static _Alignas(uint64_t) char kernel_reply[1 << 17];
+static alignas(uint64_t) char kernel_reply[1 << 17];
 static size_t kernel_reply_len;
 static int kernel_reply_count;
 static int epoch_count;    /* increments of the FUSE epoch, which do not count as messages above */
@@ -113,7 +113,7 @@ static int on_send(struct kernel_conn *sender, const struct iovec *iov, int coun
 
 static inline void send_message(uint32_t opcode, uint64_t id, const void *body, size_t body_len, const char *name)
 {
-    static _Alignas(uint64_t) char message[1 << 16];
+    static alignas(uint64_t) char message[1 << 16];
     size_t name_len = name ? strlen(name) + 1 : 0;
     unique++;
     struct fuse_in_header header = {.len = (uint32_t)(sizeof header + body_len + name_len),

@@ -31,7 +31,7 @@ void loop_sim_use_idle_clock(int slowdown) { idle_slowdown = slowdown; }
 
 int epoll_pwait(int fd, struct epoll_event *events, int events_max, int timeout_ms, const sigset_t *signals)
 {
-    static _Thread_local __typeof__(epoll_pwait) *real;
+    static thread_local typeof(epoll_pwait) *real;
     if (!real)
         *(void **)&real = dlsym(RTLD_NEXT, "epoll_pwait");
     if (!idle_slowdown || timeout_ms <= 0)

@@ -9,7 +9,6 @@
 #ifndef KV_TESTS_SUPPORT_LOOP_SIM_H
 #define KV_TESTS_SUPPORT_LOOP_SIM_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -3,7 +3,6 @@
 #ifndef KV_TESTS_SUPPORT_MIXED_LOAD_H
 #define KV_TESTS_SUPPORT_MIXED_LOAD_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* Each mix also has a tool that stores single files with plain names. */

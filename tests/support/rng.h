@@ -2,7 +2,6 @@
 #ifndef KV_TESTS_SUPPORT_RNG_H
 #define KV_TESTS_SUPPORT_RNG_H
 
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>

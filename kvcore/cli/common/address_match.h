@@ -4,7 +4,6 @@
 
 #include "kvcore/net/resolver.h"
 
-#include <stdbool.h>
 #include <uv.h>
 
 /* Returns whether two HOST:PORT addresses have the same port and share an IP address. Runs the loop while it resolves

@@ -2,8 +2,6 @@
 #ifndef KV_CLI_COMMON_DATADIR_H
 #define KV_CLI_COMMON_DATADIR_H
 
-#include <stdbool.h>
-
 /* Returns whether a running store holds the lock on this data directory. */
 bool datadir_is_in_use(const char *directory);
 

@@ -10,7 +10,6 @@
 #include "kvcore/base/errmsg.h"
 
 #include <limits.h>
-#include <stdbool.h>
 
 struct mount_path {
     char mountpoint[PATH_MAX];

@@ -8,7 +8,6 @@
 #include "kvcore/base/errmsg.h"
 
 #include <limits.h>
-#include <stdbool.h>
 
 /* The names in the private server's directory. */
 #define REDIS_FILE_RDB_NAME      "dump.rdb"

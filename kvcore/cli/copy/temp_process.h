@@ -12,7 +12,6 @@
 #include "kvcore/base/errmsg.h"
 
 #include <limits.h>
-#include <stdbool.h>
 #include <sys/types.h>
 
 #define TEMP_PROCESS_LOG_NAME "output.log"

@@ -14,7 +14,6 @@
 #define KV_CLI_TOP_PROFILE_H
 
 #include <jansson.h>
-#include <stdbool.h>
 #include <sys/types.h>
 
 enum { PROFILE_ROWS_MAX = 1024 }; /* for each table of an interval; further calls share a row */

@@ -12,7 +12,6 @@
 #ifndef KV_CLIENT_LINK_IDENTITY_CHECK_H
 #define KV_CLIENT_LINK_IDENTITY_CHECK_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* The fields of `hello` from which a client detects lost writes (unsynced.h). */

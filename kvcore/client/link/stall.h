@@ -19,7 +19,6 @@
 #ifndef KV_CLIENT_LINK_STALL_H
 #define KV_CLIENT_LINK_STALL_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { STALL_MIN_MS = 100, STALL_BYTES_PER_MS = 256, STALL_DOUBLINGS_MAX = 6 };

@@ -11,7 +11,6 @@
 #ifndef KV_ENGINE_WRITER_COMMIT_QUEUE_H
 #define KV_ENGINE_WRITER_COMMIT_QUEUE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

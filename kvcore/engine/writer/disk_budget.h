@@ -20,7 +20,6 @@
 #ifndef KV_ENGINE_WRITER_DISK_BUDGET_H
 #define KV_ENGINE_WRITER_DISK_BUDGET_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { DISK_BUDGET_LOG_BYTES_MIN = 2 << 20 };

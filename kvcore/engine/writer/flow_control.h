@@ -19,7 +19,6 @@
 #ifndef KV_ENGINE_WRITER_FLOW_CONTROL_H
 #define KV_ENGINE_WRITER_FLOW_CONTROL_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum {

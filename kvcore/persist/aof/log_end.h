@@ -5,7 +5,6 @@
 #ifndef KV_PERSIST_AOF_LOG_END_H
 #define KV_PERSIST_AOF_LOG_END_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* All zeros for an empty log. */

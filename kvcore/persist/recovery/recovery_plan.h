@@ -4,7 +4,6 @@
 #ifndef KV_PERSIST_RECOVERY_RECOVERY_PLAN_H
 #define KV_PERSIST_RECOVERY_RECOVERY_PLAN_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -21,7 +21,7 @@ enum { TIMER_SIGNAL = SIGVTALRM, TICK_MS = 10, KEPT_BYTES_MAX = SANDBOX_MEMORY_B
 
 /* Precedes each of Lua's allocations. */
 struct block {
-    _Alignas(max_align_t) LIST_ENTRY(block) link;
+    alignas(max_align_t) LIST_ENTRY(block) link;
 };
 
 struct sandbox {
@@ -34,7 +34,7 @@ struct sandbox {
 };
 
 /* Global, because a signal handler has no context. */
-static _Thread_local struct {
+static thread_local struct {
     sigjmp_buf exit;
     volatile sig_atomic_t is_running, may_jump, ticks, reported_ticks, ticks_max, has_outgrown_stack;
     timer_t timer; /* of this thread's CPU time; never deleted */
@@ -111,17 +111,26 @@ static int create_timer(void)
 
 /* --- the memory limit --- */
 
+/* Allocates, resizes or frees a block, as a lua_Alloc does. Keeps every block in the list, so that discard_state can
+ * free it without Lua. */
 static void *resize(struct sandbox *sandbox, void *data, size_t old_bytes, size_t bytes)
 {
+    /* For a new block, Lua passes the type of the object as `old_bytes`. */
     struct block *old = data ? (struct block *)data - 1 : NULL;
     old_bytes = old ? old_bytes + sizeof *old : 0;
+
+    /* The first check keeps the sums below from overflowing. Shrinking is allowed at any usage. */
     if (bytes > SANDBOX_MEMORY_BYTES)
         return NULL;
     bytes += bytes ? sizeof *old : 0;
     if (bytes > old_bytes && sandbox->bytes - old_bytes + bytes > SANDBOX_MEMORY_BYTES)
         return NULL;
+
+    /* Lua is replacing its stack, which stops the run (sandbox.h). */
     if (old && data == sandbox->stack)
         run.has_outgrown_stack = true;
+
+    /* realloc may move the block, and with it the link. */
     if (old)
         LIST_REMOVE(old, link);
     struct block *block = bytes ? realloc(old, bytes) : NULL;
@@ -130,6 +139,7 @@ static void *resize(struct sandbox *sandbox, void *data, size_t old_bytes, size_
             LIST_INSERT_HEAD(&sandbox->blocks, old, link);
         return NULL;
     }
+
     sandbox->bytes += bytes - old_bytes;
     if (!block) {
         free(old);

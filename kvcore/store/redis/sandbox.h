@@ -16,7 +16,6 @@
 #define KV_STORE_REDIS_SANDBOX_H
 
 #include <lua.h>
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { SANDBOX_CPU_MS = 200, SANDBOX_MEMORY_BYTES = 64 << 20, SANDBOX_STACK_SLOTS = 1 << 17 };

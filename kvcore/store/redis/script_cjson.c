@@ -41,7 +41,7 @@ struct encoder {
 };
 
 /* Set only while this thread is inside Jansson for a script. Global, because Jansson's allocator has no context. */
-static _Thread_local struct decoder *active_decoder;
+static thread_local struct decoder *active_decoder;
 
 static struct bytes format_number(lua_State *lua, int index, char text[NUMBER_BYTES])
 {
@@ -153,7 +153,7 @@ static void push_value(lua_State *lua, json_t *value, int depth)
 
 static int decode(lua_State *lua)
 {
-    _Alignas(double) char initial[INITIAL_BYTES];
+    alignas(double) char initial[INITIAL_BYTES];
     char number[NUMBER_BYTES];
     struct decoder decoder = {.lua = lua, .arena = initial, .arena_bytes = sizeof initial};
     json_error_t error;

@@ -18,7 +18,6 @@
 #ifndef KV_STORE_STATE_EXPIRY_CLOCK_H
 #define KV_STORE_STATE_EXPIRY_CLOCK_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 struct expiry_clock {

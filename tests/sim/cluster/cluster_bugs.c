@@ -98,7 +98,7 @@ bool bugs_allow_eviction(const struct store *store, const struct inode *inode)
            cluster.bug == (ownership->stage == STAGE_FROZEN ? CLUSTER_EVICTS_FROZEN : CLUSTER_EVICTS_IMPORTED);
 }
 
-int bugs_free_memory(struct store *store, struct memory_need *need, __typeof__(eviction_free_memory) *real)
+int bugs_free_memory(struct store *store, struct memory_need *need, typeof(eviction_free_memory) *real)
 {
     struct exporter *exporter = store->runtime.exporter;
     struct coherence *coherence = store->coherence;

@@ -33,7 +33,7 @@ enum {
 #define SIM_UNLIMITED (UINT64_MAX / 2)
 
 /* Declares the two functions of the linker's --wrap. tests.mk wraps each function that is declared this way. */
-#define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
+#define WRAPPED(name) typeof(name) __real_##name, __wrap_##name
 
 struct host {
     int64_t cut_until_ms; /* messages from and to the host are delayed until then */
@@ -330,7 +330,7 @@ void bugs_change_step(struct spread_step *step, bool undoes);
 bool bugs_change_map(struct slot_map *next, const struct spread_step *step);
 /* Returns whether the bug removes the inode's protection from eviction. */
 bool bugs_allow_eviction(const struct store *store, const struct inode *inode);
-int bugs_free_memory(struct store *store, struct memory_need *need, __typeof__(eviction_free_memory) *real);
+int bugs_free_memory(struct store *store, struct memory_need *need, typeof(eviction_free_memory) *real);
 
 /* --- cluster_races.c --- */
 

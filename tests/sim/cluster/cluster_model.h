@@ -9,7 +9,6 @@
 #ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_MODEL_H
 #define KV_TESTS_SIM_CLUSTER_CLUSTER_MODEL_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -42,7 +42,6 @@
 #ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_SIM_H
 #define KV_TESTS_SIM_CLUSTER_CLUSTER_SIM_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 enum { OPEN_FILES_PERIOD = 11 }; /* the last of every so many seeds runs cluster_open_files.c */

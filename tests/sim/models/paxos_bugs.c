@@ -3,7 +3,7 @@
 #include "sentinel/paxos/paxos_file.h"
 #include "sentinel/paxos/paxos_internal.h"
 
-#define WRAPPED(name) __typeof__(name) __wrap_##name, __real_##name
+#define WRAPPED(name) typeof(name) __wrap_##name, __real_##name
 
 WRAPPED(paxos_acceptor_handle);
 WRAPPED(paxos_proposer_handle_reply);

@@ -2,7 +2,6 @@
 #ifndef KV_TESTS_SIM_MODELS_SEARCH_H
 #define KV_TESTS_SIM_MODELS_SEARCH_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 struct search;

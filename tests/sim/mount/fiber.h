@@ -8,7 +8,6 @@
 #ifndef KV_TESTS_SIM_MOUNT_FIBER_H
 #define KV_TESTS_SIM_MOUNT_FIBER_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #define FIBER_FOREVER UINT64_MAX
@@ -55,7 +54,7 @@ const struct fiber *fiber_find(uint32_t tid);
 void fiber_kill_daemon(const struct host *host);
 /* Returns whether a killed thread of the host is still in the kernel. */
 bool fiber_has_killed(const struct host *host);
-_Noreturn void fiber_exit(void);
+[[noreturn]] void fiber_exit(void);
 /* Evaluates a system call of kvfs on its mount, which returns an int. */
 #define FIBER_SYSCALL(call) (fiber_self()->is_in_kernel = true, fiber_leave_kernel(call))
 int fiber_leave_kernel(int rc);

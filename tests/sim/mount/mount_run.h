@@ -14,7 +14,7 @@
 #include <string.h>
 
 /* Declares the replacement of a function, and its original. tests.mk passes each such name to ld --wrap. */
-#define WRAP(name) __typeof__(name) __wrap_##name, __real_##name
+#define WRAP(name) typeof(name) __wrap_##name, __real_##name
 
 /* Evaluates its arguments only if the line is printed, so they must not affect the run. */
 #define TRACE(...) (++mount_run.result->lines >= mount_run.first_line ? run_print(__VA_ARGS__) : (void)0)
@@ -40,6 +40,6 @@ void run_print(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* Ends the run, unless the workload tolerates this kind of violation. */
 void run_fail(enum mount_violation kind, const char *format, ...) __attribute__((format(printf, 2, 3)));
-_Noreturn void run_exit(void);
+[[noreturn]] void run_exit(void);
 
 #endif

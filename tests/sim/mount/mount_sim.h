@@ -7,11 +7,23 @@
  * kvfs runs from its own main(), and the clients and the store are real too. The kernel (vfs.h), the threads (fiber.h)
  * and the system calls of kvfs on its own mount are replaced at link time. The seed chooses the calls, the schedule and
  * each kernel's version. The store's history decides whether a result is stale (mount_history.h).
+ *
+ *   when                                  the simulator checks
+ *   a call returns                        its result is not older than the last write that returned before it began,
+ *                                         and has only written bytes
+ *   a cache changes, or a write returns   the same for a call that would start now, and for a preempted read
+ *   a lock is granted                     it has one holder, whose size and mapped pages are current
+ *   the mounts are idle                   mappings are current, and repeated reads send no request to the server
+ *   always                                no call fails, deadlocks or waits for a deadline, also beside an
+ *                                         unresponsive host
+ *
+ * Some workloads are scripts, which force the races that a random schedule rarely reaches. Three runs in four disable
+ * the backoff of the names' timeouts, because it hides races. In `outages` and `cache-lease`, the server's clock is up
+ * to 8 % off, and some hosts lack the cache lease, as earlier releases do.
  */
 #ifndef KV_TESTS_SIM_MOUNT_MOUNT_SIM_H
 #define KV_TESTS_SIM_MOUNT_MOUNT_SIM_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* mount_programs.c lists the calls of each workload. */

@@ -96,7 +96,7 @@ static const struct mount_options searches[] = {
     {1, WORKLOAD_REMOTE, SETTING_ROOT, BUG_EARLY_CHDIR, VIOLATION_DETACHED, .has_notify = true},
 };
 
-_Static_assert(sizeof searches / sizeof *searches == MOUNT_BUGS - 1, "each bug has a search");
+static_assert(sizeof searches / sizeof *searches == MOUNT_BUGS - 1, "each bug has a search");
 
 static struct mount_result run(struct mount_options options)
 {

@@ -73,7 +73,7 @@ static int read_daemon(struct vfs_file *file, struct vfs_listing *listing)
 {
     struct vfs_inode *dir = file->inode;
     struct vfs *vfs = dir->vfs;
-    _Alignas(uint64_t) char page[VFS_PAGE_BYTES];
+    alignas(uint64_t) char page[VFS_PAGE_BYTES];
     struct fuse_read_in in = {file->opened.fh, end_of(listing),
                               .size = vfs->has_short_readdirs ? SHORT_READDIR_BYTES : sizeof page};
     struct vfs_versions sent = vfs_versions(vfs);

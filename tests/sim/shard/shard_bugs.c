@@ -4,7 +4,7 @@
 #include "replica/member/member_internal.h"
 #include "tests/sim/shard/shard_internal.h"
 
-#define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
+#define WRAPPED(name) typeof(name) __real_##name, __wrap_##name
 
 WRAPPED(shard_promise);
 WRAPPED(shard_handle_ack);

@@ -90,7 +90,7 @@ static bool write_bytes(uint64_t bytes)
 
 static struct result run(const struct disk_model *disk)
 {
-    model = (__typeof__(model)){.disk = disk};
+    model = (typeof(model)){.disk = disk};
     flow_control_init(&model.flow);
     for (int64_t now_ms = 1; now_ms < RUN_MS; now_ms++) {
         finish_jobs(now_ms);

@@ -38,7 +38,7 @@ static const char *_Atomic moving_host; /* the address of moving.test, or NULL i
 
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **ret_found)
 {
-    __typeof__(getaddrinfo) *real = (__typeof__(getaddrinfo) *)dlsym(RTLD_NEXT, "getaddrinfo");
+    typeof(getaddrinfo) *real = (typeof(getaddrinfo) *)dlsym(RTLD_NEXT, "getaddrinfo");
     if (hints->ai_flags & AI_NUMERICHOST)
         return real(name, service, hints, ret_found);
     const char *host = moving_host;
