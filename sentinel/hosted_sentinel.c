@@ -224,6 +224,9 @@ static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state s
     bool bootstraps = !state.sentinels.count;
     int rc = -EADDRINUSE;
     errmsg_set(errmsg, rc, "no port is free for the sentinel");
+
+    /* Try the preferred port, and then ephemeral ones unless the settings fix the port. try_port releases the port
+     * again, so another process may take it before the sentinel listens. */
     const struct hosted_sentinel_options *options = &hosted->options;
     for (int tries = 0; rc == -EADDRINUSE && tries < (has_fixed_port(options) ? 1 : PORT_TRIES); tries++) {
         int port = try_port(options->bound[0], tries ? 0 : preferred_port(options));
@@ -232,6 +235,7 @@ static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state s
                        preferred_port(options), uv_strerror(port));
         if (port < 0)
             continue;
+
         state.listen_port = port;
         snprintf(state.address, sizeof state.address, strchr(host, ':') ? "[%.250s]:%d" : "%.250s:%d", host,
                  (uint16_t)(options->announced_port ? options->announced_port : port));
@@ -239,6 +243,7 @@ static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state s
             state.sentinels.count = 1;
             memcpy(state.sentinels.addresses[0], state.address, sizeof state.address);
         }
+
         if ((rc = save_state(hosted->dir, &state)) < 0)
             errmsg_set(errmsg, rc, "cannot write to '%.200s': %s", hosted->dir, error_text(rc));
         else
@@ -248,6 +253,8 @@ static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state s
         hosted->job.state = state;
         return 0;
     }
+
+    /* The state file describes a sentinel that has not started, so it must not remain. */
     char path[sizeof hosted->dir + sizeof STATE_FILE];
     snprintf(path, sizeof path, "%s/" STATE_FILE, hosted->dir);
     unlink(path);

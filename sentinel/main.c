@@ -39,15 +39,18 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         daemon->checks_only = true;
         return 0;
     }
+
     struct errmsg errmsg;
     if (key == OPTION_HTTP && settings_set(&http_settings_table, &daemon->http, "http", arg, &errmsg) < 0)
         argp_error(state, "%s", errmsg.text);
     if (key == OPTION_HTTP)
         return 0;
+
     if (key == 'V') {
         printf("kvsentinel %s\n%s", KVFS_VERSION, version_commit_line);
         exit(0);
     }
+
     if (key == ARGP_KEY_END && !daemon->path)
         argp_error(state, "name the configuration file: kvsentinel -c /etc/kvfs/kvsentinel.conf");
     if (key != 'c' && key != ARGP_KEY_ARG)
@@ -195,21 +198,26 @@ int main(int argc, char **argv)
     struct errmsg errmsg = {0};
     daemon_init_process("kvsentinel");
     read_command_line(&daemon, argc, argv);
+
     int rc = read_settings(&daemon, &daemon.settings, NULL, &errmsg);
     if (rc == 0)
         rc = settings_check(&daemon.settings, &errmsg);
     log_set_level(daemon.settings.log_level);
     if (rc == 0 && daemon.checks_only && (rc = settings_check_files(&daemon.settings, &errmsg)) == 0)
         return puts("kvsentinel: the configuration is valid") < 0;
+
     init_live_config(&daemon);
     daemon_raise_file_limit();
     if (!daemon_check_file_limit("kvsentinel"))
         return 1;
     uv_loop_init(&daemon.loop);
+
     if (rc == 0)
         rc = start(&daemon, &errmsg);
     if (rc < 0)
         log_print(STDERR_FILENO, "kvsentinel: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
+
+    /* The loop also runs after a failed start, to finish closing the handles that were opened. */
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     bool is_tidy = uv_loop_close(&daemon.loop) == 0;
     if (rc == 0)

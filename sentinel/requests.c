@@ -83,6 +83,8 @@ static const struct monitor_io *find_or_reject(struct sentinel_conn *client, uin
     char text[ERROR_TEXT_BYTES];
     if (io)
         return io;
+
+    /* The name comes from the client, so the message repeats it only if it is valid. */
     size_t len = (size_t)snprintf(text, sizeof text, "this sentinel monitors no shard '%.*s'%s%s",
                                   register_name_is_valid(name) ? (int)name.len : 0, name.len ? name.data : "",
                                   settings->monitor_count || cluster[0] ? ", only " : ", and no other", cluster);
@@ -457,6 +459,7 @@ static void dispatch(struct sentinel_conn *client, const struct message *message
         on_change_members(client, message);
         break;
     default:
+        /* The remaining operations of a sentinel are the status requests. All others are meant for a node. */
         if (kv_op_info(message->request.op)->flags & KV_OP_S)
             on_status_request(client, message);
         else

@@ -110,23 +110,30 @@ static void request_events(struct sentinel *sentinel, const struct sentinel_peer
         free(call);
 }
 
+/* Records a peer's state, and logs an event if the peer has stopped or resumed replying. */
 static void on_ping_reply(void *user, const struct kv_reply *reply)
 {
     struct sentinel *sentinel = ((struct peer_rpc *)user)->sentinel;
     struct sentinel_peer *peer = end_call(user);
     if (!peer)
         return;
+
     const char *failure = sentinel_decode_vote(sentinel, reply, &peer->reply);
     bool is_first = !peer->was_pinged;
     peer->was_pinged = true;
+
+    /* A new peer starts with the error "not contacted yet", so its first reply is not a recovery. */
     if (failure && (is_first || !peer->last_error[0]))
         log_peer_event(sentinel, "silent", peer->address, failure);
     else if (!failure && !is_first && peer->last_error[0])
         log_peer_event(sentinel, "back", peer->address, "it replies again");
+
     snprintf(peer->last_error, sizeof peer->last_error, "%.191s", failure ? failure : "");
     peer->last_cause = reply->error ? reply->cause : ERROR_CAUSE_NONE;
     peer->is_self = !failure && peer->reply.sentinel == sentinel->id;
     peer->clock_ahead_ms = peer->reply.time_ms - sentinel_wall_ms();
+
+    /* The list includes this sentinel, which already has its own events. */
     if (!failure && !peer->is_self)
         request_events(sentinel, peer);
 }

@@ -110,12 +110,18 @@ void status_add_rows(struct sentinel *sentinel, const struct kv_request *request
         add_sentinels(sentinel, fields);
     if (request->op == KV_OP_EVENTS)
         add_events(sentinel, request, only ? request->name : bytes_of(""), fields);
+
+    /* The sentinels are checked first, because a shard is safe only if its sentinels are. */
     bool are_safe =
         request->op == KV_OP_ADVICE && health_check_sentinels(&sentinel->peer_table, sentinel->discovery.map, fields);
+
     for (uint32_t i = 0; i < sentinel->monitor_count; i++) {
         const struct monitor *monitor = &sentinel->monitors[i]->monitor;
         if (only ? monitor != &only->monitor : sentinel->monitors[i]->is_retired)
             continue;
+
+        /* An inactive monitor (monitor.h) is listed only on request. Its nodes' certificates and settings are still
+         * checked. */
         if (!only && monitor_is_inactive(monitor)) {
             if (request->op == KV_OP_ADVICE)
                 health_check_nodes(monitor, fields);

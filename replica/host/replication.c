@@ -472,6 +472,8 @@ static bool may_start_from_copy(const struct replication *replication)
     return shard && strchr(shard->addresses, ' ') && shard_config_find(&file->membership.config, file->node);
 }
 
+/* Starts the node as its data directory requires: as a member, standalone, or joining by `replica-of`. Fails if the
+ * node could become a second primary, or serve a cluster from an outdated copy. */
 static int start(struct replication *replication, struct errmsg *errmsg)
 {
     const char *replica_of = replication->options.replica_of;
@@ -479,16 +481,20 @@ static int start(struct replication *replication, struct errmsg *errmsg)
     int rc = replication->engine->disk ? shard_file_load(replication->engine->disk, file) : -ENOENT;
     if (rc < 0 && rc != -ENOENT)
         return errmsg_set(errmsg, rc, "cannot read %s: %s", SHARD_FILE_NAME, error_text(rc));
+
     if (rc == -ENOENT && replication->options.awaits_cluster && replication->engine->store.state.ownership.map)
         return errmsg_set(errmsg, -EPERM,
                           "this node has a cluster's data but no %s, so it could become a second primary. Start it "
                           "with an empty directory, or without `members` if no other node has that data",
                           SHARD_FILE_NAME);
+
+    /* A data directory that was copied file by file has a new node id, while shard.conf still has the original's. */
     bool is_copy = rc == 0 && file->node != replication_id(replication);
     if (is_copy && !replication->options.is_restored && !may_start_from_copy(replication))
         return errmsg_set(errmsg, -EPERM,
                           "this data directory is a copy from a node of a cluster, and may be outdated. If no other "
                           "node has the shard's data, and no slot has moved since, start once with --restored=yes");
+
     replication->member.options.port = replication->options.port;
     replication_apply_durability(replication);
     replication->engine->store.node_id = replication_id(replication);
@@ -497,6 +503,7 @@ static int start(struct replication *replication, struct errmsg *errmsg)
     liveness_observe((struct liveness_observer){replication_on_progress, replication});
     uv_timer_start(&replication->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     start_suspension(replication, rc == 0);
+
     if (is_copy && !replication->options.is_restored && !shard_config_find(&file->membership.config, file->node)) {
         /* the original's id is not in the membership, as with a sub-replica */
         file->node = replication_id(replication);
@@ -506,9 +513,12 @@ static int start(struct replication *replication, struct errmsg *errmsg)
         log_warning("this data directory is a copy of a member's: starting standalone, outside any shard");
         return start_standalone(replication);
     }
+
+    /* The first save of shard.conf never completed, so no replica was accepted. */
     if (rc == -ENOENT && replication->engine->store.role.is_replica && !(replica_of && replica_of[0]))
-        /* the first save of shard.conf never completed, so no replica was accepted */
         return start_standalone(replication);
+
+    /* shard.conf takes precedence over `replica-of`, because the primary may have changed since that was set. */
     if (rc == 0) {
         struct member_log log = replication_log(replication);
         /* an earlier run may have exited before recording the loss */
@@ -519,6 +529,7 @@ static int start(struct replication *replication, struct errmsg *errmsg)
         replication_finish_step(replication);
         return 0;
     }
+
     return replica_of && replica_of[0] ? replication_join_seeds(replication, errmsg) : 0;
 }
 

@@ -90,6 +90,9 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
     const struct membership *membership = &identification->replication->member.file.membership;
     struct member_status status;
     bool is_valid = !reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0;
+
+    /* A running member is identified by its reply. Otherwise the member may be stopped, and only its IP address and
+     * port can match. */
     if (is_valid && status.process == identification->replication->search.process) {
         finish(identification, replication_id(identification->replication));
     } else if (is_valid && membership->shard && status.membership.shard == membership->shard) {

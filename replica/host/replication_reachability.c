@@ -52,19 +52,23 @@ static void describe_failure(const struct replica_link *link, const struct kv_re
         snprintf(text, ERROR_TEXT_BYTES, "another node replies at that address; %s", advice);
 }
 
+/* Updates link->blocked_reason with the result of a check, and logs any change. An inconclusive check is repeated. */
 static void record_result(struct replica_link *link, const struct reachability_check *call,
                           const struct kv_reply *reply)
 {
     char failure[ERROR_TEXT_BYTES];
     int64_t now_ms = clock_now_ms();
+
+    /* A stale connection or a stopped process does not show that the address is wrong. A second reset in a row does,
+     * and so does a timeout while the replica keeps sending. */
     bool is_closed = reply->error == -ECONNRESET && !link->check_was_reset;
     bool is_stalled = reply->error == -ETIMEDOUT && now_ms - link->last_recv_ms >= TIMEOUT_MS / 2;
     link->check_was_reset = reply->error == -ECONNRESET;
-    /* a stale connection or a stopped process does not show that the address is wrong */
     if (is_closed || is_stalled) {
         link->next_check_ms = now_ms;
         return;
     }
+
     describe_failure(link, reply, failure);
     if (failure[0] && !link->blocked_reason[0])
         log_warning("%s cannot take over: %s", link->replica.address, failure);
@@ -72,6 +76,7 @@ static void record_result(struct replica_link *link, const struct reachability_c
         log_info("the certificate of %s is accepted again", link->replica.address);
     else if (!failure[0] && link->blocked_reason[0])
         log_info("%s is reachable again", link->replica.address);
+
     memcpy(link->blocked_reason, failure, sizeof failure);
     link->has_rejected_certificate = rejects_certificate(reply);
     if (failure[0])

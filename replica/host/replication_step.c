@@ -103,8 +103,11 @@ void replication_finish_step(struct replication *replication)
     replication_start_save(replication);
     if (!replication->member.in_shard)
         return;
+
+    /* Clients are not redirected while this node may be a clone. */
     if (replication->hides_primary != replication->member.identity.is_unverified)
         replication->host.membership_changed(&replication->host);
+
     release_replies(replication);
     poll_forget(replication);
     if (replication->lease_expired && member_is_serving(&replication->member, clock_now_ms())) {
@@ -113,12 +116,18 @@ void replication_finish_step(struct replication *replication)
     }
     role_set_blocked(&replication->engine->store.role,
                      replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL);
+
     if (member_is_primary(&replication->member)) {
         replication_close_link(replication);
         schedule_commit_push(replication);
         return;
     }
+
+    /* Only sub-replicas may stay connected to a replica. */
     senders_disconnect_all(&replication->senders, false);
+
+    /* The primary attributes acknowledgements to the incarnation in the sync request, so a new incarnation needs a new
+     * link. */
     const struct primary_link *link = replication->primary_link;
     if (link && link->state != PRIMARY_LINK_LOADING && replication->link_incarnation &&
         !member_can_keep_link(&replication->member, replication->link_incarnation))

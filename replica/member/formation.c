@@ -185,9 +185,10 @@ static bool has_unmanaged_member(const struct formation *formation)
     return false;
 }
 
-/* Prefers a primary's own report, because a replica may not have learned of a failover. */
+/* Decides to join a shard that a listed node belongs to. Returns false if there is none that this node may join. */
 static bool join_existing(const struct formation *formation, struct formation_step *step)
 {
+    /* A primary's own report is preferred, because a replica may not have learned of a failover. */
     for (uint32_t i = 0; i < formation->count; i++) {
         const struct formation_report *report = &formation->reports[i];
         if (strcmp(report->address, formation->names[i]) != 0 || !may_join(formation, report, step->name))
@@ -195,10 +196,13 @@ static bool join_existing(const struct formation *formation, struct formation_st
         if (!step->primary || strcmp(step->primary, step->name) == 0 || strcmp(report->primary, report->address) == 0)
             step->primary = report->primary;
     }
+
+    /* A shard that was set up without the setting is joined only if it polls this node as its member. */
     if (!step->primary && has_unmanaged_member(formation))
         step->primary = formation->polling_primary;
     if (!step->primary)
         return false;
+
     if (strcmp(step->primary, step->name) == 0)
         return decide(step, FORMATION_WAIT,
                       "this node was the primary and has lost its data; waiting for a failover, which needs the disks "
@@ -213,8 +217,11 @@ static bool await_all(const struct formation *formation, struct formation_step *
                             formation->names[i], formation->reports[i].error);
 }
 
+/* Decides the step of an empty node that has found no shard to join. A new store is formed only if all members are
+ * reachable and empty, and have the same list. */
 static bool create_shard(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
+    /* Any trace of an existing store prevents a new one. The most specific explanation comes first. */
     for (uint32_t i = 0; i < formation->count; i++) {
         const struct formation_report *report = &formation->reports[i];
         const char *other = find_other_shard(formation, report);
@@ -238,12 +245,16 @@ static bool create_shard(const struct formation *formation, uint32_t self, struc
         if (report->has_keys || report->shard || report->cluster || report->sentinel[0])
             return reject_foreign(formation->names[i], step);
     }
+
+    /* An unreachable member may have the data, and a shard that polls these nodes still exists. */
     if (await_all(formation, step))
         return true;
     for (uint32_t i = 0; i < formation->count; i++)
         if (formation->reports[i].is_expected)
             return decide(step, FORMATION_WAIT,
                           "all members are empty; a new store is formed unless an existing one keeps polling them");
+
+    /* Only the first member admits replicas, so that the members cannot form two shards. */
     if (self == 0)
         return decide(step, FORMATION_ADMIT, "all members are empty: forming a new store");
     step->primary = formation->names[0];
@@ -277,10 +288,14 @@ static bool join_sentinels(const struct formation *formation, struct formation_s
     return decide(step, FORMATION_ENROLL, "adding this node's sentinel to the group");
 }
 
+/* Decides the step of a node that is in a shard, but in no cluster yet. The slots are assigned only once all members
+ * have joined and all sentinels vote. */
 static bool create_cluster(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
     uint32_t wanted = sentinel_count_for_members(formation->count);
     bool has_sentinel = formation->own.sentinel[0], awaits_add = false;
+
+    /* If any member has a slot map, the cluster exists, and replication will bring the map here. */
     for (uint32_t i = 0; i < formation->count; i++) {
         const struct formation_report *report = &formation->reports[i];
         if (report->cluster)
@@ -290,6 +305,7 @@ static bool create_cluster(const struct formation *formation, uint32_t self, str
         if (report->can_vote && i != self)
             add_sentinel(&step->sentinels, report->sentinel);
     }
+
     if (await_all(formation, step))
         return true;
     for (uint32_t i = 0; i < formation->count; i++)
@@ -298,10 +314,13 @@ static bool create_cluster(const struct formation *formation, uint32_t self, str
     if (awaits_add)
         return decide(step, FORMATION_WAIT, "the shard is formed, and waits for `kv cluster add %s`",
                       formation->own.list);
+
+    /* Only the first member creates the registers, and the others enroll, so that there is one group. */
     if (self == 0 && !has_sentinel)
         return decide(step, FORMATION_BOOTSTRAP, "starting the first sentinel");
     if (self < wanted && !formation->own.can_vote)
         return join_sentinels(formation, step);
+
     if (self > 0 || formation->voters.count < wanted || step->sentinels.count + 1 < wanted)
         return decide(step, FORMATION_WAIT, "waiting for the sentinels of the new store");
     step->primary = formation->own.primary;
@@ -341,8 +360,7 @@ static bool is_outside_voters(const struct formation *formation)
     return formation->voters.count && !sentinel_list_contains(&formation->voters, formation->own.sentinel);
 }
 
-/* `kv cluster` may move sentinels to other nodes, so an unlisted sentinel is added only to a group that is too
- * small. */
+/* Decides the step of a node that is in a cluster: it starts or enrolls its sentinel if the group needs that. */
 static bool restore_sentinel(const struct formation *formation, uint32_t self, struct formation_step *step)
 {
     const struct formation_report *own = &formation->own;
@@ -350,12 +368,18 @@ static bool restore_sentinel(const struct formation *formation, uint32_t self, s
     snprintf(address, sizeof address, "%.*s:%d", (int)(strrchr(step->name, ':') - step->name), step->name,
              formation->sentinel_port);
     add_other_sentinels(step, &formation->sentinels, own->sentinel[0] ? own->sentinel : address);
+
+    /* This sentinel votes, but the group has another address for it. */
     if (own->can_vote && !sentinel_list_contains(&formation->voters, own->sentinel) && step->sentinels.count &&
         formation->reports[self].process == own->process)
         return decide(step, FORMATION_ENROLL, "moving this node's sentinel to %s", own->sentinel);
+
+    /* `kv cluster` may move sentinels to other nodes, so an unlisted sentinel is added only to a group that is too
+     * small. */
     bool is_listed = step->sentinels.count < formation->sentinels.count;
     if (own->can_vote || !(is_listed || is_sentinel_needed(formation)))
         return decide(step, FORMATION_DONE, "this node is the member %s", step->name);
+
     if (!formation->has_primary) /* the list may be outdated */
         return decide(step, FORMATION_WAIT, "waiting for a primary");
     if (is_listed && is_outside_voters(formation)) /* adding it again would undo a removal by `kv cluster` */
@@ -385,6 +409,7 @@ bool formation_is_unmanaged(const struct formation *formation)
 static bool plan(const struct formation *formation, struct formation_step *step)
 {
     const struct formation_report *own = &formation->own;
+
     if (own->error[0])
         return decide(step, FORMATION_WAIT, "%s", own->error);
     if (formation->is_removed && !formation->has_primary)
@@ -396,12 +421,16 @@ static bool plan(const struct formation *formation, struct formation_step *step)
                       own->list);
     if (has_foreign_keys(own) || (own->sentinel[0] && !own->shard && !own->cluster))
         return reject_foreign("this node", step);
+
+    /* No step is taken on a list that names one node twice, or two stores. */
     if (reject_duplicates(formation, step) || reject_two_stores(formation, step))
         return true;
     int self = find_self(formation);
     if (self < 0)
         return await_name(formation, step);
     step->name = formation->names[self];
+
+    /* The node continues from the last stage that it has reached, so a crash needs no recovery. */
     if (own->cluster)
         return restore_sentinel(formation, (uint32_t)self, step);
     if (own->shard)

@@ -24,12 +24,18 @@ bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
     struct member_vote *vote = &member->vote;
     struct shard *shard = &member->shard;
     const struct shard_config *config = &member->file.membership.config;
+
+    /* The gap keeps a primary from reaching the epoch of a vote by its small steps. A node that may be a copy of a
+     * member would vote a second time for that member. */
     if (epoch < config->epoch + ELECTION_GAP_EPOCHS || member->identity.is_unverified)
         return false;
+
+    /* A member votes once in an epoch. The same candidate repeats its request until the vote is saved. */
     if (epoch == shard->promised)
         return epoch == vote->epoch && candidate == vote->candidate && !member->unsaved;
     if (epoch < shard->promised + ELECTION_GAP_EPOCHS || epoch - shard->promised > UINT32_MAX)
         return false;
+
     /* A lease does not protect the primary from itself, and a candidate has waited for the lease that it granted. */
     if (candidate == config->primary || candidate == member->file.node || is_unelected_primary(member)) {
         shard->promised = epoch;
@@ -39,6 +45,8 @@ bool vote_grant(struct member *member, uint64_t epoch, uint64_t candidate)
     } else {
         (void)member_promise(member, epoch);
     }
+
+    /* member_promise refuses while a lease binds this member. No vote is cast then. */
     if (shard->promised == epoch) {
         vote->epoch = epoch;
         vote->candidate = candidate;
@@ -96,6 +104,7 @@ bool vote_claim_epoch(struct member *member, const struct membership *latest)
     uint32_t self = quorum_bit(latest, member->file.node), replied = self, granted = self, leasing = 0;
     bool is_saving = member->unsaved;
     quorum_set_default(&membership, member->options.min_in_sync);
+
     for (size_t i = 1; i < poll->reply_count; i++) {
         uint32_t bit = quorum_bit(latest, poll->replies[i].node);
         replied |= bit;
@@ -103,21 +112,33 @@ bool vote_claim_epoch(struct member *member, const struct membership *latest)
         leasing |= refuses_for_lease(member, &poll->replies[i]) ? bit : 0;
         is_saving |= poll->replies[i].is_busy && poll->replies[i].disk_health != DISK_HUNG;
     }
+
+    /* This node has won if enough members have voted for it in this poll, and its own vote is saved. */
     if (poll->epoch && poll->epoch == vote_own_epoch(member) && !member->unsaved &&
         quorum_can_elect(&membership, granted))
         member->vote.won = poll->epoch;
+
+    /* A small step needs only the replies of a quorum. It includes a voter of any successful election, whose promise
+     * would be far higher. */
     if (vote_allows_epoch(member, highest + 1))
         return quorum_is_met(&membership, replied);
+
+    /* Replicas of an earlier release would complete the election, and vote once their leases have expired. */
     if (leasing && highest == vote_own_epoch(member) && quorum_can_elect(&membership, granted | leasing)) {
         member->shard.no_lease_until_ms = member->now_ms + shard_scale_ms(&member->options.times, NO_LEASE_MS);
         return false;
     }
+
+    /* Another candidate gets the time to finish, before this node passes its epoch. */
     if (vote_awaits_promotion(member))
         return false;
     if (quorum_is_met(&membership, self) && vote_allows_epoch(member, member->shard.promised)) {
         member->vote.won = highest; /* that candidate cannot have won without this node */
         return true;
     }
+
+    /* This node becomes a candidate, and the next poll requests the votes. A new epoch would waste the votes that are
+     * still being saved for the last one. */
     if (quorum_can_elect(&membership, replied) && !(is_saving && highest == vote_own_epoch(member)))
         (void)vote_grant(member, election_candidate_epoch(&latest->config, member->file.node, highest),
                          member->file.node);

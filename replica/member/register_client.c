@@ -43,14 +43,22 @@ void register_client_tick(struct register_client *client, const struct membershi
                           struct register_actions *actions)
 {
     int64_t period_ms = is_active && !client->request_ms ? READ_MS : READ_SOON_MS;
+
+    /* A read carries this node's address, which sentinels that have stopped polling it may lack. */
     if (period_ms == READ_MS && now_ms - client->probed_ms >= UNPROBED_MS)
         period_ms = UNREACHABLE_MS;
+
+    /* A restarted primary takes no role before the first reply. */
     if (!client->reply_ms && !register_client_is_unreachable(client, now_ms))
         period_ms = READ_START_MS;
+
+    /* Reads show whether a compare-and-swap only waits for slow disks (register_client_is_swapping). The first one is
+     * sent at once. */
     bool is_swap_slow = client->swap_version > own->config.version && now_ms - client->swap_ms < REGISTER_TIMEOUT_MS &&
                         now_ms - client->first_swap_ms >= SLOW_SWAP_MS;
     if (is_swap_slow && period_ms > READ_START_MS)
         period_ms = client->read_ms <= client->first_swap_ms ? 0 : READ_SOON_MS;
+
     if (now_ms - client->read_ms >= period_ms)
         register_client_read(client, own, now_ms, actions);
 }

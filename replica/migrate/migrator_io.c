@@ -224,17 +224,19 @@ static void on_register_reply(void *user, const struct kv_reply *reply)
     free(call);
 }
 
-/* Prefers the sentinel list in the membership, which is more recent than the slot map's. While a call is in flight, the
- * next call goes to the next sentinel. */
+/* Implements call_register of struct migrator_host. */
 static int call_register(void *user, uint64_t expected, const struct register_value *value)
 {
     struct migrator_io *io = user;
     const struct sentinel_group *group = &io->store->state.ownership.map->group,
                                 *own = &io->replication->member.file.membership.group;
+
+    /* The node's own list of the same sentinels is more recent than the slot map's. */
     if (member_is_monitored(&io->replication->member) && own->registers_id == group->registers_id)
         group = own;
     else if (!io->replication->member.in_shard && io->replication->sentinel_group.registers_id == group->registers_id)
         group = &io->replication->sentinel_group;
+
     struct register_request register_request = {.registers_id = group->registers_id,
                                                 .name = CLUSTER_REGISTER,
                                                 .expected = value ? expected : 0,
@@ -243,6 +245,8 @@ static int call_register(void *user, uint64_t expected, const struct register_va
     struct migrator_call *call = group->sentinels.count ? malloc(sizeof *call) : NULL;
     if (!call)
         return group->sentinels.count ? -ENOMEM : -ENXIO;
+
+    /* While a call is in flight, the next one goes to the next sentinel. */
     *call = (struct migrator_call){.io = io, .sentinel = io->sentinel + io->register_calls};
     int rc = register_request_encode(&bytes, &register_request);
     const struct kv_request request = {.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)};
@@ -250,6 +254,7 @@ static int call_register(void *user, uint64_t expected, const struct register_va
         rc = peers_call(&io->peers, group->sentinels.addresses[call->sentinel % group->sentinels.count], &request,
                         SENTINEL_MS, on_register_reply, call);
     buf_close(&bytes);
+
     io->register_calls += rc == 0;
     if (rc < 0)
         free(call);

@@ -62,11 +62,14 @@ bool quorum_has_all_writes(const struct membership *membership, uint32_t set)
            !(membership->next_quorum.size && can_commit(~set, membership->next_quorum));
 }
 
-/* A departed member never votes again, so it blocks an election just like one that has saved the change. */
+/* The two steps are those of Raft's joint consensus: first both quorums apply, and then only the new one. */
 bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_t saved, uint32_t departed)
 {
     const struct quorum old = membership->quorum, next = membership->next_quorum;
     uint32_t in_sync = quorum_in_sync(membership, &membership->config);
+
+    /* A change ends once a quorum of each side has saved it, so that every later election learns of it. A departed
+     * member never votes again, so it blocks an election just like one that has saved the change. */
     if (next.voters) {
         if (!quorum_is_met(membership, (next.size ? saved & in_sync : saved) | departed))
             return false;
@@ -74,14 +77,17 @@ bool quorum_advance(struct membership *membership, struct quorum wanted, uint32_
         membership->next_quorum = (struct quorum){0};
         return true;
     }
+
     /* A change cannot be withdrawn, so it begins only if the in-sync members can complete it. */
     if (!contains(in_sync, wanted) || !contains(in_sync | departed, old))
         return false;
+
     /* The new size must also hold for earlier writes. */
     uint32_t copies = size_of(in_sync & wanted.voters);
     wanted.size = lower(wanted.size, wanted.voters == old.voters && old.size > copies ? old.size : copies);
     if (wanted.voters == old.voters && wanted.size == old.size)
         return false;
+
     if (contains(quorum_bit(membership, membership->config.primary), old))
         membership->quorum = wanted; /* every election needs the primary, which saves this version first */
     else

@@ -141,6 +141,8 @@ static int send_cached(struct replica_link *link, uint64_t end)
     return rc;
 }
 
+/* Sends the replica what it lacks, as far as its window allows. With `with_heartbeat`, a heartbeat is sent if no
+ * records can be sent at once. */
 static void push(struct replica_link *link, bool with_heartbeat)
 {
     uint64_t end = link->senders->header.end;
@@ -148,13 +150,19 @@ static void push(struct replica_link *link, bool with_heartbeat)
     bool has_backlog =
         link->state == REPLICA_LINK_STREAMING && !link->is_working && log_reader_index(link->reader) < end;
     bool is_near = has_backlog && end - log_reader_index(link->reader) <= FRESH_RECORDS;
+
+    /* A running job reads piece_bytes in another thread. */
     if (!link->is_working)
         link->piece_bytes = send_window_piece_bytes(&link->window);
+
+    /* Recent records are usually in the page cache, so they need no job. They serve as the heartbeat too. */
     if (is_near && can_send(link)) {
         if (send_cached(link, end) == 0)
             return;
         is_near = false; /* the thread pool repeats the read, and reports any error */
     }
+
+    /* The heartbeat must not wait for the disk. */
     if (with_heartbeat)
         send_append(link, link->senders->header);
     if (!link->is_working && !is_near && (is_full_sync || has_backlog) && can_send(link))

@@ -129,6 +129,8 @@ static void discard_token(const struct etcd_request *request)
 static void fail_unreachable(struct etcd_request *request)
 {
     const struct etcd_client *client = request->client;
+
+    /* A request that still waits for the login has no errors of its own to show, so the login's are listed. */
     const struct etcd_request *sent = request->awaits_login && client->login ? client->login : request;
     char list[190] = "", reason[ERROR_TEXT_BYTES];
     size_t len = 0;
@@ -140,12 +142,15 @@ static void fail_unreachable(struct etcd_request *request)
         reason, sizeof reason,
         "etcd does not reply%s%s%s; start a majority of its members, or correct `etcd` in the sentinel's configuration",
         len ? " at " : " in time", list, len >= sizeof list ? "..." : "");
+
+    /* An endpoint without the gateway does reply, and needs another remedy. */
     for (unsigned i = 0; i < client->count; i++)
         if (sent->attempts[i].lacks_gateway)
             snprintf(reason, sizeof reason,
                      "etcd at %.90s has no JSON gateway (HTTP 404): write `enable-grpc-gateway: true` in etcd's "
                      "configuration file and restart it, or correct `etcd` if that is not etcd's client port",
                      client->endpoints[i].url);
+
     /* An etcd that was restored from a backup does not reject a token from before: it lets the request hang. */
     if (request->tried)
         discard_token(request);
@@ -210,6 +215,7 @@ static int store_token(struct etcd_client *client, struct bytes response)
     return rc;
 }
 
+/* Handles one endpoint's response. `status` is 0 if there was none. The first success completes the request. */
 static void on_response(void *user, int status, struct bytes response, const char *reason)
 {
     struct etcd_attempt *attempt = user;
@@ -218,6 +224,7 @@ static void on_response(void *user, int status, struct bytes response, const cha
     unsigned endpoint = (unsigned)(attempt - request->attempts);
     struct etcd_result result = {0};
     attempt->http = NULL;
+
     if (status == 200 && (request->is_login ? store_token(client, response)
                                             : etcd_json_decode_txn(response, &request->txn, &result)) == 0) {
         client->endpoints[endpoint].failed = 0;
@@ -225,12 +232,16 @@ static void on_response(void *user, int status, struct bytes response, const cha
         etcd_json_close_result(&result);
         return;
     }
+
     int rc = -EAGAIN;
     if (status)
         rc = etcd_json_decode_error(response, attempt->reason);
     else
         snprintf(attempt->reason, sizeof attempt->reason, "%s", reason);
     attempt->lacks_gateway = status == 404;
+
+    /* A token expires, and etcd forgets it at a restart, so a new login may help. Another endpoint helps only if this
+     * one is unavailable or is not etcd. */
     if (rc == -ENOKEY && !request->is_login && client->settings->etcd_user[0] &&
         ++request->rejected_tokens <= TOKENS_MAX) {
         discard_token(request);

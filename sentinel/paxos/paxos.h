@@ -16,7 +16,7 @@
  *    paxos_proposer.c   get and compare-and-swap         paxos_reconfig.c    adds and removes members
  *    paxos_poll.c       broadcasts and counts replies    paxos_errors.c      error messages for the operator
  *    paxos_locate.c     finds members that have moved    paxos_clone.c       detects a copy of a running member
- *    paxos_state.c      ticks, watches, the member list
+ *    paxos_state.c      ticks, watches, the member list  paxos_invariants.c  the assertions after each step
  */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_H
 #define KV_SENTINEL_PAXOS_PAXOS_H

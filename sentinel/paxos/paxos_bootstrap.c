@@ -36,6 +36,9 @@ static bool can_bootstrap(const struct paxos *paxos, struct errmsg *errmsg)
     unsigned unresponsive = 0, different = 0, duplicates = 0, own = 0;
     int rejecting = -1;
     uint64_t configured = paxos_addresses_hash(list);
+
+    /* Concurrent bootstraps must produce the same list. All sentinels must therefore reply, have the same setting, and
+     * appear once. */
     for (unsigned i = 0; i < list->count; i++) {
         if (!bootstrap->ids[i])
             unresponsive |= 1u << i;
@@ -47,6 +50,8 @@ static bool can_bootstrap(const struct paxos *paxos, struct errmsg *errmsg)
             if (bootstrap->ids[i] && bootstrap->ids[other] == bootstrap->ids[i])
                 duplicates = 1u << i | 1u << other;
     }
+
+    /* Errors in the settings come first, because starting the missing sentinels would not resolve them. */
     errmsg->text[0] = '\0';
     if (different) {
         errmsg_append(

@@ -116,15 +116,20 @@ int paxos_file_load(struct disk *disk, const char *name, struct buf *content)
     disk_close(file);
     if (rc < 0 || !content->len)
         return rc < 0 ? rc : -ENODATA;
+
+    /* mark_empty zeroes only the header, and leaves the old content after it. */
     const char *header = content->data;
     if (content->len >= HEADER_BYTES && memcmp(header, empty_header, HEADER_BYTES) == 0)
         return -ENODATA;
+
+    /* The CRC covers the version and is checked first, so that corruption is not mistaken for a newer format. */
     if (content->len < HEADER_BYTES || memcmp(header, MAGIC, MAGIC_BYTES) != 0 ||
         get_u32(header + CRC_AT) !=
             crc_of(name, header, bytes_make(header + HEADER_BYTES, content->len - HEADER_BYTES)))
         return -EBADMSG;
     if (get_u32(header + MAGIC_BYTES) != VERSION)
         return -ENOTSUP;
+
     buf_consume(content, HEADER_BYTES);
     return 0;
 }
