@@ -66,20 +66,28 @@ static void drop_contents(struct attr_worker *worker)
     kernel_notify_inode(worker->conn, ino, start, length);
 }
 
+/* Runs the steps that the stale parts need. Returns an error only if one before the fetches fails. */
 static int repair(struct attr_worker *worker)
 {
     int fd = open_inode(worker);
     if (fd < 0)
         return fd;
+
     int rc = worker->parts & INODE_DIRTY ? inode_probe_write_back(fd) : 0;
     set_fd(worker, fd);
+
+    /* The lock is free only after the last unchecked reply has been applied, which could undo the repair. The pages go
+     * before the fetch, because a new size beside old pages would expose their null bytes. */
     if (rc == 0 && worker->parts & INODE_REPLY)
         rc = inode_probe_await_lock(fd);
     if (rc == 0 && worker->parts & INODE_CONTENTS)
         drop_contents(worker);
+
+    /* The kernel may discard any reply. The event loop fails a fetch when it has no more use for this worker. */
     for (unsigned fetches = 0; rc == 0 && inode_probe_fetch(fd) == 0; fetches++)
         if (fetches >= FETCHES_WITHOUT_PAUSE)
             usleep(fetches < SHORT_PAUSES ? INODE_PROBE_PAUSE_US : LONG_PAUSE_US);
+
     set_fd(worker, -1);
     inode_probe_close(fd);
     return rc;

@@ -12,7 +12,7 @@
  *
  * A reader becomes known by a getattr or READ for which the kernel's size is current. It stays known until it has ended
  * its call (sent_replies.h), but at most for PREEMPTION_MS. That also limits the waits on the mount, and the store
- * limits those of a write (busy_file.h). docs/dev/mount-limits.md has the cases that remain.
+ * limits those of a write (busy_file.h). docs/reference/mount-limits.md has the cases that remain.
  */
 #ifndef KV_FSD_COHERENCE_SMALL_READS_H
 #define KV_FSD_COHERENCE_SMALL_READS_H

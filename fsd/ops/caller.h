@@ -44,10 +44,10 @@ void caller_protect_limits(struct kernel_request *req, struct kv_request *reques
 /* Makes the store fail the request with EPERM unless the caller owns the inode. Does nothing for root, or if the mount
  * overrides the owner (-o uid=). */
 void caller_require_owner(struct kernel_request *req, struct kv_request *request);
-/* Adds permission conditions to call->second, which changes an inode's mode, owner or ACL. The caller must own the
- * inode or have the capability for the change. S_ISGID is cleared if the caller is not in the inode's group and lacks
- * CAP_FSETID. Returns the request to send first: call->second, or a stat of the inode if the caller is in another user
- * namespace. Slow. Borrows fs.groups. */
+/* Adds permission conditions to call->saved_request, which changes an inode's mode, owner or ACL. The caller must own
+ * the inode or have the capability for the change. S_ISGID is cleared if the caller is not in the inode's group and
+ * lacks CAP_FSETID. Returns the request to send first: call->saved_request, or a stat of the inode if the caller is in
+ * another user namespace. Slow. Borrows fs.groups. */
 const struct kv_request *caller_add_conditions(struct fs_call *call);
 
 #endif

@@ -20,12 +20,12 @@ enum mapped_exclusion { MAPPED_EXCLUDES_NO_HOST, MAPPED_EXCLUDES_IF_MARKED, MAPP
 /* Returns whether the mount's locks keep other hosts from a range of the file. */
 enum mapped_exclusion mapped_files_find_exclusion(struct fs *fs, uint64_t id, uint64_t start, uint64_t end);
 
-/* Call this before call->second, a lock request, is first sent. Marks the file if the request completes a reset of
- * its shared memory, which counts as the first write-back. */
+/* Call this before call->saved_request, a lock request, is first sent. Marks the file if the request completes a reset
+ * of its shared memory, which counts as the first write-back. */
 void mapped_files_begin_lock(struct fs_call *call);
 
-/* Call this with each reply to a lock request. Returns true if call->second has been changed and must be sent again.
- * Otherwise *error is the request's result. */
+/* Call this with each reply to a lock request. Returns true if call->saved_request has been changed and must be sent
+ * again. Otherwise *error is the request's result. */
 bool mapped_files_continue_lock(struct fs_call *call, const struct kv_reply *reply, int *error);
 
 #endif

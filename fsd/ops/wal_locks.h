@@ -21,12 +21,12 @@ void wal_locks_fail_flush(struct fs *fs, uint64_t id);
 /* Replies to a lock request or a test that must not reach the store. Returns whether it has. */
 bool wal_locks_reply_locally(struct kernel_request *req, const struct kv_request *request);
 
-/* Call this when the grant of call->second has been recorded, and call->wal describes it. Returns false if the
+/* Call this when the grant of call->saved_request has been recorded, and call->wal describes it. Returns false if the
  * caller replies to it. Otherwise the call continues with *ret_next, as after a finish function. */
 bool wal_locks_continue_grant(struct fs_call *call, const struct kv_request **ret_next);
 
-/* Publishes what the request's locks have guarded, and then runs `resume` with a call that has the request in `second`
- * and `waits` in `flags`. Returns false if there is nothing to do. */
+/* Publishes what the request's locks have guarded, and then runs `resume` with a call that has the request in
+ * `saved_request` and `waits` in `flags`. Returns false if there is nothing to do. */
 bool wal_locks_start_release(struct kernel_request *req, const struct kv_request *request, bool waits,
                              fs_finish *resume);
 /* Call this instead if the locks end without their caller. A commit may then remain unpublished. */

@@ -1,5 +1,5 @@
 /* Shared by wal_locks.c, wal_locks_grant.c and wal_locks_release.c. During the steps of a call, call->id is the index,
- * also if call->second is a request for the database. */
+ * also if call->saved_request is a request for the database. */
 #ifndef KV_FSD_OPS_WAL_LOCKS_INTERNAL_H
 #define KV_FSD_OPS_WAL_LOCKS_INTERNAL_H
 
@@ -18,7 +18,7 @@ void wal_step_log_unusable(struct kernel_request *req, uint64_t id, const char *
 const struct kv_request *wal_step_request(struct fs_call *call, fs_finish *finish, struct kv_request request);
 const struct kv_request *wal_step_request_head(struct fs_call *call, fs_finish *finish);
 struct kv_request wal_step_make_write(uint64_t id, struct wal_write write);
-/* Copies the reply's data to call->second_bytes, or returns its error. */
+/* Copies the reply's data to call->saved_bytes, or returns its error. */
 int wal_step_keep_head(struct fs_call *call, const struct kv_reply *reply);
 
 void wal_step_clear_errors(struct fs *fs, uint64_t id);

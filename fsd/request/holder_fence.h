@@ -19,6 +19,8 @@
  * A buffered change and the write-back of a mapping have no caller, so they belong to the processes that have opened
  * the file for writing. If a process is unknown, the write is the holder's if its file is in the same directory.
  *
+ * holder_table.h has the holders and decides whose write it is. This module holds and fails the requests.
+ *
  * Rejected: holding all writes until the check ends. One unreachable shard would then block the writes to all others.
  */
 #ifndef KV_FSD_REQUEST_HOLDER_FENCE_H

@@ -88,7 +88,7 @@ bool writeback_delays_write(const struct fs *fs, uint64_t id);
 /* Makes all pending changes due, and sends them. */
 void writeback_send_all(struct fs *fs);
 
-/* Flushes call->id and the guarded files before the unlock call->second. Returns true if the call has to wait;
+/* Flushes call->id and the guarded files before the unlock call->saved_request. Returns true if the call has to wait;
  * fs_resume is then called without a request. Otherwise *ret_error is 0 or -ENOMEM. */
 bool writeback_await_unlock(struct fs_call *call, int *ret_error);
 
