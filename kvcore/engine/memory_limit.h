@@ -2,8 +2,8 @@
  *
  *    source                      limit                                            in use
  *    the machine                 RAM                                              all but MemAvailable
- *    the process's cgroup and    memory.max, memory.high or                       all but the page cache
- *    its visible ancestors       memory.limit_in_bytes (cgroups(7))
+ *    the process's cgroup and    memory.max, memory.high or                       all but the page cache and the
+ *    its visible ancestors       memory.limit_in_bytes (cgroups(7))               reclaimable slab caches
  *
  * For each limit, the store may use a share (memory_share) of the memory that other processes leave free. Several
  * stores and other programs therefore do not count on the same memory. A store keeps the memory that it already uses:

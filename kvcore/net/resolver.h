@@ -12,7 +12,8 @@
  *
  * A failover needs new connections, and DNS may have failed together with the primary. The process therefore remembers
  * the last addresses of each name, and connects to those while DNS is slow or down, as in RFC 8767 ("serve-stale").
- * The next successful lookup replaces them, and a reply that the name does not exist discards them.
+ * Only a successful lookup replaces them. EAI_NONAME does not prove that the name was removed: getaddrinfo(3) reports
+ * the result of the last source in nsswitch.conf(5), and on RHEL that source is myhostname, not DNS.
  *
  * Rejected: uv_getaddrinfo runs two lookups at a time, and libuv joins its threads at exit. c-ares bypasses
  * nsswitch.conf(5), so it would not find the names that other programs on the host find.

@@ -7,6 +7,9 @@
  * further requests and is closed with it. That request is deferred until all earlier ones have their replies, so that
  * it cannot overtake them. The same applies to a `hello` with `shard`.
  *
+ * Streams: in a pool, each downstream's requests form a stream, so that its wait for a node's bucket delays no other
+ * downstream (kvcore/server/bucket_wait.c).
+ *
  * Locks: held_state.h keeps locks and unlinked inodes across reconnects. The proxy reads no requests while they are in
  * doubt. If they are lost, it closes the downstream, because the protocol has no other way to report that. The record
  * needs ids, so the key of a `lock` or `unlock` is looked up first, and later requests wait for that lookup.

@@ -111,7 +111,7 @@ struct kv_request {
         uint64_t database;
         int64_t first; /* getrange: inclusive; a negative value counts from the end */
         int64_t delta;
-        uint64_t ticket;  /* recalled: the recall sequence number; cancel: a message id; kill: a session id */
+        uint64_t ticket;  /* recalled: the recall sequence number; cancel, kill, stream: the id of their object */
         uint64_t session; /* hello: the key of the session to resume, or 0 to start a new one */
         int64_t ttl_ms; /* expire; also the option ttl, which no operation combines with another field of this union */
     };

@@ -6,8 +6,9 @@
 
 #include <jansson.h>
 
-/* Inserts the findings `hosts-down` and `hosts-unreachable` at the start of `findings`, each only if it explains at
- * least two of them. Sets the field `cause` of those to its kind. `matches` has the rule's match for each finding. */
+/* Inserts the findings `hosts-down`, `ports-blocked` and `hosts-unreachable` at the start of `findings`, each only if
+ * it explains at least two of them. If one finding explains another, the latter gets its kind as `cause`, and any
+ * subject as `cause_subject`. A cause has no cause itself. `matches` has the rule's match for each finding. */
 void causes_add(json_t *findings, const json_t *matches, const json_t *status);
 
 #endif

@@ -1,5 +1,6 @@
 /* Polls every member, shard and sentinel of a store, and summarizes the replies in one JSON document: the status. `kv
- * top` and the status page display it, and the check commands evaluate it. docs/dev/status.md has its fields.
+ * top` and the status page display it, and the check commands evaluate it. docs/reference/status-json.md has its
+ * fields.
  *
  * The collector starts from one address, which may name nodes, a proxy or sentinels, and discovers the rest. It has one
  * connection to each daemon and polls them independently, so a daemon that is down or paused delays nothing. Such a

@@ -1,4 +1,4 @@
-/* Turns the targets' replies into the status (docs/dev/status.md), except for its findings. No I/O. */
+/* Turns the targets' replies into the status (docs/reference/status-json.md), except for its findings. No I/O. */
 #ifndef KV_STATUS_SUMMARY_H
 #define KV_STATUS_SUMMARY_H
 

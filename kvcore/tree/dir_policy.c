@@ -173,16 +173,23 @@ enum evict_scope dir_policy_name_scope(const struct tree *tree, const struct den
 {
     if (!name->dir || !tree->has_settings)
         return SCOPE_DEFAULT;
+
+    /* The nearest user.kv.evict applies. The search starts at the nearest setting, which may be of another kind. */
     const struct dir_path *path = dir_path_of(tree, name->dir);
     const struct inode *inode = dentry_inode(name), *child = path->setting_child ? path->setting_child : inode;
     struct bytes value;
     for (const struct inode *dir = path->setting_dir; dir; child = dir, dir = inode_dir_parent(dir)) {
         if (!get_evict(dir, &value))
             continue;
+
         if (bytes_equal(value, bytes_of("entries")))
             return SCOPE_DEFAULT;
+
+        /* An unknown value counts as "never", as in 0.3.0 (dir_policy.h). */
         if (!bytes_equal(value, bytes_of("unit")))
             return SCOPE_NEVER;
+
+        /* The unit is the child of `dir` on this path. A spread directory cannot be evicted, so it is in no unit. */
         if (tree_spread_of(tree, inode))
             return SCOPE_DEFAULT;
         *ret_unit = tree_spread_of(tree, child) ? unit_below_spread(tree, name) : child;

@@ -7,11 +7,11 @@
 
 enum cache_load_kind {
     /* These create their directories a day before the files. */
-    LOAD_FLAT,       /* one directory, with Zipf's distribution */
+    LOAD_FLAT,       /* one directory with ten times as many names as fit, and a Zipf exponent of 0.8 */
     LOAD_PROJECTS,   /* the same, but files of similar popularity share a directory */
     LOAD_HOT_DIR,    /* one directory is read in a loop, and the files of another are never read again */
     LOAD_MOSTLY_HOT, /* the same, but the first directory takes most of the cache */
-    LOAD_UNITS,      /* single files beside units of several files */
+    LOAD_UNITS,      /* single files; one name in eight is a unit of eight files */
     /* These create their directories with the first files. */
     LOAD_PACKAGES, /* single files beside entries, which are renamed into place */
     LOAD_CCACHE,   /* 16 x 16 directories, created on demand */

@@ -393,6 +393,8 @@ int aof_write_records(struct aof *aof, const struct log_end *last, struct bytes 
 {
     uint64_t before = aof_appended(aof);
     CHECK(last->index > before);
+
+    /* Write the earlier records first, so that a failure below can clear the pending buffer without losing them. */
     int rc = aof_reserve(aof, records.len);
     if (rc == 0)
         rc = aof_write_pending(aof);
@@ -401,10 +403,14 @@ int aof_write_records(struct aof *aof, const struct log_end *last, struct bytes 
         rc = buf_append(&aof->pending, records.data, records.len);
     if (rc < 0)
         return disk_is_full_error(rc) ? -ENOSPC : rc;
+
+    /* write_bytes publishes the appended index as written, so that index must be set first. */
     atomic_store(&aof->appended, last->index);
     rc = is_direct ? write_bytes(aof, records, NULL) : aof_write_pending(aof);
     if (rc == 0 && is_direct)
         add_offset_entry(aof, records);
+
+    /* None of the records may stay in the log, and so no write is left to retry. */
     if (rc < 0) {
         atomic_store(&aof->appended, before);
         clear_pending(aof);
@@ -412,6 +418,8 @@ int aof_write_records(struct aof *aof, const struct log_end *last, struct bytes 
         aof->space_error = 0;
         return disk_is_full_error(rc) ? -ENOSPC : rc;
     }
+
+    /* A new segment's header gets this epoch, so set it before the rotation. */
     aof->options.epoch = last->epoch;
     rotate_if_full(aof);
     return 0;

@@ -53,15 +53,20 @@ static int skip_records(struct seek_window *window, uint64_t size, struct log_en
 {
     struct log_end last = {0}, position;
     size_t length;
+
     for (uint64_t at = *offset; at < size; at += length) {
         bool has_header = at >= window->offset && at + PEEK_BYTES <= window->offset + window->len;
         int rc = has_header ? 0 : read_window(window, at);
         if (rc < 0)
             return rc;
+
         struct bytes frame = bytes_from(window, (size_t)(at - window->offset));
         length = frame.len >= FRAME_HEADER_BYTES ? get_u32(frame.data + AT_LENGTH) : 0;
         if (segment_is_marker_length(length) && frame.data[FRAME_HEADER_BYTES - 1] == FRAME_MARKER)
             continue;
+
+        /* No checksum is verified here, so an implausible header only ends the scan. The caller reads on from *offset,
+         * and finds the corruption. */
         if (record_peek(frame, &position, &length) < 0 || position.index <= last.index ||
             !log_end_reaches(end, position))
             break;

@@ -250,23 +250,32 @@ static int check_log_end(struct recovery_run *run, int replayed, struct log_tail
     struct replay *replay = &run->replay;
     struct log_tail tail = {0};
     int rc = 0;
+
     if (run->needed_index && !has_start(run))
         return fail_missing_start(run);
+
+    /* Only the markers and headers after the invalid frame can show that it had been synced. */
     if (replay->stopped || replayed < 0)
         rc = replay_scan_tail(replay, run->files.segments, run->files.segment_count, &tail);
     if (rc < 0)
         return fail_on(run, "the log", rc);
+
+    /* The record has a valid checksum but does not fit the tree. A power loss cannot cause that. */
     if (replayed < 0)
         return fail_corrupt_log(run, &tail, "");
+
     struct recovery_stop stop = {replay->stopped ? replay->bad_index : replay->index + 1, run->loaded.index,
                                  tail.synced_index, run->needed_index};
     if (recovery_plan_is_corrupt(&stop)) {
+        /* Decide again without the corrupt snapshot's evidence, to name the right file in the error. */
         stop.needed_index = 0;
         if (recovery_plan_is_corrupt(&stop))
             return fail_corrupt_log(run, &tail,
                                     ", and the log shows that they were synced, so this is not a torn tail");
         return fail_corrupt_snapshot(run);
     }
+
+    /* Nothing shows that a synced write is lost. Recovery succeeds, and reports what it has skipped. */
     if (run->bad_snapshot.file[0])
         report(run,
                "%s is damaged at byte %" PRIu64

@@ -220,6 +220,8 @@ static size_t try_frame(struct tail_scan *scan, size_t at)
 {
     struct bytes rest = bytes_make(scan->bytes.data + at, scan->bytes.len - at);
     struct segment_frame frame;
+
+    /* Only records are charged to the budget. Markers decide between torn and corrupt, so none may be skipped. */
     if (rest.data[8] == FRAME_RECORD) {
         uint32_t length = get_u32(rest.data + 4);
         if (length > rest.len || length > scan->budget)
@@ -228,10 +230,13 @@ static size_t try_frame(struct tail_scan *scan, size_t at)
     } else if (rest.data[8] != FRAME_MARKER) {
         return 0;
     }
+
     if (segment_frame_read(rest, scan->offset + at, &frame) < 0)
         return 0;
+    /* A stored value can imitate a marker, but no client knows the salt. */
     if (frame.kind == FRAME_MARKER && scan->salt && frame.salt != scan->salt)
         return 0;
+
     if (frame.kind == FRAME_RECORD)
         scan->tail->records++;
     else if (frame.synced_index > scan->tail->synced_index)
@@ -256,6 +261,7 @@ static int scan_segment(struct disk *disk, uint64_t first_index, uint64_t offset
     struct segment_header header;
     struct buf bytes = {0};
     uint64_t size = 0;
+
     segment_name(first_index, name);
     int rc = disk_open(disk, name, 0, &file);
     if (rc < 0)
@@ -269,9 +275,12 @@ static int scan_segment(struct disk *disk, uint64_t first_index, uint64_t offset
         bytes.len = got < 0 ? 0 : (size_t)got;
     }
     disk_close(file);
+
+    /* Like a marker, a segment's header shows how far the log had been synced. */
     if (rc == 0 && offset == 0 && segment_header_decode(buf_bytes(&bytes), &header) == 0 &&
         header.synced_index > tail->synced_index)
         tail->synced_index = header.synced_index;
+
     tail->bytes += bytes.len;
     struct tail_scan scan = {buf_bytes(&bytes), offset, BUDGET_FACTOR * (uint64_t)bytes.len, .tail = tail};
     if (rc == 0)

@@ -13,8 +13,11 @@ static bool find_key(const struct store *store, const struct kv_ref *ref, struct
     const struct inode *dir = dentry ? dentry->dir : inode;
     if (!dir || !inode_is_dir(dir) || !key_builder_init_at(ret_key, dir))
         return false;
+
     if (dentry)
         key_builder_push(ret_key, dentry_name(dentry));
+
+    /* Failed requests are sampled too, so the name may be invalid. */
     if (ref->kind == KV_REF_NAME && ref->name.len && ref->name.len <= NAME_BYTES_MAX)
         key_builder_push(ret_key, ref->name);
     return true;

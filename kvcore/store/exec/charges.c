@@ -18,16 +18,20 @@ void exec_charge(struct exec *exec, const struct inode *dir, const struct inode 
 {
     if (!exec_is_charging(exec) || !dir || dir == from || !bytes)
         return;
+
+    /* All requests share the buffer, so the first charge discards those of an earlier write. */
     struct buf *charges = &exec->store->eviction.charges;
     const struct charge charge = {dir->id, from ? from->id : 0, bytes};
     if (!exec->has_charges)
         charges->len = 0;
     exec->has_charges = true;
+
+    /* Consecutive keys in one directory share a charge, so that sum_by_limit finds their limits only once. */
     struct charge *last = charges->len ? (struct charge *)(charges->data + charges->len) - 1 : NULL;
     if (last && last->dir_id == charge.dir_id && last->from_id == charge.from_id)
         last->bytes += bytes;
     else if (buf_append(charges, &charge, sizeof charge) < 0)
-        exec->has_lost_charge = true;
+        exec->has_lost_charge = true; /* exec_admit then fails with -ENOMEM */
 }
 
 void exec_charge_names(struct exec *exec, const struct inode *inode, uint64_t bytes)

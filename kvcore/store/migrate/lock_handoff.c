@@ -47,12 +47,17 @@ int lock_handoff_recall_leases(struct store *store, const struct migrating_set *
     struct coherence *coherence = store->coherence;
     if (!coherence)
         return 0;
+
     int rc = coherence_begin(coherence, NULL);
     if (rc < 0)
         return rc;
+
     const struct inode *inode = migrating->slots ? NULL : tree_find(store->state.tree, migrating->id);
     const struct dentry *name = inode ? inode_first_dentry(inode) : NULL;
     bool is_dir = inode && inode_is_dir(inode);
+
+    /* The write set selects the clients awaiting reclaim for which to wait. It holds only a few entries, so it is
+     * unbounded for slots and for a subtree. */
     struct write_set changed = {.bounded = !migrating->slots && !is_dir};
     struct effect unlink = {
         .kind = EFFECT_UNLINK, .dir = name ? name->dir->id : migrating->id, .ret_other = migrating->id};
@@ -63,14 +68,19 @@ int lock_handoff_recall_leases(struct store *store, const struct migrating_set *
         write_set_add_effect(&changed, &unlink);
         coherence_recall_effect(coherence, store->state.tree, NULL, &unlink);
     }
+
+    /* A directory takes everything below it to the other shard. */
     if (is_dir)
         leases_recall_inode(&coherence->leases, inode->id, KV_INVAL_ALL);
     for (name = NULL; is_dir && (name = next_below(store, inode->id, name));)
         leases_recall_inode(&coherence->leases, dentry_inode(name)->id, KV_INVAL_ALL);
+
+    /* A lease that an earlier write has recalled is in use until the client acknowledges that recall. */
     coherence_await_all(coherence);
     struct wait *wait = coherence_end_replay(coherence, &changed);
     if (wait)
         wait_set_owner(wait, NULL, ret_wait);
+
     if (coherence->on_output)
         coherence->on_output(coherence);
     return 0;

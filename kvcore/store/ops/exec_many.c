@@ -93,7 +93,8 @@ static int copy_value(struct buf *text, const struct inode *inode)
     return rc;
 }
 
-/* Copies all values into one buffer, because each may consist of many pieces. */
+/* Replies with the value of each key, or nil. Copies all values into one buffer, because each may consist of many
+ * pieces. */
 int exec_MGET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -101,12 +102,14 @@ int exec_MGET(struct exec *exec)
     struct kv_entry *entries = exec_entries(exec, request->inode_count);
     int rc = entries ? 0 : -ENOMEM;
     text->len = 0;
+
     for (size_t i = 0; rc == 0 && i < request->inode_count; i++) {
         struct inode *inode;
         entries[i] = (struct kv_entry){0};
         rc = find_value(exec, &request->inodes[i], &inode);
         if (rc < 0 || !inode)
             continue;
+
         if (inode_size(inode) > READ_BYTES_MAX - text->len)
             return kv_reply_fail(exec->reply, -EFBIG,
                                  "mget: the values are too long for one message (at most %u bytes)", READ_BYTES_MAX);
@@ -116,9 +119,12 @@ int exec_MGET(struct exec *exec)
     }
     if (rc < 0)
         return rc;
+
+    /* The buffer may have moved while it grew, so each entry has kept only its offset, in `cookie`. */
     for (size_t i = 0; i < request->inode_count; i++)
         if (entries[i].present)
             entries[i].name.data = text->data ? text->data + entries[i].cookie : "";
+
     exec->reply->kind = KV_REPLY_VALUES;
     exec->reply->entries = entries;
     exec->reply->count = request->inode_count;
@@ -166,6 +172,8 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
                     uint64_t *bytes, struct planned_key *ret_planned)
 {
     struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0}, name, parent = key_parent(key, &name);
+
+    /* A key with the same missing parents as an earlier one cannot exist, and needs no lookup. */
     if (parent.len && bytes_equal(parent, missing->key) && key.len <= KEY_BYTES_MAX && name_check(name, NULL) == 0) {
         liveness_report(LIVENESS_ITEM_BYTES); /* as exec_lookup does */
         *bytes += missing->bytes + file_cost(exec, missing->dir, name, value.len);
@@ -174,15 +182,19 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         ret_planned->key = key;
         return 0;
     }
+
     struct lookup_result lookup;
     int rc = exec_lookup(exec, ref, true, &lookup);
     if (rc < 0)
         return rc;
     if (lookup.inode && !inode_is_file(lookup.inode))
         return inode_is_dir(lookup.inode) ? -EISDIR : -EINVAL;
+
     *ret_planned = exec_plan_key(key, &lookup);
     if (lookup.inode)
         return overwrite_plan(exec, &lookup, value.len, bytes);
+
+    /* Each key counts all its missing parents. admit_sorted subtracts those that keys share. */
     uint64_t cost = exec_create_cost(exec, &lookup, S_IFREG, value.len);
     *bytes += cost;
     charge_file(exec, lookup.dir, value.len);

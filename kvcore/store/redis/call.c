@@ -63,28 +63,37 @@ int redis_reply_range(struct redis_call *call, const struct inode *file, uint64_
         resp_write_null(&call->out);
         return 0;
     }
+
     uint64_t size = inode_size(file);
     offset = offset < size ? offset : size;
     length = length < size - offset ? length : size - offset;
+
     if (!call->script && call->out.out->len + length > reply_limit_bytes(call->exec->request->resp_flags)) {
         call->exceeds_reply_limit = true; /* the whole request fails, so the value need not be copied */
         return 0;
     }
+
+    /* The request may have to yield instead of sending a large reply. Only a single read can do that here, because
+     * it has changed nothing and can run again. */
     bool may_fail_request = call->exec->request->op == KV_OP_RESP_READ && !call->script && !call->in_transaction;
     if (may_fail_request && exec_check_reply_size(call->exec, call->out.out->len + length) < 0)
         return -EINPROGRESS;
+
     if (length > call->value_bytes_left)
         return redis_fail(call,
                           "ERR a value of %" PRIu64 " bytes does not fit in the reply, which has space for %" PRIu64
                           " more; read fewer keys at a time, or use GETRANGE",
                           length, call->value_bytes_left);
     call->value_bytes_left -= length;
+
+    /* Write only the header of a long value. finish_reply sends its bytes from the tree, without a copy. */
     if (length >= TAIL_BYTES_MIN && may_be_tail(call)) {
         call->tail.file = file;
         call->tail.offset = offset;
         call->tail.length = length;
         return buf_printf(call->out.out, "$%" PRIu64 "\r\n", length);
     }
+
     char *space = resp_write_bulk_space(&call->out, length);
     if (!space)
         return -ENOMEM;

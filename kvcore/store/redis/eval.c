@@ -243,9 +243,12 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     struct store *store = exec->store;
     bool is_load = call->spec->id == RESP_CMD_SCRIPT_LOAD;
     struct eval eval = {.call = call, .run = run, .database = call->database};
+
+    /* All scripts of a transaction share one limit, or each could add to the excess of the previous one. */
     if (!call->script_limit_bytes)
         call->script_limit_bytes = limit_for_scripts(exec);
     eval.admission.limit_bytes = call->script_limit_bytes;
+
     const struct script_request request = {.source = call->argv[is_load ? 2 : 1],
                                            .only_compiles = is_load,
                                            .keys = call->argv + FIRST_KEY,
@@ -255,6 +258,7 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
                                            .reply_bytes_max = MIN(call->value_bytes_left, SCRIPT_REPLY_BYTES_MAX),
                                            .on_command = on_command,
                                            .user = &eval};
+
     if (!store->options.allows_scripts)
         return redis_fail(call, "ERR scripts are turned off; the operator can set redis-allow-scripts to yes");
     if (request.source.len > RESP_SCRIPT_BYTES_MAX)
@@ -262,15 +266,21 @@ int redis_eval(struct redis_call *call, redis_nested_runner *run)
     int rc = is_load ? 0 : check_key_count(call);
     if (rc < 0 || (rc = redis_charge(call, 1)) < 0)
         return rc;
+
     if (!store->scripts && !(store->scripts = script_engine_new()))
         return -ENOMEM;
+
     int64_t cpu_us, work = exec->redis_work;
     exec_record_read_all(exec);
     size_t start = call->out.out->len;
     rc = script_run(store->scripts, &request, &call->out, &cpu_us);
+
+    /* A script may return the error of one of its commands, which on_command has counted already. */
     if (rc == 0 && !eval.has_refusal)
         redis_call_count_refusal(call, start, refusal_classify_listed);
     redis_paths_close(&eval.undeclared);
+
+    /* The script's CPU time replaces what its commands have charged, because it includes their work. */
     exec->redis_work = work + cpu_us;
     liveness_report((size_t)cpu_us * LIVENESS_ITEM_BYTES);
     return rc;

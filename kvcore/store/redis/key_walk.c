@@ -92,13 +92,17 @@ static int open_path(struct key_walk *walk, struct buf *stack, struct bytes path
         struct frame *frame = last_frame(stack);
         if (!name.len || name.len > NAME_BYTES_MAX || !set_name(walk, frame, name))
             return -EINVAL;
+
+        /* The cookie follows from the name alone, so the walk can continue after a name that has been removed. */
         frame->after = dir_cookie(inode_dir(frame->dir), name);
         const struct dentry *found = slash || enters_last ? dir_find(inode_dir(frame->dir), name) : NULL;
         bool is_dir = found && inode_is_dir(dentry_inode(found));
         at += name.len + 1;
+
         /* The previous page has ended in this directory, and its file "@value" has replaced it since. */
         if (found && !is_dir && slash && precedes_value(inode_dir(frame->dir), bytes_make(slash + 1, path.len - at)))
             frame->after--;
+
         enum permission perm = is_dir ? check_name(walk, frame, found) : PERM_NONE;
         if (perm == PERM_NONE)
             return 0;
@@ -147,13 +151,16 @@ static int walk_frames(struct key_walk *walk, struct buf *stack, size_t top_len)
         int rc = frame->at == frame->count ? read_entries(walk, frame) : 0;
         if (rc < 0)
             return rc;
+
         if (frame->count) {
             rc = visit_entry(walk, stack, frame);
             if (rc < 0 || rc == KEY_WALK_STOP || walk->work <= 0)
                 return rc < 0 ? rc : 0;
         } else if (frame->wraps) {
+            /* The scan began at a random position. read_entries has reset it to the directory's start. */
             frame->wraps = false;
         } else {
+            /* The directory is done, so its parent continues after its name. */
             walk->len = frame->path_len ? frame->path_len - 1 : 0;
             stack->len -= sizeof *frame;
         }

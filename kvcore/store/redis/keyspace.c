@@ -357,6 +357,7 @@ int redis_SCAN(struct redis_call *call)
     struct scan_options options;
     uint64_t cursor;
     char text[24];
+
     if (!parse_cursor(call->argv[1], &cursor))
         return redis_fail(call, "ERR invalid cursor");
     int rc = parse_scan_options(call, &options);
@@ -364,10 +365,13 @@ int redis_SCAN(struct redis_call *call)
         rc = init_listing(call, &listing, options.pattern);
     if (rc < 0 || work_left(call) <= 0)
         return rc < 0 ? rc : fail_unpaged(call);
+
+    /* Every key is a string, so a scan for another type is complete at once. */
     if (!options.wants_strings || (cursor == 0 && scan_at_once(call, &listing, (size_t)options.count)))
         cursor = 0;
     else
         cursor = scan_ids(call->exec, &listing, cursor, (size_t)options.count);
+
     resp_write_array(&call->out, is_paged(call) ? 3 : 2);
     snprintf(text, sizeof text, "%llu", (unsigned long long)cursor);
     resp_write_bulk(&call->out, bytes_of(text));

@@ -45,6 +45,7 @@ static int parse_options(struct redis_call *call, struct lcs_options *options)
         else
             rc = redis_fail_syntax(call);
     }
+
     if (rc == 0 && options->wants_length && options->wants_ranges)
         return redis_fail(call, "ERR If you want both the length and indexes, please just use IDX.");
     return rc;
@@ -54,17 +55,22 @@ static int parse_options(struct redis_call *call, struct lcs_options *options)
 static int fill_table(struct redis_call *call, const struct inode *a, const struct inode *b, struct lcs_table *table)
 {
     uint64_t a_len = a ? inode_size(a) : 0, b_len = b ? inode_size(b) : 0;
+
+    /* The result is empty if either value is. The other is then not copied, because the limit below would not bound
+     * it. */
     if (a_len == 0 || b_len == 0)
         a_len = b_len = 0;
     if (a_len > CELLS_MAX / (b_len ? b_len : 1))
         return redis_fail(call, "ERR the values are too long for LCS: the product of their sizes must not exceed %d",
                           CELLS_MAX);
+
     size_t cells = (a_len + 1) * (b_len + 1), bytes = cells * sizeof *table->cells + a_len + b_len;
     int rc = redis_charge(call, cells / CELLS_PER_WORK);
     if (rc < 0)
         return rc;
     if (!(table->cells = calloc(1, bytes)))
         return -ENOMEM;
+
     table->a = (char *)(table->cells + cells);
     table->b = table->a + a_len;
     table->a_len = a_len;
@@ -73,6 +79,7 @@ static int fill_table(struct redis_call *call, const struct inode *a, const stru
         redis_copy_range(a, 0, a_len, table->a);
         redis_copy_range(b, 0, b_len, table->b);
     }
+
     for (size_t i = 1; i <= a_len; i++) {
         uint16_t *row = cell(table, i, 0), *above = cell(table, i - 1, 0);
         for (size_t j = 1; j <= b_len; j++)

@@ -229,12 +229,16 @@ static void push_format_argument(lua_State *lua, int index, char letter)
         lua_pushstring(lua, lua_tostring(lua, index)); /* printf stops at a null byte */
         return;
     }
+
     if (!strchr("spq", letter))
         luaL_argexpected(lua, lua51_coerce_to_number(lua, index), index, "number");
     if (!strchr("cdiouxX", letter) || lua_isinteger(lua, index)) {
         lua_pushvalue(lua, index);
         return;
     }
+
+    /* 5.4 rejects a number that is no integer, whereas 5.1 casts it to a C type: int for %c, and an unsigned type
+     * for %o, %u, %x and %X. Out of range, the results are those of Valkey on x86-64. */
     lua_Number number = lua_tonumber(lua, index);
     lua_Integer integer = lua51_truncate(lua, index);
     if (letter == 'c' && integer != (int32_t)integer)

@@ -95,14 +95,18 @@ static int add_write(struct redis_plan *plan, const struct redis_key *key, uint6
     return add(plan, key, bytes > length ? bytes : length, charge);
 }
 
+/* Adds the most memory that the current command can need for its key number `index`. Invalid arguments add nothing,
+ * because the command will fail. */
 static int add_key(struct redis_plan *plan, size_t index, const struct redis_key *key)
 {
     const struct bytes *argv = plan->call->argv;
     int64_t offset;
+
     switch (plan->call->spec->id) {
     case RESP_CMD_SET:
     case RESP_CMD_SETNX:
     case RESP_CMD_GETSET:
+        /* The options are not parsed yet. One that sets a time takes two further arguments. */
         plan->bytes += plan->call->argc > 4 ? redis_value_expiry_cost(key, argv[2].len) : 0;
         return redis_plan_set(plan, key, argv[2].len);
     case RESP_CMD_SETEX:
@@ -112,12 +116,15 @@ static int add_key(struct redis_plan *plan, size_t index, const struct redis_key
     case RESP_CMD_MSET:
     case RESP_CMD_MSETNX:
         return plan->call->argc % 2 ? redis_plan_set(plan, key, argv[2 + 2 * index].len) : 0;
+
     case RESP_CMD_APPEND:
         return add_write(plan, key, key->inode ? inode_size(key->inode) : 0, argv[2].len);
     case RESP_CMD_SETRANGE:
         if (!resp_parse_int(argv[2], &offset) || offset < 0 || offset > REDIS_STRING_BYTES_MAX)
             return 0;
         return add_write(plan, key, (uint64_t)offset, argv[3].len);
+
+    /* The result is not known yet, so assume the longest number. */
     case RESP_CMD_INCRBYFLOAT:
         return redis_plan_set(plan, key, REDIS_FLOAT_BYTES_MAX);
     default: /* INCR and its variants */
@@ -205,7 +212,9 @@ int redis_plan_command(struct redis_plan *plan)
     struct redis_call *call = plan->call;
     int64_t database;
     int rc = 0;
+
     if (call->spec->id == RESP_CMD_SELECT) {
+        /* The target of a later MOVE or COPY depends on the selected database. */
         if (resp_parse_int(call->argv[1], &database) && database >= 0 && database < RESP_DATABASES)
             call->database = (uint64_t)database;
     } else if (redis_is_rename(call->spec)) {
@@ -221,6 +230,8 @@ int redis_plan_command(struct redis_plan *plan)
     } else if (call->spec->flags & RESP_GROWS) {
         rc = add_keys(plan);
     }
+
+    /* A command's own error must not fail the transaction. The command reports it when it runs. */
     call->exec->reply->error = 0;
     return rc == -ENOMEM ? rc : 0;
 }

@@ -81,19 +81,28 @@ static bool history_rules_out(struct history *history, uint64_t since, struct by
     return rc == 0;
 }
 
+/* Returns true only if the missing key has certainly not existed at any time since its token was issued. */
 static bool was_always_missing(struct store *store, const struct redis_key *key, const char *token, size_t *events_left)
 {
     const struct lookup_result *lookup = &key->lookup;
     uint64_t since = get_u64(token + 8);
+
+    /* The token must be that of a missing key, with a version that this store's history has reached. */
     if (get_u64(token) != 0 || get_u64(token + 16) != history_id(store) || since > store_version(store))
         return false;
+
     if (since == store_version(store))
         return true;
+
     if (lookup->dir && !key->is_direct) /* events name the target of the symlink */
         return false;
+
+    /* Creating the key would have changed its nearest existing directory. The rename of a directory changes the keys
+     * below it but not their versions, so `names_index` must be old too. */
     bool is_absent = lookup->dir && !lookup->inode && !lookup->expired;
     if (is_absent && lookup->dir->version <= since && store->state.names_index <= since)
         return true;
+
     return history_rules_out(&store->state.history, since, key->path->name, events_left);
 }
 

@@ -478,10 +478,12 @@ struct lock_list {
     uint32_t left;
 };
 
+/* Adds a row for the lock if the user may see its holder. Returns false when the listing is full. */
 static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
     if (name_lock_matches(id))
         return true;
+
     struct lock_list *list = user;
     const struct user *non_admin = list->exec->user;
     struct key_builder path;
@@ -490,9 +492,12 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
         return false;
     if (!may_see_holders(non_admin, inode))
         return true;
+
+    /* A lock can outlive its inode, and is then listed without a key. */
     int len = inode ? tree_key_of(inode, path.key) : -ENOENT;
     if (!observation_is_allowed(non_admin) && len >= 0) /* the first name may be hidden from this user */
         len = effective_perm_find_key(non_admin, inode, PERM_ADMIN, &path) ? (int)path.len : 0;
+
     list->left--;
     fields_row(&list->fields);
     fields_bytes(&list->fields, "key", bytes_make(path.key, len < 0 ? 0 : (size_t)len));
@@ -500,6 +505,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     add_lock(&list->fields, spec, fencing_holder_of(spec));
     fields_number(&list->fields, "node", id);
     fields_text(&list->fields, "mount", "%s", fencing_holder_of(spec)->mount);
+
     const struct locks *locks = &list->exec->store->locks;
     if (spec->kind != LOCK_FLOCK && locks_is_reserved(locks, id)) /* other listings keep the columns of 0.4.0 */
         fields_text(&list->fields, "mapped", "yes");

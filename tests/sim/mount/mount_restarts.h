@@ -4,6 +4,9 @@
  * each successor starts from main(). It enforces no lease, as if the keeper were always paused with its daemon.
  *
  * A step is a call of journal.on_step: there is one at each append, each change of a slot and each reply.
+ *
+ * A daemon may also be killed during a takeover. A crash may fail a write with EIO, but no write may be lost or made
+ * twice. No lock, unlinked inode, handle or lookup count may leak. mount_takeover.h kills a daemon at every step.
  */
 #ifndef KV_TESTS_SIM_MOUNT_MOUNT_RESTARTS_H
 #define KV_TESTS_SIM_MOUNT_MOUNT_RESTARTS_H

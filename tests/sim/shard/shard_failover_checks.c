@@ -1,4 +1,6 @@
-/* Failover checks: one more fault in a healthy shard with default settings, on a network without loss. */
+/* Failover checks: one more fault in a healthy shard with default settings, on a network without loss.
+ * The faults include partitions, clones and rollbacks, and slow, hung and failed disks.
+ */
 #include "tests/sim/shard/shard_internal.h"
 
 enum { FAILOVER_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 15000, GAP_MS = 500 };
